@@ -42,21 +42,40 @@ _HOT_BY_ROOM: Final = {
     "commands": "entry client context counters expiry hashes keys lists long_scripts nested scripting sets sorted_sets strings",
     "node": "turns expiry schedule resolution accounting session transaction forwarding dispatch call_server admission peers persistence "
     "topology pulse clock_watch parts node",
+    "simulation": "schedule network process",
     "server": "sockets tls_port clients peers reactor",
 }
 HOT: Final = ("respkv.metrics", *(f"respkv.{room}.{name}" for room, names in _HOT_BY_ROOM.items() for name in names.split()))
 """Every module that a plain SET or GET passes through, and those whose classes inherit from theirs, because mypyc requires that. Also those
-that cost idle nodes the most.
+that cost idle nodes and the simulator the most.
 Their constants are marked `Final`, which lets mypyc avoid dictionary look-ups."""
 
 SWITCH: Final = "RESPKV_COMPILED"
 """With the value `no`, this environment variable makes a node run from source: for profiling and debugging."""
 LINES_SHOWN = 5
+GCC_FLAGS = ["-flto=auto", "-fno-plt"]
+"""Inline small functions of other files, and call those of Python directly. Other compilers would need a special linker."""
 _SETUP = """
+import os
+from concurrent.futures import ThreadPoolExecutor
+
 from mypyc.build import mypycify
 from setuptools import setup
+from setuptools.command.build_ext import build_ext
 
-setup(name="respkv_hot", ext_modules=mypycify({files!r}, opt_level="2", debug_level="0", multi_file=True, group_name="respkv_hot"))
+
+class OnAllCores(build_ext):
+    def build_extensions(self):
+        compile_files = self.compiler.compile
+        with ThreadPoolExecutor(min(len(os.sched_getaffinity(0)), 4)) as pool:
+            self.compiler.compile = lambda files, **options: sum(pool.map(lambda file: compile_files([file], **options), files), [])
+            super().build_extensions()
+
+
+modules = mypycify({files!r}, opt_level="2", debug_level="0", multi_file=True, group_name="respkv_hot")
+modules[0].extra_compile_args = modules[0].extra_compile_args + {flags!r}
+modules[0].extra_link_args = {flags!r}
+setup(name="respkv_hot", ext_modules=modules, cmdclass=dict(build_ext=OnAllCores))
 """
 
 
@@ -126,11 +145,10 @@ def _build(scratch: Path, *, output: Path) -> None:
     """Let mypyc and the C compiler work on a copy of the package."""
     shutil.copytree(PACKAGE, scratch / PACKAGE.name, ignore=shutil.ignore_patterns("__pycache__"))
     files = [str(source_path(name).relative_to(PACKAGE.parent)) for name in HOT]
-    (scratch / "setup.py").write_text(_SETUP.format(files=files))
-    command = [sys.executable, "setup.py", "--quiet", "build_ext", "--build-lib", str(output)]
-    # All calls between the files would go through a table otherwise, in case another library replaces a function.
-    environment = os.environ | {"CFLAGS": os.environ.get("CFLAGS", "") + " -fvisibility=hidden"}
-    done = subprocess.run(command, cwd=scratch, env=environment, capture_output=True, text=True, errors="replace", check=False)
+    flags = GCC_FLAGS if "gcc" in os.environ.get("CC", sysconfig.get_config_var("CC")) else []
+    (scratch / "setup.py").write_text(_SETUP.format(files=files, flags=flags))
+    command = [sys.executable, "setup.py", "--quiet", "build_ext", "--parallel", "2", "--build-lib", str(output)]
+    done = subprocess.run(command, cwd=scratch, capture_output=True, text=True, errors="replace", check=False)
     if done.returncode != 0:
         lines = (done.stdout + done.stderr).strip().splitlines()
         raise CompileError("\n".join(lines[-LINES_SHOWN:]))

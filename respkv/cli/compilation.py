@@ -19,7 +19,7 @@ def run_compile() -> int:
     if compiled_folder().is_dir():
         _say("already compiled")
         return EXIT_OK
-    _say("compiling the files that every request passes through; this takes a minute or two")
+    _say("compiling the files that every request passes through; this takes a few minutes")
     started = time.monotonic()
     try:
         compile_sources()

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import random
 from collections import deque
+from typing import Final
 
 from respkv.ids import NodeId
 from respkv.node import turns
@@ -19,16 +20,16 @@ from respkv.node.node import Node
 from respkv.simulation.schedule import TINY_S, Schedule
 from respkv.transport import frames
 
-REDIAL_MIN_S = 0.05
-REDIAL_MAX_S = 1.0
-HANDSHAKE_DELAYS = 3
-SYN_AGAIN_S = (0.3, 1.2)
+REDIAL_MIN_S: Final = 0.05
+REDIAL_MAX_S: Final = 1.0
+HANDSHAKE_DELAYS: Final = 3
+SYN_AGAIN_S: Final = (0.3, 1.2)
 """How long it takes until a dial is repeated that met a cut or a stopped process."""
-RESEND_S = (0.05, 1.5)
+RESEND_S: Final = (0.05, 1.5)
 """How long it takes until TCP notices that a cut has ended."""
-SLOW_MAX_S = 1.5
-ECHO_LEN = 6
-ECHOED_KINDS = frozenset(
+SLOW_MAX_S: Final = 1.5
+ECHO_LEN: Final = 6
+ECHOED_KINDS: Final = frozenset(
     (frames.WRITE, frames.WRITE_ACK, frames.WRITE_ACK_NEWER, frames.STAND_IN, frames.RECORDS, frames.REPAIR, frames.REFUSED, frames.GOSSIP)
 )
 Pairs = list[tuple[int, int]]

@@ -10,7 +10,7 @@ import hashlib
 import math
 import random
 from dataclasses import dataclass, replace
-from typing import Protocol
+from typing import Final, Protocol
 
 from respkv.config.founders import MemberAddress
 from respkv.ids import NodeId
@@ -23,12 +23,12 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule, Trace
 from respkv.storage.small_files import COMPLETE_NAME, DAMAGE_KNOWN_NAME
 
-EPOCH_MS = 1_700_000_000_000
-MAIL_PER_TURN_MAX = 512
-IDLE_TURNS_MAX = 300
-LOOK_S = 0.05
+EPOCH_MS: Final = 1_700_000_000_000
+MAIL_PER_TURN_MAX: Final = 512
+IDLE_TURNS_MAX: Final = 300
+LOOK_S: Final = 0.05
 """A process reads gossip and notices its timers this often, unless something else arrives. So one turn has all of them."""
-SOON_S = 0.01
+SOON_S: Final = 0.01
 """Timers that are due earlier than this are on time."""
 
 

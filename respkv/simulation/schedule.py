@@ -9,10 +9,10 @@ import heapq
 import zlib
 from collections import deque
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
-TRACE_LEN = 4000
-TINY_S = 1e-6
+TRACE_LEN: Final = 4000
+TINY_S: Final = 1e-6
 
 
 class Schedule:
