@@ -14,6 +14,7 @@ from typing import Final
 from respkv.errors import PeerProtocolError
 from respkv.node import turns
 from respkv.node.parts import Parts
+from respkv.repair.anti_entropy import CHANGES_MAX
 from respkv.transport import frames
 
 SEALS_PER_TURN_MAX: Final = 64
@@ -50,7 +51,8 @@ class Node(Parts):
             self._timers(now, is_idle=not arrivals)
         else:
             self.topology.look()
-        self.anti_entropy.follow(is_idle=not arrivals)
+        if not arrivals or self.store.changes.count() > CHANGES_MAX:
+            self.anti_entropy.follow()
         self._seal()
         self.forwarding.flush()
         self.tracking.flush()
@@ -186,7 +188,7 @@ class Node(Parts):
 
         This asks all parts of the node, so call it only before waiting.
         """
-        if self.schedule.needs_turn() or self.anti_entropy.is_behind():
+        if self.schedule.needs_turn():
             return self._turn.now
         self._look_at = self._next_due()
         return min(self._look_at, self.framing.held_until)

@@ -16,7 +16,7 @@ import random
 from collections import deque
 from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -39,9 +39,11 @@ HINTS_PATIENCE_S = 30.0
 ANSWER_S = 5.0
 BACKOFF_MAX = 8
 """Limits the timeout to 40 s, because this node can start no other exchange while it waits, and the answer may be lost."""
-CHANGES_MAX = 1 << 18
+CHANGES_MAX: Final = 1 << 18
 """With more changed keys than this, the trees take in changes even if clients are waiting. Overwriting the same keys does not count."""
 CHANGES_PER_TURN = 200
+SPARING_CHANGES, SPARING_PAUSE_S = 50, 0.005
+"""How fast the trees catch up while partitions move and there are clients."""
 EXCESS_SHARE = 32
 """Each turn takes in this part of the changes above `CHANGES_MAX`, because a turn can bring more than `CHANGES_PER_TURN`."""
 ROWS_PER_STEP = 500
@@ -116,33 +118,41 @@ class AntiEntropy:
         self._is_reading = False
         """Whether trees are being rebuilt."""
         self._look_at = 0.0
-        self._may_lag = True
-        """Whether the hash trees may take in changes late: clients need the time, and no partitions move."""
+        self._is_sparing = True
+        """Whether any node has clients."""
+        self._follow_at = math.inf
+        """When the hash trees take in the next changes. While there are clients, they only do so for a change of the ring."""
         self.figures = Figures()
         self._compared: dict[NodeId, int] = {}
         """The epoch of the ring at the beginning of the last complete exchange with each node."""
         self.completed_at_ms: dict[NodeId, int] = {}
         """The unix time at which the last complete exchange with each node ended, whichever node started it."""
 
-    def follow(self, *, is_idle: bool) -> None:
-        """Once a turn: let the hash trees take in some of the changes.
+    def follow(self) -> None:
+        """Let the hash trees take in some changes, if it is time. Call it in idle turns, and in every turn above `CHANGES_MAX`.
 
-        While `_may_lag` is set, that waits as long as possible: a key that is written again costs nothing more.
+        Waiting saves work: a key that is written again costs nothing more.
         """
-        store = self._local.store
-        count = store.changes.count()
-        if count and ((is_idle and not self._may_lag) or count > CHANGES_MAX):
-            store.update_trees(CHANGES_PER_TURN + max(count - CHANGES_MAX, 0) // EXCESS_SHARE)
+        store, now = self._local.store, self._local.turn.now
+        excess = store.changes.count() - CHANGES_MAX
+        if excess > 0:
+            store.update_trees(CHANGES_PER_TURN + excess // EXCESS_SHARE)
+        elif now >= self._follow_at:
+            is_done = store.update_trees(SPARING_CHANGES if self._is_sparing else CHANGES_PER_TURN)
+            self._follow_at = math.inf if is_done else now + SPARING_PAUSE_S * self._is_sparing
 
     def tick(self) -> None:
         now = self._local.turn.now
+        if now < self._look_at:
+            return
         if now - self._look_at > RETURN_S:
             # This process was stopped. It gets no answers until the other nodes have reopened their links to it.
             for pair in self._pairs.values():
                 pair.not_before = now + RETURN_S
         self._look_at = now + LOOK_S
-        # While partitions move, the trees are needed soon, and catching up would come on top of the copying.
-        self._may_lag = self._local.background.pace().is_sparing and not self._local.table.ring.stage
+        self._is_sparing = self._local.background.pace().is_sparing
+        may_lag = self._is_sparing and not self._local.table.ring.stage
+        self._follow_at = math.inf if may_lag or not self._local.store.changes.count() else now
         self._look_at_pairs(now)
         if self._exchange is not None:
             return
@@ -152,12 +162,8 @@ class AntiEntropy:
             self._is_reading = True
             self._local.operations.start(self._rebuild_trees(), on_done=self._end_reading)
 
-    def is_behind(self) -> bool:
-        """Return whether the hash trees need further turns even if nothing arrives."""
-        return self._local.store.changes.count() > (CHANGES_MAX if self._may_lag else 0)
-
     def next_due(self) -> float:
-        return self._look_at
+        return min(self._follow_at, self._look_at)
 
     def is_busy_for(self, peer: NodeId) -> bool:
         """Return whether another node has to wait with its exchange. If two nodes want each other, the lower id goes first."""

@@ -36,7 +36,9 @@ from respkv.transport.steps import Call, Pause, Result, Steps, Until
 from respkv.versions.records import is_identity
 
 PIECE_ROWS = 150
-"""About half a millisecond of work on both sides."""
+"""How many rows an answer has at most. That takes one to two milliseconds on both sides."""
+SPARING_ROWS = 40
+"""The same while there are clients. Their requests wait behind a piece."""
 PARTITIONS_PER_CALL = 256
 ANSWER_S = 5.0
 RETRY_S = 0.1
@@ -234,14 +236,15 @@ class CopyCalls:
         """Collect one answer from as many partitions as fit into it."""
         local = self._local
         yield from local.background.step()
+        rows_max = SPARING_ROWS if local.background.pace().is_sparing else PIECE_ROWS
         give_up_at = local.turn.now + PIECE_S
         pairs: list[bytes] = []
         large: list[bytes] = []
         size = done = 0
         first_hash = wanted.first_hash
         is_whole = True
-        while done < len(wanted.partitions) and size < PIECE_BYTES and len(pairs) < 2 * PIECE_ROWS and local.turn.now < give_up_at:
-            rows, next_hash = yield from local.rows.fetch(wanted.partitions[done], first_hash, PIECE_ROWS)
+        while done < len(wanted.partitions) and size < PIECE_BYTES and len(pairs) < 2 * rows_max and local.turn.now < give_up_at:
+            rows, next_hash = yield from local.rows.fetch(wanted.partitions[done], first_hash, rows_max - len(pairs) // 2)
             for key, record in (yield from local.whole(rows)):
                 if size >= PIECE_BYTES and (place := xxh64_intdigest(key)) != xxh64_intdigest(pairs[-2]):
                     next_hash = place

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import Iterator
 from typing import Any
 
@@ -339,8 +340,7 @@ def test_nodes_under_full_load_do_not_keep_each_other_waiting(monkeypatch: pytes
 
     monkeypatch.setattr(Background, "step", step)
     monkeypatch.setattr(local_node, "CHANGES_PER_STEP", 1)
-    monkeypatch.setattr(anti_entropy, "CHANGES_PER_TURN", 0)
-    monkeypatch.setattr(anti_entropy.AntiEntropy, "is_behind", lambda _: False)
+    monkeypatch.setattr(anti_entropy.AntiEntropy, "follow", lambda self: setattr(self, "_follow_at", math.inf))
     scene = Scene(nodes=3, directives=RARELY)
     keys = [b"k%d" % number for number in range(300)]
     for key in keys:
@@ -357,7 +357,7 @@ def test_nodes_under_full_load_do_not_keep_each_other_waiting(monkeypatch: pytes
 
 
 def test_a_node_asks_again_while_the_trees_of_the_other_one_are_behind(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(anti_entropy, "CHANGES_PER_TURN", 0)
+    monkeypatch.setattr(anti_entropy.AntiEntropy, "follow", lambda self: setattr(self, "_follow_at", math.inf))
     monkeypatch.setattr(local_node, "CHANGES_PER_STEP", 5)
     monkeypatch.setattr(exchange, "FOLLOW_S", 0.0)
     scene = Scene(nodes=3, directives=NEVER)
@@ -376,5 +376,5 @@ def test_the_changes_that_wait_for_the_trees_are_bounded(monkeypatch: pytest.Mon
     for turn in range(300):
         keys = [b"%d:%d" % (turn, number) for number in range(600)]
         node.store.merge_pairs([word for key in keys for word in (key, records.string(b"v", stamp=turn + 1, actor=bytes(8)))])
-        node.anti_entropy.follow(is_idle=False)
+        node.anti_entropy.follow()
     assert node.store.changes.count() < 20_000
