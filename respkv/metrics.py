@@ -51,9 +51,9 @@ class LatencyHistogram:
     def since(self, before: list[int]) -> LatencyHistogram:
         """Return a histogram of what was added since `counts` returned `before`. It is empty after a reset."""
         fresh = LatencyHistogram()
-        buckets = (
-            [now - then for now, then in zip(self._buckets, before, strict=True)] if len(before) == len(self._buckets) else self._buckets
-        )
+        if before == self._buckets:
+            return fresh
+        buckets = [count - before[bucket] for bucket, count in enumerate(self._buckets)] if before else self._buckets
         if buckets and min(buckets) >= 0:
             fresh._buckets = list(buckets)
             fresh.count = sum(buckets)
@@ -62,7 +62,7 @@ class LatencyHistogram:
     def add(self, other: LatencyHistogram) -> None:
         if other._buckets:
             held = self._buckets or [0] * BUCKETS_COUNT
-            self._buckets = [mine + theirs for mine, theirs in zip(held, other._buckets, strict=True)]
+            self._buckets = [count + held[bucket] for bucket, count in enumerate(other._buckets)]
         self.count += other.count
         self.sum_us += other.sum_us
 

@@ -52,7 +52,7 @@ class KeyPositions:
     def of(self, arguments: list[bytes]) -> list[bytes]:
         """Return the keys among the arguments, or none if their number is wrong."""
         if self is FIRST:
-            return arguments[1:2]
+            return [arguments[1]] if len(arguments) > 1 else []
         found: list[bytes] = []
         if self.count_at:
             start, word = self.count_at + 1, arguments[self.count_at]
@@ -66,7 +66,7 @@ class KeyPositions:
         return found if self.find is None else found + self.find(arguments)
 
 
-FIRST = KeyPositions(1, 1, 1)
+FIRST: Final = KeyPositions(1, 1, 1)
 ALL = KeyPositions(1, -1, 1)
 
 UNFLAGGED_READERS = frozenset(("WATCH", "EXEC"))

@@ -124,7 +124,7 @@ class ScriptRun(Caller):
         "_needed",
         "_ready",
         "_scripts",
-        "_shown_bytes",
+        "_showable_bytes",
         "_undo",
         "_written_bytes",
     )
@@ -132,15 +132,15 @@ class ScriptRun(Caller):
     def __init__(self, keys: Keyspace, declared: list[bytes], *, is_read_only: bool) -> None:
         """Raises CrossSlotError if the declared keys are in several partitions."""
         scripts, asked = keys.scripts, keys.asked
-        may_move = scripts.may_restart and not any(map(scripts.is_large, declared))
-        super().__init__(scripts.clock, SCRIPT_S_MAX if may_move else FIXED_S_MAX)
+        super().__init__(scripts.clock, SCRIPT_S_MAX if scripts.may_move(declared) else FIXED_S_MAX)
         self._keys = keys
         self._scripts = scripts
         self._is_read_only = is_read_only
         self._may_restart = scripts.may_restart and not scripts.has_restarted
-        self._undo: Undo | None = keys.new_undo() if scripts.monitors else None
+        self._showable_bytes = SHOWN_BYTES_MAX if scripts.monitors else 0
+        self._undo: Undo | None = keys.new_undo() if self._showable_bytes else None
         """Knows what was written, and the events. Set before the first of them."""
-        self._shown_bytes = self._written_bytes = 0
+        self._written_bytes = 0
         self._needed: list[bytes] = []
         """Keys that this node has to ask about before the script can start again."""
         self._is_cold = False
@@ -182,8 +182,7 @@ class ScriptRun(Caller):
     def _end(self, ended: _EndedError) -> bytes:
         """Undo what the script has written, and let it run beside the node, or raise an error."""
         self._take_back()
-        # Copying a large collection would stop its node for longer than the script.
-        if self._scripts.may_restart and not any(map(self._scripts.is_large, self._ready)):
+        if self._scripts.may_move(self._ready):
             return self._take_long()
         raise ClientError(f"the script was ended because {ended}; nothing was done")
 
@@ -209,20 +208,21 @@ class ScriptRun(Caller):
         if self._scripts.caller:
             self._scripts.check_caller(self._scripts.caller, allowed.command, words)
         keys, known = self._keys, self._known
-        named = words[1:2] if allowed.has_one_key else allowed.command.keys.of(words)
+        named = [words[1]] if allowed.has_one_key else allowed.command.keys.of(words)
         for key in named:
             if key not in known:
                 self._admit(key)
         if allowed.is_write:
             self._begin_write(named)
-            self._scripts.check_room(allowed.run, named)
-            self._written_bytes += sum(map(len, words))
+            if self._scripts.elements.is_full:
+                self._scripts.check_room(allowed.run, named)
+            self._written_bytes += sum(len(word) for word in words)
             if self._written_bytes > WRITTEN_BYTES_MAX:
                 raise _EndedError(f"it has written more than {WRITTEN_BYTES_MAX >> 20} MiB")
         if self.clock() > self.end:
             raise _EndedError(_TOO_LONG)
         keys.resp = resp
-        if self._scripts.monitors and self._shown_bytes < SHOWN_BYTES_MAX:
+        if self._showable_bytes > 0:
             self._show(words)
         try:
             return keys.call(allowed.run, words, named)
@@ -232,8 +232,8 @@ class ScriptRun(Caller):
     def _show(self, words: list[bytes]) -> None:
         """Add a line for MONITOR. The last one says that there are further calls."""
         line = line_of(words, source=b"lua", wall_ms=self._keys.now_ms)
-        self._shown_bytes += len(line)
-        if self._shown_bytes >= SHOWN_BYTES_MAX:
+        self._showable_bytes -= len(line)
+        if self._showable_bytes <= 0:
             line = line_of([b"... (further calls are not shown)"], source=b"lua", wall_ms=self._keys.now_ms)
         self._keys.events.append((CALLED, line))
 

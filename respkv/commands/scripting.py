@@ -109,7 +109,7 @@ def keys_count(words: list[bytes], text: str = "") -> int:
 
 def run_script(keys: Keyspace, script: Script, words: list[bytes], count: int) -> bytes:
     """Run a script with the `count` keys and the arguments of a command. Raises ClientError if it may not run."""
-    flags, is_read_only = script.flags, words[0][-3:].upper() == b"_RO"
+    flags, is_read_only = script.flags, words[0][-3] == ord("_")  # As in EVAL_RO.
     if flags is not None:
         if b"no-cluster" in flags:
             raise ClientError("Can not run script on cluster, 'no-cluster' flag is set.")

@@ -137,7 +137,7 @@ class Accounts:
     def report_writes(self, batch: WriteBatch, error: bytes = b"") -> None:
         """Report the plain SETs of a batch, which were slow or failed. With several connections it is not known which SET is whose."""
         items, conns = batch.items, batch.conns
-        places = [place for place in range(0, len(items), 2) if place not in batch.operation_places] if conns else []
+        places = sorted(set(range(0, len(items), 2)).difference(*batch.operation_places)) if conns else []
         if places or error:
             conn = conns[0] if conns and all(other is conns[0] for other in conns) else None
             wall_ms = self._turn.wall_ms

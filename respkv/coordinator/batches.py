@@ -140,7 +140,7 @@ class WriteBatch(Parcel):
         """The connections that wait for it."""
         self.operations: list[Writing] = []
         """Operations that are told whether the batch gets its quorum."""
-        self.operation_places: set[int] = set()
+        self.operation_places: list[range] = []
         """The places in `items` of what operations write. The others are plain SETs."""
         self.dependents: list[WriteBatch] = []
         """Other batches that are answered only when this one has its quorum."""
@@ -266,14 +266,18 @@ class ReadBatch(ReadTally):
         if not self.compares:
             return _encode(self.keys)
         if not self.body:
-            self.body = _encode([word for key, record in zip(self.keys, self.best, strict=True) for word in (key, identity(record))])
+            words: list[bytes] = []
+            for index, key in enumerate(self.keys):
+                words.append(key)
+                words.append(identity(self.best[index]))
+            self.body = _encode(words)
         return self.body
 
     def readers(self) -> list[list[int]]:
         """Return the indices of each reader's keys. Each GET counts as a reader."""
         readers: dict[tuple[int, int], list[int]] = {}
         for index, (cell, conn) in enumerate(zip(self.cells, self.conns, strict=True)):
-            readers.setdefault((id(conn), -1 if cell.__class__ is int else index), []).append(index)
+            readers.setdefault((id(conn), -1 if isinstance(cell, int) else index), []).append(index)
         return list(readers.values())
 
     def postpone(self, lengths: list[int]) -> list[list[int]]:
@@ -284,7 +288,7 @@ class ReadBatch(ReadTally):
         left = [
             index
             for index, (key, cell, conn, length) in enumerate(zip(self.keys, self.cells, self.conns, lengths, strict=True))
-            if self.local or cell.__class__ is int or length <= LONG_VALUE_BYTES or not conn.postpone(key, cell, length)
+            if self.local or isinstance(cell, int) or length <= LONG_VALUE_BYTES or not conn.postpone(key, cell, length)
         ]
         parts = frames.parts([lengths[index] for index in left], bytes_max=ANSWER_BYTES_MAX)
         return [left[part.start : part.stop] for part in parts if part]
@@ -339,7 +343,7 @@ class Repair:
 
 
 def fail_reader(cell: Any, conn: Any, error: ClientError) -> None:
-    if cell.__class__ is int:
+    if isinstance(cell, int):
         conn.failed(error)
     else:
         cell[0] = error.reply()

@@ -27,4 +27,4 @@ def completed(batch: ReadBatch, peer: NodeId, records: list[bytes], *, store: St
             for known in (batch.best, *(answer for _, answer in batch.answers)):
                 if is_identity(known[index]):
                     known[index] = whole
-    return [mine if record == frames.SAME else record for record, mine in zip(records, own, strict=True)]
+    return [own[index] if record == frames.SAME else record for index, record in enumerate(records)]

@@ -28,7 +28,7 @@ from respkv.storage.parking import Parking
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
-from respkv.versions.records import pack_stamp, string_tail
+from respkv.versions.records import stamped, string_tail
 
 
 class Coordinator:
@@ -123,7 +123,7 @@ class Coordinator:
         pairs: list[tuple[bytes, bytes]] = []
         for place in range(0, len(words), 2):
             clock.last += 1
-            pairs.append((words[place], pack_stamp(clock.last) + tail + words[place + 1]))
+            pairs.append((words[place], stamped(clock.last, tail) + words[place + 1]))
         return pairs
 
     # --- Keys.

@@ -23,14 +23,14 @@ class Group:
 
     def __init__(
         self,
-        lanes: dict[int, Lane],
+        lanes: list[Lane],
         quorum: Quorums | None,
         *,
         routes: list[Route],
         doubtful: set[bytes],
         publish: Callable[[list[Event | Message]], None],
     ) -> None:
-        """Take the commands that wait in some lanes. `lanes` are by partition, and all go to the same replicas.
+        """Take the commands that wait in some lanes. All of them go to the same replicas.
 
         `doubtful` has the keys of a write that is failing.
         """
@@ -43,9 +43,10 @@ class Group:
         self.quorum = quorum
         self.routes = routes
         self.jobs: list[Job] = []
-        for lane in lanes.values():
+        for lane in lanes:
             self.jobs += lane.waiting
-            lane.waiting, lane.group = [], self
+            lane.waiting.clear()
+            lane.group, lane.is_ready = self, False
         places = {key: job.partition for job in self.jobs for key in job.keys}
         self.keys, self.partitions = list(places), list(places.values())
 
@@ -119,9 +120,12 @@ class Question:
 class Lane:
     """The commands on one partition."""
 
-    __slots__ = ("group", "is_alone", "last", "waiting")
+    __slots__ = ("group", "is_alone", "is_ready", "last", "partition", "waiting")
 
-    def __init__(self) -> None:
+    def __init__(self, partition: int) -> None:
+        self.partition = partition
+        self.is_ready = False
+        """Whether it asks its next question at the end of this turn."""
         self.waiting: list[Job] = []
         self.group: Group | None = None
         """The commands whose question is under way."""
@@ -129,3 +133,7 @@ class Lane:
         """Whether the next group takes no commands on other partitions."""
         self.last: WriteBatch | None = None
         """The last write that needed other nodes."""
+
+    def is_idle(self) -> bool:
+        """Return whether a new command has nothing to wait for."""
+        return not self.waiting and self.group is None and (self.last is None or not self.last.open)

@@ -14,7 +14,7 @@ RESTARTS_MAX: Final = 10
 """How often a script starts again because it uses further keys. It might invent new names for ever. Then it sees what this node holds."""
 JOINED_MAX: Final = 64
 """How many calls one job can have. The leader runs them without a pause."""
-_NONE: Final[list[Any]] = []
+NO_ITEMS: Final[list[Any]] = []
 """Stands for a list that most jobs do not need. Nobody changes it. Three new lists for each command would take longer."""
 
 
@@ -76,11 +76,11 @@ class Job:
         self.restarts_left = RESTARTS_MAX
         self.reply = b""
         self.has_replaced = False
-        self.events: list[Event | Message] = _NONE
+        self.events: list[Event | Message] = NO_ITEMS
         """What it has published, and what it has done to its keys, if keyspace notifications are on."""
-        self.joined: list[list[bytes]] = _NONE
+        self.joined: list[list[bytes]] = NO_ITEMS
         """What stands behind the key in each call, if there are several. `words` are those of the first one."""
-        self.parts: list[Job] = _NONE
+        self.parts: list[Job] = NO_ITEMS
         """The jobs into which it was split."""
         self.parts_left = 0
         self.last: Any = None
@@ -97,7 +97,8 @@ class Job:
 
     def calls(self) -> list[list[bytes]]:
         """Return the words of each call."""
-        return [self.words[:2] + rest for rest in self.joined] if self.joined else [self.words]
+        head = self.words[:2]
+        return [head + rest for rest in self.joined] if self.joined else [self.words]
 
     def count(self) -> int:
         """Return how many replies the client waits for."""

@@ -25,13 +25,13 @@ from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, valu
 from respkv.datatypes.parts import List, Part, SortedSet
 from respkv.errors import ClientError, WrongTypeError
 from respkv.placement.slots import key_slot
-from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, parse_integer
+from respkv.resp.numbers import INTEGER_MIN, parse_integer
 from respkv.resp.writer import null
 from respkv.storage.store import ENTRY_OVERHEAD_BYTES, Store
 from respkv.transport.turn import Turn
 from respkv.versions import records
 from respkv.versions.clock import HybridClock
-from respkv.versions.records import ABSENT, COLLECTION, FOREVER, HEADER_BYTES, LIST, NEVER, NO_FLOOR, SORTED_SET, STRING, VALUE, pack_stamp
+from respkv.versions.records import ABSENT, COLLECTION, FOREVER, HEADER_BYTES, LIST, NEVER, NO_FLOOR, SORTED_SET, STRING, VALUE, stamped
 
 BULK_BYTES_MAX: Final = 512 << 20
 
@@ -79,7 +79,7 @@ class Keyspace:
         """One more collection that it has changed, under `_key`. Its record in the store stays valid unless no element is left."""
         self._outdated: dict[bytes, None] = {}
         """Keys in `collections` whose records in the store lack the latest changes. Commands see no difference."""
-        self._taken = b""
+        self._taken = 0
         """The latest stamp at the last `take`. Records with later ones were written since."""
         self.reserved: dict[bytes, dict[bytes, tuple[float, bytes | None]]] = {}
         """Keys that only some commands may use now. For each token: until when, and the element that the command moves. See `waits`."""
@@ -301,10 +301,10 @@ class Keyspace:
         """Do the same with an integer, and return the total."""
         partition, record = self._locate(key)
         elements = self._packed(key, record)
-        is_counter = elements and record[17] == STRING and records.is_visible(record, self._turn.wall_ms)
-        value = value_in(elements or b"") if is_counter else self._string_in(key, partition, record)
+        is_counter = records.is_collection_of(record, STRING) and records.is_visible(record, self._turn.wall_ms)
+        value = value_in(elements) if elements is not None and is_counter else self._string_in(key, partition, record)
         total = amount + (0 if value is None else parse_integer(value))
-        if not INTEGER_MIN <= total <= INTEGER_MAX:
+        if total.bit_length() > 63 and total != INTEGER_MIN:
             raise ClientError("increment or decrement would overflow")
         if elements is not None and (value is not None or not record):
             floor = records.flushed_floor(self._store.floor) if self._store.floor else NO_FLOOR
@@ -451,10 +451,10 @@ class Keyspace:
         if self._store.needs_new_actor(partition):
             self._succession.renew_actor()
         clock = self._clock
-        if record and (record[16] != COLLECTION or record[:8] > self._taken):
+        if record and (record[16] != COLLECTION or records.stamp_of(record) > self._taken):
             clock.last = max(clock.last, records.newest_stamp_of(record))
         clock.last += 1
-        return pack_stamp(clock.last) + self._succession.actor
+        return stamped(clock.last, self._succession.actor)
 
     def end(self) -> None:
         """End a command: update those records in the store that the next command needs."""
@@ -482,7 +482,7 @@ class Keyspace:
     def take(self) -> list[bytes]:
         """Return [key, record, ...] for everything that was changed since the last call."""
         pairs, self.pairs = self.pairs, []
-        self._taken = pack_stamp(self._clock.last)
+        self._taken = self._clock.last
         if self.collections:
             store = self._store
             for key, collection in self.collections.items():

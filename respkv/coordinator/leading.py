@@ -14,7 +14,7 @@ question.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from itertools import takewhile
 from typing import Any, Final
@@ -77,8 +77,8 @@ class Leading:
         """Publishes events. Set by the owner."""
         self.align: Callable[[dict[bytes, set[NodeId]], Callable[[bool], None]], None]
         """Merges large collections with those of some replicas, and tells whether it has got everything from them. Set by the owner."""
-        self._lanes: dict[int, Lane] = {}
-        self.leaders: Sequence[NodeId | None] = ()
+        self._lanes = [Lane(partition) for partition in range(store.ring_size)]
+        self.leaders: list[NodeId] = []
         """The leader of each partition."""
         self.waits = Waits(turn=turn, keyspace=keyspace, execute=self.execute, resume=self.resume)
         self.growing: frozenset[Run] = frozenset()
@@ -92,12 +92,12 @@ class Leading:
         self._routes_count = 0
         self._resting_turn = -1
         """The last turn in which scripts took too long."""
-        self._ready: dict[int, Lane] = {}
+        self._ready: list[Lane] = []
         """The lanes that ask their next question at the end of this turn."""
 
     def __len__(self) -> int:
         """Return the number of partitions on which commands wait."""
-        return sum(bool(lane.waiting or lane.group) for lane in self._lanes.values())
+        return sum(bool(lane.waiting or lane.group) for lane in self._lanes)
 
     def submit(self, job: Job) -> None:
         """Run a command after those that wait already. Raises ClientError if it cannot run."""
@@ -106,14 +106,16 @@ class Leading:
             self._reads.check_partition(partition, job.quorum)
         if job.is_write:
             self._writes.check_partition(partition, job.quorum)
-        lane = self._lanes.get(partition)
-        if lane is None:
-            lane = self._lanes[partition] = Lane()
+        lane = self._lanes[partition]
         if len(lane.waiting) >= WAITING_MAX:
             raise OverloadedError("too many commands wait for this key; nothing was done")
         lane.waiting.append(job)
-        if lane.group is None:
-            self._ready[partition] = lane
+        self._ask_soon(lane)
+
+    def _ask_soon(self, lane: Lane) -> None:
+        if lane.waiting and lane.group is None and not lane.is_ready:
+            lane.is_ready = True
+            self._ready.append(lane)
 
     def run_now(self, run: Run, words: list[bytes], key: bytes, *, is_write: bool, resp: int) -> bytes | None:
         """Run a command on one key at once, if its reply needs no other node. Returns None if it does. Raises a ClientError.
@@ -123,7 +125,7 @@ class Leading:
         keyspace = self.keyspace
         partition = keyspace.partition(key)
         route = self._reads.routes[partition]
-        if not route.instant_read or partition in self._lanes or (keyspace.is_followed and self.waits.concern(key)):
+        if not route.instant_read or not self._lanes[partition].is_idle() or (keyspace.is_followed and self.waits.concern(key)):
             return None
         if is_write:
             if self.leaders[partition] != self._me or not self._writes.is_instant(route):
@@ -156,19 +158,18 @@ class Leading:
         for job in jobs:
             by_partition.setdefault(job.partition, []).append(job)
         for partition, resumed in by_partition.items():
-            lane = self._lanes.setdefault(partition, Lane())
+            lane = self._lanes[partition]
             lane.waiting[:0] = resumed
-            if lane.group is None:
-                self._ready[partition] = lane
+            self._ask_soon(lane)
 
     def ask(self) -> bool:
         """Ask the replicas about the commands that have arrived. Returns whether there were any."""
         if not self._ready or self.is_resting():
             return False
-        ready, self._ready = self._ready, {}
-        shared: dict[Any, dict[int, Lane]] = {}
-        for partition, lane in ready.items():
-            shared.setdefault(self._sharing_key(partition, lane), {})[partition] = lane
+        ready, self._ready = self._ready, []
+        shared: dict[Any, list[Lane]] = {}
+        for lane in ready:
+            shared.setdefault(self._sharing_key(lane), []).append(lane)
         for key, lanes in shared.items():
             group = Group(lanes, key[1], routes=self._reads.routes, doubtful=self._writes.doubtful, publish=self.publish)
             scripts = [job.script for job in group.jobs if job.script]
@@ -178,18 +179,20 @@ class Leading:
                 self._load(group)
         return True
 
-    def _sharing_key(self, partition: int, lane: Lane) -> tuple[Any, Quorums | None, bool]:
+    def _sharing_key(self, lane: Lane) -> tuple[Any, Quorums | None, bool]:
         """Return a key that partitions have in common if their commands can share a group. It has the quorum that is enough for each.
 
         Commands that only read do not wait for the writes of others, and nobody waits for the disk or a script of others.
         """
-        jobs, route = lane.waiting, self._reads.routes[partition]
-        is_alone = lane.is_alone or not self._store.resident or bool(self._parking.keys)
-        lane.is_alone = is_write = False
+        jobs, route = lane.waiting, self._reads.routes[lane.partition]
+        is_alone = lane.is_alone or not self._store.resident or len(self._parking.keys) > 0
+        lane.is_alone = is_write = has_quorum = False
         for job in jobs:
             is_write = is_write or job.is_write
-            is_alone = is_alone or job.is_blind or bool(job.script)
-        return partition if is_alone else route, strictest({job.quorum for job in jobs}, route.quorum), is_write
+            is_alone = is_alone or job.is_blind or len(job.script) > 0
+            has_quorum = has_quorum or job.quorum is not None
+        quorum = strictest({job.quorum for job in jobs}, route.quorum) if has_quorum else None
+        return lane.partition if is_alone else route, quorum, is_write
 
     def is_resting(self) -> bool:
         """Return whether commands wait for the next turn, because scripts have taken too much of this one."""
@@ -233,7 +236,7 @@ class Leading:
             # They may go to different replicas now.
             self._ask_alone(group)
             return
-        partition = next(iter(group.lanes))
+        partition = group.lanes[0].partition
         keyspace, now, route = self.keyspace, self._turn.now, self._reads.routes[partition]
         if not route.local_write:
             # Nobody would remove what this node took in now.
@@ -269,7 +272,7 @@ class Leading:
             group.jobs = [job for job in dict.fromkeys(group.jobs + served) if job.reply]
             self.waits.end_run()
         pairs = keyspace.take()
-        before = list(dict.fromkeys([lane.last for lane in group.lanes.values() if lane.last is not None and lane.last.open]))
+        before = list(dict.fromkeys([lane.last for lane in group.lanes if lane.last is not None and lane.last.open]))
         if pairs:
             batch = self._writes.lead(group, pairs, group.quorum, after=before)
             for job in group.jobs:
@@ -277,7 +280,7 @@ class Leading:
             if batch.instant:
                 group.written()
             else:
-                for lane in group.lanes.values():
+                for lane in group.lanes:
                     lane.last = batch
         elif before:
             group.wait_for(before)
@@ -405,16 +408,13 @@ class Leading:
 
     def _ask_alone(self, group: Group) -> None:
         """Ask again for each partition alone, because a command has to wait or fails, which must not harm those on other partitions."""
-        for lane in group.lanes.values():
+        for lane in group.lanes:
             lane.is_alone = True
         self.resume(group.jobs)
         self._go_on(group)
 
     def _go_on(self, group: Group) -> None:
         """Let the commands ask that have arrived since the last question."""
-        for partition, lane in group.lanes.items():
+        for lane in group.lanes:
             lane.group = None
-            if lane.waiting:
-                self._ready[partition] = lane
-            elif lane.last is None or not lane.last.open:
-                del self._lanes[partition]
+            self._ask_soon(lane)

@@ -362,9 +362,9 @@ class Reads:
             if self._accounts.end_reads(batch.asked_at, count - held):
                 self._accounts.report_reads(batch.asked_at, zip(batch.keys, batch.cells, batch.conns, strict=True))
         last: Waiter | None = None
-        record: bytes
-        for index, (record, cell, conn) in enumerate(zip(batch.best, batch.cells, batch.conns, strict=True)):
-            if cell.__class__ is int:
+        for index, record in enumerate(batch.best):
+            cell, conn = batch.cells[index], batch.conns[index]
+            if isinstance(cell, int):
                 conn.receive(cell, record)
                 continue
             if record and record[16] == VALUE:

@@ -232,7 +232,7 @@ class Replica:
         partitions = self._partitions(keys)
         if self.rebuilding:
             self._refuse(peer, sequence, "rebuilding: keys that are missing here may exist")
-        elif not stand_in and not all(map(self.holds.__getitem__, partitions)):
+        elif not stand_in and not all(self.holds[partition] for partition in partitions):
             self._refuse(peer, sequence, NOT_HELD)
         elif self._store.resident and not self._parking.keys:
             self._answer(peer, sequence, partitions, keys, identities=identities)
@@ -244,11 +244,11 @@ class Replica:
     def _answer(self, peer: NodeId, sequence: int, partitions: list[int], keys: list[bytes], *, identities: list[bytes] | None) -> None:
         records = self._store.get_many(partitions, keys)
         if identities is not None:
-            store = self._store
-            records = [
-                frames.SAME if identity(record) == theirs else record if store.elements.is_divided(key) else store.get_whole(key)
-                for key, record, theirs in zip(keys, records, identities, strict=True)
-            ]
+            for index, key in enumerate(keys):
+                if identity(records[index]) == identities[index]:
+                    records[index] = frames.SAME
+                elif not self._store.elements.is_divided(key):
+                    records[index] = self._store.get_whole(key)
         size = sum(map(len, records))
         if size <= LONG_BYTES or self._may_answer(peer, sequence, records, size):
             self._turn.post(peer, frames.RECORDS, sequence, _encode(records))

@@ -20,6 +20,7 @@ from respkv.errors import BusyScriptError, ClientError, NotBusyError, NotReadyEr
 from respkv.ids import NodeId
 from respkv.resp.writer import OK, ONE, ZERO
 from respkv.scripting.machine import Caller, Library, Machine, Script
+from respkv.storage.elements import Elements
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Result, Step, Steps
 from respkv.transport.turn import Turn
@@ -101,8 +102,8 @@ class Scripts:
         """Returns the partition of a key. Set by the owner."""
         self.receivers: Callable[[int, bytes], int]
         """Returns how many clients receive a message to a channel of this kind. Set by the owner."""
-        self.is_large: Callable[[bytes], bool] = lambda _: False
-        """Returns whether a key holds a large collection. Set by the owner."""
+        self.elements = Elements(lambda _key, _packed: None)
+        """The open collections of the node, to tell which are large. Set by the owner."""
         self.check_room: Callable[[Any, list[bytes]], None]
         """See `Leading.check_room`. Set by the owner."""
         self.caller = b""
@@ -152,6 +153,10 @@ class Scripts:
 
     def _log(self, level: int, text: bytes) -> None:
         self._turn.events.append((LEVELS[level], text.decode("utf-8", "replace")))
+
+    def may_move(self, keys: list[bytes]) -> bool:
+        """Return whether a script can run beside the node. Copying a large collection would stop the node for longer than the script."""
+        return self.may_restart and not any(self.elements.is_divided(key) for key in keys)
 
     # --- time
 

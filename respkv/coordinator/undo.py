@@ -55,7 +55,7 @@ class Undo:
             return
         store, opened = self._store, None
         record = store.held(partition, key)
-        if is_collection(record) and store.packed(record) is None:
+        if is_collection(record) and not store.is_packed(record):
             collection = store.open(partition, key)
             opened = collection, collection.mark()
         self._kept[key] = _Kept(record, opened, self._collections.get(key))

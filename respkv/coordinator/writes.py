@@ -32,7 +32,7 @@ from respkv.transport import frames
 from respkv.transport.bounds import LONG_BYTES, SECTION_BYTES_MAX
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
-from respkv.versions.records import pack_stamp, string_tail
+from respkv.versions.records import stamped, string_tail
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -101,7 +101,7 @@ class Writes:
             batch = self._open(route, None)
         clock = self._clock
         clock.last += 1
-        record = pack_stamp(clock.last) + self._tail + value
+        record = stamped(clock.last, self._tail) + value
         if route.local_write:
             self._store.merge(partition, key, record)
         items = batch.items
@@ -212,7 +212,7 @@ class Writes:
         else:
             batch = route.write_batches.get(chosen) or self._open(route, chosen)
         items = batch.items
-        batch.operation_places.update(range(len(items), len(items) + len(pairs), 2))
+        batch.operation_places.append(range(len(items), len(items) + len(pairs), 2))
         items += pairs
         self._grow(batch, size)
         return batch

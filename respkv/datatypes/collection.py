@@ -46,6 +46,8 @@ from respkv.versions.records import (
     is_identity,
     pack_stamp,
     siblings_in,
+    stamp_at,
+    stamped,
 )
 
 Fields = tuple[Context, bytes, dict[tuple[int, bytes], list[bytes]], bytes, int, bool]
@@ -105,12 +107,9 @@ class Collection:
 
     def kind(self) -> int:
         """Return the type that clients see, or 0 if it has no elements."""
-        if len(self.parts) == 1:
-            for kind, part in self.parts.items():
-                return kind if part.cells else 0
         for kind in ORDER:
-            part_or_none = self.parts.get(kind)
-            if part_or_none is not None and part_or_none.cells:
+            part = self.parts.get(kind)
+            if part is not None and part.cells:
                 return kind
         return 0
 
@@ -127,7 +126,7 @@ class Collection:
 
     def begin(self, version: bytes) -> None:
         """Begin a change. Its version has to be later than all that this copy has seen."""
-        actor, stamp = version[8:], int.from_bytes(version[:8], "big")
+        actor, stamp = version[8:], stamp_at(version, 0)
         if self._changing == actor:
             self.context.intervals[actor][-1] = stamp
             return
@@ -137,11 +136,14 @@ class Collection:
     def part(self, kind: int, version: bytes) -> Part:
         """Begin a change, and return the elements of one type to change them."""
         self.begin(version)
-        part = self.parts.get(kind)
-        if part is None:
-            part = self.parts[kind] = new_part(kind)
+        part = self._part_of(kind)
         part.version, part.context = version, self.context
         return part
+
+    def _part_of(self, kind: int) -> Part:
+        if kind not in self.parts:
+            self.parts[kind] = new_part(kind)
+        return self.parts[kind]
 
     def again(self, kind: int, actor: bytes, *, stamp: int) -> Part | None:
         """Do the same for a further change since the last delta. Returns None if there is more to check."""
@@ -151,7 +153,7 @@ class Collection:
         if self.expiry != NO_EXPIRY and self.expiry[24:] not in NEVER:
             return None
         self.context.intervals[actor][-1] = stamp
-        part.version, part.context = pack_stamp(stamp) + actor, self.context
+        part.version, part.context = stamped(stamp, actor), self.context
         return part
 
     def clear(self, version: bytes) -> None:
@@ -186,9 +188,9 @@ class Collection:
         self._keep_touched()
         self.parts, string, fields, (deltas_count, replaced_count, self._told) = mark
         self.context, self.expiry, self.gone, self._changing, self._after, self._is_cleared = fields
-        for part, cells in reversed(self._replaced[replaced_count:]):
-            for name, change in cells.items():
-                part.replace(name, change[0])
+        for part, changes in reversed(self._replaced[replaced_count:]):
+            for place in range(len(changes) - 3, -1, -3):
+                part.replace(changes[place], changes[place + 1])
         if string is not None:
             # SET has merged a plain record into this part, which touches nothing.
             self.parts[STRING].replace(b"", string)
@@ -200,7 +202,7 @@ class Collection:
         for part in self.parts.values():
             if part.touched:
                 self._replaced.append((part, part.touched))
-                part.touched = {}
+                part.touched = []
 
     def _end_change(self) -> None:
         actor = self._changing
@@ -241,33 +243,44 @@ class Collection:
         if other.context.is_within(self.context):
             self._drop_old_expiry()
             return
-        is_news = other.context.is_news_for(self.context)
-        if not is_news:
+        if not other.context.is_news_for(self.context):
             self._drop_removed(other)
-        is_next = is_news and not self.gone
         for place, versions in other.gone.items():
-            if not (is_next and place[0] in other.parts and place[1] in other.parts[place[0]].cells):
-                self._remove(place, versions)
+            self._remove(place, versions)
         for kind, theirs in other.parts.items():
-            part = self.parts.get(kind)
-            if part is None:
-                part = self.parts[kind] = new_part(kind)
+            part = self._part_of(kind)
             for name, cell in theirs.cells.items():
-                place = kind, name
-                if not (is_next and self._replace(part, place, cell, other.gone.get(place, []))) and (mine := part.cells.get(name)) != cell:
-                    part.replace(name, self._with(mine, cell, place))
+                if (mine := part.cells.get(name)) != cell:
+                    part.replace(name, self._with(mine, cell, (kind, name)))
         self.context.add(other.context)
         self._drop_empty()
         self._drop_old_expiry()
 
-    def _replace(self, part: Part, place: tuple[int, bytes], cell: Cell, removed: list[bytes]) -> bool:
-        """Take a cell of the next delta if it is new, or replaces what this copy has. Returns False if the cells have to be merged."""
-        mine = part.replace(place[1], cell)
-        if not removed if mine is None else isinstance(mine, bytes) and removed == [mine[:VERSION_BYTES]]:
-            return True
-        part.replace(place[1], mine)
-        self._remove(place, removed)
-        return False
+    def merge_record(self, record: bytes) -> None:
+        """Do the same with a record of any form. Usually it is the next delta of the leader, which needs no collection of its own."""
+        self._end_change()
+        is_delta = record[16] == COLLECTION and record[18:68] == NO_FLOOR + self.expiry + ONE_INTERVAL
+        seen = self.context.intervals.get(record[68:76]) if is_delta and not self.gone else None
+        if seen is None or seen[-1] != stamp_at(record, 76):
+            self.merge(open_record(record, is_divisible=False))
+            return
+        changed, gone = take_body(record)
+        for kind, name, version in gone:
+            # Nearly always the removed entry is all that the cell has. Then its name is looked up only once.
+            part, cell = self._part_of(kind), changed[kind].get(name) if kind in changed else None
+            mine = part.replace(name, cell)
+            if not (isinstance(mine, bytes) and mine.startswith(version)):
+                part.replace(name, mine)
+                self._remove((kind, name), [version])
+            elif cell is not None:
+                del changed[kind][name]
+        for kind, cells in changed.items():
+            part = self._part_of(kind)
+            for name, cell in cells.items():
+                if (mine := part.replace(name, cell)) is not None or self.gone:
+                    part.replace(name, self._with(mine, cell, (kind, name)))
+        seen[-1] = stamp_at(record, 84)
+        self._drop_empty()
 
     def had_expired_before(self, other: Collection) -> bool:
         """Return whether a leader that did not know of this expiry has written the other copy after it. Then only that copy counts."""
@@ -317,6 +330,8 @@ class Collection:
 
     def _with(self, mine: Cell | None, theirs: Cell, place: tuple[int, bytes]) -> Cell | None:
         """Return a cell with the entries of another copy that this one has not seen."""
+        if mine is None and isinstance(theirs, bytes) and not self.gone:
+            return None if self.context.has_seen(theirs[:VERSION_BYTES]) else theirs
         values, totals = entries_of(mine)
         held = versions_in(mine) if mine is not None else []
         gone = self.gone.get(place, [])
@@ -468,7 +483,7 @@ def merge(left: bytes, right: bytes) -> bytes:
         # Answers to a read. A string that was written over the collection is later.
         return max(left, right)
     merged = open_record(left)
-    merged.merge(open_record(right, is_divisible=False))
+    merged.merge_record(right)
     return merged.pack()
 
 

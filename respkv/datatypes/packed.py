@@ -9,11 +9,12 @@ from __future__ import annotations
 from typing import Any, Final
 
 import msgspec
+from librt.strings import read_u64_be
 
 from respkv.datatypes.cells import NO_VERSION, TOTAL_HEADER_BYTES, decode, entries_of, joined, take_body, value_of, versions_in, without
 from respkv.datatypes.context import ONE_INTERVAL
 from respkv.datatypes.parts import COLLECTION_FORMS, first_kind
-from respkv.resp.numbers import end_of_number, read_integer
+from respkv.resp.numbers import digits, end_of_number, read_integer
 from respkv.versions.records import (
     COLLECTION,
     COLLECTION_FORM,
@@ -23,6 +24,8 @@ from respkv.versions.records import (
     STRING,
     VALUE,
     VERSION_BYTES,
+    have_same,
+    intervals_count,
     pack_stamp,
     stamp_at,
 )
@@ -30,6 +33,7 @@ from respkv.versions.records import (
 _FORM: Final = bytes((COLLECTION, STRING))
 _STRING_CELL: Final = b"\x92\x81s\x81\xc4\x00\x92"
 """How the elements of an incremented string begin in MessagePack. They are ({STRING: {b"": [values, totals]}}, versions removed early)."""
+_STRING_CELL_NUMBER: Final = int.from_bytes(_STRING_CELL)
 ALIKE: Final = 2
 _NONE: Final = b"\x90"
 _END: Final = 0x90
@@ -57,9 +61,13 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 def value_in(elements: bytes) -> bytes:
     """Return the value of a string, given the elements of its collection."""
     at = _find_total(elements)
-    if at and elements[at + 24 : at + 40] == (elements[10:26] if at > _TOTAL_AT else NO_VERSION):
+    if at and (_have_version(elements, at + 24, elements, 10) if at > _TOTAL_AT else _have_version(elements, at + 24, NO_VERSION, 0)):
         return elements[end_of_number(elements, at + TOTAL_HEADER_BYTES, _BLANK) + 1 : -1]
     return value_of(decode(elements)[0][STRING][b""])
+
+
+def _have_version(one: bytes, place: int, other: bytes, other_place: int) -> bool:
+    return have_same(one, place, other, other_place) and have_same(one, place + 8, other, other_place + 8)
 
 
 def _find_total(packed: bytes, start: int = 0) -> int:
@@ -68,7 +76,7 @@ def _find_total(packed: bytes, start: int = 0) -> int:
     Its elements begin at `start`.
     """
     at = start + 7
-    if packed[start:at] != _STRING_CELL or len(packed) < start + _TOTAL_AT:
+    if len(packed) < start + _TOTAL_AT or read_u64_be(packed, start) >> 8 != _STRING_CELL_NUMBER:
         return 0
     if packed[at] == 0x91 and packed[at + 1] == 0xC4:
         at += 3 + packed[at + 2]
@@ -86,9 +94,9 @@ def incremented(record: bytes, elements: bytes, version: bytes, *, amount: int, 
 
     `elements` are those of the record, which has not expired. `floor` is that of a key that does not exist.
     """
-    actor, stamp = version[8:], version[:8]
     if record and record[16] == COLLECTION:
         return _incremented_again(record, elements, version, amount=amount, result=result)
+    actor, stamp = version[8:], version[:8]
     began = pack_stamp(stamp_at(version, 0) - 1)
     values, added_to = _NONE, stamp + NO_VERSION
     if record:
@@ -97,7 +105,7 @@ def incremented(record: bytes, elements: bytes, version: bytes, *, amount: int, 
         floor = record[:VERSION_BYTES]
         values = b"%b%b%b%b" % (_ONE_ENTRY, _BYTES[len(record) - 2], floor, record[HEADER_BYTES:])
         added_to = stamp + floor
-    total = b"%b%b%d %d" % (version, added_to, amount, result)
+    total = b"%b%b%b %b" % (version, added_to, digits(amount), digits(result))
     seen = b"%b%b%b%b%b" % (NO_EXPIRY, ONE_INTERVAL, actor, began, stamp)
     totals = b"%b%b%b" % (_ONE_ENTRY, _BYTES[len(total)], total)
     return b"%b%b%b%b%b%b%b%b" % (version, _FORM, floor, seen, _STRING_CELL, values, totals, _NONE)
@@ -105,20 +113,19 @@ def incremented(record: bytes, elements: bytes, version: bytes, *, amount: int, 
 
 def _incremented_again(record: bytes, elements: bytes, version: bytes, *, amount: int, result: int) -> bytes | None:
     """Do the same with a string that was incremented before."""
-    actor, stamp = version[8:], version[:8]
-    at = _find_total(elements)
-    if not at or record[66:68] != ONE_INTERVAL or record[68:76] != actor or elements[at + 8 : at + 16] != actor:
+    stamp, at = version[:8], _find_total(elements)
+    if not at or intervals_count(record) != 1 or not have_same(record, 68, version, 8) or not have_same(elements, at + 8, version, 8):
         return None
-    if at > _TOTAL_AT and elements[at + 16 : at + 24] <= elements[10:18]:
+    if at > _TOTAL_AT and stamp_at(elements, at + 16) <= stamp_at(elements, 10):
         return None
     first = at + TOTAL_HEADER_BYTES
     try:
         amount += read_integer(elements[first : end_of_number(elements, first, _BLANK)])
     except ValueError:
         return None
-    total = text = b"%d" % result
+    total = text = digits(result)
     if amount != result:
-        total = b"%d" % amount
+        total = digits(amount)
     size, added_to = _BYTES[TOTAL_HEADER_BYTES + len(total) + 1 + len(text)], elements[at + VERSION_BYTES : first]
     return b"%b%b%b%b%b%b%b%b %b%b" % (version, record[16:84], stamp, elements[: at - 1], size, version, added_to, total, text, _NONE)
 
@@ -131,13 +138,12 @@ def is_counter(record: bytes) -> bool:
     first = at + TOTAL_HEADER_BYTES
     if not at or first >= len(record) or record[-1] != _END:
         return False
-    version, began, last = record[:VERSION_BYTES], record[76:84], record[84:92]
     if (
-        record[at : at + VERSION_BYTES] != version
-        or last + record[68:76] != version
-        or not record[18:26] <= began < last
-        or record[34:50] > version
-        or (at > _ELEMENTS_AT + _TOTAL_AT and record[102:118] != record[18:34])
+        not _have_version(record, at, record, 0)
+        or not (have_same(record, 84, record, 0) and have_same(record, 68, record, 8))
+        or not stamp_at(record, 18) <= stamp_at(record, 76) < stamp_at(record, 84)
+        or (stamp_at(record, 34) >= stamp_at(record, 0) and record[34:50] > record[:VERSION_BYTES])
+        or (at > _ELEMENTS_AT + _TOTAL_AT and not _have_version(record, 102, record, 18))
     ):
         return False
     first += record[first] == _MINUS
@@ -149,7 +155,7 @@ def is_counter(record: bytes) -> bool:
 
 def expiring(record: bytes, version: bytes, at_ms: int) -> bytes | None:
     """Change when a packed collection expires. Returns its new record, or None if `Collection` has to do it."""
-    if record[66:68] != ONE_INTERVAL or record[68:76] != version[8:]:
+    if intervals_count(record) != 1 or not have_same(record, 68, version, 8):
         return None
     stamp = version[:8]
     return b"%b%b%b%b%b%b%b%b" % (version, record[16:34], version, stamp, pack_stamp(at_ms), record[66:84], stamp, record[92:])
@@ -169,7 +175,7 @@ def replaces(record: bytes, newer: bytes, *, floor: bytes = NO_FLOOR) -> int:
         return 0
     if not record:
         return newer[18:34] == floor
-    if record[84:92] >= newer[84:92]:
+    if len(record) < _ELEMENTS_AT or stamp_at(record, 84) >= stamp_at(newer, 84):
         return 0
     if record[16:84] == newer[16:84]:
         return ALIKE

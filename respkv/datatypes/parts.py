@@ -21,7 +21,7 @@ from respkv.datatypes.context import Context
 from respkv.datatypes.entry_ids import FIRST_ID, NO_ID
 from respkv.datatypes.ranking import Ranking, ranked_as
 from respkv.datatypes.sections import Cells
-from respkv.versions.records import COLLECTION, HASH, LIST, ORDERED, SET, SORTED_SET, STREAM, STRING, VERSION_BYTES, stamp_at
+from respkv.versions.records import COLLECTION, HASH, LIST, ORDERED, SET, SORTED_SET, STREAM, STRING, VERSION_BYTES, have_same, stamp_at
 
 ORDER: Final = (LIST, SET, SORTED_SET, HASH, STREAM, STRING)
 """If a key holds several types after a cut, clients see the first of them."""
@@ -45,8 +45,8 @@ _STATE: Final = struct.Struct(">16s16sQ")
 STATE_BYTES: Final = _STATE.size
 
 
-Changes = dict[bytes, list[Cell | None]]
-"""Name -> [what the cell was before the first change, what it is after the last one]."""
+Changes = list[Any]
+"""[name, old cell, new cell, name, ...] in the order of the changes. None stands for no cell."""
 
 
 class Part:
@@ -56,7 +56,7 @@ class Part:
 
     def __init__(self, cells: Cells) -> None:
         self.cells = cells
-        self.touched: Changes = {}
+        self.touched: Changes = []
         """What the leader has changed since the last delta."""
         self.version = b""
         """The version of the present change."""
@@ -117,15 +117,13 @@ class Part:
         return old
 
     def note(self, name: bytes, old: Cell | None, cell: Cell | None) -> None:
-        noted = self.touched.get(name)
-        if noted is None:
-            self.touched[name] = [old, cell]
-        else:
-            noted[1] = cell
+        self.touched.append(name)
+        self.touched.append(old)
+        self.touched.append(cell)
 
     def put(self, name: bytes, value: bytes) -> bool:
         """Write an element. Returns whether it is new."""
-        return self.change(name, self.version + value) is None
+        return self.change(name, self.version + value if len(value) else self.version) is None
 
     def add(self, name: bytes, amount: bytes, result: bytes) -> None:
         """Add an amount to a number, which gives `result`."""
@@ -418,30 +416,30 @@ def new_part(kind: int, cells: Cells | None = None) -> Part:
 
 def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list[tuple[int, bytes, bytes]]]:
     """Return what was written to the cells of one type, and (type, name, version) of each entry that was removed."""
-    changes = touched[0]
-    if len(touched) > 1:
-        changes = {}
-        for each in touched:
-            for name, change in each.items():
-                changes[name] = [changes.get(name, change)[0], change[1]]
     changed: dict[bytes, Cell] = {}
+    firsts: list[Cell | None] = []
+    for changes in touched:
+        for place in range(0, len(changes), 3):
+            changed[changes[place]] = changes[place + 2]
+            if len(changed) > len(firsts):
+                firsts.append(changes[place + 1])
     gone: list[tuple[int, bytes, bytes]] = []
-    for name, change in changes.items():
-        old, cell = change[0], change[1]
-        if old is None:
-            if cell is not None:
-                changed[name] = cell
-            continue
-        if isinstance(old, bytes) and isinstance(cell, bytes) and old[:VERSION_BYTES] != cell[:VERSION_BYTES]:
+    removed: list[bytes] = []
+    for place, (name, cell) in enumerate(changed.items()):
+        old = firsts[place]
+        if cell is None:
+            removed.append(name)
+        if isinstance(old, bytes) and (cell is None or (isinstance(cell, bytes) and not have_same(old, 0, cell, 0))):
             gone.append((kind, name, old[:VERSION_BYTES]))
-            changed[name] = cell
-            continue
-        before = versions_in(old)
-        now = versions_in(cell) if cell is not None else []
-        gone += [(kind, name, version) for version in before if version not in now]
-        if cell is not None:
-            # The entries that stay are not part of this change.
-            changed[name] = without(cell, before)
+        elif old is not None:
+            before = versions_in(old)
+            now = versions_in(cell) if cell is not None else []
+            gone += [(kind, name, version) for version in before if version not in now]
+            if cell is not None:
+                # The entries that stay are not part of this change.
+                changed[name] = without(cell, before)
+    for name in removed:
+        del changed[name]
     return changed, gone
 
 

@@ -16,6 +16,7 @@ from itertools import islice
 from typing import Final
 
 import msgspec
+from librt.strings import read_u64_be
 from xxhash import xxh64_digest, xxh64_intdigest
 
 from respkv.datatypes.cells import Cell
@@ -29,7 +30,6 @@ GUESSED_CELL_BYTES: Final = 48
 """How many packed bytes it is assumed to have before it is packed for the first time."""
 SECTION_BYTES: Final = 200
 _digest: Final = xxh64_digest
-_place_in: Final = bisect_right
 """Compiled code finds constants without a dictionary."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -136,7 +136,19 @@ class Cells:
     def _index(self, name: bytes) -> int:
         if len(self._sections) == 1:
             return 0
-        return _place_in(self._starts, name if self._is_ordered else _digest(name)) - 1
+        starts, low, high = self._starts, 0, len(self._starts)
+        if self._is_ordered:
+            # Nearly all changes of lists and streams are at their ends.
+            return high - 1 if name >= starts[-1] else 0 if name < starts[1] else bisect_right(starts, name) - 1
+        # Compiled, this is faster than `bisect_right`, which compares objects.
+        place = read_u64_be(_digest(name), 0)
+        while high - low > 1:
+            middle = (low + high) >> 1
+            if read_u64_be(starts[middle], 0) <= place:
+                low = middle
+            else:
+                high = middle
+        return low
 
     def _own(self, index: int) -> Section:
         """Return a section to change it."""

@@ -30,7 +30,9 @@ from respkv.versions.records import (
     STRING,
     VERSION_BYTES,
     context_end,
+    have_same,
     is_identity,
+    stamp_at,
 )
 
 _is_amount: Final = re.compile(rb"[+-]?(?:[0-9.]+(?:[eE][+-]?[0-9]{1,5})?|[0.]+[eE][+-]?[0-9]+)").fullmatch
@@ -98,15 +100,17 @@ def _is_collection(record: bytes) -> bool:
 
 def _are_new_values(kind: int, cells: dict[bytes, Cell], record: bytes) -> bool:
     """Return whether each cell has a single value, written by the only actor of this record. Most deltas are like this."""
-    actor, values = record[68:76], [cell for cell in cells.values() if isinstance(cell, bytes)]
-    if len(values) < len(cells) or record[34:68] != _PLAIN_DELTA:
+    if record[34:68] != _PLAIN_DELTA:
         return False
-    for value in values:
-        if value[8:16] != actor or (kind == SET and len(value) > VERSION_BYTES):
+    after, last = stamp_at(record, 76), stamp_at(record, 84)
+    for cell in cells.values():
+        if not isinstance(cell, bytes) or len(cell) < VERSION_BYTES or (kind == SET and len(cell) > VERSION_BYTES):
             return False
-        if kind == SORTED_SET and not _are_scores(value[VERSION_BYTES:], count=1):
+        if not have_same(cell, 8, record, 68) or not after < stamp_at(cell, 0) <= last:
             return False
-    return record[76:84] < min(values)[:8] and max(values)[:VERSION_BYTES] <= record[:VERSION_BYTES]
+        if kind == SORTED_SET and not _are_scores(cell[VERSION_BYTES:], count=1):
+            return False
+    return True
 
 
 def _is_of_stream(name: bytes, value: bytes) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import traceback
+from typing import Final
 
 from respkv.commands.client import Client
 from respkv.commands.context import Context
@@ -14,9 +15,9 @@ from respkv.errors import ClientError
 from respkv.resp.replies import split_replies
 from respkv.resp.writer import INTERNAL_ERROR
 
-ERROR_CODES_MAX = 128
-SLOW_S = 0.1
-TRACEBACK_CHARACTERS_MAX = 1500
+ERROR_CODES_MAX: Final = 128
+SLOW_S: Final = 0.1
+TRACEBACK_CHARACTERS_MAX: Final = 1500
 
 
 class Accounting:
@@ -50,21 +51,25 @@ class Accounting:
                 note_slow_command(context, arguments, waiter if isinstance(waiter, Client) else None, ended.microseconds)
         self._record_latency("quorum-timeout" if ended.error else "command", ended.microseconds)
 
-    def ended(self, command: Command, calls: list[list[bytes]], reply: bytes, *, client: Client | None, microseconds: int) -> None:
-        """Record calls of a command that had to wait for other nodes or for the disk."""
-        context, statistics, count = self._context, command.statistics, len(calls)
+    def ended(
+        self, command: Command, words: list[bytes], reply: bytes, *, joined: list[list[bytes]], client: Client | None, microseconds: int
+    ) -> None:
+        """Record calls of a command that had to wait for other nodes or for the disk. `joined` is that of their job."""
+        context, statistics, count = self._context, command.statistics, max(len(joined), 1)
         statistics.calls += count
         statistics.latencies.record(microseconds, count)
         if command is self._get:
             context.statistics.get_operations_total += 1
-        if reply[:1] == b"-" or (count > 1 and b"\r\n-" in reply):
+        if reply.startswith(b"-") or (count > 1 and b"\r\n-" in reply):
             errors = [each for each in split_replies(reply) if each[:1] == b"-"]
             statistics.failed += len(errors)
             for error in errors:
                 self._count_error(error)
         if 0 <= context.settings.slowlog_log_slower_than <= microseconds:
-            for words in calls:
-                self._note_slow(words, client, microseconds)
+            for place in range(count):
+                if not self._takes_slow(microseconds):
+                    break
+                note_slow_command(context, words[:2] + joined[place] if joined else words, client, microseconds)
         self._record_latency("command", microseconds)
 
     def script_ended(self, arguments: list[bytes], client: Client) -> None:
@@ -76,18 +81,19 @@ class Accounting:
                 note_slow_command(context, arguments, client, microseconds)
             self._record_latency("command", microseconds)
 
-    def _note_slow(self, words: list[bytes], client: Client | None, microseconds: int) -> None:
-        """Add a command to the slow log if it is among the first of a tenth of a second, or slower than those.
+    def _takes_slow(self, microseconds: int) -> bool:
+        """Return whether the slow log takes a command: it is among the first of a tenth of a second, or slower than those.
 
         While a node is overloaded, every command is slow.
         """
         now = self._context.turn.now
         if now >= self._slow_until:
             self._slow_until, self._slow_left, self._slowest_us = now + SLOW_S, ENDED_SHOWN_MAX, 0
-        if self._slow_left > 0 or microseconds > self._slowest_us:
-            self._slow_left -= 1
-            self._slowest_us = max(self._slowest_us, microseconds)
-            note_slow_command(self._context, words, client, microseconds)
+        if self._slow_left <= 0 and microseconds <= self._slowest_us:
+            return False
+        self._slow_left -= 1
+        self._slowest_us = max(self._slowest_us, microseconds)
+        return True
 
     def _record_latency(self, event: str, microseconds: int) -> None:
         context = self._context

@@ -12,6 +12,7 @@ from respkv.commands.nested import TAKES_LONG
 from respkv.commands.scripting import with_rights
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, Cell
+from respkv.coordinator.jobs import NO_ITEMS
 from respkv.errors import ClientError, OverloadedError
 from respkv.node.accounting import Accounting
 from respkv.node.forwarding import CommandJob, Forwarding
@@ -173,13 +174,16 @@ class _Waiting:
             request = Request(context, self._words, client=session.subject, resp=session.resp, quorum=quorum)
             context.operations.start(run_beside(request, command, reply), on_done=self.end, quorum=quorum, client=session.subject)
         else:
-            self.end_calls([self._words], reply)
+            self.end_calls(NO_ITEMS, reply)
 
-    def end_calls(self, calls: list[list[bytes]], reply: bytes) -> None:
+    def end_calls(self, joined: list[list[bytes]], reply: bytes) -> None:
+        """Do the same for the calls of a job (see `Job.joined`)."""
         dispatcher, command = self._dispatcher, self._command
         # A command that waits for an element is not slow.
         took_s = 0.0 if command.blocks else dispatcher.context.turn.now - self._started
-        dispatcher.accounting.ended(command, calls, reply, client=self.session.subject, microseconds=int(took_s * 1_000_000))
+        dispatcher.accounting.ended(
+            command, self._words, reply, joined=joined, client=self.session.subject, microseconds=int(took_s * 1_000_000)
+        )
         self.cell[0] = b"" if self._silent else reply
         self.session.drain()
 
@@ -222,7 +226,7 @@ class ClientJob(CommandJob):
     def finish(self) -> None:
         self.tell_client()
         if self.joined:
-            self.waiting.end_calls(self.calls(), self.reply)
+            self.waiting.end_calls(self.joined, self.reply)
         else:
             self.waiting.end(self.reply)
 

@@ -129,7 +129,8 @@ class Forwarding:
         body = _encode([(job.words, job.joined, job.resp, job.quorum, job.seen, job.hops_count + 1) for job in jobs])
         # Commands that have waited for a leader do not get their whole time once more.
         now, unit_s = self._turn.now, self._coordinator.request_timeout_s
-        timeout_s = min(PASSED_ON_TIMEOUTS * unit_s, min(job.held_since or now for job in jobs) + ANSWER_TIMEOUTS * unit_s - now)
+        held_since = min([job.held_since for job in jobs if job.held_since], default=now)
+        timeout_s = min(PASSED_ON_TIMEOUTS * unit_s, held_since + ANSWER_TIMEOUTS * unit_s - now)
         waiting: list[Job | None] = [*jobs]
         step = Ask([leader], CALL, body, timeout_s, _decode_answers)
         self._operations.calls.make(step, partial(self._answered, waiting), replies_count=len(jobs), wait_s=wait_s)

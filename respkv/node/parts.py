@@ -337,7 +337,7 @@ class Parts:
         self.scripts.check_caller = partial(check_in_script, self.context)
         self.scripts.ask_node = partial(answer_script, self.context)
         self.scripts.check_room = self.coordinator.leading.check_room
-        self.scripts.is_large = self.store.elements.is_divided
+        self.scripts.elements = self.store.elements
         self.scripts.monitors = self.context.monitors
         self.notifications.show_line = partial(show_line, self.context)
         self.scripts.peers = lambda: [node for node in self.cluster.live_peers() if node != self.me]

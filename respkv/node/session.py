@@ -26,7 +26,8 @@ from respkv.resp.writer import QUEUED
 if TYPE_CHECKING:
     from respkv.node.dispatch import ClientJob, Dispatcher
 
-SET, GET = COMMANDS["SET"], COMMANDS["GET"]
+SET: Final = COMMANDS["SET"]
+GET: Final = COMMANDS["GET"]
 RESUMED_AT_ONCE: Final = 64
 WINDOW_START: Final = 16
 IN_FLIGHT_MAX: Final = 256
@@ -130,9 +131,7 @@ class Session(Client):
         """Begin commands until one has to wait, and return how many have begun."""
         dispatcher, schedule = self._dispatcher, self._schedule
         coordinator, in_flight_max = dispatcher.coordinator, 0 if self._is_held or self._postponed else self._window
-        set_command, get_command = SET, GET
         out, pending, busy, table = self.out, self.pending, self.busy, TABLE
-        set_plain, get_plain, is_ready = coordinator.writes.set_plain, coordinator.reads.get_plain, coordinator.is_ready
         may_be_plain = dispatcher.runs_plain and not schedule.is_starting
         long_bytes_max = schedule.long_bytes_max()
         in_memory = coordinator.store.resident and not coordinator.parking.keys
@@ -146,11 +145,11 @@ class Session(Client):
             command = table.get(arguments[0])
             if len(pending) + self._joined_count >= in_flight_max:
                 break
-            if self.has_fast_path and may_be_plain and (command is set_command or command is get_command) and not self._barrier:
-                is_set = command is set_command
+            if self.has_fast_path and may_be_plain and (command is SET or command is GET) and not self._barrier:
+                is_set = command is SET
                 if (
                     len(arguments) == (3 if is_set else 2)
-                    and (in_memory or is_ready(arguments[1]))
+                    and (in_memory or coordinator.is_ready(arguments[1]))
                     and (last_wins or not policy.keeps_siblings(arguments[1]))
                 ):
                     key, user = arguments[1], BLIND_WRITES if is_set else READS
@@ -159,12 +158,12 @@ class Session(Client):
                     try:
                         if is_set:
                             sets += 1
-                            reply = set_plain(self, key, arguments[2])
+                            reply = coordinator.writes.set_plain(self, key, arguments[2])
                         elif coordinator.accounts.long_bytes > long_bytes_max and schedule.must_wait_for_room(self, key):
                             break
                         else:
                             gets += 1
-                            reply = get_plain(self, key)
+                            reply = coordinator.reads.get_plain(self, key)
                     except ClientError as error:
                         reply = dispatcher.accounting.failed(command, error)
                     if reply is not None:
@@ -204,7 +203,7 @@ class Session(Client):
                 return False
             key = arguments[3]
         dispatcher, reply = self._dispatcher, None
-        user = self.busy.get(key)
+        user = self.busy.get(key) if self.busy else None
         if user is not None and self._is_taken(key, dispatcher.coordinator.leader_of(key), is_write=is_write):
             return False
         try:

@@ -50,6 +50,11 @@ def plain_number(data: bytes) -> int:
     return number
 
 
+def digits(number: int) -> bytes:
+    """Return a number in decimal digits. Compiled, this is faster than formatting bytes."""
+    return str(number).encode()
+
+
 def read_integer(data: bytes) -> int:
     """Return the integer that this program has written. Raises ValueError if it is something else."""
     number = plain_number(data)

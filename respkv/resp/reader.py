@@ -5,7 +5,7 @@ Rule 2: memory is used for bytes that have arrived, never for a length that a he
 Rule 3: each byte of an argument is read a bounded number of times, even if the bytes arrive one by one.
 
 Small, complete commands are nearly all traffic and take the fast path in `pipeline`. The parser here handles the rest: inline and
-empty requests, long values, values that contain CRLF, incomplete commands and errors.
+empty requests, long values, incomplete commands and errors.
 
 It is stricter than Redis in four places: headers must end with CRLF (Redis accepts any byte instead of LF), the two bytes after a
 value must be CRLF (Redis skips them), and a NUL in a header, or the first byte of a TLS connection, is an error at once (Redis waits
@@ -20,14 +20,14 @@ from typing import Final
 from respkv.config.quoting import split_words
 from respkv.errors import NotAnIntegerError, ProtocolError
 from respkv.resp.numbers import parse_integer
-from respkv.resp.pipeline import COUNTS, CRLF, SIZE_LINES, SIZE_MAX, SIZES, is_dense, take_commands
+from respkv.resp.pipeline import ASTERISK, take_commands
 
+CRLF: Final = b"\r\n"
 _UNAUTHENTICATED_COUNT_MAX: Final = 10
 """The most arguments of a command before authentication."""
 _UNAUTHENTICATED_BULK_BYTES_MAX: Final = 16 * 1024
 """The longest argument before authentication."""
 _LINE_BYTES_MAX: Final = 64 * 1024
-_ASTERISK: Final = ord("*")
 _TLS_HANDSHAKE: Final = 0x16
 """The first byte of a TLS connection."""
 
@@ -44,13 +44,12 @@ class RequestReader:
 
     __slots__ = (
         "_arguments",
-        "_authenticated",
         "_bulk_bytes",
         "_command_bytes",
-        "_fast_bytes_max",
         "_held",
         "_missing",
         "arguments_max",
+        "authenticated",
         "awaits_authentication",
         "bulk_bytes_max",
         "error",
@@ -69,9 +68,8 @@ class RequestReader:
         """If true, run the commands, which may include AUTH, then call `feed(b"")`: what follows is too long without authentication."""
         self.pending_bytes = 0
         """The received bytes of an incomplete command. The caller limits them."""
-        self._authenticated = authenticated
-        self._fast_bytes_max = 0
-        """Chunks shorter than this take the fast path. 0 before authentication and within a command."""
+        self.authenticated = authenticated
+        """Whether the limits for authenticated clients apply."""
         self._held = bytearray()
         """Unparsed bytes: the beginning of a line or of a value."""
         self._arguments: list[bytes] = []
@@ -81,47 +79,9 @@ class RequestReader:
         """The number of arguments that the incomplete command still lacks, or 0 between commands."""
         self._bulk_bytes = -1
         """The length of the next value, or -1 if its header has not been parsed yet."""
-        self._update()
-
-    @property
-    def authenticated(self) -> bool:
-        """Whether the limits for authenticated clients apply."""
-        return self._authenticated
-
-    @authenticated.setter
-    def authenticated(self, value: bool) -> None:
-        self._authenticated = value
-        if self.error is None:
-            self._update()
 
     def feed(self, data: bytes) -> list[list[bytes]]:
         """Parse the next chunk. Returns the complete commands, each with at least one word."""
-        if len(data) >= self._fast_bytes_max:
-            return self._feed_any(data)
-        lines = data.split(CRLF)
-        # The most frequent chunk is a single SET or GET.
-        if len(lines) == 8:
-            count, size_0, name, size_1, key, size_2, value, rest = lines
-            if (
-                count == b"*3"
-                and SIZE_LINES[len(name)] == size_0
-                and SIZE_LINES[len(key)] == size_1
-                and SIZE_LINES[len(value)] == size_2
-                and not rest
-            ):
-                return [[name, key, value]]
-        elif len(lines) == 6:
-            count, size_0, name, size_1, key, rest = lines
-            if count == b"*2" and SIZE_LINES[len(name)] == size_0 and SIZE_LINES[len(key)] == size_1 and not rest:
-                return [[name, key]]
-        commands: list[list[bytes]] = []
-        rest = take_commands(lines, commands)
-        if rest:
-            self._parse(rest, commands, may_be_dense=False)
-        return commands
-
-    def _feed_any(self, data: bytes) -> list[list[bytes]]:
-        """Parse a long chunk, or one that continues a command."""
         commands: list[list[bytes]] = []
         if self.error is None:
             if self._held:
@@ -155,14 +115,14 @@ class RequestReader:
             self._parse(rest[2:], commands)
             return
         if not self.awaits_authentication and len(held) <= _LINE_BYTES_MAX:
-            line_end = CRLF if self._missing or held[0] == _ASTERISK else b"\n"
+            line_end = CRLF if self._missing or held[0] == ASTERISK else b"\n"
             if held.find(line_end, max(0, searched - 1)) < 0:
                 self.pending_bytes += len(data)
                 return
         self._held = bytearray()
         self._parse(bytes(held), commands)
 
-    def _parse(self, buffer: bytes, commands: list[list[bytes]], *, may_be_dense: bool = True) -> None:
+    def _parse(self, buffer: bytes, commands: list[list[bytes]]) -> None:
         """Parse all that is complete, and keep the rest."""
         position = 0
         self.awaits_authentication = False
@@ -172,14 +132,10 @@ class RequestReader:
                 position = self._read_arguments(buffer, position)
                 if not self._missing:
                     self._complete(commands)
-            elif buffer[position] != _ASTERISK:
+            elif buffer[position] != ASTERISK:
                 position = self._read_inline(buffer, position, commands)
-            elif may_be_dense and self._authenticated:
-                # Try this only once for each chunk, because it splits all that is left.
-                may_be_dense = False
-                if is_dense(buffer, position):
-                    position = len(buffer) - len(take_commands(buffer[position:].split(CRLF), commands))
-                continue
+            elif self.authenticated and (behind := take_commands(buffer, position, commands)) > position:
+                position = behind
             else:
                 position = self._read_count(buffer, position)
             if position == start or self.error is not None:
@@ -190,7 +146,7 @@ class RequestReader:
         elif self.error is None:
             if position < len(buffer):
                 self._held += memoryview(buffer)[position:]
-            self._update()
+            self.pending_bytes = self._command_bytes + len(buffer) - position
 
     def _read_count(self, buffer: bytes, position: int) -> int:
         """Parse a line like `*3`. Returns the position after it, or the same position if it is incomplete or wrong."""
@@ -199,14 +155,11 @@ class RequestReader:
             if len(buffer) - position > _LINE_BYTES_MAX:
                 self._fail("too big mbulk count string")
             return position
-        line = buffer[position:line_end]
-        count = COUNTS.get(line)
-        if count is None:
-            count = _number_after_type(line)
-            if count is None or count > self.arguments_max:
-                self._fail("invalid multibulk length")
-                return position
-        if count > _UNAUTHENTICATED_COUNT_MAX and not self._authenticated:
+        count = _number_after_type(buffer[position:line_end])
+        if count is None or count > self.arguments_max:
+            self._fail("invalid multibulk length")
+            return position
+        if count > _UNAUTHENTICATED_COUNT_MAX and not self.authenticated:
             self.awaits_authentication = True
             return position
         if count > 0:  # Like Redis, skip commands without arguments.
@@ -227,9 +180,7 @@ class RequestReader:
                     if received - position > _LINE_BYTES_MAX:
                         self._fail("too big bulk count string")
                     break
-                line = buffer[position:line_end]
-                known = SIZES.get(line)
-                size = self._strict_size(line) if known is None else known
+                size = self._strict_size(buffer[position:line_end])
                 if size < 0:
                     break
                 position = line_end + 2
@@ -258,7 +209,7 @@ class RequestReader:
         if size is None or not 0 <= size <= self.bulk_bytes_max:
             self._fail("invalid bulk length")
             return -1
-        if size > _UNAUTHENTICATED_BULK_BYTES_MAX and not self._authenticated:
+        if size > _UNAUTHENTICATED_BULK_BYTES_MAX and not self.authenticated:
             self.awaits_authentication = True
             return -1
         return size
@@ -295,13 +246,6 @@ class RequestReader:
         self._held = bytearray()
         self._arguments = []
         self.pending_bytes = 0
-        self._fast_bytes_max = 0
-
-    def _update(self) -> None:
-        """Count the pending bytes, and decide whether the next chunk may take the fast path."""
-        self.pending_bytes = self._command_bytes + len(self._held)
-        is_between_commands = not (self._held or self._missing)
-        self._fast_bytes_max = SIZE_MAX if is_between_commands and self._authenticated else 0
 
 
 def _number_after_type(line: bytes) -> int | None:

@@ -5,23 +5,28 @@ This does not decode them: a parser would reserve memory for any length that a h
 
 from __future__ import annotations
 
+from typing import Final
+
+from respkv.resp.numbers import plain_number
 from respkv.resp.writer import bulks
 
-_TEXTS = frozenset(b"+-")
-_NUMBERS = frozenset(b":(")
-_WORDS = frozenset(b",#_")
-_BLOBS = frozenset(b"$!=")
-_NULLABLE = frozenset(b"$*")
-_LISTS = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2}
+_TEXTS: Final = frozenset(b"+-")
+_NUMBERS: Final = frozenset(b":(")
+_WORDS: Final = frozenset(b",#_")
+_BLOBS: Final = frozenset(b"$!=")
+_NULLABLE: Final = frozenset(b"$*")
+_LISTS: Final = {ord("*"): 1, ord("~"): 1, ord(">"): 1, ord("%"): 2}
 """The number of replies for each unit of the length."""
-_DIGITS_MAX = 10
+_DIGITS_MAX: Final = 10
 
 
 def are_replies(data: bytes, *, count: int = 1) -> bool:
     """Return whether this is exactly so many complete replies of RESP2 or RESP3."""
-    if data[:1] == b":" and data[-2:] == b"\r\n":
+    if data.startswith(b":") and data.endswith(b"\r\n"):
         numbers = data[1:-2]
-        if numbers.isdigit() if count == 1 else numbers.count(b"\r\n:") == count - 1 and all(map(bytes.isdigit, numbers.split(b"\r\n:"))):
+        if count == 1 and plain_number(numbers) >= 0:
+            return True
+        if numbers.count(b"\r\n:") == count - 1 and all(map(bytes.isdigit, numbers.split(b"\r\n:"))):
             return True
     # Most long replies are arrays of strings without line ends. Packing their strings again takes a fifth of the time of the loop below.
     if count == 1 and data[:1] == b"*" and bulks(data.split(b"\r\n")[2::2]) == data:

@@ -20,7 +20,7 @@ from typing import Any, Final
 from lupa.lua51 import LuaError, LuaRuntime  # type: ignore[import-untyped]
 
 from respkv.errors import ClientError, as_text
-from respkv.resp.numbers import end_of_number, format_double, read_integer
+from respkv.resp.numbers import digits, end_of_number, format_double, read_integer
 from respkv.resp.writer import NULL_2, OK, bulk, bulks, integer
 from respkv.scripting.bytecode import without_tail_calls
 from respkv.scripting.shebang import FLAGS, library_name, script_flags
@@ -316,7 +316,7 @@ def _refuse(value: object, name: object, is_setting: bool) -> str:  # noqa: FBT0
 def _as_bytes(word: object) -> bytes:
     """Return a word of a command that is not a string."""
     if isinstance(word, int) and not isinstance(word, bool):
-        return b"%d" % word if -_EXACT_MAX < word < _EXACT_MAX else format_double(float(word))
+        return digits(word) if -_EXACT_MAX < word < _EXACT_MAX else format_double(float(word))
     if isinstance(word, float):
         return format_double(word)
     raise ClientError("Lua redis lib command arguments must be strings or integers")

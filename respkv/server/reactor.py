@@ -21,7 +21,7 @@ from respkv.server.peers import Peers
 from respkv.server.sockets import Sockets
 
 EVENTS_PER_TURN_MAX: Final = 512
-TASKS_WAIT_S: Final = 0.001
+TASKS_WAIT_S: Final = 0.005
 """The longest time for which a busy node does not let other tasks run. Results from the disk never wait."""
 
 
@@ -65,11 +65,12 @@ class Reactor:
                 await trio.lowlevel.checkpoint()
             if not events and not sockets.arrivals and (wake_at := sockets.node.wake_at()) > now:
                 # Under load, the next bytes arrive within microseconds, and waiting in trio costs as much as a turn. So the first
-                # millisecond is spent in `poll`, if no other task has work.
-                events = poll(TASKS_WAIT_S, EVENTS_PER_TURN_MAX) if is_quiet else []
+                # milliseconds are spent in `poll`, if no other task has work.
+                events = poll(min(wake_at - now, TASKS_WAIT_S), EVENTS_PER_TURN_MAX) if is_quiet else []
                 if not events:
-                    with trio.move_on_after(wake_at - now):
+                    with trio.move_on_after(max(wake_at - monotonic(), 0.0)):
                         await trio.lowlevel.wait_readable(sockets.epoll.fileno())
+                    self._shared_at = monotonic()
                     events = poll(0, EVENTS_PER_TURN_MAX)
                 ready_since = self._polled_at = monotonic()
             sockets.serve(events)

@@ -11,7 +11,7 @@ Rule 5: The dictionaries hold packed collections whole. Of an open one they hold
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import chain, islice
 from typing import Final
 
@@ -101,14 +101,14 @@ class Store:
     def held(self, partition: int, key: bytes) -> bytes:
         """What the dictionaries hold of a key. It has the elements of a collection unless that is open."""
         record = self.shards[partition].get(key, ABSENT)
-        return record if record >= self.floor else ABSENT
+        return ABSENT if len(self.floor) and record < self.floor else record
 
     def packed(self, record: bytes) -> bytes | None:
         """The elements of a collection, given what `held` returns. None if it is open, or has to be opened because of FLUSHALL."""
-        end = context_end(record)
-        if len(record) == end or (self.floor and floor_of(record) < flushed_floor(self.floor)):
-            return None
-        return record[end:]
+        return record[context_end(record) :] if self.is_packed(record) else None
+
+    def is_packed(self, record: bytes) -> bool:
+        return len(record) > context_end(record) and not (self.floor and floor_of(record) < flushed_floor(self.floor))
 
     def rows(self, partition: int, keys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
         """Those of some keys that are in memory and exist, each with what `held` returns."""
@@ -119,9 +119,9 @@ class Store:
         """Hold only these records, to read them. This store has a single partition."""
         self.shards = [records]
 
-    def get_many(self, partitions: Sequence[int], keys: Sequence[bytes]) -> list[bytes]:
+    def get_many(self, partitions: list[int], keys: list[bytes]) -> list[bytes]:
         """What `get` returns for keys whose partitions are known."""
-        records = [self.held(partition, key) for partition, key in zip(partitions, keys, strict=True)]
+        records = [self.held(partitions[index], key) for index, key in enumerate(keys)]
         return [record[: context_end(record)] if is_collection(record) else record for record in records]
 
     def records(self, partition: int) -> Mapping[bytes, bytes]:
@@ -178,7 +178,7 @@ class Store:
                 return False
             was_open = self.elements.is_open(key)
             collection = self.open(partition, key)
-            collection.merge(open_record(record, is_divisible=False))
+            collection.merge_record(record)
             now = self.update(partition, key, collection)
             if not was_open:  # Commands of this turn may go on to change it.
                 self.elements.close(key)
@@ -280,7 +280,7 @@ class Store:
 
     def needs_new_actor(self, partition: int) -> bool:
         """Whether this node has dropped copies that told what its actor wrote. It must write siblings as a new actor then."""
-        if partition not in self._partitions_dropped:
+        if not self._partitions_dropped or partition not in self._partitions_dropped:
             return False
         self._partitions_dropped.clear()
         return True

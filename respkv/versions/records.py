@@ -29,6 +29,8 @@ from functools import reduce
 from operator import or_
 from typing import Final
 
+from librt.strings import BytesWriter, read_u16_be, read_u64_be, write_u64_be
+
 from respkv.errors import DamageError
 
 TOMBSTONE: Final = 0
@@ -36,7 +38,7 @@ VALUE: Final = 1
 VALUE_EXPIRING: Final = 2
 SIBLINGS: Final = 3
 COLLECTION: Final = 4
-PLAIN_FORM_MAX = VALUE_EXPIRING
+PLAIN_FORM_MAX: Final = VALUE_EXPIRING
 """Records of this form and those below are merged by taking the greater one, all others by `vectors.merge`."""
 
 COLLECTION_FORM: Final = bytes((COLLECTION,))
@@ -88,21 +90,25 @@ _EXPIRY: Final = struct.Struct(">QQ")
 
 def pack_stamp(stamp: int) -> bytes:
     """The 8 bytes of a stamp, or of a time."""
-    return stamp.to_bytes(8, "big")
+    return stamped(stamp, b"")
+
+
+def stamped(stamp: int, rest: bytes) -> bytes:
+    """A stamp and what follows it, such as the actor of a version. Compiled, this is faster than `int.to_bytes`."""
+    writer = BytesWriter()
+    write_u64_be(writer, stamp)
+    writer.write(rest)
+    return writer.getvalue()
 
 
 def stamp_at(record: bytes, place: int) -> int:
-    """The stamp or time that begins at this place. Compiled, this takes a third of the time of `int.from_bytes` and of `struct`."""
-    return (
-        (record[place] << 56)
-        | (record[place + 1] << 48)
-        | (record[place + 2] << 40)
-        | (record[place + 3] << 32)
-        | (record[place + 4] << 24)
-        | (record[place + 5] << 16)
-        | (record[place + 6] << 8)
-        | record[place + 7]
-    )
+    """The stamp or time that begins at this place."""
+    return read_u64_be(record, place)
+
+
+def have_same(one: bytes, place: int, other: bytes, other_place: int) -> bool:
+    """Whether the same stamp or actor begins at both places. Unlike slices, this creates no objects."""
+    return read_u64_be(one, place) == read_u64_be(other, other_place)
 
 
 # --- making records
@@ -186,9 +192,11 @@ def with_siblings(record: bytes, siblings: list[bytes]) -> bytes:
 
 def context_end(record: bytes) -> int:
     """Where the elements of a collection begin."""
-    if record[67] == 1 and record[66] == 0:
-        return COLLECTION_HEADER_BYTES + INTERVAL_BYTES
-    return COLLECTION_HEADER_BYTES + INTERVAL_BYTES * int.from_bytes(record[66:68], "big")
+    return COLLECTION_HEADER_BYTES + INTERVAL_BYTES * intervals_count(record)
+
+
+def intervals_count(record: bytes) -> int:
+    return read_u16_be(record, 66)
 
 
 # --- what a client sees
@@ -259,12 +267,12 @@ def stamp_of(record: bytes) -> int:
 
 def is_collection(record: bytes) -> bool:
     """Whether the record is that of a collection, with or without elements."""
-    return bool(record) and record[16] == COLLECTION
+    return len(record) > 0 and record[16] == COLLECTION
 
 
 def is_collection_of(record: bytes, kind: int) -> bool:
     """Whether the record is that of a collection with elements of this type."""
-    return bool(record) and record[16] == COLLECTION and record[17] == kind
+    return len(record) > 0 and record[16] == COLLECTION and record[17] == kind
 
 
 def is_identity(record: bytes) -> bool:
@@ -308,9 +316,9 @@ def traits(record: bytes) -> int:
     if form == COLLECTION:
         if not record[17]:
             return IS_REMAINS
-        if stamp_at(record, 58) not in {0, FOREVER}:
+        if 0 < read_u64_be(record, 58) < FOREVER:
             return HOLDS_VALUE | WILL_EXPIRE
-        return HOLDS_VALUE | IS_REMAINS if (record[66] << 8 | record[67]) > INTERVALS_KEPT else HOLDS_VALUE
+        return HOLDS_VALUE | IS_REMAINS if intervals_count(record) > INTERVALS_KEPT else HOLDS_VALUE
     if form == SIBLINGS:
         found = reduce(or_, map(traits, siblings_in(record)), IS_REMAINS)
         return found | (HOLDS_SIBLINGS if siblings_count(record) > 1 else 0)
@@ -361,7 +369,7 @@ def identity(record: bytes) -> bytes:
     if form == VALUE:
         return record[:HEADER_BYTES]
     if form == COLLECTION:
-        return record[: context_end(record)]
+        return record if len(record) == context_end(record) else record[: context_end(record)]
     if form == SIBLINGS:
         return with_siblings(record, list(map(identity, siblings_in(record))))
     check_form(record)

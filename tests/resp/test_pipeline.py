@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.resp.pipeline import CRLF, SIZE_MAX, is_dense, take_commands
+from respkv.resp.pipeline import SIZE_MAX, take_commands
 
 
 def encode(*arguments: bytes) -> bytes:
@@ -15,7 +15,7 @@ def encode(*arguments: bytes) -> bytes:
 
 def take(data: bytes) -> tuple[list[list[bytes]], bytes]:
     commands: list[list[bytes]] = []
-    rest = take_commands(data.split(CRLF), commands)
+    rest = data[take_commands(data, 0, commands) :]
     return commands, rest
 
 
@@ -23,7 +23,7 @@ SET, GET, PING = [b"SET", b"k", b"v"], [b"GET", b"k"], [b"PING"]
 
 
 @pytest.mark.parametrize(
-    "commands", [[], [SET], [GET], [PING], [SET] * 5, [GET] * 5, [SET, GET, SET, PING, GET, GET], [[b"a"] * 1024, SET]]
+    "commands", [[], [SET], [[b"\r\n", b""]], [PING], [SET] * 5, [GET] * 5, [SET, GET, SET, PING, GET, GET], [[b"a"] * 1024, SET]]
 )
 def test_complete_commands_leave_no_bytes(commands: list[list[bytes]]) -> None:
     assert take(b"".join(encode(*command) for command in commands)) == (commands, b"")
@@ -40,9 +40,6 @@ def test_an_incomplete_command_is_returned(first: list[bytes], second: list[byte
 @pytest.mark.parametrize(
     "odd",
     [
-        encode(b"SET", b"k", b"\r\n"),
-        encode(b"GET", b"\r\n"),
-        encode(b"\r\n"),
         encode(b"SET", b"k", b"x" * (SIZE_MAX + 1)),
         encode(b"GET", b"x" * (SIZE_MAX + 1)),
         encode(b"x" * (SIZE_MAX + 1)),
@@ -65,14 +62,8 @@ def test_unusual_commands_are_returned(odd: bytes) -> None:
         assert take(start + rest) == (before, rest)
 
 
-@given(st.lists(st.sampled_from([encode(*SET), encode(*GET), b"*2\r\n", b"*3\r\n", b"$1\r\n", b"$3\r\n", b"GET", b"x", b"\r\n", b"\n"])))
+@given(st.lists(st.sampled_from([encode(*SET), encode(*GET), b"*2\r\n", b"*3\r\n", b"$1\r\n", b"$3\r\n", b"$0", b"1", b"\r\n", b"\n"])))
 def test_no_byte_is_lost(fragments: list[bytes]) -> None:
     data = b"".join(fragments)
     commands, rest = take(data)
     assert b"".join(encode(*command) for command in commands) + rest == data
-
-
-def test_density_depends_on_the_next_kilobyte() -> None:
-    assert is_dense(encode(b"SET", b"k", b"x" * 64) * 20, 0)
-    assert not is_dense(encode(b"SET", b"k", b"x" * 2000) * 20, 0)
-    assert is_dense(b"x" * 5000 + encode(b"GET", b"k") * 20, 5000)
