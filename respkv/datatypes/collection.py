@@ -189,8 +189,7 @@ class Collection:
         self.parts, string, fields, (deltas_count, replaced_count, self._told) = mark
         self.context, self.expiry, self.gone, self._changing, self._after, self._is_cleared = fields
         for part, changes in reversed(self._replaced[replaced_count:]):
-            for place in range(len(changes) - 3, -1, -3):
-                part.replace(changes[place], changes[place + 1])
+            changes.undo(part)
         if string is not None:
             # SET has merged a plain record into this part, which touches nothing.
             self.parts[STRING].replace(b"", string)
@@ -200,9 +199,9 @@ class Collection:
 
     def _keep_touched(self) -> None:
         for part in self.parts.values():
-            if part.touched:
+            if part.touched.before:
                 self._replaced.append((part, part.touched))
-                part.touched = []
+                part.touched = Changes()
 
     def _end_change(self) -> None:
         actor = self._changing
@@ -265,15 +264,18 @@ class Collection:
             self.merge(open_record(record, is_divisible=False))
             return
         changed, gone = take_body(record)
+        others: dict[tuple[int, bytes], list[bytes]] = {}
         for kind, name, version in gone:
             # Nearly always the removed entry is all that the cell has. Then its name is looked up only once.
             part, cell = self._part_of(kind), changed[kind].get(name) if kind in changed else None
             mine = part.replace(name, cell)
             if not (isinstance(mine, bytes) and mine.startswith(version)):
                 part.replace(name, mine)
-                self._remove((kind, name), [version])
+                others.setdefault((kind, name), []).append(version)
             elif cell is not None:
                 del changed[kind][name]
+        for place, versions in others.items():
+            self._remove(place, versions)
         for kind, cells in changed.items():
             part = self._part_of(kind)
             for name, cell in cells.items():
@@ -386,9 +388,7 @@ class Collection:
     def pack(self) -> bytes:
         """Return the record. What equals a plain record is stored as one."""
         plain = self.plain()
-        if plain is not None:
-            return plain
-        return self.identity() + self.pack_elements()
+        return self.identity() + self.pack_elements() if plain is None else plain
 
     def pack_elements(self) -> bytes:
         """Return the part of the record behind the identity."""

@@ -45,8 +45,25 @@ _STATE: Final = struct.Struct(">16s16sQ")
 STATE_BYTES: Final = _STATE.size
 
 
-Changes = list[Any]
-"""[name, old cell, new cell, name, ...] in the order of the changes. None stands for no cell."""
+class Changes:
+    """What was done to some cells. None stands for no cell."""
+
+    __slots__ = ("after", "before")
+
+    def __init__(self) -> None:
+        self.after: dict[bytes, Cell | None] = {}
+        """Each cell after its last change."""
+        self.before: list[Cell | None] = []
+        """What they were before their first change, in the same order."""
+
+    def note(self, name: bytes, old: Cell | None, cell: Cell | None) -> None:
+        self.after[name] = cell
+        if len(self.after) > len(self.before):
+            self.before.append(old)
+
+    def undo(self, part: Part) -> None:
+        for name, old in zip(self.after, self.before, strict=True):
+            part.replace(name, old)
 
 
 class Part:
@@ -56,7 +73,7 @@ class Part:
 
     def __init__(self, cells: Cells) -> None:
         self.cells = cells
-        self.touched: Changes = []
+        self.touched = Changes()
         """What the leader has changed since the last delta."""
         self.version = b""
         """The version of the present change."""
@@ -113,13 +130,8 @@ class Part:
     def change(self, name: bytes, cell: Cell | None) -> Cell | None:
         """Replace a cell, and note it for the next delta."""
         old = self.replace(name, cell)
-        self.note(name, old, cell)
+        self.touched.note(name, old, cell)
         return old
-
-    def note(self, name: bytes, old: Cell | None, cell: Cell | None) -> None:
-        self.touched.append(name)
-        self.touched.append(old)
-        self.touched.append(cell)
 
     def put(self, name: bytes, value: bytes) -> bool:
         """Write an element. Returns whether it is new."""
@@ -203,7 +215,7 @@ class SortedSet(Part):
         """Remove the first or the last members, and return them."""
         found = self.ranking().pop(count, is_last=is_last)
         for _, name in found:
-            self.note(name, self.cells.remove(name), None)
+            self.touched.note(name, self.cells.remove(name), None)
         return found
 
     def scores(self) -> dict[bytes, float]:
@@ -416,19 +428,18 @@ def new_part(kind: int, cells: Cells | None = None) -> Part:
 
 def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list[tuple[int, bytes, bytes]]]:
     """Return what was written to the cells of one type, and (type, name, version) of each entry that was removed."""
-    changed: dict[bytes, Cell] = {}
-    firsts: list[Cell | None] = []
-    for changes in touched:
-        for place in range(0, len(changes), 3):
-            changed[changes[place]] = changes[place + 2]
-            if len(changed) > len(firsts):
-                firsts.append(changes[place + 1])
+    changes = touched[0]
+    if len(touched) > 1:
+        changes = Changes()
+        for each in touched:
+            for place, (name, cell) in enumerate(each.after.items()):
+                changes.note(name, each.before[place], cell)
+    changed = changes.after.copy()
     gone: list[tuple[int, bytes, bytes]] = []
-    removed: list[bytes] = []
-    for place, (name, cell) in enumerate(changed.items()):
-        old = firsts[place]
+    for place, (name, cell) in enumerate(changes.after.items()):
+        old = changes.before[place]
         if cell is None:
-            removed.append(name)
+            del changed[name]
         if isinstance(old, bytes) and (cell is None or (isinstance(cell, bytes) and not have_same(old, 0, cell, 0))):
             gone.append((kind, name, old[:VERSION_BYTES]))
         elif old is not None:
@@ -438,8 +449,6 @@ def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list
             if cell is not None:
                 # The entries that stay are not part of this change.
                 changed[name] = without(cell, before)
-    for name in removed:
-        del changed[name]
     return changed, gone
 
 

@@ -6,6 +6,7 @@ Deltas get lost, arrive twice or late. Whatever happens, all copies must be equa
 from __future__ import annotations
 
 import random
+import tracemalloc
 from functools import reduce
 from itertools import combinations
 
@@ -264,3 +265,15 @@ def test_an_older_total_of_the_same_actor_does_not_count_again() -> None:
     replica.merge(open_record(deltas[2]))
     assert len(replica.parts[STRING].cells[b""][1]) == 2
     assert replica.string() == leader.string() == b"30"
+
+
+def test_values_that_are_replaced_before_the_next_delta_take_no_memory() -> None:
+    """A script may change one element millions of times."""
+    collection, value = Collection(Context()), bytes(100_000)
+    tracemalloc.start()
+    try:
+        for stamp in range(1, 100):
+            collection.part(HASH, records.stamped(stamp, b"an actor")).put(b"field", value)
+        assert tracemalloc.get_traced_memory()[0] < 3 * len(value)
+    finally:
+        tracemalloc.stop()
