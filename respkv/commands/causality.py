@@ -36,6 +36,9 @@ class CausalContexts:
         _, context = self._seen.pop(key)
         self._bytes -= len(key) + len(context)
 
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._seen
+
     def get(self, key: bytes, *, now: float) -> bytes | None:
         """Return what the client has read of a key, or None if it has not read it or too long ago."""
         found = self._seen.get(key)

@@ -434,7 +434,9 @@ class Session(Client):
         if not users or command.blocks:
             self._barrier = True
         for key, user in users.items():
-            self.busy[key] = ONE_COMMAND if command.group == "scripting" else self.busy.get(key, user)
+            # A write uses up what the client has read of siblings. The next one must not replace only that again.
+            uses_context = command.is_write and key in self.subject.contexts
+            self.busy[key] = ONE_COMMAND if uses_context or command.group == "scripting" else self.busy.get(key, user)
 
     def reply(self, reply: bytes) -> None:
         """Send a reply after those that are pending."""
@@ -471,9 +473,7 @@ class Session(Client):
         while pending and (reply := pending[0][0]) is not None:
             pending.popleft()
             out.append(reply)
-        if not self._touched:
-            self._touched = True
-            self._schedule.touched.append(self)
+        self._touch()
         if not pending:
             self._barrier, self._joined_count = False, 0
             if self.busy:

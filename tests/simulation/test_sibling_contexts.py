@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from respkv.versions.records import siblings_count
 from tests.simulation.scene import Scene, both_ways
 
 SIBLINGS = {"conflict-resolution": "siblings"}
@@ -40,3 +41,13 @@ def test_a_set_replaces_what_its_connection_read_even_on_stand_ins() -> None:
     scene.run(10.0)
     scene.wait_for_rest()
     assert values(scene, 0, key) == []
+
+
+def test_two_sets_in_one_pipeline_after_a_read_make_no_siblings() -> None:
+    """Both replaced only what the GET had read. Earlier tests waited for the reply to the first SET."""
+    scene = Scene(directives={"conflict-resolution": "siblings"})
+    for index in range(3):
+        assert scene.ask(index, "SET k read", "GET k") == [b"OK", b"read"]
+        assert scene.ask(index, "SET k first", "SET k second") == [b"OK", b"OK"]
+        scene.wait_for_rest()
+        assert siblings_count(scene.node(index).store.get(b"k")) == 1
