@@ -49,6 +49,8 @@ PATIENCE_S = 5.0
 GATHER_S = 0.5
 OTHERS_GATHER_S = 10.0
 """How long the node that decides about changes, and all others, wait for more nodes that want to join."""
+APPLICATION_S = 4 * ASK_S
+"""How long the wish to join counts unless it is repeated."""
 SAVE_S = 1.0
 GUEST_S = 10.0
 """How long a node is dialled that has asked to join, and one that has left the ring."""
@@ -355,7 +357,10 @@ class Joining:
         call.answer(OK)
 
     def _add(self) -> Steps:
-        applicants, self._applicants = [member for member, _ in self._applicants.values()], {}
+        # A member that is away keeps all partitions from moving, so nodes that have stopped asking are not added.
+        now = self._cluster.turn.now
+        asking = {node for node, (_, until) in self._guests.items() if now - (until - GUEST_S) < APPLICATION_S}
+        applicants, self._applicants = [member for member, _ in self._applicants.values() if member.node in asking], {}
 
         def grown(ring: Ring) -> Ring:
             newcomers = [msgspec.structs.replace(member, since=ring.epoch + 1) for member in applicants if member.node not in ring.places]

@@ -229,3 +229,15 @@ def test_a_lost_node_that_was_forgotten_joins_anew() -> None:
     assert scene.node(0).cluster.ring == scene.node(3).cluster.ring
     assert scene.ask(0, "SET k0 w") == [b"OK"]
     assert scene.ask(3, "GET k0") == [b"w"]
+
+
+def test_a_node_that_has_died_since_it_asked_to_join_is_not_added() -> None:
+    """It was added ten seconds later, and then no partition could move. In earlier tests, the node that decides had heard it too."""
+    scene = Scene(nodes=4, newcomers=1)
+    (deciding,) = [process.index for process, node in scene.world.nodes() if node.cluster.decides_changes()]
+    scene.cut(*both_ways(3, deciding))
+    scene.process(3).start()
+    scene.run(1.0)
+    scene.process(3).kill()
+    scene.run(15.0)
+    assert len(scene.node(0).cluster.ring.members) == 3
