@@ -43,7 +43,7 @@ CHANGES_MAX: Final = 1 << 18
 """With more changed keys than this, the trees take in changes even if clients are waiting. Overwriting the same keys does not count."""
 CHANGES_PER_TURN = 200
 SPARING_CHANGES, SPARING_PAUSE_S = 50, 0.005
-"""How fast the trees catch up while partitions move and there are clients."""
+"""The pace of the trees while partitions move and there are clients. An exchange takes in what is left when it begins."""
 EXCESS_SHARE = 32
 """Each turn takes in this part of the changes above `CHANGES_MAX`, because a turn can bring more than `CHANGES_PER_TURN`."""
 ROWS_PER_STEP = 500

@@ -83,7 +83,8 @@ class Foreground:
             fresh = self._pooled
         self.recent_us = fresh.percentile(PERCENT) if fresh.count >= REQUESTS_MIN else 0
         if self.recent_us:
-            self.usual_us = self.usual_us or float(self.recent_us)
+            # After a bulk load the usual latency can be a hundred times too high, and an average would forget that only slowly.
+            self.usual_us = min(self.usual_us or float(self.recent_us), 2.0 * self.recent_us)
             beats = CALM_BEATS if self.recent_us < self.usual_us else WORKING_BEATS if is_working else BUSY_BEATS
             self.usual_us += (self.recent_us - self.usual_us) * min(self._pooled_beats / beats, 1.0)
             self._pooled, self._pooled_beats = LatencyHistogram(), 0

@@ -114,3 +114,12 @@ def test_all_nodes_adopt_the_lowest_rate(published: list[int | None], rate: floa
     assert (pace.rate, pace.is_sparing) == (rate, is_sparing)
     assert pace.pause_s(1000, took_s=0.1) == pytest.approx(1000 / rate - 0.1)
     assert pace.pause_s(1000, took_s=5.0) == 0.0
+
+
+def test_the_latency_of_a_bulk_load_is_not_taken_for_the_usual_one_afterwards() -> None:
+    """Otherwise copying sped up for half a minute, however long clients waited."""
+    clients = Clients()
+    clients.beat((100_000, 100_000))
+    for _ in range(CALM_BEATS):
+        clients.beat((1000, 1000))
+    assert clients.beat((1000, 3000), is_working=True)
