@@ -11,7 +11,6 @@ a right clock and a wrong one would be nobody's time.
 from __future__ import annotations
 
 import math
-import statistics
 from collections import deque
 from collections.abc import Iterable
 
@@ -65,4 +64,4 @@ class PeerClocks:
         own = wall_ms - now * 1000.0
         if len(offsets) % 2 == 0:
             offsets.append(own)
-        return round(own - statistics.median(offsets))
+        return round(own - sorted(offsets)[len(offsets) // 2])

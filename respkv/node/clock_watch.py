@@ -21,16 +21,18 @@ class ClockWatch:
         self._membership = membership
         self.wall = WallClock(turn.now, turn.wall_ms)
         """Filters the readings of the machine's clock."""
-        self._is_jump_reported = self._is_far_ahead = self._is_off = False
+        self._is_jump_reported = self._is_far_ahead = False
+        self.is_off = False
+        """Whether this node refuses writes because of its clock."""
 
     def tick(self) -> None:
         """Compare the clocks. Call it whenever gossip was sent."""
         self._check_jump()
         turn, limit = self._turn, self._settings.max_clock_skew
         skew = self._membership.clock_skew_ms(turn.wall_ms, turn.now)
-        was_off, self._is_off = self._is_off, bool(limit) and skew is not None and abs(skew) > limit
-        self._coordinator.writes.refuse_for_clock(skew if self._is_off else None)
-        if was_off != self._is_off:
+        was_off, self.is_off = self.is_off, bool(limit) and skew is not None and abs(skew) > limit
+        self._coordinator.writes.refuse_for_clock(skew if self.is_off else None)
+        if was_off != self.is_off:
             text = "close enough to its peers' again" if was_off else "too far from its peers'"
             turn.events.append(("warning", f"this node's clock is {text} (off by {skew} ms)"))
 

@@ -22,7 +22,7 @@ from respkv.server.sockets import Sockets
 
 EVENTS_PER_TURN_MAX: Final = 512
 TASKS_WAIT_S: Final = 0.005
-"""The longest time for which a busy node does not let other tasks run. Results from the disk never wait."""
+"""A busy node lets other tasks run after this time, or twice this time if it waits for bytes. Results from the disk never wait."""
 
 
 class DiskShell(Protocol):

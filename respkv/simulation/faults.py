@@ -90,13 +90,13 @@ class Faults:
         """A process is killed and its directory is deleted.
 
         The other replicas have what one node loses, but copying it back takes time. Copies that stand-ins held and hints are not copied
-        back, so with a sloppy quorum only one directory is deleted.
+        back, so with a sloppy quorum only one directory is deleted. The only voter keeps its own: that would need `respkv recover`.
         """
         world = self._world
         may_again = world.scenario.is_strict and "power" not in world.scenario.faults and world.is_whole()
         if may_again or not world.wipes():
             for process in self._victims():
-                process.kill(wiped=True)
+                process.kill(wiped=all(node.cluster.ring.voters != {process.me} for _, node in world.nodes()))
                 self._heal_after(self._rng.uniform(0.05, 3.0), process.start)
 
     def away(self) -> None:

@@ -125,7 +125,7 @@ class World:
                     return f"n{process.index} has not heard that n{other.index} is complete"
             if node.rebuild.lacks_data or marked_nodes(node.cluster.value):
                 return f"n{process.index} rebuilds, or knows of one that is to"
-            if node.clock_watch.wall.ignored_step_ms is not None:
+            if node.clock_watch.wall.ignored_step_ms is not None or node.clock_watch.is_off:
                 return f"n{process.index} does not believe its wall clock yet"
             if reason := self._why_ring_changes(node):
                 return f"n{process.index} {reason}"

@@ -25,6 +25,10 @@ FOUND = {
     72000268: "Of two nodes, one was told to leave and had lost its disk. The other one was no majority, and waited for its data for ever.",
     72000375: "A stand-in that led refused commands kept what it had learnt for them from other stand-ins, and had no hint for it.",
     73000050: "A node with copies for a lost one and values on disk said for ever that it had old copies of others. No partition moved.",
+    9100143: "The checks began while a node still refused writes because of its clock.",
+    9100244: "Two SETs in one pipeline both replaced only what their connection had read before, and became siblings.",
+    9100713: "The simulator deleted the disk of the only voter, and nobody ran `respkv recover`.",
+    9100820: "A node was added to the ring ten seconds after it had asked to join and died.",
     50666: "An expiry that was set on an earlier version hid the later version from those who compared: they never became equal.",
 }
 """Seeds that failed once, and why: what it was has a test of its own beside the code."""
