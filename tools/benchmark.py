@@ -133,6 +133,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, action="append", help="cluster sizes to measure (default 1 and 3)")
     parser.add_argument("--json", type=Path, help="also write the figures to this file")
     parser.add_argument("--types", action="store_true")
+    parser.add_argument("--test", action="append", choices=PLAIN + TYPES, help="measure only these")
     for name, measurement in MEASUREMENTS.items():
         parser.add_argument(f"--{name}", action="append_const", dest="chosen", const=measurement)
     arguments = parser.parse_args()
@@ -141,7 +142,7 @@ def main() -> None:
         for measurement in arguments.chosen:
             measurement()
         return
-    rows = throughput(arguments.rounds, arguments.nodes or [1, 3], TYPES if arguments.types else PLAIN)
+    rows = throughput(arguments.rounds, arguments.nodes or [1, 3], arguments.test or (TYPES if arguments.types else PLAIN))
     if arguments.json:
         arguments.json.write_text(json.dumps(rows, indent=1))
 

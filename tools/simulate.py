@@ -27,7 +27,7 @@ if "--planted" not in sys.argv:
 from respkv.simulation.scenario import RARE, draw
 from respkv.simulation.verdict import Verdict, play
 from tests.simulation.bug import BUGS
-from tests.simulation.planted import expose
+from tests.simulation.planted import SCENES, expose, fails_its_scene
 
 VIOLATION_CHARACTERS_MAX = 2000
 TRACE_LINES = 150
@@ -87,27 +87,29 @@ def run_one(options: argparse.Namespace) -> int:
 
 
 def run_planted(processes: int) -> int:
-    """Print which seed finds each planted bug, and after how much processor time. The exit code is 1 if a bug was not found."""
+    """Print which seed or scene finds each planted bug, and after how much processor time. The exit code is 1 if a bug was not found."""
     missed, total_s = 0, 0.0
-    print(f"{'planted bug':<32}{'found by seed':<15}{'after':<9}first violation")
+    print(f"{'planted bug':<32}{'found by':<15}{'after':<9}first violation")
     with ProcessPoolExecutor(processes) as pool:
         names = {pool.submit(hunt, name): name for name in BUGS}
         for hunted in as_completed(names):
-            seed, seconds, violation = hunted.result()
-            missed += seed is None
+            finder, seconds, violation = hunted.result()
+            missed += not finder
             total_s += seconds
-            print(f"{names[hunted]:<32}{seed or 'not found':<15}{seconds:5.1f} s  {violation[:100]}", flush=True)
+            print(f"{names[hunted]:<32}{finder or 'nothing':<15}{seconds:5.1f} s  {violation[:100]}", flush=True)
     print(f"{len(BUGS) - missed} of {len(BUGS)} planted bugs found after {total_s:.0f} s of processor time")
     return int(missed > 0)
 
 
-def hunt(name: str) -> tuple[int | None, float, str]:
-    """Play seeds with a planted bug until one finds it. Return the seed, the processor time in seconds and the first violation."""
+def hunt(name: str) -> tuple[str, float, str]:
+    """Play the scene of a planted bug, or seeds until one finds it. Return which, the processor time and the first violation."""
     started = time.process_time()
+    if name in SCENES:
+        return "its scene" * fails_its_scene(name), time.process_time() - started, ""
     for seed in range(1, PLANTED_SEEDS_MAX + 1):
         if verdict := expose(draw(seed), name):
-            return seed, time.process_time() - started, verdict.violations[0].strip().splitlines()[-1]
-    return None, time.process_time() - started, ""
+            return f"seed {seed}", time.process_time() - started, verdict.violations[0].strip().splitlines()[-1]
+    return "", time.process_time() - started, ""
 
 
 def main(arguments: list[str]) -> int:

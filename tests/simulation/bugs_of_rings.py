@@ -79,6 +79,18 @@ def votes_forgotten() -> list[Patch]:
     return [(Choosing, "restore", forgetful)]
 
 
+@bug("accepted ring ignored", rare="moves", faults=("cut", "kill"), directives=STRICT, **CALM)
+def accepted_ring_ignored() -> list[Patch]:
+    """A proposer proposes its own ring although a voter has accepted another one."""
+    ask = Choosing._ask
+
+    def deaf(self: Choosing, *arguments: Any) -> Generator[Any, Any, dict[str, Votes]]:
+        found = yield from ask(self, *arguments)
+        return {node: msgspec.structs.replace(votes, ring=b"") for node, votes in found.items()}
+
+    return [(Choosing, "_ask", deaf), (Choosing, "unfinished", lambda self: None)]
+
+
 @bug("id kept without disk", faults=("wipe", "kill"), directives=STRICT, **CALM)
 def id_kept_without_disk() -> list[Patch]:
     """A node that has lost its disk takes its old id, and counts as if it had its data."""

@@ -21,7 +21,7 @@ def actor_reused() -> list[Patch]:
     begin = Node.__init__
 
     def reuse(self: Node, **arguments: Any) -> None:
-        begin(self, **{**arguments, "actor": hashlib.sha1(arguments["me"].encode()).digest()[:8]})
+        begin(self, **{**arguments, "actor": hashlib.sha1(arguments["address"].node.encode()).digest()[:8]})
 
     return [(Node, "__init__", reuse)]
 

@@ -97,4 +97,4 @@ def cold_taken_for_absent() -> list[Patch]:
 @bug("empty node counts", faults=("cut", "wipe", "wipe"), directives=STRICT, nodes=3, fault_pause_s=0.4)
 def empty_node_counts() -> list[Patch]:
     """A node that lost its directory counts towards quorums before it has copied anything."""
-    return [(Rebuild, "begin", lambda self, reason: None)]
+    return [(Rebuild, "begin", lambda self, reason, **_: None)]

@@ -5,11 +5,13 @@ from __future__ import annotations
 from typing import Any
 
 from respkv.coordinator.jobs import Job
+from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.leading import Leading
 from respkv.coordinator.writes import Writes
 from respkv.datatypes import parts
 from respkv.datatypes.cells import Cell, with_increment
 from respkv.datatypes.collection import Collection
+from respkv.datatypes.context import Context
 from respkv.datatypes.groups import Group
 from respkv.datatypes.parts import Part
 from respkv.storage.store import Store
@@ -56,6 +58,12 @@ def early_removal_forgotten() -> list[Patch]:
     return [(Collection, "_remove", forget)]
 
 
+@bug("one context for all ranges", faults=("kill",), section_cells=4)
+def one_context_for_all_ranges() -> list[Patch]:
+    """While a large collection is repaired, the first delta already says that the copy has seen everything."""
+    return [(Context, "between", lambda self, after, last: self)]
+
+
 @bug("question shared too late", faults=("cut", "stop", "slow-link"), directives=STRICT, **BUSY)
 def question_shared_too_late() -> list[Patch]:
     """A command joins a question that the replicas may have answered before it arrived."""
@@ -81,17 +89,13 @@ def reply_before_what_it_saw() -> list[Patch]:
 @bug("stand-in leads", faults=("cut", "kill"), directives=SLOPPY, nodes=5, **BUSY)
 def stand_in_leads() -> list[Patch]:
     """A node leads a key although it is none of its replicas, and holds fragments only."""
-    submit = Leading.submit
+    run_job = Leading._run_job
 
-    def seize(self: Leading, job: Job) -> None:
-        route = self._reads.routes[self._store.partition(job.keys[0])]
-        primaries, route.primary_set = route.primary_set, route.primary_set | {self._me}
-        try:
-            submit(self, job)
-        finally:
-            route.primary_set = primaries
+    def seize(self: Leading, job: Job, served: list[Job]) -> bool:
+        self.keyspace.has_fragments = False
+        return run_job(self, job, served)
 
-    return [(Leading, "submit", seize)]
+    return [(Leading, "_run_job", seize)]
 
 
 @bug("total counted twice", faults=(), directives=STRICT)
@@ -113,7 +117,7 @@ def totals_folded() -> list[Patch]:
     def add(self: Part, name: bytes, amount: bytes, result: bytes) -> None:
         self.put(name, result)
 
-    return [(Part, "add", add)]
+    return [(Part, "add", add), (Keyspace, "_packed", lambda self, key, record: None)]
 
 
 @bug("replica removes expired elements", directives=SLOPPY, skew_ms=1500.0, **BUSY)

@@ -6,7 +6,7 @@ import pytest
 
 from respkv.simulation.scenario import draw
 from tests.simulation.bug import BUGS
-from tests.simulation.planted import adapt, expose
+from tests.simulation.planted import SCENES, adapt, expose, fails_its_scene
 
 # One or two bugs for each check, and a seed that shows them. `tools/simulate.py --planted` finds such seeds for all bugs.
 SHOWN_BY = {
@@ -30,6 +30,11 @@ SEEDS_MAX = 12
 @pytest.mark.parametrize(("name", "seed"), SHOWN_BY.items())
 def test_planted_bug_is_found(name: str, seed: int) -> None:
     assert any(expose(draw(tried), name) for tried in range(seed, seed + SEEDS_MAX))
+
+
+@pytest.mark.parametrize("name", SCENES)
+def test_planted_bug_fails_its_scene(name: str) -> None:
+    assert fails_its_scene(name)
 
 
 def test_planted_bugs_fit_the_code_that_they_patch() -> None:
