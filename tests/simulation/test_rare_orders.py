@@ -189,15 +189,10 @@ def test_a_replica_that_is_cut_off_while_it_leaves_returns_no_old_value() -> Non
 
 
 def test_a_later_write_wins_although_its_coordinator_has_not_heard_of_a_fast_clock() -> None:
-    scene = Scene(directives={**STRICT, "request-timeout": "5000"})
-    scene.cut((1, 0), (2, 0))
+    scene = Scene(directives=STRICT, delay_s=(0.001, 0.001))
+    scene.world.network.slowness.update({(1, 0): 30.0, (2, 0): 30.0})
     scene.skew(1, 400.0)
-    assert scene.ask(1, "SET k earlier") == [b"OK"]
-    later = scene.send(0, "SET k later")
-    scene.run(0.01)
-    scene.mend((1, 0), (2, 0))
-    scene.run(3.0)
-    assert later.replies + scene.ask(2, "GET k") == [b"OK", b"later"]
+    assert scene.ask(1, "SET k earlier") + scene.ask(0, "SET k later") + scene.ask(2, "GET k") == [b"OK", b"OK", b"later"]
 
 
 def test_what_one_quorum_has_read_is_read_by_every_other_one() -> None:
