@@ -89,14 +89,14 @@ def run_one(options: argparse.Namespace) -> int:
 def run_planted(processes: int) -> int:
     """Print which seed or scene finds each planted bug, and after how much processor time. The exit code is 1 if a bug was not found."""
     missed, total_s = 0, 0.0
-    print(f"{'planted bug':<32}{'found by':<15}{'after':<9}first violation")
+    print(f"{'planted bug':<34}{'found by':<15}{'after':<9}first violation")
     with ProcessPoolExecutor(processes) as pool:
         names = {pool.submit(hunt, name): name for name in BUGS}
         for hunted in as_completed(names):
             finder, seconds, violation = hunted.result()
             missed += not finder
             total_s += seconds
-            print(f"{names[hunted]:<32}{finder or 'nothing':<15}{seconds:5.1f} s  {violation[:100]}", flush=True)
+            print(f"{names[hunted]:<34}{finder or 'nothing':<15}{seconds:5.1f} s  {violation[:100]}", flush=True)
     print(f"{len(BUGS) - missed} of {len(BUGS)} planted bugs found after {total_s:.0f} s of processor time")
     return int(missed > 0)
 
@@ -105,6 +105,7 @@ def hunt(name: str) -> tuple[str, float, str]:
     """Play the scene of a planted bug, or seeds until one finds it. Return which, the processor time and the first violation."""
     started = time.process_time()
     if name in SCENES:
+        SCENES[name]()  # It has to pass without the bug.
         return "its scene" * fails_its_scene(name), time.process_time() - started, ""
     for seed in range(1, PLANTED_SEEDS_MAX + 1):
         if verdict := expose(draw(seed), name):
