@@ -168,12 +168,24 @@ class Expiry:
         try:
             if coordinator.leader_of(key) != coordinator.me:
                 return False
+            if self._may_miss_writes(key):
+                # The other side of a network cut may have changed the expiry. Clients do not see the key meanwhile, nor may they cache it.
+                self._tracking.expired([key])
+                return False
             coordinator.leading.submit(_Deletion(key, self._deleted))
         except ClientError:
             # It is tried again in the next round.
             return False
         self._deleting.add(key)
         return True
+
+    def _may_miss_writes(self, key: bytes) -> bool:
+        """Return whether a read quorum may lack acknowledged writes of a key, because replicas are away or wait for hints."""
+        table = self._coordinator.table
+        route = table.routes[self._store.partition(key)]
+        if not table.sloppy and route.quorum.r + route.quorum.w > route.quorum.n:
+            return False
+        return route.spread_count + route.local_confirms < route.quorum.n or bool(route.consulted)
 
     def _deleted(self, key: bytes, reply: bytes) -> None:
         self._deleting.discard(key)

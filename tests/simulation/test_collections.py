@@ -263,3 +263,19 @@ def test_a_stand_in_without_the_collection_is_not_aligned_with() -> None:
         process.start()
     scene.wait_for_rest()
     assert scene.differences() == scene.strays() == []
+
+
+def test_a_longer_expiry_on_one_side_of_a_cut_keeps_a_collection() -> None:
+    """The other side deleted it at the old time. Earlier tests had a strict quorum, and random seeds excuse keys that had an expiry."""
+    scene = Scene(nodes=5)
+    keys = [tag for tag in TAGS if any(process.index < 2 for process in scene.world.primaries(tag.encode()))]
+    for key in keys:
+        assert scene.ask(0, f"HSET {key} a 1", f"EXPIRE {key} 10") == [1, 1]
+    cut = both_ways(0, 2, 3, 4) + both_ways(1, 2, 3, 4)
+    scene.cut(*cut)
+    scene.run(6.0)
+    assert scene.ask(0, *(f"EXPIRE {key} 999" for key in keys)) == [1] * len(keys)
+    scene.run(7.0)
+    scene.mend(*cut)
+    scene.wait_for_rest()
+    assert scene.ask(4, *(f"HGET {key} a" for key in keys)) == [b"1"] * len(keys)
