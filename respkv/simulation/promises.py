@@ -23,8 +23,8 @@ SAME_MOMENT_S = 0.003
 UNSYNCED_S = 2.5
 """Records that were appended this long before a power cut may not be synced."""
 STARTING_S = 5.0
-WAITS_FOR_THE_DISK = {b"CONFIG", b"FLUSHALL", b"FLUSHDB"}
-"""Commands that are answered after a file was saved, or two files if a quorum changes."""
+WAITS_FOR_THE_DISK = {b"CONFIG", b"FLUSHALL", b"FLUSHDB", b"REBUILD"}
+"""Commands and subcommands that are answered after a file was saved, or two files if a quorum changes."""
 CHANGES_THE_RING = {b"LEAVE", b"REBALANCE"}
 """What follows RESPKV in commands that are answered after two votes. Nodes wait longer for those, because voters save them first."""
 
@@ -275,7 +275,7 @@ def check_patience(world: World) -> Iterator[str]:
         process = world.processes[request.node]
         # Commands of one transaction that use the same key wait for each other.
         allowed_s = patience_s(world) * (1 + len(request.transaction or ()))
-        if "slow-disk" in world.scenario.faults and request.arguments[0] in WAITS_FOR_THE_DISK:
+        if "slow-disk" in world.scenario.faults and not WAITS_FOR_THE_DISK.isdisjoint(request.arguments[:2]):
             allowed_s += 2 * SAVE_S
         if request.arguments[0] == b"RESPKV" and request.arguments[1] in CHANGES_THE_RING:
             allowed_s += 2 * ANSWER_S_MAX

@@ -29,6 +29,7 @@ FOUND = {
     9100244: "Two SETs in one pipeline both replaced only what their connection had read before, and became siblings.",
     9100713: "The simulator deleted the disk of the only voter, and nobody ran `respkv recover`.",
     9100820: "A node was added to the ring ten seconds after it had asked to join and died.",
+    9300055: "The check did not allow for RESPKV REBUILD to wait until a slow disk has saved the mark.",
     50666: "An expiry that was set on an earlier version hid the later version from those who compared: they never became equal.",
 }
 """Seeds that failed once, and why: what it was has a test of its own beside the code."""
