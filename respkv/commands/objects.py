@@ -8,6 +8,7 @@ from typing import Final
 from respkv.commands.table import container, key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.parts import Part
+from respkv.datatypes.sections import Cells
 from respkv.errors import ClientError, NotAnIntegerError
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import ONE, bulk, integer
@@ -77,7 +78,7 @@ def _encoding_of(part: Part, kind: int) -> bytes:
             return b"quicklist"
         size = sum(len(part.get(name) or b"") + ELEMENT_OVERHEAD_BYTES for name in names)
         return b"listpack" if size <= LISTPACK_BYTES_MAX else b"quicklist"
-    if kind == SET and len(names) <= INTEGERS_MAX and _are_integers(list(names)):
+    if kind == SET and _is_intset(names):
         return b"intset"
     is_small = len(names) <= ENTRIES_MAX[kind] and max(map(len, names)) <= SMALL_NAME_BYTES
     if is_small and kind == HASH:
@@ -85,6 +86,15 @@ def _encoding_of(part: Part, kind: int) -> bytes:
     if is_small:
         return b"listpack"
     return b"skiplist" if kind == SORTED_SET else b"hashtable"
+
+
+def in_order_of_redis(members: list[bytes]) -> list[bytes]:
+    """Sort the members of a small set of integers. Redis does not promise that, but programs and their tests rely on it."""
+    return sorted(members, key=int) if _is_intset(members) else members
+
+
+def _is_intset(members: Cells | list[bytes]) -> bool:
+    return len(members) <= INTEGERS_MAX and _are_integers(list(members))
 
 
 def _are_integers(values: Sequence[bytes]) -> bool:

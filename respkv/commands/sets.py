@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from respkv.commands.across import MEMBER, move_across
 from respkv.commands.entry import Command
+from respkv.commands.objects import in_order_of_redis
 from respkv.commands.options import options_in
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.commands.table import key_command
@@ -72,7 +73,7 @@ def smembers(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _reply(keys: Keyspace, members: Iterable[bytes]) -> bytes:
-    return set_of([bulk(member) for member in members], keys.resp)
+    return set_of([bulk(member) for member in in_order_of_redis(list(members))], keys.resp)
 
 
 @key_command("SCARD key", flags="readonly fast", group="set")
@@ -144,7 +145,7 @@ def smove(keys: Keyspace, words: list[bytes]) -> bytes:
 def sscan(keys: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members of a set."""
     cursor, names = scan_names(keys, words, SET)
-    return scan_reply(cursor, [bulk(name) for name in names])
+    return scan_reply(cursor, [bulk(name) for name in in_order_of_redis(names)])
 
 
 # --- several sets

@@ -47,6 +47,13 @@ def test_replies_are_those_of_redis(stock: Path, commands: list[Command], resp: 
     compare(stock, commands, resp=resp, unordered=UNORDERED)
 
 
+@pytest.mark.stock("redis-server")
+def test_small_sets_of_integers_are_sorted(stock: Path) -> None:
+    """The test above takes all sets for unordered."""
+    lines = ["SADD a 3 10 -1 2", "SADD b 2 7 3", "SMEMBERS a", "SSCAN a 0", "SINTER a b", "SUNION a b", "SDIFF a b"]
+    compare(stock, [line.encode().split() for line in lines], resp=2, unordered=frozenset())
+
+
 def test_a_set_that_was_overwritten_in_the_same_turn_stays_away() -> None:
     leader = Leader()
     for words in ([b"SADD", b"k", b"1"], [b"SADD", b"k", b"2"], [b"SET", b"k", b"3"], [b"SET", b"k", b"4"]):
