@@ -13,6 +13,7 @@ from typing import Any
 import redis
 
 from tests.processes.harness import NodeProcess, running_cluster, wait_until
+from tests.processes.wire import wire_to
 from tools.benchmark_servers import redis_server
 
 ELEMENTS = 1_000_000
@@ -115,6 +116,21 @@ def measure_memory() -> None:
                 )
 
 
+def measure_small_hashes() -> None:
+    """Compare the memory of the whole process for a million hashes of ten fields."""
+    fields = [word for number in range(10) for word in (b"element:%012d" % number, b"12345678")]
+    grown: list[int] = []
+    with tempfile.TemporaryDirectory() as name, redis_server(Path(name, "redis")) as peer, running_cluster(Path(name), count=1) as cluster:
+        for port in (peer, cluster[0].port):
+            client = redis.Redis(port=port)
+            before = int(client.info("memory")["used_memory_rss"])
+            with wire_to(port) as wire:
+                wire.ask_all([("HSET", b"hash:%d" % number, *fields) for number in range(ELEMENTS)])
+            time.sleep(IDLE_S)
+            grown.append((int(client.info("memory")["used_memory_rss"]) - before) // ELEMENTS)
+    print(f"resident bytes per hash of ten fields: {grown[1]}, redis-server {grown[0]}, ratio {grown[1] / grown[0]:.2f}")
+
+
 def measure_costs() -> None:
     """Measure three nodes: each command on a small and on a large collection, and what other clients notice."""
     with tempfile.TemporaryDirectory() as name, running_cluster(Path(name), count=3) as cluster:
@@ -148,6 +164,7 @@ def measure_costs() -> None:
 
 
 def run() -> None:
-    """Run both."""
+    """Measure all of it."""
     measure_costs()
     measure_memory()
+    measure_small_hashes()
