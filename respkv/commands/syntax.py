@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from respkv.commands.entry import KeyPositions
+from respkv.commands.entry import FIRST, KeyPositions
 
 Argument = dict[str, Any]
 _TOKENS = re.compile(r"\.\.\.|[][<>()|]|[^][<>()|\s]+")
@@ -61,7 +61,7 @@ def key_positions(arguments: list[Argument], start: int) -> KeyPositions:
         if inner[0]["type"] == "key" and "token" not in argument:
             is_last = "multiple" in argument.get("flags", ())
             first, last, step = first or position, position - start - len(arguments) if is_last else position, len(inner)
-    return KeyPositions(first, last, step)
+    return FIRST if (first, last, step) == (1, 1, 1) else KeyPositions(first, last, step)
 
 
 def _sequence(words: list[str]) -> tuple[list[Argument], list[str]]:
