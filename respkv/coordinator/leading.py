@@ -28,6 +28,7 @@ from respkv.coordinator.jobs import Job
 from respkv.coordinator.keyspace import Keyspace, Run
 from respkv.coordinator.reads import Reads
 from respkv.coordinator.routes import Route
+from respkv.coordinator.tallies import NO_REPLICA
 from respkv.coordinator.waits import Waits
 from respkv.coordinator.writes import Writes
 from respkv.errors import (
@@ -295,7 +296,7 @@ class Leading:
         """
         keyspace = self.keyspace
         if keyspace.has_fragments and any(is_collection(self._store.get(key)) for key in job.keys):
-            job.refuse(NoQuorumError("no replica of this key is up; nothing was done"))
+            job.refuse(NoQuorumError(NO_REPLICA))
         elif not (keyspace.is_followed and self.waits.holds(job)):
             try:
                 self.execute(job)

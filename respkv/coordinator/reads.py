@@ -13,7 +13,7 @@ from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.replica import check_records, decode_keys
 from respkv.coordinator.routes import Route
-from respkv.coordinator.tallies import refusal
+from respkv.coordinator.tallies import NO_REPLICA, refusal
 from respkv.datatypes.collection import merge
 from respkv.datatypes.packed import value_in
 from respkv.errors import ClientError, NoQuorumError, OverloadedError, PeerProtocolError, QuorumTimeoutError
@@ -349,7 +349,7 @@ class Reads:
             self._ask_missing(batch)
             if not batch.waiting.isdisjoint(batch.route.primary_set):
                 return
-            self._fail_missing(batch, refusal("read", n=1, needed=1, up=0, primaries_needed=1, primaries_up=0))
+            self._fail_missing(batch, NoQuorumError(NO_REPLICA))
         self._answer(batch)
 
     def _answer(self, batch: ReadBatch) -> None:

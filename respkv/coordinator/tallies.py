@@ -15,6 +15,7 @@ from respkv.errors import NoQuorumError, QuorumTimeoutError
 from respkv.ids import NodeId
 
 NOTHING = Quorums(0, 0, 0, 0, 0)
+NO_REPLICA = "no replica of this key can be reached; nothing was done"
 
 
 class WriteTally:
