@@ -17,7 +17,7 @@ import msgspec
 
 from respkv.commands.across import check_words, finish_move, new_token, release, reserving
 from respkv.coordinator.calls import TIMED_OUT
-from respkv.coordinator.waits import AGAIN, MOVE, NOTHING, RELEASE, WAIT, WAIT_MAX_S, Wait
+from respkv.coordinator.waits import AGAIN, MOVE, NOTHING, RELEASE, WAIT_MAX_S, Wait
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least, parse_double
 from respkv.resp.replies import blobs_in
@@ -91,6 +91,7 @@ class Blocked:
         context, client = request.context, request.connection
         self._waits = waits
         client.unblock, client.blocked_words = self._end, request.args
+        reply = b""
         try:
             while True:
                 left_s = min(self._deadline - context.turn.now, WAIT_MAX_S)
@@ -98,9 +99,8 @@ class Blocked:
                     return waits[0], self._reply or null_array(request.resp)
                 answer: Result[tuple[Wait, bytes]] = Result()
                 for wait in waits:
-                    asked = msgspec.structs.replace(wait, milliseconds=math.ceil(left_s * 1000))
-                    words = [WAIT, msgspec.msgpack.encode(asked)]
-                    context.operations.lead(words, request.quorum, partial(_receive, answer, wait), request.resp, client=client)
+                    asked = msgspec.structs.replace(wait, milliseconds=math.ceil(left_s * 1000), has_lost_leader=reply == TIMED_OUT)
+                    context.operations.lead(asked.words(), request.quorum, partial(_receive, answer, wait), request.resp, client=client)
                 yield answer
                 first, reply = answer.value
                 for wait in waits:

@@ -3,7 +3,8 @@
 Some wait until a key holds something: BLPOP and the like. Others wait because a command with keys of several partitions has reserved their
 key for a moment.
 
-Rule 1: Waiting commands are served in the order in which they began to wait, also after another node has become the leader.
+Rule 1: Waiting commands are served in the order in which they began to wait. After a leader has died, they reach the next one in any
+order. So it collects them for a moment before it serves any.
 Rule 2: Only the leader ends a wait, because it may have taken an element for it already.
 Rule 3: After some time, or when another node leads the key, a leader ends a wait with AGAIN. The node of the client then repeats it, unless
 the client is gone. So no wait is forgotten.
@@ -45,6 +46,8 @@ WAIT_MAX_S: Final = 10.0
 """After this time a leader ends a wait, and the node of the client repeats it."""
 LOOK_S: Final = 0.1
 """How often a leader looks whether the streams of XREADGROUP still exist. FLUSHALL and a plain SET do not run here."""
+COLLECT_S: Final = 0.4
+"""How long the next leader collects the waits for a key. Nodes give up a leader within about two rounds of gossip of each other."""
 _TAKING: Final = frozenset((b"XREADGROUP", b"XACK"))
 """Commands that write, but give nothing to those that wait. Each of a thousand consumers would make all others look again."""
 NOTHING: Final = (NULL_2, NULL_ARRAY_2, NULL_3)
@@ -65,6 +68,12 @@ class Wait(msgspec.Struct, array_like=True, frozen=True):
     """How long it waits at most before its node repeats it."""
     needs_keys: bool = False
     """Whether it fails if a key is gone or has another type. All others go on to wait."""
+    has_lost_leader: bool = False
+    """Whether its last leader did not answer."""
+
+    def words(self) -> list[bytes]:
+        """Return the command that brings it to the leader."""
+        return [WAIT, msgspec.msgpack.encode(self)]
 
 
 decode_wait: Final = border.reader(Wait)
@@ -99,6 +108,8 @@ class Waits:
         """A heap of (time, token). Some of these waits may be over."""
         self._look_at = math.inf
         """When to look for the keys of those that need them."""
+        self._collecting: dict[bytes, float] = {}
+        """Keys whose waits are being collected, and until when."""
         self._held: list[Job] = []
         """Commands whose keys are reserved, and those behind them."""
         self._held_keys: set[bytes] = set()
@@ -157,7 +168,7 @@ class Waits:
             self._is_released = True
         ready = [key for key in changed if key in self._by_key]
         for key in ready:
-            for waiting in list(self._by_key.get(key, ())):
+            for waiting in [] if key in self._collecting else list(self._by_key.get(key, ())):
                 kind, wait = self._keyspace.kind(key), waiting.wait
                 is_reserved = key in self._keyspace.reserved
                 if (not kind and wait.kind != STREAM) or (is_reserved and not self._may_join(waiting.job)):
@@ -188,6 +199,11 @@ class Waits:
         wait = decode_wait(job.words[1])
         job.reply = b""
         job.write_by = math.inf
+        if wait.has_lost_leader:
+            wait = msgspec.structs.replace(wait, has_lost_leader=False)
+            job.words = wait.words()
+            for key in wait.commands:
+                self._collecting.setdefault(key, self._turn.now + COLLECT_S)
         if wait.token in self._by_token:
             # The link was broken, and the node of the client repeats the wait.
             self._forget(self._by_token[wait.token])
@@ -206,13 +222,12 @@ class Waits:
             return False
         if not self._keyspace.has_loaded(job.keys):
             # BLMOVE writes another list, too.
-            self._forget(waiting)
-            self._resume([job])
+            self._run_again([waiting])
             return False
         words, reserved = job.words, self._keyspace.reserved
         if wait.kind != STREAM and not reserved.keys().isdisjoint(wait.commands):
             usable = {other: inner for other, inner in wait.commands.items() if other == key or other not in reserved}
-            job.words = [WAIT, msgspec.msgpack.encode(msgspec.structs.replace(wait, commands=usable))]
+            job.words = msgspec.structs.replace(wait, commands=usable).words()
         self._execute(job)
         job.words = words
         if job.reply in NOTHING:
@@ -242,7 +257,7 @@ class Waits:
             self._held_keys.clear()
             self._resume(held)
         keyspace = self._keyspace
-        keyspace.is_followed = bool(self._by_token or self._held or keyspace.reserved)
+        keyspace.is_followed = bool(self._by_token or self._held or self._collecting or keyspace.reserved)
 
     # --- time
 
@@ -250,8 +265,8 @@ class Waits:
         """Return when `expire` has to be called again."""
         if not self._keyspace.is_followed:
             return math.inf
-        due = min((until for owners in self._keyspace.reserved.values() for until, _ in owners.values()), default=self._look_at)
-        return min(due, self._look_at, self._dues[0][0]) if self._dues else due
+        ends = [until for owners in self._keyspace.reserved.values() for until, _ in owners.values()]
+        return min([self._look_at, *ends, *self._collecting.values(), *(due for due, _ in self._dues[:1])])
 
     def expire(self) -> None:
         now, dues = self._turn.now, self._dues
@@ -261,6 +276,9 @@ class Waits:
                 self._end(waiting).finish()
         if self._look_at <= now:
             self._look()
+        if collected := {key for key, until in self._collecting.items() if until <= now}:
+            self._collecting = {key: until for key, until in self._collecting.items() if until > now}
+            self._run_again([each for each in self._by_token.values() if not collected.isdisjoint(each.wait.commands)])
         self._release(lambda _, until: until <= now)
         self.end_run()
 
@@ -271,10 +289,14 @@ class Waits:
         # Thousands may wait for the same stream.
         keys = {key for each in waiting for key in each.wait.commands}
         gone = {key for key in keys if keyspace.kind(key) != STREAM and keyspace.has_loaded([key])}
-        for each in waiting if gone else []:
-            if not gone.isdisjoint(each.wait.commands):
-                self._forget(each)
-                self._resume([each.job])
+        if gone:
+            self._run_again([each for each in waiting if not gone.isdisjoint(each.wait.commands)])
+
+    def _run_again(self, waiting: list[_Waiting]) -> None:
+        """Run commands as if they had just arrived, the one that has waited longest first."""
+        for each in waiting:
+            self._forget(each)
+        self._resume([each.job for each in sorted(waiting) if each.job.is_wanted()])
 
     def follow_leaders(self, leads: Callable[[bytes], bool]) -> None:
         """End the waits for keys that other nodes lead now."""

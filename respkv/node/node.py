@@ -136,6 +136,7 @@ class Node(Parts):
             for peer in self.operations.calls.late_peers():
                 membership.late_answer(peer, now)
             self._out.control += membership.tick(now, self._turn.wall_ms)
+            self._out.link_closes += membership.mute_links(now)
             self.clock_watch.tick()
         self.handoff.tick()
         self.expiry.tick()
@@ -174,7 +175,6 @@ class Node(Parts):
         out.loads = self.parking.requests
         self.parking.requests = []
         out.events, turn.events = turn.events, []
-        out.link_closes, self.topology.mute = self.topology.mute, []
         self.persistence.depart(out)
         if self.store.bounded or self.pressure.is_stalled:
             self.pressure.check_memory()

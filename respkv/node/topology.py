@@ -54,8 +54,6 @@ class Topology:
         self._cluster = cluster
         self._live = live
         self.survey = HintSurvey(me=cluster.me, turn=turn, operations=operations, hints=hints, on_change=self.plan_redraw)
-        self.mute: list[NodeId] = []
-        """Links that must be opened again because nothing was heard on them for too long."""
         self._is_held = False
         """Whether the hints of this node must not be delivered, because its data may be outdated."""
         self._serves_since = math.inf
@@ -106,7 +104,6 @@ class Topology:
             self._looked_at = now
             self._is_redraw_due = True
             self._end_transition(now)
-            self.mute += self._membership.mute_links(now)
         if self._is_redraw_due:
             self.redraw()
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import math
 import sys
 
+import pytest
+
 from tests.simulation.scene import Scene, both_ways
 
 
@@ -26,3 +28,22 @@ def test_commands_that_wait_for_their_leader_are_not_looked_at_one_by_one() -> N
     assert len(calls) < 10
     scene.run(6.0)
     assert waiting.replies == list(range(1, 1001))
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_the_next_leader_serves_waiting_clients_in_order(*, hangs: bool) -> None:
+    """It served them as their nodes repeated the waits. In earlier tests, the elements came long after the takeover."""
+    scene = Scene(nodes=5, delay_s=(0.001, 0.02))
+    key, clients = scene.key_of(primary=0), []
+    for number in range(8):
+        clients.append(scene.send(4 - number % 4, f"BLPOP {key} 0"))
+        scene.run(0.1)
+    if hangs:
+        scene.process(0).stop(60.0)
+        scene.wait_until(lambda: scene.node(1).coordinator.leader_of(key.encode()) != scene.process(0).me, step_s=0.01)
+    else:
+        scene.process(0).kill()
+        scene.wait_until(lambda: scene.process(0).me not in scene.node(1).live.links, step_s=0.00001)
+    assert scene.ask(1, f"RPUSH {key} 0 1 2 3 4 5 6 7") == [8]
+    scene.run(5.0)
+    assert [client.replies for client in clients] == [[[key.encode(), b"%d" % number]] for number in range(8)]
