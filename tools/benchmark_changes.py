@@ -1,16 +1,18 @@
 """Measure the latency of clients while a cluster grows from three nodes to five and shrinks again, and how much the nodes send each other.
 
-A few clients read and write at a low fixed rate. The least possible traffic is one copy of each value that a node did not hold before. What
-the nodes send on top consists of hash trees, gossip and the client's own writes.
+A few clients read and write at a low fixed rate. The least that has to move is one copy of each record that a node did not hold before.
+Besides, the nodes send hash trees, the versions of the keys that they are about to delete, gossip, and the clients' own writes.
 """
 
 from __future__ import annotations
 
 import tempfile
 import time
+from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
+from respkv.versions.records import HEADER_BYTES
 from tests.processes.harness import Cluster, NodeProcess, running_cluster, wait_until
 from tools.benchmark_repair import write
 from tools.benchmark_return import RATE, Foreground, p99_ms
@@ -20,6 +22,7 @@ VALUE_BYTES = 64
 USUAL_S = 30.0
 LOOK_S = 0.5
 CHANGE_S = 600.0
+COUNTED = ("respkv_copied_bytes", "respkv_keys_repaired", "respkv_exchange_bytes", "total_net_repl_output_bytes")
 
 
 def run() -> None:
@@ -28,7 +31,7 @@ def run() -> None:
         first = cluster[0]
         write(first.port, "key", KEYS)
         spans = {"usual": _span(lambda: _wait_as_during_changes(first))}
-        traffic: dict[str, int] = {}
+        traffic: dict[str, Counter[str]] = {}
 
         def join() -> None:
             wait_until("the new nodes are members", lambda: _members(first) == 5, within_s=CHANGE_S, every_s=LOOK_S)
@@ -42,19 +45,22 @@ def run() -> None:
         for node in new:
             wait_until(f"{node.name} listens", node.connect, every_s=0.1)
         for title, change in (("3 to 5 nodes", join), ("5 to 3 nodes", leave)):
-            before = _sent_bytes(cluster)
+            before = _counted(cluster)
             spans[title] = _span(change)
-            traffic[title] = _sent_bytes(cluster) - before
+            traffic[title] = _counted(cluster) - before
         latencies, failed = foreground.stop()
     usual_ms = p99_ms([latency for due, latency in latencies if _is_in(due, spans["usual"])])
     print(f"usual p99 {usual_ms:.2f} ms at {RATE} requests/s; {failed} requests failed")
     for title, copies in (("3 to 5 nodes", 2 * 3 / 5), ("5 to 3 nodes", 3 - 3 * 3 / 5)):
         p99 = p99_ms([latency for due, latency in latencies if _is_in(due, spans[title])])
-        least = copies * KEYS * (VALUE_BYTES + len("key:123456"))
+        record_bytes = len("key:123456") + HEADER_BYTES + VALUE_BYTES
+        copied, repaired, compared, sent = (traffic[title][name] for name in COUNTED)
+        moved, least = copied + repaired * record_bytes, copies * KEYS * record_bytes
         seconds = spans[title][1] - spans[title][0]
         print(
             f"{title}: {seconds:.0f} s; p99 {p99:.2f} ms, {p99 / usual_ms:.2f} of the usual; "
-            f"the nodes sent {traffic[title] / 1e6:.0f} MB, and the keys and values to copy have {least / 1e6:.0f} MB"
+            f"{moved / 1e6:.1f} MB moved, {moved / least:.3f} of the least; "
+            f"hash trees {compared / 1e6:.1f} MB; {sent / 1e6:.1f} MB sent in all"
         )
 
 
@@ -83,6 +89,7 @@ def _members(node: NodeProcess) -> int:
     return 0 if is_moving else sum(each["standing"] == "member" for each in seen["nodes"])
 
 
-def _sent_bytes(cluster: Cluster) -> int:
-    """Return how much the nodes have sent each other."""
-    return sum(int(node.info("stats")["total_net_repl_output_bytes"]) for node in cluster.nodes)
+def _counted(cluster: Cluster) -> Counter[str]:
+    """Return the sums of some counters of all nodes."""
+    infos = [node.info() for node in cluster.nodes]
+    return Counter({name: sum(int(info[name]) for info in infos) for name in COUNTED})

@@ -96,6 +96,7 @@ def _quorum(context: Context) -> Fields:
         "blocking_read_repairs": statistics.blocking_repairs_total,
         "blocking_read_repairs_timed_out": statistics.blocking_repair_timeouts_total,
         "resends": statistics.resends_total,
+        "copied_bytes": statistics.copied_bytes_total,
         "speculative_reads": statistics.speculative_reads_total,
         "speculative_writes": statistics.speculative_writes_total,
         "speculation_allowed": yes_or_no(context.coordinator.deadlines.speculation_allowed),

@@ -39,6 +39,8 @@ class CoordinatorStatistics:
     write_timeouts_total: int = 0
     resends_total: int = 0
     speculative_writes_total: int = 0
+    copied_bytes_total: int = 0
+    """Keys and records that this node got because partitions moved to it, or because it was rebuilt."""
     read_latencies: LatencyHistogram = field(default_factory=LatencyHistogram)
     write_latencies: LatencyHistogram = field(default_factory=LatencyHistogram)
     """From sending a batch to its quorum, counted once for each of its keys."""

@@ -84,6 +84,7 @@ def sources_needed(quorum: Quorums) -> int:
 
 def keep(coordinator: Coordinator, pairs: list[bytes], then: Callable[[], None]) -> None:
     """Merge records into this node's copies. `then` is called once they are in its log."""
+    coordinator.statistics.copied_bytes_total += sum(map(len, pairs))
     coordinator.take_in(pairs, (LOG_WRITES, _encode(pairs)), then)
 
 

@@ -81,6 +81,8 @@ def test_nodes_join_and_leave() -> None:
     check(world, 3, 120)
     counts = [sum(node.replica.holds) for node in world.nodes]
     assert max(counts) <= 1.2 * min(counts)
+    least = [0, 0, 0, *(sum(len(key) + len(record) for key, record in held(node).items()) for node in world.nodes[3:])]
+    assert [node.coordinator.statistics.copied_bytes_total for node in world.nodes] == least
     leaving = world.nodes[0].me, world.nodes[3].me
     assert world.connect(1).ask(f"RESPKV LEAVE {leaving[0]} {leaving[1]}") == b"+OK\r\n"
     settle(world)
