@@ -12,7 +12,9 @@ import msgspec
 
 from respkv.cluster.state import ClusterState
 from respkv.config.cluster_value import founding_value
+from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
+from respkv.coordinator.routes import RouteTable, View
 from respkv.placement.ring import Member, Ring
 from respkv.transport import frames
 from respkv.transport.turn import Turn
@@ -108,3 +110,12 @@ def test_a_new_ring_reaches_all_nodes_of_a_large_cluster_within_a_few_rounds_of_
     small, large = spread(10), spread(100)
     assert large[0] - small[0] <= 2 * GOSSIP.gossip_interval_s
     assert large[1] < 2
+
+
+def test_with_a_thousand_nodes_the_ring_is_small_and_requests_go_to_no_more_nodes() -> None:
+    members = tuple(Member(f"{number:040x}", zone=f"zone-{number % 3}", disk=f"{number:016x}", since=number) for number in range(1000))
+    ring = Ring(1000, bytes(16), members, tuple(tuple((partition + step) % 1000 for step in range(3)) for partition in range(16384)))
+    assert len(ring.encoded) < 200_000
+    view = View(me=members[0].node, usable=frozenset(ring.places))
+    routes = RouteTable(ring, view=view, quorums=lambda n: Quorums(n, 2, 2, 0, 0)).routes
+    assert {(len(route.write_peers) + route.local_write, len(route.read_peers) + route.local_read) for route in routes} == {(3, 3)}
