@@ -2,12 +2,7 @@
 
 from __future__ import annotations
 
-import pytest
-
-from respkv.cluster.state import ClusterState
-from respkv.node import peers
 from respkv.placement.ring import BOTH, Ring
-from respkv.repair.ring_changes import RingChanges
 from tests.commands.harness import World
 
 
@@ -37,14 +32,12 @@ def test_a_newer_epoch_is_adopted_and_an_older_one_ignored() -> None:
     assert world.nodes[0].cluster.ring == newer
 
 
-@pytest.mark.parametrize("has_bug", [False, True])
-def test_replicas_refuse_writes_by_an_older_ring(monkeypatch: pytest.MonkeyPatch, *, has_bug: bool) -> None:
+def test_replicas_refuse_writes_by_an_older_ring() -> None:
     """Otherwise such a write would have no quorum of the next replicas, although these were compared already."""
-    if has_bug:
-        monkeypatch.setattr(peers, "_NEEDS_EPOCH", frozenset())
-    monkeypatch.setattr(RingChanges, "_next", lambda *_: None)
-    monkeypatch.setattr(ClusterState, "_may_send", lambda *_: False)
     world = World(6)
+    for node in world.nodes:
+        # Only this test changes the ring, and tells others of it.
+        vars(node.ring_changes)["_next"] = vars(node.cluster)["_may_send"] = lambda *_: None
     first = world.nodes[0].cluster.ring
     moving = first.moving_to([tuple(place for place in range(6) if place not in replicas) for replicas in first.sets])
     use(world, moving)
@@ -59,7 +52,7 @@ def test_replicas_refuse_writes_by_an_older_ring(monkeypatch: pytest.MonkeyPatch
         if coordinator.cluster.ring.stage == BOTH or source != coordinator.me or target in present:
             deliver(source, target, frame)
 
-    monkeypatch.setattr(world, "deliver", deliver_some)
+    vars(world)["deliver"] = deliver_some
     assert world.connect(1).ask("SET k3 v") == b"+OK\r\n"
     use(world, moving.at_stage(BOTH).at_stage(BOTH + 1))
-    assert world.connect(0).ask("GET k3") == (b"$-1\r\n" if has_bug else b"$1\r\nv\r\n")
+    assert world.connect(0).ask("GET k3") == b"$1\r\nv\r\n"

@@ -6,8 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-Patch = tuple[Any, str, Callable[..., Any]]
-"""A class or module, the name of a function in it, and what replaces the function."""
+Patch = tuple[Any, str, Any]
+"""A class or module, the name of a function or constant in it, and what replaces that."""
 
 STRICT = {"replication-factor": "3", "read-quorum": "quorum", "write-quorum": "quorum", "sloppy-quorum": "no"}
 SLOPPY = {**STRICT, "sloppy-quorum": "yes"}

@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Generator
 from typing import Any
 
 import msgspec
 
 from respkv.cluster.choosing import Choosing, Votes
+from respkv.config.cluster_value import quorums_among
+from respkv.node import joining, peers, topology
+from respkv.node.topology import Topology
 from respkv.placement.ring import Placement, Ring
+from respkv.repair import copying, downtime
+from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.leftovers import Leftovers
 from respkv.repair.moving import Moving
 from respkv.repair.reaping import Reaping
@@ -111,3 +117,128 @@ def ring_announced_unsaved() -> list[Patch]:
             file.when_saved = when_saved  # type: ignore[method-assign]
 
     return [(Choosing, "serve", hasty)]
+
+
+@bug("lone node founds")
+def lone_node_founds() -> list[Patch]:
+    """A node that others can reach founds a cluster whenever its disk is empty."""
+    return [(joining, "is_loopback", lambda host: True)]
+
+
+@bug("lowest ballot wins")
+def lowest_ballot_wins() -> list[Patch]:
+    """Of the rings that voters have accepted, a proposer takes the oldest."""
+    ask = Choosing._ask
+
+    def reversing(self: Choosing, *arguments: Any) -> Generator[Any, Any, dict[str, Votes]]:
+        found = yield from ask(self, *arguments)
+        order = sorted({votes.accepted for votes in found.values() if votes.ring}, reverse=True)
+        ranks = {ballot: (rank, "") for rank, ballot in enumerate(order, 1)}
+        return {node: msgspec.structs.replace(votes, accepted=ranks.get(votes.accepted, (0, ""))) for node, votes in found.items()}
+
+    return [(Choosing, "_ask", reversing)]
+
+
+@bug("majority of the next ring")
+def majority_of_the_next_ring() -> list[Patch]:
+    """Nodes that are to leave need not agree."""
+    choose = Choosing.choose
+
+    def among_staying(self: Choosing, wanted: Ring, **_: Any) -> Any:
+        return choose(self, wanted, lost=frozenset(member.node for member in wanted.members if not member.weight))
+
+    return [(Choosing, "choose", among_staying)]
+
+
+@bug("both of two vote")
+def both_of_two_vote() -> list[Patch]:
+    """A ring of two nodes needs both to change."""
+    return [(Ring, "voters", property(lambda self: self.nodes(set().union(*self.different_sets))))]
+
+
+@bug("copied directory votes")
+def copied_directory_votes() -> list[Patch]:
+    """The ring does not name the directories of its voters."""
+    return [(Ring, "with_disks", lambda self, disks: self)]
+
+
+@bug("lost nodes forgotten at once")
+def lost_nodes_forgotten_at_once() -> list[Patch]:
+    """A recovery removes the lost nodes from the list of members."""
+    without = Ring.without
+
+    def forgetting(self: Ring, lost: Any) -> Ring:
+        ring = without(self, lost)
+        return msgspec.structs.replace(ring.with_members([each for each in ring.members if each.node not in lost]), epoch=ring.epoch)
+
+    return [(Ring, "without", forgetting)]
+
+
+@bug("lost nodes waited for")
+def lost_nodes_waited_for() -> list[Patch]:
+    """A stage waits for a node that was told to leave, however long it is away."""
+    return [(downtime, "LOST_S", math.inf)]
+
+
+@bug("one N for all sets")
+def one_n_for_all_sets() -> list[Patch]:
+    """Quorums follow `replication-factor` at once, whatever the size of the replica set."""
+
+    def configured(value: Any, n: int) -> Any:
+        return quorums_among(value, min(n, int(value.settings.get("replication-factor", 3))))._replace(n=n)
+
+    return [(topology, "quorums_among", configured)]
+
+
+@bug("no fence")
+def no_fence() -> list[Patch]:
+    """Replicas take reads and writes from nodes with an older ring."""
+    return [(peers, "_NEEDS_EPOCH", frozenset())]
+
+
+@bug("newcomer read uncompared")
+def newcomer_read_uncompared() -> list[Patch]:
+    """A new replica counts once it has copied from a single one."""
+    return [(Moving, "_has_compared", lambda self, ring: True)]
+
+
+@bug("only newcomers compare")
+def only_newcomers_compare() -> list[Patch]:
+    """Replicas that remain are not compared, even if there are fewer of them afterwards."""
+    has_compared = Moving._has_compared
+    return [(Moving, "_has_compared", lambda self, ring: self._local.me not in ring.newcomers or has_compared(self, ring))]
+
+
+@bug("old comparisons count")
+def old_comparisons_count() -> list[Patch]:
+    """Comparisons from before the present stage count for it."""
+    return [(AntiEntropy, "compared_in", lambda self, epoch: set(self._compared))]
+
+
+@bug("absent newcomer counts")
+def absent_newcomer_counts() -> list[Patch]:
+    """A change never goes back to its first stage."""
+    return [(RingChanges, "_is_anyone_away", lambda self, away: False)]
+
+
+@bug("old copies taken back")
+def old_copies_taken_back() -> list[Patch]:
+    """Copies on a former replica delay neither the deletion of tombstones nor the next change."""
+    agrees = Reaping._agrees
+
+    def careless(self: Reaping, key: bytes, *arguments: Any) -> bool:
+        return not self._local.replica.holds[self._local.store.partition(key)] or agrees(self, key, *arguments)
+
+    return [(Reaping, "_agrees", careless), (RingChanges, "_must_wait", lambda self, ring: False)]
+
+
+@bug("reaped stamp not copied")
+def reaped_stamp_not_copied() -> list[Patch]:
+    """A node that copies a partition does not learn up to when its tombstones were deleted."""
+    return [(copying, "raise_reaped_stamp", lambda *_, **__: None)]
+
+
+@bug("hints kept for removed nodes")
+def hints_kept_for_removed_nodes() -> list[Patch]:
+    """Hints for a node that has left do not go to the present replicas."""
+    return [(Topology, "_set_aside", lambda self, usable: frozenset())]

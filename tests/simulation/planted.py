@@ -12,8 +12,12 @@ from dataclasses import replace
 from functools import partial
 from inspect import getattr_static
 
+from respkv.placement.ring import decode_ring
 from respkv.simulation.scenario import RARE, Scenario
 from respkv.simulation.verdict import Verdict, play
+from tests.cluster import test_choosing
+from tests.node import test_joining, test_rings
+from tests.repair import test_ring_changes as moves
 from tests.simulation import (
     bugs_of_copies,
     bugs_of_quorums,
@@ -25,28 +29,47 @@ from tests.simulation import (
     test_absences,
     test_lost_disks,
     test_rare_orders,
+    test_reaping,
     test_returns,
+    test_ring_changes,
 )
+from tests.simulation import test_rare_ring_changes as rare_rings
 from tests.simulation.bug import BUGS, Bug
 
 FILES = (bugs_of_copies, bugs_of_quorums, bugs_of_repair, bugs_of_rings, bugs_of_siblings, bugs_of_storage, bugs_of_types)
 """Importing them fills `BUGS`."""
 
 SCENES: dict[str, Callable[[], None]] = {
+    "absent newcomer counts": rare_rings.test_writes_stop_counting_on_a_newcomer_that_is_away,
     "absent node merged": test_absences.test_node_that_was_away_for_too_long_is_rebuilt_and_brings_nothing_back,
     "accepted ring ignored": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "actor kept after a loss": test_rare_orders.test_a_stand_in_does_not_replace_a_sibling_that_it_has_handed_on,
     "actor reused": test_rare_orders.test_a_leader_that_has_lost_its_last_write_does_not_remove_it_elsewhere,
+    "both of two vote": test_ring_changes.test_of_two_nodes_a_dead_one_leaves,
+    "copied directory votes": rare_rings.test_the_votes_of_a_copied_directory_do_not_count,
     "empty node counts": test_rare_orders.test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing,
     "former replicas unaware": test_rare_orders.test_a_replica_that_is_cut_off_while_it_leaves_returns_no_old_value,
+    "hints kept for removed nodes": moves.test_hints_for_a_node_that_has_left_go_to_the_present_replicas,
     "hints not consulted": partial(test_returns.test_incr_append_and_del_see_writes_that_two_returned_replicas_lack, are_cut_off=False),
     "id kept without disk": test_lost_disks.test_a_majority_without_disks_changes_nothing_before_an_operator_says_so,
     "leftovers lost": test_rare_orders.test_a_former_replica_hands_on_what_only_it_has,
     "log tail not owed": test_rare_orders.test_a_node_that_starts_sends_what_only_its_log_has,
+    "lone node founds": partial(test_joining.test_a_node_that_knows_no_others_founds_a_cluster_unless_some_may_have_joined_it, "10.0.0.1"),
+    "lost nodes forgotten at once": rare_rings.test_lost_nodes_that_return_after_a_recovery_hand_on_what_only_they_have,
+    "lost nodes waited for": moves.test_dead_nodes_can_leave_although_they_are_most_replicas_of_some_keys,
+    "lowest ballot wins": test_choosing.test_a_proposer_that_restarts_does_not_use_its_ballots_again,
+    "majority of the next ring": test_ring_changes.test_a_minority_changes_nothing_and_goes_on_serving,
+    "newcomer read uncompared": test_ring_changes.test_new_replicas_are_not_read_before_they_were_compared,
     "newer version ignored": test_rare_orders.test_a_later_write_wins_although_its_coordinator_has_not_heard_of_a_fast_clock,
+    "no fence": test_rings.test_replicas_refuse_writes_by_an_older_ring,
+    "old comparisons count": rare_rings.test_the_replica_that_remains_is_compared_anew_before_it_is_read_alone,
+    "old copies taken back": rare_rings.test_a_node_that_gets_its_partitions_back_brings_back_no_deleted_keys,
     "one context for all ranges": test_rare_orders.test_a_large_collection_is_repaired_in_several_deltas,
+    "one N for all sets": rare_rings.test_fewer_replicas_do_not_mean_smaller_quorums_before_the_data_has_moved,
+    "only newcomers compare": rare_rings.test_the_replica_that_remains_is_compared_anew_before_it_is_read_alone,
     "question shared too late": test_rare_orders.test_a_command_does_not_use_answers_that_are_older_than_itself,
     "read repair left to hints": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
+    "reaped stamp not copied": partial(test_reaping.test_write_that_arrives_after_its_tombstone_was_deleted_is_ignored, is_rebuilt=True),
     "reaped while moving": test_rare_orders.test_tombstones_stay_while_partitions_move,
     "rebuilt unjudged": test_absences.test_nobody_is_marked_while_another_replica_lacks_data,
     "replica removes expired elements": test_rare_orders.test_a_replica_that_hears_late_of_persist_still_has_the_elements,
@@ -58,7 +81,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "votes forgotten": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "write answered early": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
 }
-"""Bugs that need a rare order of events, each with a test that plays this order on a simulated cluster. Random seeds find the others."""
+"""Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the others."""
 
 
 def adapt(scenario: Scenario, bug: Bug) -> Scenario:
@@ -75,11 +98,14 @@ def adapt(scenario: Scenario, bug: Bug) -> Scenario:
 def planted(bug: Bug) -> Iterator[None]:
     patches = bug.patches()
     originals = [(owner, name, getattr_static(owner, name)) for owner, name, _ in patches]
+    # Decoded rings remember what was worked out from them.
+    decode_ring.cache_clear()
     try:
         for owner, name, replacement in patches:
             setattr(owner, name, replacement)
         yield
     finally:
+        decode_ring.cache_clear()
         for owner, name, original in originals:
             setattr(owner, name, original)
 

@@ -39,5 +39,5 @@ def test_planted_bug_fails_its_scene(name: str) -> None:
 
 def test_planted_bugs_fit_the_code_that_they_patch() -> None:
     for name, bug in BUGS.items():
-        assert all(callable(getattr(owner, function)) for owner, function, _ in bug.patches()), name
+        assert all(hasattr(owner, patched) for owner, patched, _ in bug.patches()), name
         adapt(draw(1), bug).settings()

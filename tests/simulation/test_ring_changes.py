@@ -11,7 +11,6 @@ import pytest
 
 from respkv.placement.ring import BOTH, COPY
 from respkv.repair.downtime import LOST_S
-from respkv.repair.moving import Moving
 from respkv.simulation.copies import held_record
 from tests.simulation.scene import Scene, both_ways
 
@@ -68,7 +67,7 @@ def test_a_minority_changes_nothing_and_goes_on_serving() -> None:
     cut = both_ways(0, 2, 3, 4) + both_ways(1, 2, 3, 4)
     scene.cut(*cut)
     scene.run(8.0)
-    (refused,) = scene.ask(0, f"RESPKV LEAVE {scene.process(4).me}")
+    (refused,) = scene.ask(0, f"RESPKV LEAVE {' '.join(process.me for process in scene.world.processes[2:])}")
     assert str(refused).startswith("NOQUORUM 3 of the 5 nodes that choose the ring have to answer")
     assert scene.ask(3, f"RESPKV LEAVE {scene.process(0).me} {scene.process(1).me}") == [b"OK"]
     assert scene.ask(0, "SET k0 minority", "GET k0") == [b"OK", b"minority"]
@@ -142,8 +141,7 @@ def test_a_whole_zone_can_die() -> None:
     assert scene.ask(0, *(f"SET {key} v" for key in KEYS), *(f"GET {key}" for key in KEYS)) == [b"OK"] * 60 + [b"v"] * 60
 
 
-@pytest.mark.parametrize("has_bug", [False, True])
-def test_new_replicas_are_not_read_before_they_were_compared(monkeypatch: pytest.MonkeyPatch, *, has_bug: bool) -> None:
+def test_new_replicas_are_not_read_before_they_were_compared() -> None:
     slow = {"handoff-rate-min": "1024", "handoff-rate-max": "1024"}
     scene = Scene(
         nodes=4, newcomers=1, directives={**SIX, **slow, "max-hint-window": "0", "anti-entropy-interval": "0", "read-repair": "off"}
@@ -154,15 +152,13 @@ def test_new_replicas_are_not_read_before_they_were_compared(monkeypatch: pytest
     assert scene.ask(0, *(f"SET {key} v" for key in KEYS)) == [b"OK"] * len(KEYS)
     scene.mend(*cut)
     scene.run(3.0)
-    if has_bug:
-        monkeypatch.setattr(Moving, "_has_compared", lambda self, ring: True)
     scene.world.grow()
     while scene.node(0).cluster.ring.stage != BOTH:
         scene.run(0.01)
     while scene.node(0).cluster.ring.stage:
         scene.run(0.001)
     found = [reply for index in (2, 3) for reply in scene.ask(index, *(f"GET {key}" for key in KEYS))]
-    assert (None in found) == has_bug
+    assert None not in found
 
 
 def test_a_node_that_cannot_be_rebuilt_can_leave() -> None:

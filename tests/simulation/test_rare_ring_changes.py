@@ -1,0 +1,121 @@
+"""Orders of events in changes of the ring that random seeds hardly ever play. Each fails with a planted bug, see `planted.SCENES`."""
+
+from __future__ import annotations
+
+from respkv.cluster.state import VOTES_FILE
+from respkv.placement.ring import BOTH
+from respkv.repair.ring_changes import ABSENCE_MAX_S
+from tests.simulation.scene import Scene, both_ways
+
+NO_REPAIRS = {"sloppy-quorum": "no", "anti-entropy-interval": "0", "max-hint-window": "0", "read-repair": "off"}
+SLOW = {"handoff-rate-min": "1024", "handoff-rate-max": "1024"}
+KEYS = [f"k{number}" for number in range(60)]
+
+
+def write(scene: Scene, value: str, keys: list[str] = KEYS) -> None:
+    assert scene.ask(0, *(f"SET {key} {value}" for key in keys)) == [b"OK"] * len(keys)
+
+
+def read(scene: Scene, index: int, keys: list[str] = KEYS) -> set[object]:
+    return set(scene.ask(index, *(f"GET {key}" for key in keys)))
+
+
+def write_without(scene: Scene, away: int, value: str) -> None:
+    """Write all keys while one of three nodes is cut off."""
+    cut = both_ways(away, *{0, 1, 2} - {away})
+    scene.cut(*cut)
+    scene.run(5.0)
+    write(scene, value)
+    scene.mend(*cut)
+    scene.run(3.0)
+
+
+def test_the_votes_of_a_copied_directory_do_not_count() -> None:
+    """The copy was made before the node voted for a ring that only the proposer knows."""
+    scene = Scene()
+    assert scene.ask(0, f"RESPKV WEIGHT {scene.process(0).me} 1") == [b"OK"]
+    scene.run(5.0)
+    epoch = scene.node(0).cluster.ring.epoch
+    scene.process(2).kill()
+    scene.run(2.0)
+    scene.send(0, f"RESPKV WEIGHT {scene.process(0).me} 2")
+    scene.wait_until(lambda: scene.node(0).cluster.ring.epoch > epoch, step_s=0.00005)
+    scene.cut(*both_ways(0, 1, 2), breaks=True)
+    scene.process(1).kill()
+    del scene.process(1).disk.files[VOTES_FILE]
+    scene.process(1).start()
+    scene.process(2).start()
+    scene.run(5.0)
+    assert str(scene.ask(2, f"RESPKV WEIGHT {scene.process(2).me} 2")[0]).startswith("NOQUORUM")
+    assert scene.node(2).cluster.ring.epoch == epoch
+
+
+def test_lost_nodes_that_return_after_a_recovery_hand_on_what_only_they_have() -> None:
+    """If tombstones were deleted meanwhile, nobody could tell these keys from deleted ones."""
+    scene = Scene(nodes=5, directives={**NO_REPAIRS, "tombstone-grace": "1"})
+    write(scene, "v")
+    lost = scene.world.primaries(b"k0")
+    for process in lost:
+        process.kill()
+    scene.run(8.0)
+    left = scene.world.nodes()[0][0].index
+    assert scene.ask(left, f"RESPKV RECOVER WITHOUT {' '.join(process.me for process in lost)}") == [b"OK"]
+    scene.run(20.0)
+    assert scene.ask(left, "GET k0", "SET other v", "DEL other") == [None, b"OK", 1]
+    scene.run(20.0)
+    for process in lost:
+        process.start()
+    scene.run(20.0)
+    assert read(scene, left) == {b"v"}
+
+
+def test_fewer_replicas_do_not_mean_smaller_quorums_before_the_data_has_moved() -> None:
+    """No partition moves while a node is away."""
+    scene = Scene(nodes=4, directives=NO_REPAIRS)
+    scene.process(3).kill()
+    keys = [key for key in KEYS if scene.process(3) not in scene.world.primaries(key.encode())]
+    scene.cut(*both_ways(2, 0, 1))
+    scene.run(5.0)
+    write(scene, "v", keys)
+    scene.mend(*both_ways(2, 0, 1))
+    scene.run(3.0)
+    assert scene.ask(0, "CONFIG SET replication-factor 1") == [b"OK"]
+    scene.run(3.0)
+    assert read(scene, 2, keys) == {b"v"}
+
+
+def test_the_replica_that_remains_is_compared_anew_before_it_is_read_alone() -> None:
+    scene = Scene(directives={**NO_REPAIRS, **SLOW})
+    scene.ask(0, "RESPKV REPAIR")
+    scene.run(10.0)
+    write_without(scene, 2, "v")
+    assert scene.ask(0, "CONFIG SET replication-factor 1") == [b"OK"]
+    scene.wait_until(lambda: scene.node(2).cluster.ring.replica_count == 1, within_s=300.0, step_s=0.001)
+    assert read(scene, 2) == {b"v"}
+
+
+def test_writes_stop_counting_on_a_newcomer_that_is_away() -> None:
+    """While both replica sets count, it uses up the one failure that a strict quorum can bear."""
+    scene = Scene(nodes=4, newcomers=1, directives=NO_REPAIRS)
+    scene.world.grow()
+    scene.wait_until(lambda: scene.node(0).cluster.ring.stage == BOTH, step_s=0.001)
+    scene.process(3).kill()
+    scene.run(ABSENCE_MAX_S + 5.0)
+    scene.process(2).kill()
+    scene.run(3.0)
+    write(scene, "v")
+
+
+def test_a_node_that_gets_its_partitions_back_brings_back_no_deleted_keys() -> None:
+    """It deletes its old copies so slowly that the tombstones could be gone by then."""
+    scene = Scene(nodes=4, directives={**NO_REPAIRS, "tombstone-grace": "1"})
+    keys, node = [f"k{number}" for number in range(300)], scene.process(3).me
+    write(scene, "v", keys)
+    assert scene.ask(3, *(f"CONFIG SET {name} {rate}" for name, rate in SLOW.items()), f"RESPKV LEAVE {node}") == [b"OK"] * 3
+    scene.wait_until(lambda: node not in scene.node(0).cluster.ring.holders, within_s=300.0)
+    assert scene.ask(0, f"DEL {' '.join(keys)}") == [300]
+    scene.run(15.0)
+    assert scene.ask(0, f"RESPKV WEIGHT {node} 1") == [b"OK"]
+    scene.wait_until(lambda: scene.node(0).cluster.ring.stage, within_s=300.0)
+    scene.wait_until(lambda: not scene.node(0).cluster.ring.stage, within_s=300.0)
+    assert read(scene, 3, keys) == {None}
