@@ -76,19 +76,19 @@ def dumped_elements(kind: int, elements: list[bytes] | dict[bytes, bytes]) -> by
 def restored(payload: bytes) -> Value:
     """Return what a payload holds. Raises ClientError with Redis's text if it is damaged."""
     reader = Reader(opened(payload))
-    try:
-        value = read_value(reader.byte(), reader)
-    except (KeyError, IndexError, ValueError, struct.error):
-        raise MalformedDumpError from None
+    value = read_value(reader.byte(), reader)
     if not value.elements:
         raise MalformedDumpError
     return value
 
 
 def read_value(number: int, reader: Reader) -> Value:
-    """Read a value of one of Redis's types. If it is damaged, this raises KeyError, ValueError or what `Reader` raises."""
-    kind, read = _READERS[number]
-    return Value(kind, read(reader))
+    """Read a value of one of Redis's types. Raises MalformedDumpError if it is damaged or of an unknown type."""
+    try:
+        kind, read = _READERS[number]
+        return Value(kind, read(reader))
+    except (KeyError, IndexError, ValueError, struct.error):
+        raise MalformedDumpError from None
 
 
 # --- what follows each of Redis's types

@@ -64,7 +64,7 @@ def string(value: bytes) -> bytes:
 
 
 class Reader:
-    """Reads from a payload, step by step. If the payload is too short, it raises MalformedDumpError, IndexError or struct.error."""
+    """Reads from a payload, step by step. Raises MalformedDumpError if it is damaged or too short."""
 
     def __init__(self, data: bytes, position: int = 0) -> None:
         self._data = data
@@ -79,6 +79,8 @@ class Reader:
         return self._data[start : self.position]
 
     def byte(self) -> int:
+        if self.position >= len(self._data):
+            raise MalformedDumpError
         self.position += 1
         return self._data[self.position - 1]
 
@@ -86,7 +88,9 @@ class Reader:
         return float(struct.unpack("<d", self.take(8))[0])
 
     def length(self) -> int:
-        first = self.byte()
+        return self._length_from(self.byte())
+
+    def _length_from(self, first: int) -> int:
         if first < 0x40:
             return first
         if first < 0x80:
@@ -96,10 +100,10 @@ class Reader:
         raise MalformedDumpError
 
     def string(self) -> bytes:
-        first = self._data[self.position]
+        first = self.byte()
         if first < 0xC0:
-            return self.take(self.length())
-        form = self.byte() & 0x3F
+            return self.take(self._length_from(first))
+        form = first & 0x3F
         if form == _LZF:
             return self._decompressed()
         if form not in _INTEGER_BYTES:

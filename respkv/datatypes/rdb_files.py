@@ -7,7 +7,6 @@ and a checksum of everything before, which is 0 if there is none.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
@@ -67,7 +66,7 @@ class File:
 
     def __init__(self, data: bytes) -> None:
         """Raises ClientError if these are not the bytes of a complete file."""
-        if data[: len(_MAGIC)] != _MAGIC or not data[len(_MAGIC) : len(HEADER)].isdigit():
+        if len(data) < len(HEADER) or data[: len(_MAGIC)] != _MAGIC or not data[len(_MAGIC) : len(HEADER)].isdigit():
             raise ClientError("this is not a file of Redis")
         if int(data[len(_MAGIC) : len(HEADER)]) > rdb.VERSION_MAX:
             raise ClientError("the file was written by a later version of Redis than respkv knows")
@@ -102,7 +101,7 @@ class File:
                 key, start = reader.string(), reader.position
                 try:
                     read_value(kind, reader)
-                except (MalformedDumpError, KeyError, IndexError, ValueError, struct.error):
+                except MalformedDumpError:
                     name = key.decode("utf-8", "backslashreplace")
                     raise ClientError(f"respkv cannot read the value of {name}, which has the type {kind} of Redis") from None
                 yield Entry(key, expire_at_ms, rdb.sealed(bytes((kind,)) + self._data[start : reader.position]), database)

@@ -11,6 +11,7 @@ difference from the first ID. An entry either has names of its own or only value
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import Final
 
 from respkv.datatypes.cells import NO_VERSION
@@ -111,25 +112,31 @@ def _read_id(reader: Reader) -> bytes:
 def _entries_in(first_id: bytes, words: list[bytes]) -> Iterator[tuple[bytes, bytes]]:
     """Yield (ID, fields) of the entries in a node."""
     first_milliseconds, first_sequence = unpack_id(first_id)
-    names_count = int(words[2])
-    names, place = words[3 : 3 + names_count], 4 + names_count
-    while place < len(words):
-        flags, milliseconds, sequence = map(int, words[place : place + 3])
-        place += 3
+    rest = iter(words)
+    _, _, names_count = _take(rest, 3)
+    names = _take(rest, int(names_count))
+    _take(rest, 1)  # A zero ends the names.
+    for word in rest:
+        flags = int(word)
+        milliseconds, sequence = map(int, _take(rest, 2))
         if flags & _HAS_COMMON_NAMES:
-            values = words[place : place + names_count]
-            fields = [word for pair in zip(names, values, strict=True) for word in pair]
-            place += names_count
+            fields = [each for pair in zip(names, _take(rest, len(names)), strict=True) for each in pair]
         else:
-            size = 2 * int(words[place])
-            fields = words[place + 1 : place + 1 + size]
-            place += 1 + size
-        if not fields or len(fields) % 2:
+            (count,) = _take(rest, 1)
+            fields = _take(rest, 2 * int(count))
+        if not fields:
             raise MalformedDumpError
-        # The last element is only needed to read backwards.
-        place += 1
+        _take(rest, 1)  # The last element is only needed to read backwards.
         if not flags & _DELETED:
             yield pack_id((first_milliseconds + milliseconds) % _MODULUS, (first_sequence + sequence) % _MODULUS), bulks(fields)
+
+
+def _take(words: Iterator[bytes], count: int) -> list[bytes]:
+    """Return the next words. The count comes from the payload, so it may be negative or too large."""
+    taken = list(islice(words, max(count, 0)))
+    if len(taken) != count:
+        raise MalformedDumpError
+    return taken
 
 
 def _read_group(reader: Reader, stream: Stream, version: int) -> None:
