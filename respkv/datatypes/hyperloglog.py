@@ -23,6 +23,8 @@ from binascii import a2b_base64, b2a_base64
 from collections.abc import Iterable
 from typing import Final
 
+from respkv.resp.numbers import INTEGER_MAX
+
 REGISTERS: Final = 1 << 14
 EMPTY: Final = bytes(REGISTERS)
 
@@ -151,7 +153,10 @@ def estimate(registers: bytes) -> int:
     for count in counts[-2:0:-1]:
         total = (total + count) * 0.5
     total += REGISTERS * _sigma(counts[0] / REGISTERS)
-    return math.floor(REGISTERS * REGISTERS / (2 * math.log(2)) / total + 0.5)
+    if not total:
+        # All registers are full. A client has written them.
+        return INTEGER_MAX
+    return min(math.floor(REGISTERS * REGISTERS / (2 * math.log(2)) / total + 0.5), INTEGER_MAX)
 
 
 def _sigma(share: float) -> float:

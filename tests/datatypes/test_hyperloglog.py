@@ -34,3 +34,9 @@ def test_uniting_keeps_the_greater_registers() -> None:
 def test_estimates_are_near_the_number_of_elements(count: int) -> None:
     registers = added(EMPTY, [b"%d" % number for number in range(count)])
     assert abs(estimate(registers) - count) <= 0.025 * count
+
+
+@pytest.mark.parametrize("value", [50, 51, 63])
+def test_the_estimate_of_full_registers_fits_into_a_reply(value: int) -> None:
+    """Clients can SET such registers. Tests missed this because adding elements never fills them."""
+    assert estimate(bytes((value,)) * REGISTERS) == 2**63 - 1
