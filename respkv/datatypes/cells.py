@@ -98,6 +98,14 @@ def counting(cell: Cell) -> tuple[bytes | None, list[bytes]]:
     return latest, [total for total in totals if total[16:24] > latest[:8]]
 
 
+def is_result_current(latest: bytes | None, totals: list[bytes]) -> bool:
+    """Return whether the result in the only total is the value of the cell, given what `counting` returns.
+
+    That result is what the leader has told its clients. A sum may differ from it in the last digit.
+    """
+    return len(totals) == 1 and totals[0][24:40] == (latest[:VERSION_BYTES] if latest is not None else NO_VERSION)
+
+
 def value_of(cell: Cell) -> bytes:
     """Return what clients see: the latest value, plus the totals."""
     if isinstance(cell, bytes):
@@ -105,8 +113,7 @@ def value_of(cell: Cell) -> bytes:
     latest, totals = counting(cell)
     if not totals:
         return latest[VERSION_BYTES:] if latest is not None else b"0"
-    if len(totals) == 1 and totals[0][24:40] == (latest[:VERSION_BYTES] if latest is not None else NO_VERSION):
-        # What the leader has told its clients. A sum may differ from it in the last digit.
+    if is_result_current(latest, totals):
         return totals[0][totals[0].index(b" ", TOTAL_HEADER_BYTES) + 1 :]
     increments = [total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)] for total in totals]
     return sum_of([latest[VERSION_BYTES:], *increments] if latest is not None else increments)
@@ -136,15 +143,26 @@ def with_increment(cell: Cell, version: bytes, amount: bytes, result: bytes) -> 
             # The usual case: one leader goes on counting.
             amount = sum_of([total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)], amount])
             return [cell[0], [b"%b%b%b %b" % (version, total[16:TOTAL_HEADER_BYTES], amount, result)]]
+    values, others, header, before = next_total(cell, version)
+    if before:
+        amount = sum_of([before[: before.index(b" ")], amount])
+    return joined(values, [*others, b"%b%b %b" % (header, amount, result)])
+
+
+def next_total(cell: Cell, version: bytes) -> tuple[list[bytes], list[bytes], bytes, bytes]:
+    """Prepare an increment by the actor of `version`.
+
+    Returns the values that stay, the totals of other actors that stay, the header of the new total, and the numbers in the total that it
+    replaces (empty if there is none).
+    """
     latest, totals = counting(cell)
-    kept: list[bytes] = []
-    began = version[:8]
+    others: list[bytes] = []
+    began, before = version[:8], b""
     for total in totals:
         if total[8:16] == version[8:]:
-            began = total[16:24]
-            amount = sum_of([total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)], amount])
+            began, before = total[16:24], total[TOTAL_HEADER_BYTES:]
         else:
-            kept.append(total)
-    base = latest[:VERSION_BYTES] if latest is not None else NO_VERSION
-    kept.append(b"%b%b%b%b %b" % (version, began, base, amount, result))
-    return [[latest] if latest is not None else [], sorted(kept)]
+            others.append(total)
+    if latest is None:
+        return [], others, version + began + NO_VERSION, before
+    return [latest], others, version + began + latest[:VERSION_BYTES], before

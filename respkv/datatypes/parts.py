@@ -16,7 +16,18 @@ from __future__ import annotations
 import struct
 from typing import Any, Final, NamedTuple
 
-from respkv.datatypes.cells import NO_VERSION, TOTAL_HEADER_BYTES, Cell, counting, joined, value_of, versions_in, with_increment, without
+from respkv.datatypes.cells import (
+    TOTAL_HEADER_BYTES,
+    Cell,
+    counting,
+    is_result_current,
+    joined,
+    next_total,
+    value_of,
+    versions_in,
+    with_increment,
+    without,
+)
 from respkv.datatypes.context import Context
 from respkv.datatypes.entry_ids import FIRST_ID, NO_ID
 from respkv.datatypes.ranking import Ranking, ranked_as
@@ -198,17 +209,10 @@ class SortedSet(Part):
         """Add to a score, and return the new one. The caller has checked that it is a number."""
         old = self.cells.get(name)
         score = amount + (0.0 if old is None else score_of(old))
-        latest, totals = counting(old)
-        base = latest[:VERSION_BYTES] if latest is not None else NO_VERSION
-        began, kept = self.version[:8], []
-        for total in totals:
-            if total[8:16] == self.version[8:]:
-                began = total[16:24]
-                amount += _SCORE_TOTAL.unpack(total[TOTAL_HEADER_BYTES:])[0]
-            else:
-                kept.append(total)
-        kept.append(self.version + began + base + _SCORE_TOTAL.pack(amount, score))
-        self.change(name, joined([latest] if latest is not None else [], kept))
+        values, others, header, before = next_total(old, self.version)
+        if before:
+            amount += _SCORE_TOTAL.unpack(before)[0]
+        self.change(name, joined(values, [*others, header + _SCORE_TOTAL.pack(amount, score)]))
         return score
 
     def pop(self, count: int, *, is_last: bool) -> list[tuple[float, bytes]]:
@@ -220,10 +224,6 @@ class SortedSet(Part):
 
     def scores(self) -> dict[bytes, float]:
         return {name: score_of(cell) for name, cell in self.cells.items()}
-
-    def copy_from(self, other: Part) -> None:
-        for name, cell in other.cells.items():
-            self.put_score(name, score_of(cell))
 
     def ranking(self) -> Ranking:
         if self._ranking is None:
@@ -244,10 +244,8 @@ def score_of(cell: Cell) -> float:
     if isinstance(cell, bytes):
         return float(_SCORE.unpack_from(cell, VERSION_BYTES)[0])
     latest, totals = counting(cell)
-    base = latest[:VERSION_BYTES] if latest is not None else NO_VERSION
     sums = [_SCORE_TOTAL.unpack(total[TOTAL_HEADER_BYTES:]) for total in totals]
-    if len(sums) == 1 and totals[0][24:40] == base:
-        # The score that clients were told. Adding the increments again may round differently.
+    if is_result_current(latest, totals):
         return float(sums[0][1])
     score = _SCORE.unpack_from(latest, VERSION_BYTES)[0] if latest is not None else 0.0
     total = float(score + sum(amount for amount, _ in sums))
@@ -396,13 +394,11 @@ class Stream(Part):
         """Return which writes this copy has seen."""
         return self.context.floor + self.context.pack()
 
-    def adopt(self, name: bytes, value: bytes) -> None:
-        """Write a cell of another stream. Its entries get new versions here, and the groups must not take them for new entries."""
-        self.put(name, value[:SEEN_AT] + self.seen() if name.startswith(GROUP) else value)
-
     def copy_from(self, other: Part) -> None:
+        """The entries get new versions here, and the groups must not take them for new entries."""
         for name in other.cells:
-            self.adopt(name, other.get(name) or b"")
+            value = other.get(name) or b""
+            self.put(name, value[:SEEN_AT] + self.seen() if name.startswith(GROUP) else value)
 
     def remove_entries(self, ids: list[bytes], *, deleted_id: bytes = NO_ID) -> None:
         """Remove entries that exist. `deleted_id` is the greatest of them, if XDEL removes them."""
