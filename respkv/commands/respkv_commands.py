@@ -32,7 +32,7 @@ from respkv.coordinator.batches import ReadBatch, WriteBatch
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.collection import merge
 from respkv.datatypes.context import Context as Seen
-from respkv.datatypes.context import unpack_context
+from respkv.datatypes.context import context_of
 from respkv.errors import ClientError, PeerProtocolError, SyntaxProblemError
 from respkv.ids import NodeId
 from respkv.placement.slots import key_slot
@@ -44,7 +44,7 @@ from respkv.transport import border
 from respkv.transport.steps import Ask, Lead, Read, Steps
 from respkv.versions import records
 from respkv.versions.clock import milliseconds
-from respkv.versions.records import COLLECTION_HEADER_BYTES, NO_FLOOR, VERSION_BYTES
+from respkv.versions.records import NO_FLOOR
 from respkv.versions.vectors import decode_context, describe_vector, encode_context
 
 _FLAGS = "loading stale"
@@ -92,7 +92,7 @@ def respkv_key(request: Request) -> Steps:
     newest = reduce(merge, (state.record for state in held.values()), b"")
     seen = Seen()
     for state in held.values():
-        seen.add(_seen_in(state.record))
+        seen.add(context_of(state.record))
     replicas = []
     for place, node in enumerate(preference):
         is_primary = place < len(table.primaries(partition))
@@ -103,13 +103,6 @@ def respkv_key(request: Request) -> Steps:
     name = key.decode("utf-8", "backslashreplace")
     report = Whereabouts(key=name, slot=slot, partition=partition, preference_list=[*preference], replicas=replicas)
     return bulk(msgspec.json.encode(report))
-
-
-def _seen_in(record: bytes) -> Seen:
-    """Return which writes a copy has seen. A plain record has seen everything up to its version."""
-    if records.is_collection(record):
-        return unpack_context(records.floor_of(record), record[COLLECTION_HEADER_BYTES : records.context_end(record)])
-    return Seen(record[:VERSION_BYTES]) if record else Seen()
 
 
 def _lacks_ms(mine: Seen, everything: Seen) -> tuple[int, int] | None:
@@ -136,14 +129,14 @@ def _describe(held: KeyState | None, newest: bytes, seen: Seen, *, now_ms: int) 
     record = held.record
     is_equal, lacks_ms = record == newest, None
     if records.is_collection(newest):
-        lacks_ms = _lacks_ms(_seen_in(record), seen)
+        lacks_ms = _lacks_ms(context_of(record), seen)
         is_equal = lacks_ms is None
     fields: dict[str, Any] = {"state": "in step" if is_equal else "stale" if record else "missing", "hints_for": held.hints}
     fields["lacks_ms"] = lacks_ms
     if record:
         fields |= {
             "version": records.describe(record),
-            "vector": _describe_seen(_seen_in(record)) if records.is_collection(record) else describe_vector(record),
+            "vector": _describe_seen(context_of(record)) if records.is_collection(record) else describe_vector(record),
             "siblings": records.siblings_count(record),
         }
     if records.is_visible(record, now_ms):

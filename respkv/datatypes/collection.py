@@ -19,14 +19,13 @@ import msgspec
 
 from respkv.datatypes import sections
 from respkv.datatypes.cells import Cell, entries_of, joined, take_body, value_of, versions_in, without
-from respkv.datatypes.context import ONE_INTERVAL, Context, unpack_context
+from respkv.datatypes.context import ONE_INTERVAL, Context, context_of
 from respkv.datatypes.parts import COLLECTION_FORMS, ORDER, Changes, Part, delta_of, first_kind, new_part
 from respkv.datatypes.sections import Cells
 from respkv.versions import vectors
 from respkv.versions.records import (
     ABSENT,
     COLLECTION,
-    COLLECTION_HEADER_BYTES,
     EXPIRED_BYTES,
     FOREVER,
     HEADER_BYTES,
@@ -41,7 +40,6 @@ from respkv.versions.records import (
     VALUE,
     VALUE_EXPIRING,
     VERSION_BYTES,
-    context_end,
     flushed_floor,
     is_identity,
     pack_stamp,
@@ -462,8 +460,7 @@ def open_record(record: bytes, *, is_divisible: bool = True) -> Collection:
 
 
 def _unpack(record: bytes, *, is_divisible: bool) -> Collection:
-    end = context_end(record)
-    collection = Collection(unpack_context(record[18:34], record[COLLECTION_HEADER_BYTES:end]))
+    collection = Collection(context_of(record))
     collection.expiry = record[34:66]
     parts, gone = take_body(record)
     for kind, cells in parts.items():

@@ -75,13 +75,12 @@ class Snapshot:
 
     def cells(self, kind: int, start: bytes, end: bytes) -> dict[bytes, Cell]:
         """Return the cells from one place up to another, which is not included. An empty end stands for the last one."""
-        found: dict[bytes, Cell] = {}
-        for _, _, section in self._overlapping(kind, start, end):
-            for name, cell in section.view().items():
-                place = name if kind in ORDERED else xxh64_digest(name)
-                if start <= place and (not end or place < end):
-                    found[name] = cell
-        return found
+        return {
+            name: cell
+            for _, _, section in self._overlapping(kind, start, end)
+            for place, name, cell in _placed(kind, section.view())
+            if start <= place and (not end or place < end)
+        }
 
     def pieces(self, kind: int, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         """Divide a range into parts of a few sections."""
@@ -97,8 +96,7 @@ class Snapshot:
             if first == last >= 0 and (not end or (high and high <= end)):
                 sums[first] += section.digest or section.compute_digest()
                 continue
-            for name, cell in section.view().items():
-                place = name if kind in ORDERED else xxh64_digest(name)
+            for place, name, cell in _placed(kind, section.view()):
                 if starts[0] <= place and (not end or place < end):
                     sums[bisect_right(starts, place) - 1] += hash_of(name, cell)
         return [total % _DIGESTS for total in sums]
@@ -110,7 +108,7 @@ class Snapshot:
             step = -(-len(sections) // RANGES_MAX)
             return [start, *[low for low, _, _ in sections[step::step]]], {}
         cells = self.cells(kind, start, end)
-        places = sorted(cells if kind in ORDERED else map(xxh64_digest, cells))
+        places = sorted([place for place, _, _ in _placed(kind, cells)])
         if len(cells) <= cells_max or places[0] == places[-1]:
             return [], cells
         step = -(-len(places) // RANGES_OF_SECTION)
@@ -131,9 +129,9 @@ class Comparison:
 
     def add(self, kind: int, start: bytes, end: bytes, theirs: dict[bytes, Cell]) -> Iterator[None]:
         """Compare the cells of one range in small steps, given all that the other node has there."""
-        places = [(name if kind in ORDERED else xxh64_digest(name), name) for name in theirs]
+        placed = list(_placed(kind, theirs))
         for low, high in self._mine.pieces(kind, start, end):
-            near = {name: theirs[name] for place, name in places if low <= place and (not high or place < high)}
+            near = {name: cell for place, name, cell in placed if low <= place and (not high or place < high)}
             self._add(kind, self._mine.cells(kind, low, high), near)
             yield
 
@@ -163,6 +161,11 @@ class Comparison:
     def outgoing(self) -> Iterator[bytes]:
         """Yield the deltas that the other node lacks."""
         return _deltas(self._outgoing, self._mine.context, self._theirs.context, self._mine.expiry, self._writers)
+
+
+def _placed(kind: int, cells: dict[bytes, Cell]) -> Iterator[tuple[bytes, bytes, Cell]]:
+    """Return (place, name, cell) for each cell. `sections` explains places."""
+    return zip(cells if kind in ORDERED else map(xxh64_digest, cells), cells, cells.values(), strict=True)
 
 
 def _removals(gone: list[tuple[int, bytes, bytes]], reader: Snapshot | Collection, kinds: list[int]) -> list[Entry]:

@@ -68,6 +68,8 @@ NO_FLOOR: Final = bytes(VERSION_BYTES)
 
 SIBLINGS_HEADER_BYTES: Final = 38
 """Version, form, type, floor (16 bytes), number of entries in the vector, number of siblings (2 bytes each)."""
+_VECTOR_COUNT_AT: Final = 34
+_SIBLINGS_COUNT_AT: Final = 36
 
 COLLECTION_HEADER_BYTES: Final = 68
 INTERVAL_BYTES: Final = 24
@@ -83,7 +85,6 @@ IS_REMAINS: Final = 8
 
 TYPE_NAMES: Final = {STRING: "string", HASH: "hash", SET: "set", SORTED_SET: "zset", LIST: "list", STREAM: "stream"}
 _VALUE_HEADER: Final = bytes((VALUE, STRING))
-_COUNTS: Final = struct.Struct(">HH")
 _LENGTH: Final = struct.Struct(">I")
 _EXPIRY: Final = struct.Struct(">QQ")
 
@@ -163,14 +164,28 @@ def without_expired_value(record: bytes, now_ms: int) -> bytes:
 # --- siblings
 
 
+def _count_at(record: bytes, place: int) -> int:
+    """A count of 2 bytes as an `int`. Compiled, arithmetic on the result of `read_u16_be` itself would overflow."""
+    return read_u16_be(record, place)
+
+
+def _vector_end(record: bytes) -> int:
+    """Where the siblings of a record of the form SIBLINGS begin."""
+    return SIBLINGS_HEADER_BYTES + VERSION_BYTES * _count_at(record, _VECTOR_COUNT_AT)
+
+
+def vector_in(record: bytes) -> list[bytes]:
+    """The versions in the vector of a record of the form SIBLINGS."""
+    return [record[start : start + VERSION_BYTES] for start in range(SIBLINGS_HEADER_BYTES, _vector_end(record), VERSION_BYTES)]
+
+
 def siblings_in(record: bytes) -> list[bytes]:
     """The plain records that a record consists of, the newest first. A plain record consists of itself."""
     if not record or record[16] != SIBLINGS:
         return [record] if record else []
-    entries_count, siblings_count = _COUNTS.unpack_from(record, 34)
-    position = SIBLINGS_HEADER_BYTES + VERSION_BYTES * entries_count
+    position = _vector_end(record)
     found: list[bytes] = []
-    for _ in range(siblings_count):
+    for _ in range(_count_at(record, _SIBLINGS_COUNT_AT)):
         (size,) = _LENGTH.unpack_from(record, position)
         position += _LENGTH.size
         found.append(record[position : position + size])
@@ -186,8 +201,7 @@ def siblings_count(record: bytes) -> int:
 
 def with_siblings(record: bytes, siblings: list[bytes]) -> bytes:
     """The same vector with other siblings. They must have the versions of the present ones, in the same order."""
-    end = SIBLINGS_HEADER_BYTES + VERSION_BYTES * int(_COUNTS.unpack_from(record, 34)[0])
-    return record[:end] + b"".join(_LENGTH.pack(len(sibling)) + sibling for sibling in siblings)
+    return record[: _vector_end(record)] + b"".join(_LENGTH.pack(len(sibling)) + sibling for sibling in siblings)
 
 
 def context_end(record: bytes) -> int:
@@ -392,7 +406,7 @@ def is_well_formed(record: bytes) -> bool:
     return form == TOMBSTONE and not kind and len(record) == HEADER_BYTES
 
 
-def are_well_formed(found: Sequence[bytes], *, stamp_max: int, is_valid: Callable[[bytes], bool] = is_well_formed) -> bool:
+def are_well_formed(found: Sequence[bytes], *, stamp_max: int, is_valid: Callable[[bytes], bool]) -> bool:
     """Whether records that came from another node are valid. They are checked on arrival only. `is_valid` checks a single one."""
     newest = ABSENT
     for record in found:
@@ -409,14 +423,11 @@ def are_well_formed(found: Sequence[bytes], *, stamp_max: int, is_valid: Callabl
 def _are_siblings_well_formed(record: bytes) -> bool:
     if len(record) < SIBLINGS_HEADER_BYTES:
         return False
-    entries_count, siblings_count = _COUNTS.unpack_from(record, 34)
-    position = SIBLINGS_HEADER_BYTES + VERSION_BYTES * entries_count
-    starts = range(SIBLINGS_HEADER_BYTES, position, VERSION_BYTES)
-    versions = [record[18:34], *(record[start : start + VERSION_BYTES] for start in starts)]
+    position, vector = _vector_end(record), vector_in(record)
     # The record's own version is the newest that it has seen. A newer one in the vector would escape the check of stamps.
-    if max(versions) != record[:VERSION_BYTES] or sorted(set(versions[1:])) != versions[1:]:
+    if max([record[18:34], *vector]) != record[:VERSION_BYTES] or sorted(set(vector)) != vector:
         return False
-    for _ in range(siblings_count):
+    for _ in range(_count_at(record, _SIBLINGS_COUNT_AT)):
         if position + _LENGTH.size > len(record):
             return False
         start = position + _LENGTH.size

@@ -32,7 +32,6 @@ from respkv.versions.records import (
     COLLECTION,
     NO_FLOOR,
     SIBLINGS,
-    SIBLINGS_HEADER_BYTES,
     STRING,
     TOMBSTONE,
     VERSION_BYTES,
@@ -41,6 +40,7 @@ from respkv.versions.records import (
     is_plain,
     is_well_formed,
     siblings_in,
+    vector_in,
     with_siblings,
 )
 
@@ -76,9 +76,7 @@ def take_apart(record: bytes) -> Dotted:
         version = record[:VERSION_BYTES]
         return Dotted(version, {version[8:]: version[:8]}, {} if record[16] in {TOMBSTONE, COLLECTION} else {version: record})
     check_form(record)
-    (entries_count, _) = _COUNTS.unpack_from(record, 34)
-    starts = range(SIBLINGS_HEADER_BYTES, SIBLINGS_HEADER_BYTES + VERSION_BYTES * entries_count, VERSION_BYTES)
-    vector = {record[start + 8 : start + 16]: record[start : start + 8] for start in starts}
+    vector = {version[8:]: version[:8] for version in vector_in(record)}
     return Dotted(record[18:34], vector, {sibling[:VERSION_BYTES]: sibling for sibling in siblings_in(record)})
 
 
