@@ -60,6 +60,7 @@ class Membership:
         own.state = MemberState.UP
         self._reconciler = Reconciler(self._members, own)
         liveness = self._liveness = Liveness(me.node, options, [member for member in self._members.values() if member is not own], now=now)
+        self._peers: Mapping[NodeId, Peer] = liveness.peers
         self._clocks = PeerClocks()
         self._wall_offset_ms = generation - now * 1000.0
         self._gossip_due = now
@@ -71,7 +72,7 @@ class Membership:
         # These belong to the caller as well. `heard` runs once per frame, so it should not cost a second call.
         self.heard, self.late_answer = liveness.heard, liveness.late_answer
         self.changes, self.mute_links = liveness.changes, liveness.mute_links
-        self.up, self.prompt, self.usable, self.phi = liveness.up, liveness.prompt, liveness.usable, liveness.phi
+        self.up, self.prompt, self.phi = liveness.up, liveness.prompt, liveness.phi
 
     @property
     def _traffic(self) -> Traffic:
@@ -91,7 +92,7 @@ class Membership:
         if now < self._gossip_due:
             if now >= self._liveness.check_due:
                 self._liveness.check(now, sample=False)
-            targets = [self._liveness[node] for node in self._greetings]
+            targets = [self._peers[node] for node in self._greetings]
         else:
             self._gossip_due = now + self._options.gossip_interval_s
             self._me.heartbeat += 1
@@ -109,7 +110,7 @@ class Membership:
             self._is_waking = True
 
     def link_opened(self, node: NodeId, now: float) -> None:
-        if self._liveness.get(node) is not None:
+        if node in self._peers:
             self._greetings[node] = None
             self._greeted_at = now
             self._liveness.link_opened(node, now)
@@ -119,7 +120,7 @@ class Membership:
 
         `refused` means that its port refused the connection (ECONNREFUSED). A timeout is silence, not a refusal.
         """
-        if self._liveness.get(node) is not None:
+        if node in self._peers:
             self._greetings.pop(node, None)
             self._liveness.link_closed(node, now, refused=refused)
 
@@ -127,7 +128,7 @@ class Membership:
         """Handle a message and return the answers. Raise `PeerProtocolError` if no node sends such a message."""
         message = decode(payload)
         self._traffic.received(len(payload))
-        if self._liveness.get(source) is None:
+        if source not in self._peers:
             return []
         self._liveness.heard(source, now)
         self._clocks.observe(source, wall_ms=message.wall_ms, now=now)
@@ -181,11 +182,11 @@ class Membership:
         self._gossip_due = min(self._gossip_due, now + options.gossip_interval_s)
 
     def _targets(self, now: float) -> list[Peer]:
-        linked = [peer for peer in self._liveness if peer.link_open]
+        linked = [peer for peer in self._peers.values() if peer.link_open]
         if self._is_waking or self._options.protocol == "broadcast":
             self._is_waking = False
             return linked
-        chosen = {node: self._liveness[node] for node in self._greetings}
+        chosen = {node: self._peers[node] for node in self._greetings}
         count = min(FANOUT_COUNT + len(chosen), len(linked))
         while len(chosen) < count:
             if not self._rotation:
@@ -225,7 +226,7 @@ class Membership:
             MemberView(
                 address=member.address,
                 state=member.state,
-                link_open=(peer := self._liveness.get(member.node)) is None or peer.link_open,
+                link_open=(peer := self._peers.get(member.node)) is None or peer.link_open,
                 phi=self.phi(member.node, now),
                 generation=member.generation,
                 heartbeat=member.heartbeat,
@@ -280,4 +281,4 @@ class Membership:
 
     def clock_skew_ms(self, wall_ms: int, now: float, *, peers_min: int = PEERS_MIN) -> int | None:
         """Return this node's clock minus the median of its peers, or None if too few of them were heard recently."""
-        return self._clocks.skew_ms((peer.member.node for peer in self._liveness), wall_ms=wall_ms, now=now, peers_min=peers_min)
+        return self._clocks.skew_ms(self._peers, wall_ms=wall_ms, now=now, peers_min=peers_min)

@@ -8,7 +8,7 @@ Rule 3: a node suspects a peer only on its own evidence. Other nodes can only sp
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 
 from respkv.cluster.detector import NEVER, Detector, Health
 from respkv.cluster.members import Member, MembershipStatistics, MemberState
@@ -16,7 +16,7 @@ from respkv.cluster.messages import ENTRIES_MAX, Accusation
 from respkv.cluster.options import FANOUT_COUNT, MembershipOptions
 from respkv.ids import NodeId
 
-Change = tuple["NodeId", MemberState, MemberState, str]
+Change = tuple[NodeId, MemberState, MemberState, str]
 """(node, old state, new state, reason). A restart that nobody noticed is a change from UP to UP."""
 
 CHECK_INTERVAL_S = 0.1
@@ -50,7 +50,8 @@ class Liveness:
     def __init__(self, me: NodeId, options: MembershipOptions, peers: Iterable[Member], *, now: float) -> None:
         self._me = me
         self._options = options
-        self._peers = {member.node: Peer(member, now=now) for member in peers}
+        self.peers = {member.node: Peer(member, now=now) for member in peers}
+        """Only this class changes them."""
         self._detector = Detector(options, direct_interval_s=self._direct_interval_s())
         self._checked_at = NEVER
         self._changes: list[Change] = []
@@ -58,21 +59,12 @@ class Liveness:
         self.statistics = MembershipStatistics()
 
     def add(self, member: Member, *, now: float) -> None:
-        self._peers[member.node] = Peer(member, now=now)
+        self.peers[member.node] = Peer(member, now=now)
         self.set_options(self._options)
 
     def remove(self, node: NodeId) -> None:
-        self._suspects_len -= self._peers.pop(node).member.state is MemberState.SUSPECT
+        self._suspects_len -= self.peers.pop(node).member.state is MemberState.SUSPECT
         self.set_options(self._options)
-
-    def __iter__(self) -> Iterator[Peer]:
-        return iter(self._peers.values())
-
-    def __getitem__(self, node: NodeId) -> Peer:
-        return self._peers[node]
-
-    def get(self, node: NodeId) -> Peer | None:
-        return self._peers.get(node)
 
     def set_options(self, options: MembershipOptions) -> None:
         self._options = options
@@ -83,10 +75,10 @@ class Liveness:
         options = self._options
         if options.protocol == "broadcast":
             return options.gossip_interval_s
-        return options.gossip_interval_s * -(-max(1, len(self._peers)) // FANOUT_COUNT)
+        return options.gossip_interval_s * -(-max(1, len(self.peers)) // FANOUT_COUNT)
 
     def heard(self, node: NodeId, now: float) -> None:
-        peer = self._peers.get(node)
+        peer = self.peers.get(node)
         if peer is None:
             return
         peer.heard_at = now
@@ -94,7 +86,7 @@ class Liveness:
             self._heard_from_troubled(peer)
 
     def link_opened(self, node: NodeId, now: float) -> None:
-        peer = self._peers[node]
+        peer = self.peers[node]
         peer.link_open = True
         peer.refused_at = NEVER
         peer.heard_at = now
@@ -103,7 +95,7 @@ class Liveness:
             self._heard_from_troubled(peer)
 
     def link_closed(self, node: NodeId, now: float, *, refused: bool) -> None:
-        peer = self._peers[node]
+        peer = self.peers[node]
         peer.link_open = False
         if refused and peer.refused_at == NEVER:
             peer.refused_at = now
@@ -112,7 +104,7 @@ class Liveness:
 
     def late_answer(self, node: NodeId, now: float) -> None:
         """Record that an answer is late. The next round sends the peer a message, and it becomes SUSPECT if nothing is heard from it."""
-        peer = self._peers.get(node)
+        peer = self.peers.get(node)
         if peer is None:
             return
         self.statistics.late_answers_total += 1
@@ -123,21 +115,21 @@ class Liveness:
 
     def heartbeat_passed_on(self, member: Member, now: float) -> None:
         """Record that another node knows a newer heartbeat of this member, so it was alive a moment ago."""
-        peer = self._peers[member.node]
+        peer = self.peers[member.node]
         peer.news_at = now
         if member.state is MemberState.DOWN and member.heartbeat - peer.down_heartbeat > REVIVAL_S / self._options.gossip_interval_s:
             self._move(peer, MemberState.SUSPECT, "others hear it")
 
     def restarted(self, member: Member) -> None:
         """Record a newer incarnation of a member. It is not a sign of life: the new process may have died since."""
-        self._peers[member.node].down_heartbeat = member.heartbeat
+        self.peers[member.node].down_heartbeat = member.heartbeat
         if member.state is MemberState.UP:
             self._changes.append((member.node, MemberState.UP, MemberState.UP, "restarted"))
 
     def stalled(self, *, now: float, seconds: float) -> None:
         """Do not count a time in which this node did not run as silence."""
         self._detector.stalled(now=now, seconds=seconds)
-        for peer in self._peers.values():
+        for peer in self.peers.values():
             peer.forgive(since=now - seconds, seconds=seconds)
 
     @property
@@ -148,7 +140,7 @@ class Liveness:
     def check(self, now: float, *, sample: bool) -> None:
         """Judge every peer. `sample` is true once per round."""
         self._checked_at = now
-        for peer in self._peers.values():
+        for peer in self.peers.values():
             state = peer.member.state
             if state is MemberState.DOWN:
                 continue
@@ -185,7 +177,7 @@ class Liveness:
         """Return the peers that this node takes for dead and hears nothing from. A closed link alone is no reason."""
         accused = [
             (peer.member.short_id, peer.member.generation)
-            for peer in self._peers.values()
+            for peer in self.peers.values()
             if peer.troubled
             and peer.member.generation
             and (peer.member.state is MemberState.DOWN or self._detector.is_unheard(peer, now=now))
@@ -193,7 +185,7 @@ class Liveness:
         return accused[:ENTRIES_MAX]
 
     def take_accusations(self, source: NodeId, accusations: Sequence[Accusation], now: float) -> None:
-        peer = self._peers[source]
+        peer = self.peers[source]
         peer.accused = frozenset(accusations)
         peer.accused_at = now
 
@@ -202,27 +194,20 @@ class Liveness:
         accusation = (peer.member.short_id, peer.member.generation)
         return sum(
             accusation in other.accused and now - other.accused_at <= ACCUSATION_AGE_MAX_S and other.member.state is MemberState.UP
-            for other in self._peers.values()
+            for other in self.peers.values()
         )
 
     def up(self) -> frozenset[NodeId]:
         """Return the nodes that take requests: this one, and those that were heard, are not DOWN and have an open link."""
-        return frozenset([self._me, *(node for node, peer in self._peers.items() if peer.is_reachable())])
+        return frozenset([self._me, *(node for node, peer in self.peers.items() if peer.is_reachable())])
 
     def prompt(self) -> frozenset[NodeId]:
         """Return the nodes of `up` that are not SUSPECT. Ask them first."""
-        return frozenset(node for node in self.up() if node == self._me or self._peers[node].member.state is MemberState.UP)
-
-    def usable(self, node: NodeId) -> bool:
-        """Return whether a node is in `up`."""
-        peer = self._peers.get(node)
-        if peer is None:
-            return node == self._me
-        return peer.is_reachable()
+        return frozenset(node for node in self.up() if node == self._me or self.peers[node].member.state is MemberState.UP)
 
     def phi(self, node: NodeId, now: float) -> float:
         """Return the level of suspicion against a peer, 0 for this node and for strangers."""
-        peer = self._peers.get(node)
+        peer = self.peers.get(node)
         return 0.0 if peer is None else self._detector.suspicion(peer, now=now)
 
     def probe_after_s(self) -> float:
@@ -234,7 +219,7 @@ class Liveness:
 
         After a network failure, this is faster than waiting for TCP to send again.
         """
-        return [node for node, peer in self._peers.items() if self._detector.is_mute(peer, now=now)]
+        return [node for node, peer in self.peers.items() if self._detector.is_mute(peer, now=now)]
 
     def changes(self) -> list[Change]:
         """Return the changes of state since the last call."""

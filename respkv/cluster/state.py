@@ -20,7 +20,7 @@ from respkv.config.cluster_value import ClusterValue
 from respkv.config.settings import Settings
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
-from respkv.placement.ring import Ring, decode_ring
+from respkv.placement.ring import Member, Ring, decode_ring
 from respkv.resp.writer import OK
 from respkv.transport import frames
 from respkv.transport.steps import Ask, Call, Result, Steps, Until
@@ -149,8 +149,7 @@ class ClusterState:
         marks = [stamp for stamps in value.rebuilds.values() for stamp in stamps]
         marks += [stamp for versions in (value.libraries, value.users) for stamp, _ in versions.values()]
         if max(value.stamp, value.flush_floor, *marks) > highest_credible(self.turn.wall_ms):
-            msg = "cluster value of the far future"
-            raise PeerProtocolError(msg)
+            raise PeerProtocolError("cluster value of the far future")
         return value
 
     def spread(self, change: Callable[[ClusterValue], ClusterValue], *, needs_cluster: bool = True) -> Steps:
@@ -251,8 +250,8 @@ class ClusterState:
             self.turn.post(peer, frames.RING, 0, self.ring.encoded)
 
     def is_member_since(self, peer: NodeId, epoch: int) -> bool:
-        place = self.ring.places.get(peer)
-        return place is not None and self.ring.members[place].since <= epoch
+        member = _member_of(self.ring, peer)
+        return member is not None and member.since <= epoch
 
     def on_ring(self, peer: NodeId, sequence: int, body: bytes) -> None:
         """Use the ring of another node if it is newer."""
@@ -272,8 +271,8 @@ class ClusterState:
 
     def _is_to_stay(self) -> bool:
         """Return whether this node is a member that was not told to leave, as far as it knows."""
-        place = self.ring.places.get(self.me)
-        return place is not None and self.ring.members[place].weight > 0
+        member = _member_of(self.ring, self.me)
+        return member is not None and member.weight > 0
 
     def use_chosen(self, ring: Ring) -> None:
         """Use a ring that was chosen, and tell the others."""
@@ -298,15 +297,20 @@ class ClusterState:
         if self._is_leaving:
             return
         has_other_size = ring.size != self.ring.size
-        member = next((member for member in ring.members if member.node == self.me), None)
-        if self.ring.epoch and (member is None or member.since > self.ring.epoch):
+        member = _member_of(ring, self.me)
+        if self.is_founded and (member is None or member.since > self.ring.epoch):
             self.on_removed()
         self.was_removed = False
         self._ring_file.write(ring.encoded)
-        news = ring.news(self.ring) if self.ring.epoch else ""
+        news = ring.news(self.ring) if self.is_founded else ""
         self.turn.events.append(("notice", f"the ring is now of epoch {ring.epoch}, {source}{news and f': {news}'}"))
         if has_other_size:
             self._ring_file.when_saved(self.start_again)
         else:
             self.ring = ring
             self.on_change()
+
+
+def _member_of(ring: Ring, node: NodeId) -> Member | None:
+    place = ring.places.get(node)
+    return None if place is None else ring.members[place]

@@ -78,7 +78,8 @@ def respkv_key(request: Request) -> Steps:
     slot, ports = key_slot(key), ports_for(request, members)
     partition = slot >> context.store.shift
     preference = table.ring.preference_list(partition)
-    reachable = [node for node in preference if context.membership.usable(node)]
+    up = context.membership.up()
+    reachable = [node for node in preference if node in up]
 
     def read(answer: bytes) -> KeyState:
         state = _decode_key_state(answer)

@@ -217,7 +217,7 @@ def test_a_late_answer_makes_a_silent_peer_suspect_until_it_is_heard() -> None:
     machine.late_answer(PEER, 0.4)
     machine.tick(0.4, EPOCH_MS)
     assert machine.state_of(PEER) is MemberState.SUSPECT
-    assert machine.usable(PEER)
+    assert PEER in machine.up()
     assert PEER not in machine.prompt()
     machine.heard(PEER, 0.5)
     assert machine.state_of(PEER) is MemberState.UP
@@ -266,7 +266,7 @@ def test_only_a_heartbeat_well_after_its_death_revives_a_peer() -> None:
         states.append(machine.state_of(PEER))
     # The first heartbeats were under way when the peer died.
     assert states == [MemberState.DOWN] * 5 + [MemberState.SUSPECT]
-    assert not machine.usable(PEER)
+    assert PEER not in machine.up()
 
 
 def test_a_peer_may_leave_the_ring_in_the_turn_in_which_its_link_opens() -> None:
