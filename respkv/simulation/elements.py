@@ -17,7 +17,7 @@ from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID
 from respkv.datatypes.parts import List, Stream
 from respkv.resp.replies import blobs_in
 from respkv.simulation.copies import newest_record
-from respkv.simulation.history import END, EXPIRING, NEVER, History, Outcome, Request, Write
+from respkv.simulation.history import END, EXPIRING, NEVER, History, Outcome, Request
 from respkv.simulation.promises import is_done_before, is_excused, may_be_lost
 from respkv.simulation.world import World
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, is_visible
@@ -130,7 +130,7 @@ def _check_end(world: World, key: bytes, story: Story, held: set[bytes]) -> Iter
         if name not in held and request.outcome is Outcome.DONE and not story.may_be_removed(name) and not is_excused(world, request):
             yield f"{key!r}: an element is lost that nobody has removed: {name!r} of {request}"
     for removal in story.removals:
-        if removal.is_certain and removal.name in held and not may_be_lost(world, Write(None, removal.request)):
+        if removal.is_certain and removal.name in held and not may_be_lost(world, removal.request):
             yield f"{key!r}: a removed element is back: {removal.name!r} after {removal.request}"
 
 
@@ -158,7 +158,7 @@ def _check_reads(world: World, key: bytes, story: Story) -> Iterator[str]:
     for request, names in story.reads:
         for name, added in story.added.items():
             if name in names:
-                if name in removed and is_done_before(removed[name], request) and not may_be_lost(world, Write(None, removed[name])):
+                if name in removed and is_done_before(removed[name], request) and not may_be_lost(world, removed[name]):
                     yield f"{key!r}: a removed element was read: {name!r} by {request} after {removed[name]}"
             elif is_done_before(added, request) and not story.may_be_removed(name, by=request.replied) and not is_excused(world, added):
                 yield f"{key!r}: an acknowledged element was not read: {name!r} by {request} after {added}"

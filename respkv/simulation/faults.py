@@ -8,6 +8,7 @@ from collections.abc import Callable
 
 from respkv.simulation.network import Pairs
 from respkv.simulation.process import Process
+from respkv.simulation.scenario import JUMP_MS
 from respkv.simulation.world import World
 
 AWAY_S = (9.0, 15.0)
@@ -22,8 +23,8 @@ class Faults:
     def __init__(self, world: World, rng: random.Random) -> None:
         self._world = world
         self._rng = rng
-        self._healings: dict[int, Callable[[], None]] = {}
-        self._number = 0
+        self._healings: list[Callable[[], None]] = []
+        """Those that are still to come."""
         self._is_over = False
 
     def start(self) -> None:
@@ -33,9 +34,8 @@ class Faults:
     def end(self) -> None:
         """Heal all faults and cause no more."""
         self._is_over = True
-        for healing in list(self._healings.values()):
-            healing()
-        self._healings.clear()
+        for heal in list(self._healings):
+            heal()
         for process in self._world.processes:
             process.go_on()
         self._world.mend_clocks()
@@ -51,14 +51,12 @@ class Faults:
             self._pause()
 
     def _heal_after(self, seconds: float, healing: Callable[[], None]) -> None:
-        self._number += 1
-        number = self._number
-        self._healings[number] = healing
-
         def heal() -> None:
-            if self._healings.pop(number, None) is not None:
+            if heal in self._healings:
+                self._healings.remove(heal)
                 healing()
 
+        self._healings.append(heal)
         self._world.schedule.after(seconds, heal)
 
     def _living(self) -> list[Process]:
@@ -145,7 +143,7 @@ class Faults:
     def clock(self) -> None:
         """A wall clock jumps."""
         process = self._rng.choice(self._world.processes)
-        skew_ms = max(self._world.scenario.skew_ms, 50.0)
+        skew_ms = max(self._world.scenario.skew_ms, JUMP_MS)
         process.clock.put(self._rng.uniform(-skew_ms, skew_ms), now=self._world.schedule.now)
         self._world.trace.note(f"the clock of n{process.index} jumps to {process.clock.offset_ms:+.0f} ms")
 

@@ -97,7 +97,6 @@ class Network:
         self.slowness: dict[tuple[int, int], float] = {}
         """Factors by which delays between two nodes are multiplied."""
         self._cuts: dict[tuple[int, int], list[bool]] = {}
-        self._last_recent: dict[tuple[int, int], deque[bytes]] = {}
 
     def cut(self, pairs: Pairs, *, breaks: bool) -> None:
         """Cut these directions between nodes. Several cuts of the same direction add up."""
@@ -148,9 +147,6 @@ class Network:
         if link.broken or self._is_caught(link, frame):
             return
         when = link.next_arrival(self._schedule.now + self._delay(link.source.index, link.target.index), control=control)
-        if link.held:
-            # Stay behind the frames that wait for the sender's kernel to send them again.
-            when = link.next_arrival(when, control=False)
         self._schedule.at(when, self._arrive, link, frame)
 
     def _is_caught(self, link: Link, frame: bytes) -> bool:
@@ -173,9 +169,8 @@ class Network:
         target.deliver((turns.PEER_FRAME, source.me, frame), can_wait=frame[frames.HEADER_BYTES] == frames.GOSSIP)
 
     def _echo(self, link: Link) -> None:
-        """Deliver some of the last frames of the previous link again."""
-        pair = (link.source.index, link.target.index)
-        for frame in self._last_recent.pop(pair, ()):
+        """Deliver some of the last frames of a link again, which has been replaced."""
+        for frame in link.recent:
             again = echo_of(frame)
             if again and self._rng.random() < 0.5:
                 link.target.deliver((turns.PEER_FRAME, link.source.me, again))
@@ -217,10 +212,8 @@ class Network:
         # A new link replaces the old one from the same peer. Unread frames of the old one are lost.
         older = target.incoming.get(source.me)
         target.incoming[source.me] = link
-        if self._echoes:
-            if older is not None:
-                self._last_recent[pair] = older.recent
-            self._echo(link)
+        if older is not None:
+            self._echo(older)
         source.deliver((turns.PEER_OPENED, target.me))
 
     def close(self, link: Link, reason: str) -> None:

@@ -71,7 +71,7 @@ def check_registers(world: World) -> Iterator[str]:
             yield from check_deadlines(key, register, order)
         if scenario.reads_are_monotonic:
             yield from check_monotonic(key, register, late_s=patience_s(world))
-        lasting = [write for write in register.writes if write.is_certain and not may_be_lost(world, write)]
+        lasting = [write for write in register.writes if write.is_certain and not may_be_lost(world, write.request)]
         for read in [*(register.reads if scenario.reads_overlap else ()), final]:
             yield from check_read(key, register, read, order, lasting=lasting)
 
@@ -145,8 +145,8 @@ def explains(write: Write, read: Read, register: Register, order: Order) -> bool
     return any(deadline.ttl_s is not None and latest >= deadline.request.invoked + deadline.ttl_s for deadline in register.deadlines)
 
 
-def may_be_lost(world: World, write: Write) -> bool:
-    """Return whether power cuts and deleted directories may have destroyed all copies of a write."""
+def may_be_lost(world: World, write: Request) -> bool:
+    """Return whether power cuts and deleted directories may have destroyed all copies of an acknowledged write."""
     count = world.scenario.least_w
     # With a strict quorum, data is copied back before the next directory is deleted, so only the last deletion counts. Copies on stand-ins,
     # and what power cuts lost, are never copied back.
@@ -154,7 +154,7 @@ def may_be_lost(world: World, write: Write) -> bool:
     gone = {index for when, index in wipes if when >= write.invoked}
     if world.scenario.loses_power:
         # With W=1 a single node may have passed the write on to a node that lost it later. Without syncs no write is ever safe.
-        until = NEVER if count == 1 or world.scenario.directives.get("appendfsync") == "no" else write.done + UNSYNCED_S
+        until = NEVER if count == 1 or world.scenario.directives.get("appendfsync") == "no" else write.replied + UNSYNCED_S
         gone |= {process.index for process in world.processes if any(write.invoked <= when <= until for when in process.power_cuts)}
     return len(gone) >= count
 
@@ -373,7 +373,7 @@ def is_excused(world: World, request: Request) -> bool:
     slack_s = world.skew_s() + SAME_MOMENT_S + 1.0
     if any(flush.request.replied + slack_s >= request.invoked for flush in world.history.flushes()):
         return True
-    return may_be_lost(world, Write(None, request))
+    return may_be_lost(world, request)
 
 
 def check_last_write(world: World, key: bytes, register: Register) -> Iterator[str]:

@@ -13,6 +13,8 @@ from respkv.config.settings import Settings
 
 TURN_S = (20e-6, 200e-6)
 BUSY_TURN_S = (0.0005, 0.004)
+JUMP_MS = 50.0
+"""The fault `clock` sets a clock up to this much fast or slow, or up to `skew_ms` if that is more."""
 
 
 @dataclass(frozen=True, kw_only=True)

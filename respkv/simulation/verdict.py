@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import traceback
+from collections.abc import Callable
 from dataclasses import dataclass
 
 import msgspec
@@ -85,14 +86,14 @@ class Verdict:
 
 def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
     usual = sections.CELLS_MAX
-    vars(sections)["CELLS_MAX"] = scenario.section_cells
+    sections.CELLS_MAX = scenario.section_cells
     world = World(scenario, keep_trace=keep_trace)
     try:
         found = _play(world)
     except Exception:
         found = [traceback.format_exc()]
     finally:
-        vars(sections)["CELLS_MAX"] = usual
+        sections.CELLS_MAX = usual
     found += world.trace.problems
     if len(found) > VIOLATIONS_MAX:
         found[VIOLATIONS_MAX:] = [f"... and {len(found) - VIOLATIONS_MAX} more"]
@@ -124,9 +125,9 @@ def _play(world: World) -> list[str]:
     for client in clients:
         client.stop()
     world.trace.note("the load ends")
-    _drain(world, clients)
-    if not _wait(world, REST_S):
-        return [f"not at rest {REST_S} s after everything was healed: {world.unrest()}"]
+    _wait(world, lambda: next(iter(_unanswered(clients)), ""), DRAIN_S)
+    if unrest := _wait(world, world.unrest, REST_S):
+        return [f"not at rest {REST_S} s after everything was healed: {unrest}"]
     schedule.run_until(schedule.now + ROUTES_S)
     if scenario.compares_trees and (missing := _wait_for_exchanges(world)):
         return [missing]
@@ -136,23 +137,15 @@ def _play(world: World) -> list[str]:
         _read_everything(world)
     schedule.run_until(schedule.now + last_expiry_s(world))
     # Wait again: a tombstone that is removed right now is still on some of the replicas.
-    if not _wait(world, REST_S):
-        return [f"not at rest {REST_S} s after the last value expired: {world.unrest()}"]
-    connections = [client.connection for client in clients if client.connection is not None]
-    unanswered = [f"never answered: {request}" for each in connections if each.is_alive for request in each.waiting]
-    return unanswered + [violation for check in CHECKS for violation in check(world)]
+    if unrest := _wait(world, world.unrest, REST_S):
+        return [f"not at rest {REST_S} s after the last value expired: {unrest}"]
+    return _unanswered(clients) + [violation for check in CHECKS for violation in check(world)]
 
 
 def _wait_for_exchanges(world: World) -> str:
     """Wait until every pair of replicas has compared its hash trees. Return who has not done so in time."""
-    schedule = world.schedule
-    since = {process.me: process.clock.read(schedule.now) for process in world.processes}
-    end = schedule.now + EXCHANGES_INTERVALS * world.settings.anti_entropy_interval + EXCHANGES_S
-    while missing := _unmet(world, since):
-        if schedule.now >= end:
-            return missing
-        schedule.run_until(schedule.now + STEP_S)
-    return ""
+    since = {process.me: process.clock.read(world.schedule.now) for process in world.processes}
+    return _wait(world, lambda: _unmet(world, since), EXCHANGES_INTERVALS * world.settings.anti_entropy_interval + EXCHANGES_S)
 
 
 def _unmet(world: World, since: dict[NodeId, int]) -> str:
@@ -197,19 +190,15 @@ def _repair_everything(world: World) -> None:
         world.trace.problems.append(f"a repair at rest is not done {EXCHANGES_S} s later: {reply!r}")
 
 
-def _drain(world: World, clients: list[Client]) -> None:
-    """Wait for open replies, except those of processes that have died."""
-    end = world.schedule.now + DRAIN_S
-    connections = [client.connection for client in clients if client.connection is not None]
-    while world.schedule.now < end and any(connection.is_alive and connection.waiting for connection in connections):
-        world.schedule.run_until(world.schedule.now + STEP_S)
-
-
-def _wait(world: World, seconds: float) -> bool:
-    """Wait until the cluster is at rest, and return whether that happened in time."""
+def _wait(world: World, find_obstacle: Callable[[], str], seconds: float) -> str:
+    """Let time pass until `find_obstacle` returns an empty string. If that does not happen in time, return its last answer."""
     end = world.schedule.now + seconds
-    while world.unrest():
-        if world.schedule.now >= end:
-            return False
+    while (obstacle := find_obstacle()) and world.schedule.now < end:
         world.schedule.run_until(world.schedule.now + STEP_S)
-    return True
+    return obstacle
+
+
+def _unanswered(clients: list[Client]) -> list[str]:
+    """Describe the requests that wait for a reply, except those to processes that have died."""
+    connections = [client.connection for client in clients if client.connection is not None]
+    return [f"never answered: {request}" for each in connections if each.is_alive for request in each.waiting]

@@ -42,7 +42,7 @@ class Workload:
 
     def __init__(self, rng: random.Random, scenario: Scenario) -> None:
         self._rng = rng
-        self._keys = scenario.keys
+        self._scenario = scenario
         self._contexts: dict[bytes, deque[bytes]] = {}
         """The latest contexts that RESPKV SIBLINGS returned, by key."""
         self._elements: defaultdict[bytes, deque[bytes]] = defaultdict(lambda: deque([b"none"], maxlen=ELEMENTS_LEN))
@@ -78,23 +78,17 @@ class Workload:
             choices |= {self._repair: 10 * RARE, self._rebuild: 10 * RARE}
         if scenario.leavers:
             choices[self._change_ring] = 10 * RARE
-        self._leavers = scenario.leavers
-        self._burst_ratio = BURST_RATIO if scenario.bursts else 0.0
-        self._single_ratio = SINGLE_RATIO if scenario.keeps_siblings else 0.0
-        self._rules = scenario.rules
-        self._factors = scenario.factors
         self._nodes = [b"127.0.0.1:%d" % (FIRST_PORT + index) for index in range(scenario.nodes)]
-        self._partitions = scenario.ring_size
         self._choices = list(choices)
         self._weights = list(choices.values())
 
     def batch(self, client: int) -> list[list[bytes]]:
         rng = self._rng
-        if self._burst_ratio and rng.random() < self._burst_ratio:
+        if self._scenario.bursts and rng.random() < BURST_RATIO:
             return self._burst()
         count = 1 if rng.random() < 0.6 else rng.randint(2, 8)
         commands = [rng.choices(self._choices, self._weights)[0]() for _ in range(count)]
-        if rng.random() < self._single_ratio:
+        if rng.random() < SINGLE_RATIO and self._scenario.keeps_siblings:
             commands[0] = self._single(client)
         if count > 1 and rng.random() < TRANSACTION_RATIO and all(command[0] not in ALONE for command in commands):
             return [[b"MULTI"], *commands, [b"EXEC"]]
@@ -112,7 +106,7 @@ class Workload:
 
     def _key(self, family: str) -> bytes:
         # The square makes some keys hot.
-        return b"%b%d" % (family.encode(), int(self._keys * self._rng.random() ** 2))
+        return b"%b%d" % (family.encode(), int(self._scenario.keys * self._rng.random() ** 2))
 
     def _value(self, key: bytes) -> bytes:
         self._number += 1
@@ -292,21 +286,21 @@ class Workload:
         return [b"FLUSHALL"]
 
     def _reconfigure(self) -> list[bytes]:
-        read, write = self._rng.choice(self._rules)
+        read, write = self._rng.choice(self._scenario.rules)
         return [b"CONFIG", b"SET", b"read-quorum", b"%d" % read, b"write-quorum", b"%d" % write]
 
     def _resize(self) -> list[bytes]:
-        return [b"CONFIG", b"SET", b"replication-factor", b"%d" % self._rng.choice(self._factors)]
+        return [b"CONFIG", b"SET", b"replication-factor", b"%d" % self._rng.choice(self._scenario.factors)]
 
     def _change_ring(self) -> list[bytes]:
         kind = self._rng.random()
         if kind < 0.2:
             return [b"RESPKV", b"REBALANCE" if kind < 0.1 else b"CANCEL"]
-        return [b"RESPKV", b"LEAVE", self._rng.choice(self._nodes[: self._leavers])]
+        return [b"RESPKV", b"LEAVE", self._rng.choice(self._nodes[: self._scenario.leavers])]
 
     def _repair(self) -> list[bytes]:
         rng = self._rng
-        partition = [b"PARTITION", b"%d" % rng.randrange(self._partitions)] if rng.random() < 0.3 else []
+        partition = [b"PARTITION", b"%d" % rng.randrange(self._scenario.ring_size)] if rng.random() < 0.3 else []
         node = [b"NODE", rng.choice(self._nodes)] if rng.random() < 0.3 else []
         return [b"RESPKV", b"REPAIR", *partition, *node]
 

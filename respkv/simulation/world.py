@@ -15,7 +15,7 @@ from respkv.placement.slots import key_slot
 from respkv.simulation.history import History
 from respkv.simulation.network import Network
 from respkv.simulation.process import Process
-from respkv.simulation.scenario import Scenario
+from respkv.simulation.scenario import JUMP_MS, Scenario
 from respkv.simulation.schedule import Schedule, Trace
 from respkv.simulation.workload import FIRST_PORT
 
@@ -87,7 +87,7 @@ class World:
 
     def skew_s(self) -> float:
         """Return an upper bound for how far apart two wall clocks have ever been."""
-        jumps_ms = 50.0 if "clock" in self.scenario.faults else 0.0
+        jumps_ms = JUMP_MS if "clock" in self.scenario.faults else 0.0
         return 2.0 * max(self.scenario.skew_ms, jumps_ms) / 1000.0 + 2 * self.scenario.drift * self.schedule.now
 
     def skew_now_s(self) -> float:
