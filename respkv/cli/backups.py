@@ -12,6 +12,7 @@ import struct
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, BinaryIO, Final, cast
 
@@ -57,7 +58,9 @@ class Output:
 
     def close(self) -> None:
         """Delete the file unless it is complete."""
-        self._file.close()
+        # On a full disk this fails again, because it writes the rest of the buffer. `finish` has synced a complete file.
+        with suppress(OSError):
+            self._file.close()
         self._part.unlink(missing_ok=True)
 
 

@@ -59,6 +59,16 @@ def test_a_new_file_keeps_its_name_after_a_power_cut(
     assert ["file"] in synced
 
 
+def test_a_backup_on_a_full_disk_leaves_nothing_behind(tmp_path: Path) -> None:
+    """No other test lets a write fail. Closing the file fails too, because it tries to write its buffer again."""
+    (tmp_path / "dump.rdb.part").symlink_to("/dev/full")
+    output = Output(tmp_path / "dump.rdb")
+    with pytest.raises(OSError, match="No space left"):
+        output.finish()
+    output.close()
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_every_flipped_or_missing_byte_is_damage(tmp_path: Path) -> None:
     path = tmp_path / "ring"
     write_atomic(path, b"content of a file")
