@@ -11,12 +11,13 @@ Rule 4: Errors are not handled: they end the process.
 from __future__ import annotations
 
 import functools
+import math
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Final, Generic, TypeVar
 
 import trio
 
@@ -24,11 +25,11 @@ from respkv.errors import DamageError
 from respkv.node.turns import FLUSHED, LOADED, LOG_DURABLE, PRESSURE, SAVED, SCANNED, Arrival, Departures
 from respkv.storage.directory import pack_watermark, state_path
 from respkv.storage.files import free_disk_bytes, write_atomic
+from respkv.storage.freeze import Freeze, Row
 from respkv.storage.log import CommitLog, LogStatistics
 from respkv.storage.small_files import TABLES_DAMAGED_NAME
 from respkv.storage.tables import BYTES_PER_PIECE, ROWS_PER_PIECE, Tables, TablesStatistics
 
-Row = tuple[int, bytes, bytes | None]
 T = TypeVar("T")
 
 LOAD_THREADS: Final = 2
@@ -58,26 +59,31 @@ class DiskStatistics:
     free_bytes: int
 
 
-class _Bell:
-    """Wakes a task. If the task is busy, it does not wait the next time."""
-
-    __slots__ = ("_lot", "_rung")
+class _Queue(Generic[T]):
+    """Jobs of one kind that have not begun yet."""
 
     def __init__(self) -> None:
-        self._lot = trio.lowlevel.ParkingLot()
-        self._rung = False
+        self.jobs: deque[T] = deque()
+        self._running_count = 0
+        self._idle_tasks = trio.lowlevel.ParkingLot()
 
-    def ring(self) -> None:
-        self._rung = True
-        self._lot.unpark()
+    @property
+    def is_idle(self) -> bool:
+        return not self.jobs and not self._running_count
 
-    def is_awaited_by(self, count: int) -> bool:
-        return len(self._lot) == count
+    def add(self, job: T) -> None:
+        self.jobs.append(job)
+        self._idle_tasks.unpark()
 
-    async def wait_rung(self) -> None:
-        while not self._rung:
-            await self._lot.park()
-        self._rung = False
+    async def serve(self, carry_out: Callable[[T], Awaitable[None]]) -> None:
+        """Carry out one job after the other, until cancelled. Several tasks may do this."""
+        while True:
+            while not self.jobs:
+                await self._idle_tasks.park()
+            self._running_count += 1
+            # A variable would keep the job in memory until the next one. A freeze is large.
+            await carry_out(self.jobs.popleft())
+            self._running_count -= 1
 
 
 def _no_crash(_point: str) -> None:
@@ -102,19 +108,24 @@ class Disk:
         self.post: Callable[[Arrival], None]
         """Receives arrivals. Set by the owner."""
         self._crash_hook = crash_hook
-        self._sync_turn = 0
-        self._drop_below: int | None = None
-        self._freeze: tuple[Any, int] | None = None
-        self._loads: deque[tuple[int, int, list[tuple[int, bytes]]]] = deque()
-        """(epoch, token, keys)."""
-        self._scans: deque[tuple[int, tuple[int, int, int, int]]] = deque()
-        self._saves: deque[tuple[str, bytes]] = deque()
-        self._purge_stamp: bytes | None = None
-        self._log_bell, self._freeze_bell, self._load_bell = _Bell(), _Bell(), _Bell()
-        self._scan_bell, self._purge_bell, self._save_bell, self._reads_bell = _Bell(), _Bell(), _Bell(), _Bell()
-        # Each flush begins a new epoch of reads.
-        self._epoch = 0
-        self._reads_of_epoch = {0: 0}
+        self._syncs: _Queue[int] = _Queue()
+        """The number of the last turn that has to become durable."""
+        self._drops: _Queue[int] = _Queue()
+        """The segment below which the log is deleted."""
+        self._freezes: _Queue[tuple[Freeze, int]] = _Queue()
+        """(freeze, the first segment of the log that it does not cover)."""
+        self._purges: _Queue[bytes] = _Queue()
+        """The stamp below which rows are deleted."""
+        self._loads: _Queue[tuple[trio.Event, int, list[tuple[int, bytes]]]] = _Queue()
+        """(end of the read, token, keys)."""
+        self._scans: _Queue[tuple[trio.Event, tuple[int, int, int, int]]] = _Queue()
+        self._saves: _Queue[tuple[str, bytes]] = _Queue()
+        self._reads: set[trio.Event] = set()
+        """The ends of the loads and scans whose results were not reported yet."""
+        self._threads = trio.CapacityLimiter(math.inf)
+        """Each task uses one thread at most. It must not wait for other users of trio's default limiter."""
+        self._log_thread = trio.CapacityLimiter(1)
+        """The log cannot sync and delete at the same time."""
         self._is_quiet = False
         self._free_bytes = free_disk_bytes(directory)
         self._keys_loaded_total = self._rows_written_total = self._rows_scanned_total = 0
@@ -127,48 +138,45 @@ class Disk:
             self._crash_hook("after_append")
         if departures.freeze is not None:
             # The freeze includes this turn, so its log records have to be in the older segments.
-            assert self._freeze is None
-            self._freeze = (departures.freeze, self._log.rotate())
+            self._begin(self._freezes, (departures.freeze, self._log.rotate()))
             self._crash_hook("after_rotate")
-            self._ring(self._freeze_bell)
         if departures.sync:
-            self._sync_turn = departures.sync
-            self._ring(self._log_bell)
+            # Turns that end during a sync share the next one.
+            self._syncs.jobs.clear()
+            self._begin(self._syncs, departures.sync)
         for token, keys in departures.loads:
-            self._loads.append((self._begin_read(), token, keys))
-            self._ring(self._load_bell)
+            self._begin(self._loads, (self._begin_read(), token, keys))
         for scan in departures.scans:
-            self._scans.append((self._begin_read(), scan))
-            self._ring(self._scan_bell)
-        if departures.saves:
-            self._saves.extend(departures.saves)
-            self._ring(self._save_bell)
+            self._begin(self._scans, (self._begin_read(), scan))
+        for save in departures.saves:
+            self._begin(self._saves, save)
         if departures.purge_below is not None:
-            self._purge_stamp = departures.purge_below
-            self._ring(self._purge_bell)
+            self._purges.jobs.clear()
+            self._begin(self._purges, departures.purge_below)
 
-    def _ring(self, bell: _Bell) -> None:
+    def _begin(self, queue: _Queue[T], job: T) -> None:
         self._is_quiet = False
-        bell.ring()
+        queue.add(job)
 
     @property
     def is_quiet(self) -> bool:
-        """Whether no task has work or waits for a thread."""
+        """Whether no job waits or runs. The reactor asks in every turn, so a yes is remembered."""
         if not self._is_quiet:
-            bells = (self._log_bell, self._freeze_bell, self._scan_bell, self._purge_bell, self._save_bell)
-            self._is_quiet = self._load_bell.is_awaited_by(LOAD_THREADS) and all(bell.is_awaited_by(1) for bell in bells)
+            queues = (self._syncs, self._loads, self._freezes, self._drops, self._scans, self._purges, self._saves)
+            self._is_quiet = all(queue.is_idle for queue in queues)
         return self._is_quiet
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Work until cancelled. A StorageError is raised in an exception group."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._keep_log)
-            nursery.start_soon(self._write_tables)
+            nursery.start_soon(self._syncs.serve, self._sync)
+            nursery.start_soon(self._drops.serve, self._drop)
+            nursery.start_soon(self._freezes.serve, self._write_freeze)
+            nursery.start_soon(self._purges.serve, self._purge)
             for _ in range(LOAD_THREADS):
-                nursery.start_soon(self._load)
-            nursery.start_soon(self._scan)
-            nursery.start_soon(self._purge)
-            nursery.start_soon(self._save)
+                nursery.start_soon(self._loads.serve, self._load)
+            nursery.start_soon(self._scans.serve, self._scan)
+            nursery.start_soon(self._saves.serve, self._save)
             nursery.start_soon(self._watch_pressure)
             task_status.started()
 
@@ -185,8 +193,8 @@ class Disk:
             log=self._log.statistics(),
             tables=self._tables.statistics(),
             keys_loaded_total=self._keys_loaded_total,
-            loads_waiting=len(self._loads),
-            scans_waiting=len(self._scans),
+            loads_waiting=len(self._loads.jobs),
+            scans_waiting=len(self._scans.jobs),
             rows_written_total=self._rows_written_total,
             rows_scanned_total=self._rows_scanned_total,
             write_stalls_total=self._write_stalls_total,
@@ -196,34 +204,20 @@ class Disk:
 
     # --- the log
 
-    async def _keep_log(self) -> None:
-        """Sync the log and delete old segments. Turns that end during a sync share the next one."""
-        limiter = trio.CapacityLimiter(1)
-        while True:
-            await self._log_bell.wait_rung()
-            if self._drop_below is not None:
-                segment, self._drop_below = self._drop_below, None
-                self._crash_hook("before_drop")
-                await trio.to_thread.run_sync(self._log.drop_below, segment, limiter=limiter)
-                self._crash_hook("after_drop")
-            if self._sync_turn:
-                turn, self._sync_turn = self._sync_turn, 0
-                await trio.to_thread.run_sync(self._log.sync, limiter=limiter)
-                self._crash_hook("after_sync")
-                self.post((LOG_DURABLE, turn))
+    async def _sync(self, turn: int) -> None:
+        await trio.to_thread.run_sync(self._log.sync, limiter=self._log_thread)
+        self._crash_hook("after_sync")
+        self.post((LOG_DURABLE, turn))
+
+    async def _drop(self, segment: int) -> None:
+        self._crash_hook("before_drop")
+        await trio.to_thread.run_sync(self._log.drop_below, segment, limiter=self._log_thread)
+        self._crash_hook("after_drop")
 
     # --- to the tables
 
-    async def _write_tables(self) -> None:
-        limiter = trio.CapacityLimiter(1)
-        while True:
-            await self._freeze_bell.wait_rung()
-            # Not in this function, because its variables would keep the freeze and its last records in memory until the next one.
-            await self._write_freeze(limiter)
-
-    async def _write_freeze(self, limiter: trio.CapacityLimiter) -> None:
-        assert self._freeze is not None
-        freeze, segment = self._freeze
+    async def _write_freeze(self, job: tuple[Freeze, int]) -> None:
+        freeze, segment = job
         first_position, written_bytes = self._log.position, 0
         for batch in freeze.batches():
             for piece in _pieces(batch):
@@ -235,14 +229,14 @@ class Disk:
                 if self._log.position - first_position < written_bytes:
                     await trio.sleep(FREEZE_REST * took_s)
         await self._write(functools.partial(self._tables.write_watermark, pack_watermark(self._log, segment)))
-        await trio.to_thread.run_sync(self._tables.flush, limiter=limiter)
+        await trio.to_thread.run_sync(self._tables.flush, limiter=self._threads)
         self._flushes_total += 1
         self._crash_hook("after_flush")
-        await self._wait_older_reads()
-        self._freeze = None
+        for read in list(self._reads):  # Rule 3.
+            if not read.is_set():
+                await read.wait()
         self.post((FLUSHED,))
-        self._drop_below = segment
-        self._ring(self._log_bell)
+        self._begin(self._drops, segment)
 
     async def _write(self, write: Callable[[], bool]) -> float:
         """Write as soon as RocksDB accepts it, then let other tasks run. Returns how much processor time writing took."""
@@ -255,78 +249,53 @@ class Disk:
         await trio.lowlevel.checkpoint()
         return took_s
 
-    async def _purge(self) -> None:
-        limiter = trio.CapacityLimiter(1)
-        while True:
-            await self._purge_bell.wait_rung()
-            stamp = self._purge_stamp
-            assert stamp is not None
-            first: bytes | None = b""
-            while first is not None and stamp == self._purge_stamp:
-                following = self._tables.purge_below(stamp, first=first, rows_max=ROWS_PER_PIECE)
-                if following == first:
-                    await trio.sleep(STALL_PAUSE_S)
-                first = following
-                await trio.lowlevel.checkpoint()
-            # Deletions free no space before they are flushed, and while the disk is full no writes arrive that would cause a flush.
-            await trio.to_thread.run_sync(self._tables.flush, limiter=limiter)
+    async def _purge(self, stamp: bytes) -> None:
+        """Delete the rows below a stamp, unless a later purge takes over."""
+        first: bytes | None = b""
+        while first is not None and not self._purges.jobs:
+            following = self._tables.purge_below(stamp, first=first, rows_max=ROWS_PER_PIECE)
+            if following == first:
+                await trio.sleep(STALL_PAUSE_S)
+            first = following
+            await trio.lowlevel.checkpoint()
+        # Deletions free no space before they are flushed, and while the disk is full no writes arrive that would cause a flush.
+        await trio.to_thread.run_sync(self._tables.flush, limiter=self._threads)
 
     # --- from the tables
 
-    def _begin_read(self) -> int:
-        self._reads_of_epoch[self._epoch] += 1
-        return self._epoch
+    def _begin_read(self) -> trio.Event:
+        read = trio.Event()
+        self._reads.add(read)
+        return read
 
-    def _end_read(self, epoch: int) -> None:
-        self._reads_of_epoch[epoch] -= 1
-        if epoch != self._epoch:
-            self._ring(self._reads_bell)
+    def _end_read(self, read: trio.Event) -> None:
+        self._reads.remove(read)
+        read.set()
 
-    async def _wait_older_reads(self) -> None:
-        older = self._epoch
-        self._epoch += 1
-        self._reads_of_epoch[self._epoch] = 0
-        while self._reads_of_epoch[older]:
-            await self._reads_bell.wait_rung()
-        del self._reads_of_epoch[older]
-
-    async def _load(self) -> None:
-        """Read single keys, for several requests at a time."""
-        limiter = trio.CapacityLimiter(1)
-        while True:
-            while not self._loads:
-                await self._load_bell.wait_rung()
-            await self._load_next(limiter)
-
-    async def _load_next(self, limiter: trio.CapacityLimiter) -> None:
-        jobs = [self._loads.popleft()]
-        keys_count = len(jobs[0][2])
-        while self._loads and keys_count + len(self._loads[0][2]) <= KEYS_PER_LOAD:
-            jobs.append(self._loads.popleft())
-            keys_count += len(jobs[-1][2])
-        if self._loads:
-            self._ring(self._load_bell)
-        keys = [key for _, _, asked in jobs for key in asked]
+    async def _load(self, job: tuple[trio.Event, int, list[tuple[int, bytes]]]) -> None:
+        """Read single keys, together with those of the next jobs."""
+        jobs, waiting = [job], self._loads.jobs
+        keys = list(job[2])
+        while waiting and len(keys) + len(waiting[0][2]) <= KEYS_PER_LOAD:
+            jobs.append(waiting.popleft())
+            keys += jobs[-1][2]
         records: list[bytes | None] = []
         for start in range(0, len(keys), KEYS_PER_LOAD):
             part = keys[start : start + KEYS_PER_LOAD]
-            records += await self._guarded(functools.partial(trio.to_thread.run_sync, self._tables.get_many, part, limiter=limiter))
+            records += await self._guarded(trio.to_thread.run_sync(self._tables.get_many, part, limiter=self._threads))
         self._keys_loaded_total += len(keys)
         start = 0
-        for epoch, token, asked in jobs:
+        for read, token, asked in jobs:
             self.post((LOADED, token, records[start : start + len(asked)]))
             start += len(asked)
-            self._end_read(epoch)
+            self._end_read(read)
 
-    async def _scan(self) -> None:
-        while True:
-            while not self._scans:
-                await self._scan_bell.wait_rung()
-            epoch, (token, partition, first_hash, limit) = self._scans.popleft()
-            rows, next_hash = await self._guarded(functools.partial(self._scan_in_pieces, partition, first_hash, limit))
-            self._rows_scanned_total += len(rows)
-            self.post((SCANNED, token, rows, next_hash))
-            self._end_read(epoch)
+    async def _scan(self, job: tuple[trio.Event, tuple[int, int, int, int]]) -> None:
+        read, (token, partition, first_hash, limit) = job
+        rows, next_hash = await self._guarded(self._scan_in_pieces(partition, first_hash, limit))
+        self._rows_scanned_total += len(rows)
+        self.post((SCANNED, token, rows, next_hash))
+        self._end_read(read)
 
     async def _scan_in_pieces(self, partition: int, first_hash: int, limit: int) -> tuple[list[tuple[bytes, bytes]], int | None]:
         """Read rows, and let others use the loop after each piece."""
@@ -340,10 +309,10 @@ class Disk:
         finally:
             scan.close()
 
-    async def _guarded(self, read: Callable[[], Any]) -> Any:
+    async def _guarded(self, read: Awaitable[T]) -> T:
         """Read from the tables. If they are damaged, leave a file that makes the next start rebuild them."""
         try:
-            return await read()
+            return await read
         except DamageError as error:
             marker = state_path(self._directory, TABLES_DAMAGED_NAME)
             with trio.CancelScope(shield=True):
@@ -352,19 +321,14 @@ class Disk:
 
     # --- small files and free space
 
-    async def _save(self) -> None:
-        limiter = trio.CapacityLimiter(1)
-        while True:
-            while not self._saves:
-                await self._save_bell.wait_rung()
-            name, content = self._saves.popleft()
-            await trio.to_thread.run_sync(write_atomic, state_path(self._directory, name), content, limiter=limiter)
-            self.post((SAVED, name))
+    async def _save(self, job: tuple[str, bytes]) -> None:
+        name, content = job
+        await trio.to_thread.run_sync(write_atomic, state_path(self._directory, name), content, limiter=self._threads)
+        self.post((SAVED, name))
 
     async def _watch_pressure(self) -> None:
-        limiter = trio.CapacityLimiter(1)
         while True:
-            self._free_bytes = await trio.to_thread.run_sync(free_disk_bytes, self._directory, limiter=limiter)
+            self._free_bytes = await trio.to_thread.run_sync(free_disk_bytes, self._directory, limiter=self._threads)
             self.post((PRESSURE, self._room_bytes()))
             await trio.sleep(PRESSURE_INTERVAL_S)
 

@@ -5,13 +5,11 @@ from __future__ import annotations
 import os
 import resource
 import time
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import trio
 
-from respkv.server.disk import DiskStatistics
 from respkv.server.reactor import Reactor
 
 INTERVAL_S = 0.5
@@ -20,7 +18,7 @@ _SYSTEM_BYTES = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
 STATM = Path("/proc/self/statm")
 
 
-async def keep_house(reactor: Reactor, facts: dict[str, Any], disk_statistics: Callable[[], DiskStatistics]) -> None:
+async def keep_house(reactor: Reactor, facts: dict[str, Any]) -> None:
     """Run until the node stops. INFO shows `facts`."""
     last_at, last_commands, last_input, last_output = time.monotonic(), 0, 0, 0
     while True:
@@ -35,7 +33,7 @@ async def keep_house(reactor: Reactor, facts: dict[str, Any], disk_statistics: C
         last_at, last_commands = now, statistics.commands_total
         last_input, last_output = statistics.net_input_bytes, statistics.net_output_bytes
         facts.update(process_facts())
-        facts["disk"] = disk_statistics()
+        facts["disk"] = reactor.disk.statistics()
         facts["peer_queue_bytes"] = {peer: link.queued_bytes for peer, link in reactor.peers.links.items()}
         for handshakes in reactor.sockets.handshakes:
             handshakes.refuse_late(now)

@@ -29,7 +29,6 @@ from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.node import turns
 from respkv.server.clients import Clients
 from respkv.server.config_file import read_files
-from respkv.server.disk import Disk
 from respkv.server.housekeeping import keep_house, process_facts
 from respkv.server.journal import Journal
 from respkv.server.links import keep_links
@@ -177,7 +176,7 @@ def _run(start: Start, journal: Journal) -> int:
         tls = f" and with TLS on {settings.tls_port}" if settings.port and settings.tls_port else ""
         where = f"clients on port {port}{tls}, nodes on {me.cluster_port}; data in {directory.path}"
         journal.write("notice", f"node {node.me[:8]} ({facts['code']} code) serves {where}")
-        _serve(reactor, disk, facts)
+        _serve(reactor, facts)
         journal.write("notice", "stopped")
         return reactor.exit_code or EXIT_STOPPED
     finally:
@@ -205,17 +204,17 @@ def _open_ports(
             sockets.listen(listener, accept)
 
 
-def _serve(reactor: Reactor, disk: Disk, facts: dict[str, Any]) -> None:
+def _serve(reactor: Reactor, facts: dict[str, Any]) -> None:
     """Run the node until it stops. If the disk fails, raise its first error: closing the files may cause others."""
     failures: list[BaseException] = []
     try:
-        trio.run(_shells, reactor, disk, facts)
+        trio.run(_shells, reactor, facts)
     except* StorageError as group:
         failures.append(_first_of(group))
     finally:
         reactor.sockets.close()
         try:
-            disk.close()
+            reactor.disk.close()
         except StorageError as error:
             failures.append(error)
     if failures:
@@ -230,15 +229,15 @@ def _first_of(error: BaseException) -> BaseException:
     return error
 
 
-async def _shells(reactor: Reactor, disk: Disk, facts: dict[str, Any]) -> None:
+async def _shells(reactor: Reactor, facts: dict[str, Any]) -> None:
     """Run all tasks of a node until the reactor stops or a task fails."""
     host = reactor.sockets.settings.bind[0].removeprefix("-")
     source = host if is_loopback(host) else ""
     async with trio.open_nursery() as nursery:
-        await nursery.start(disk.run)
+        await nursery.start(reactor.disk.run)
         nursery.start_soon(_watch_signals, reactor.sockets)
         nursery.start_soon(partial(keep_links, reactor.peers, source_host=source))
-        nursery.start_soon(keep_house, reactor, facts, disk.statistics)
+        nursery.start_soon(keep_house, reactor, facts)
         await reactor.run()
         nursery.cancel_scope.cancel()
 

@@ -11,12 +11,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 
 from respkv.node import turns
 from respkv.server.clients import Clients
+from respkv.server.disk import Disk
 from respkv.server.peers import Peers
 from respkv.server.sockets import Sockets
 
@@ -25,26 +26,15 @@ TASKS_WAIT_S: Final = 0.005
 """A busy node lets other tasks run after this time, or twice this time if it waits for bytes. Results from the disk never wait."""
 
 
-class DiskShell(Protocol):
-    """What the reactor needs from the disk."""
-
-    def obey(self, departures: turns.Departures) -> None:
-        """Write to the log now, and begin the other work for the disk."""
-
-    @property
-    def is_quiet(self) -> bool:
-        """Whether no work is under way that will lead to an arrival."""
-
-
 class Reactor:
     """Runs the turns of a node."""
 
-    def __init__(self, sockets: Sockets, clients: Clients, peers: Peers, disk: DiskShell) -> None:
+    def __init__(self, sockets: Sockets, clients: Clients, peers: Peers, disk: Disk) -> None:
         self.sockets = sockets
         self.clients = clients
         self.peers = peers
+        self.disk = disk
         self.exit_code: int | None = None
-        self._disk = disk
         self._polled_at = 0.0
         """When the sockets were last polled."""
         self._shared_at = 0.0
@@ -58,7 +48,7 @@ class Reactor:
             events = poll(0, EVENTS_PER_TURN_MAX)
             now = monotonic()
             ready_since, self._polled_at = self._polled_at, now
-            is_quiet = self._disk.is_quiet
+            is_quiet = self.disk.is_quiet
             if not is_quiet or now > self._shared_at + TASKS_WAIT_S:
                 # Other tasks must run even if the node wants one turn after the other, as long commands do.
                 self._shared_at = now
@@ -81,7 +71,7 @@ class Reactor:
         node = self.sockets.node
         started = time.monotonic()
         departures = node.turn(started, time.time_ns() // 1_000_000, arrivals, late_s=started - ready_since)
-        self._disk.obey(departures)
+        self.disk.obey(departures)
         links = self.peers.links
         if departures.frames:
             for peer, frame in departures.frames:
