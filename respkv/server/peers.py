@@ -47,7 +47,7 @@ class PeerChannel(Channel):
         node = peers.sockets.node
         nonce = os.urandom(NONCE_BYTES)
         self._handshake = Listener(peers.secret, cluster=node.cluster.id, me=node.me, nonce=nonce, must_yield=peers.must_yield)
-        self._reader: PacketReader | None = None
+        self._reader = PacketReader(peers.frame_bytes_max())
 
     def ready(self, mask: int) -> None:
         if self.peer is None:
@@ -56,7 +56,6 @@ class PeerChannel(Channel):
         sockets = self._peers.sockets
         frames = sockets.frames
         reader, peer = self._reader, self.peer
-        assert reader is not None
         for _ in range(PEER_READS_PER_TURN):
             try:
                 count = self.socket.recv_into(_INBOX)
@@ -81,8 +80,7 @@ class PeerChannel(Channel):
 
     def apply_limit(self) -> None:
         """Accept frames as long as the settings allow now."""
-        assert self._reader is not None
-        self._reader.frame_bytes_max = bounds.frame_bytes_max(self._peers.sockets.settings.proto_max_bulk_len)
+        self._reader.frame_bytes_max = self._peers.frame_bytes_max()
 
     def _authenticate(self) -> None:
         try:
@@ -98,12 +96,11 @@ class PeerChannel(Channel):
             if self._handshake.peer is None:
                 return
             self.peer = self._handshake.peer
-            self._reader = PacketReader(bounds.frame_bytes_max(self._peers.sockets.settings.proto_max_bulk_len))
+            self.apply_limit()
             self._peers.namesakes.meet(self.peer, self._handshake.process)
             self._peers.adopt_incoming(self, self.peer)
-            if self._handshake.rest:
-                for frame in self._reader.feed(self._handshake.rest):
-                    self._peers.sockets.frames.append((turns.PEER_FRAME, self.peer, frame))
+            for frame in self._reader.feed(self._handshake.rest):
+                self._peers.sockets.frames.append((turns.PEER_FRAME, self.peer, frame))
         except BlockingIOError:
             return
         except (OSError, PeerProtocolError) as error:
@@ -249,6 +246,9 @@ class Peers:
         self._strangers.begin(channel, count_max=STRANGERS_MAX)
         self.sockets.add(channel)
 
+    def frame_bytes_max(self) -> int:
+        return bounds.frame_bytes_max(self.sockets.settings.proto_max_bulk_len)
+
     def link_bytes_max(self) -> int:
         """Return how many bytes may wait for a peer. The node uses the same limit."""
         settings = self.sockets.settings
@@ -259,7 +259,7 @@ class Peers:
         self._strangers.end(channel)
         older = self.incoming.get(peer)
         self.incoming[peer] = channel
-        if older is not None and older is not channel:
+        if older is not None:
             self.sockets.remove(older)
 
     def close_incoming(self, channel: PeerChannel, reason: str) -> None:

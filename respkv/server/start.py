@@ -18,7 +18,7 @@ from respkv import compilation
 from respkv.cluster.state import NODE_FILE, VOTES_FILE
 from respkv.commands.configuration import DAMAGES_FILE
 from respkv.commands.users import read_file, read_lines
-from respkv.config.conf_file import STANDARD_INPUT, Start
+from respkv.config.conf_file import Start
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.errors import ClientError, ConfigurationError, DamageError, PeerProtocolError
@@ -143,7 +143,7 @@ def _remember_damages(directory: DataDirectory, found: list[str]) -> list[str]:
 
 def _facts(start: Start, *, port: int) -> dict[str, Any]:
     aclfile = start.settings.aclfile
-    conf_file = str(Path(start.conf_file).resolve()) if start.conf_file and start.conf_file != STANDARD_INPUT else ""
+    conf_file = str(Path(start.conf_file).resolve()) if start.conf_file else ""
     return {
         "process_id": os.getpid(),
         "config_file": conf_file,
