@@ -27,12 +27,12 @@ from respkv.transport.namesakes import Process
 MAGIC = b"respkv\x00\x01"
 VERSION = 5
 NONCE_BYTES = 32
-_PROOF_BYTES = 32
-_GREETING_BYTES = len(MAGIC) + 1 + 20 + NONCE_BYTES
-_PROCESS = struct.Struct(">Q?")
-HELLO_BYTES = _GREETING_BYTES + _PROCESS.size
-CHALLENGE_BYTES = _GREETING_BYTES + CLUSTER_BYTES + 1 + _PROOF_BYTES
-PROOF_BYTES = _PROOF_BYTES
+PROOF_BYTES = 32
+_GREETING = MAGIC + bytes((VERSION,))
+_HELLO = struct.Struct(f">{len(_GREETING)}s20s{NONCE_BYTES}sQ?")
+_CHALLENGE = struct.Struct(f">{len(_GREETING)}s20s{NONCE_BYTES}s{CLUSTER_BYTES}s?")
+HELLO_BYTES = _HELLO.size
+CHALLENGE_BYTES = _CHALLENGE.size + PROOF_BYTES
 
 
 def _proof(secret: bytes, role: bytes, transcript: bytes) -> bytes:
@@ -60,42 +60,25 @@ class Dialler:
     """The node on the other side, once it has answered."""
 
     def hello(self) -> bytes:
-        process = _PROCESS.pack(self.process.started_ms, self.process.is_new)
-        return MAGIC + bytes((VERSION,)) + bytes.fromhex(self.me) + self.nonce + process
+        return _HELLO.pack(_GREETING, bytes.fromhex(self.me), self.nonce, self.process.started_ms, self.process.is_new)
 
     def answer(self, challenge: bytes) -> bytes:
         """Check the listener's message of `CHALLENGE_BYTES` and return the answer. Raises PeerProtocolError."""
         _check_greeting(challenge)
-        transcript = self.hello() + challenge[:-_PROOF_BYTES]
-        if not hmac.compare_digest(challenge[-_PROOF_BYTES:], _proof(self.secret, b"listener", transcript)):
+        transcript = self.hello() + challenge[:-PROOF_BYTES]
+        if not hmac.compare_digest(challenge[-PROOF_BYTES:], _proof(self.secret, b"listener", transcript)):
             raise PeerProtocolError("the node does not know the cluster's secret")
-        start = len(MAGIC) + 1
-        self.peer = challenge[start : start + 20].hex()
-        cluster = challenge[_GREETING_BYTES : _GREETING_BYTES + CLUSTER_BYTES]
+        _, peer, _, cluster, is_refused = _CHALLENGE.unpack_from(challenge)
+        self.peer = peer.hex()
         if cluster != self.cluster and NO_CLUSTER not in {cluster, self.cluster}:
             raise OtherClusterError("the node belongs to another cluster")
-        if challenge[_GREETING_BYTES + CLUSTER_BYTES]:
+        if is_refused:
             raise NamesakeError("another running node has the id of this one")
         return _proof(self.secret, b"dialler", transcript)
 
 
 class Listener:
     """The side that accepts. Call `feed` and send what it returns, until `peer` is set."""
-
-    __slots__ = (
-        "_buffer",
-        "_cluster",
-        "_is_refused",
-        "_me",
-        "_must_yield",
-        "_nonce",
-        "_secret",
-        "_transcript",
-        "claimed",
-        "peer",
-        "process",
-        "rest",
-    )
 
     def __init__(self, secret: bytes, *, cluster: bytes, me: NodeId, nonce: bytes, must_yield: Callable[[NodeId, Process], bool]) -> None:
         """Wait for the first message. `must_yield` says whether another process with the same id precedes the dialler."""
@@ -140,12 +123,11 @@ class Listener:
     def _challenge(self) -> bytes:
         hello, self._buffer = self._buffer, b""
         _check_greeting(hello)
-        start = len(MAGIC) + 1
-        self.claimed = hello[start : start + 20].hex()
-        started_ms, is_new = _PROCESS.unpack(hello[_GREETING_BYTES:])
+        _, claimed, _, started_ms, is_new = _HELLO.unpack(hello)
+        self.claimed = claimed.hex()
         self.process = Process(is_new=is_new, started_ms=started_ms)
         self._is_refused = self._must_yield(self.claimed, self.process)
-        answer = MAGIC + bytes((VERSION,)) + bytes.fromhex(self._me) + self._nonce + self._cluster + bytes((self._is_refused,))
+        answer = _CHALLENGE.pack(_GREETING, bytes.fromhex(self._me), self._nonce, self._cluster, self._is_refused)
         self._transcript = hello + answer
         return answer + _proof(self._secret, b"listener", self._transcript)
 
