@@ -52,7 +52,6 @@ class Turn:
         """Bytes of the long sections among `sections`."""
         self.frame_bytes_max = self.long_bytes_max = self.record_bytes_max = 0
         """The last one is the maximum length of a record that can always be sent in the end."""
-        self.bound(bulk_bytes_max=64 << 20, queue_bytes_max=256 << 20)
         self.urgent: set[NodeId] = set()
         """Peers whose frame is sent at once, without waiting for the answer to the last one, because a client waits for it."""
         self.events: list[tuple[str, str]] = []
@@ -62,6 +61,7 @@ class Turn:
         """`appendfsync always`: nothing of a turn is acknowledged before its log is durable."""
         self.held: deque[tuple[int, Callable[[], None]]] = deque()
         """(turn number, action). The action runs when the log of that turn is durable."""
+        self.apply_settings(Settings())
 
     def came_at(self) -> float:
         """Return when the requests of this turn may have arrived."""
@@ -97,11 +97,8 @@ class Turn:
 
     def apply_settings(self, settings: Settings) -> None:
         self.sync_each_turn = settings.appendfsync == "always"
-        self.bound(bulk_bytes_max=settings.proto_max_bulk_len, queue_bytes_max=settings.peer_queue_limit)
-
-    def bound(self, *, bulk_bytes_max: int, queue_bytes_max: int) -> None:
-        self.frame_bytes_max = bounds.frame_bytes_max(bulk_bytes_max)
-        self.long_bytes_max = bounds.long_bytes_max(queue_bytes_max, bulk_bytes_max)
+        self.frame_bytes_max = bounds.frame_bytes_max(settings.proto_max_bulk_len)
+        self.long_bytes_max = bounds.long_bytes_max(settings.peer_queue_limit, settings.proto_max_bulk_len)
         self.record_bytes_max = min(self.frame_bytes_max, self.long_bytes_max) - 2 * bounds.LONG_BYTES
 
     def queue_is(self, peer: NodeId, size: int) -> None:
