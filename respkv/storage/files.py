@@ -11,7 +11,6 @@ from xxhash import xxh3_64_hexdigest
 
 from respkv.errors import ConfigurationError, DamageError, StorageError
 
-TEMPORARY_SUFFIX = ".tmp"
 _HEADER_WORD = b"respkv-file-1"
 _HEADER_BYTES_MAX = 80
 
@@ -51,7 +50,7 @@ def write_atomic(path: Path, content: bytes) -> None:
 
 def replace_file(path: Path, content: bytes, *, mode: int = 0o600) -> None:
     """Replace a file. After a crash it has either the old or the new content, and after an OSError the old one."""
-    temporary = path.with_name(path.name + TEMPORARY_SUFFIX)
+    temporary = path.with_name(path.name + ".tmp")
     try:
         temporary.unlink(missing_ok=True)
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)

@@ -16,7 +16,7 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from xxhash import xxh3_64_intdigest
 
@@ -76,17 +76,12 @@ class SegmentHeader:
     owner: bytes
 
     def pack(self) -> bytes:
-        content = _HEADER.pack(SEGMENT_MAGIC, VERSION, self.segment, self.first_position, self.salt, self.owner)
-        return content + _CHECKSUM.pack(xxh3_64_intdigest(content))
+        return _pack(_HEADER, SEGMENT_MAGIC, [self.segment, self.first_position, self.salt, self.owner])
 
     @classmethod
     def unpack(cls, content: bytes) -> SegmentHeader:
         """Read a header. Raises DamageError if it is not valid."""
-        _check(content, size=SEGMENT_HEADER_BYTES, what="segment header")
-        magic, version, *fields = _HEADER.unpack_from(content)
-        if magic != SEGMENT_MAGIC or version != VERSION:
-            raise DamageError(f"segment header has magic {magic!r} and version {version}")
-        return cls(*fields)
+        return cls(*_unpack(_HEADER, SEGMENT_MAGIC, content, what="segment header"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,26 +98,31 @@ class Mark:
     owner: bytes
 
     def pack(self) -> bytes:
-        numbers = (self.sequence, self.first_segment, self.start_position, self.position)
-        content = _MARK.pack(MARK_MAGIC, VERSION, *numbers, self.salt, self.owner)
-        return content + _CHECKSUM.pack(xxh3_64_intdigest(content))
+        return _pack(_MARK, MARK_MAGIC, [self.sequence, self.first_segment, self.start_position, self.position, self.salt, self.owner])
 
     @classmethod
     def unpack(cls, content: bytes) -> Mark:
         """Read a mark. Raises DamageError if it is not valid."""
-        _check(content, size=MARK_BYTES, what="durable mark")
-        magic, version, *fields = _MARK.unpack_from(content)
-        if magic != MARK_MAGIC or version != VERSION:
-            raise DamageError(f"durable mark has magic {magic!r} and version {version}")
-        return cls(*fields)
+        return cls(*_unpack(_MARK, MARK_MAGIC, content, what="durable mark"))
 
 
-def _check(content: bytes, *, size: int, what: str) -> None:
+def _pack(layout: struct.Struct, magic: bytes, fields: list[int | bytes]) -> bytes:
+    """Put the magic and the version before the fields, and a checksum behind them."""
+    content = layout.pack(magic, VERSION, *fields)
+    return content + _CHECKSUM.pack(xxh3_64_intdigest(content))
+
+
+def _unpack(layout: struct.Struct, magic: bytes, content: bytes, *, what: str) -> list[Any]:
+    size = layout.size + _CHECKSUM.size
     if len(content) < size:
         raise DamageError(f"{what} has {len(content)} of {size} bytes")
-    (expected,) = _CHECKSUM.unpack_from(content, size - _CHECKSUM.size)
-    if xxh3_64_intdigest(content[: size - _CHECKSUM.size]) != expected:
+    (expected,) = _CHECKSUM.unpack_from(content, layout.size)
+    if xxh3_64_intdigest(content[: layout.size]) != expected:
         raise DamageError(f"{what} fails its checksum")
+    found_magic, version, *fields = layout.unpack_from(content)
+    if found_magic != magic or version != VERSION:
+        raise DamageError(f"{what} has magic {found_magic!r} and version {version}")
+    return fields
 
 
 def segment_seed(salt: bytes, segment: int) -> int:

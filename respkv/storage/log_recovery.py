@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from respkv.errors import ConfigurationError, DamageError, StorageError
-from respkv.storage.files import TEMPORARY_SUFFIX, sync_data, sync_directory
+from respkv.storage.files import sync_data, sync_directory
 from respkv.storage.log_format import (
     OWNER_BYTES,
     RECORD_MAGIC,
@@ -32,7 +32,7 @@ from respkv.storage.log_format import (
     segment_path,
     segment_seed,
 )
-from respkv.storage.mark import MARK_NAME, read_mark
+from respkv.storage.mark import read_mark
 
 _SEGMENT_NAME: Final = re.compile(rf"{SEGMENT_PREFIX}(\d{{16}}){re.escape(SEGMENT_SUFFIX)}")
 _READ_AHEAD_BYTES: Final = 1 << 20
@@ -190,8 +190,6 @@ class LogRecovery:
                 if match:
                     segment = _Found(int(match[1]), path, path.stat().st_size, None)
                     (leftovers if segment.number < self.first_segment else found).append(segment)
-                elif path.name == MARK_NAME + TEMPORARY_SUFFIX:
-                    path.unlink()
         except OSError as error:
             raise StorageError(f"cannot list {self.directory}: {error}") from error
         for segment in found:
