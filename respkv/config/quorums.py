@@ -50,8 +50,13 @@ def joint_quorums(parts: Sequence[Quorums], *, n: int) -> Quorums:
         return parts[0]
     return Quorums(
         n,
-        *(
-            max(number and n - part.n + number for part, number in zip(parts, numbers, strict=True))
-            for numbers in list(zip(*parts, strict=True))[1:]
-        ),
+        r=max([_among(n, needed=part.r, replicas=part.n) for part in parts]),
+        w=max([_among(n, needed=part.w, replicas=part.n) for part in parts]),
+        pr=max([_among(n, needed=part.pr, replicas=part.n) for part in parts]),
+        pw=max([_among(n, needed=part.pw, replicas=part.n) for part in parts]),
     )
+
+
+def _among(n: int, *, needed: int, replicas: int) -> int:
+    """Return how many of `n` nodes are sure to include `needed` of some `replicas`: all other nodes may answer first."""
+    return n - replicas + needed if needed else 0

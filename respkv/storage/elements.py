@@ -115,16 +115,16 @@ class Elements:
         collection = self._open.get(key)
         return 0 if collection is None else collection.bytes
 
-    def limit_large(self, bytes_max: int) -> None:
-        """Note whether large collections may still grow. 0 is no limit."""
-        self.is_full = 0 < bytes_max < self.large_bytes
-
     def measured_size(self, key: bytes) -> int:
-        """Do the same, and measure a large collection anew."""
+        """Return `size`, after measuring a large collection anew."""
         collection = self._open.get(key)
         if collection is not None and collection.is_divided():
             self._measure(collection, 0)
         return self.size(key)
+
+    def limit_large(self, bytes_max: int) -> None:
+        """Note whether large collections may still grow. 0 is no limit."""
+        self.is_full = 0 < bytes_max < self.large_bytes
 
     def _measure(self, collection: Collection, packed_bytes: int) -> None:
         """Take note of the size of an open collection that is held here."""

@@ -21,12 +21,12 @@ BYTES_MAX: Final = 64 * 1024 * 1024
 
 
 class _Parked:
-    __slots__ = ("action", "keys", "missing", "size")
+    __slots__ = ("action", "is_loading", "keys", "size")
 
-    def __init__(self, keys: Sequence[bytes], action: Callable[[], object], *, missing: int, size: int) -> None:
+    def __init__(self, keys: Sequence[bytes], action: Callable[[], object], *, is_loading: bool, size: int) -> None:
         self.keys = keys
         self.action = action
-        self.missing = missing
+        self.is_loading = is_loading
         self.size = size
 
 
@@ -64,7 +64,7 @@ class Parking:
         if not cold and self.keys.keys().isdisjoint(keys):
             action()
             return True
-        parked = _Parked(keys, action, missing=len(cold), size=size + sum(map(len, keys)))
+        parked = _Parked(keys, action, is_loading=bool(cold), size=size + sum(map(len, keys)))
         for key in keys:
             self.keys[key] = self.keys.get(key, 0) + 1
         self._append(parked)
@@ -77,7 +77,7 @@ class Parking:
     def behind_all(self, action: Callable[[], object]) -> None:
         """Run an action after all requests that wait now. A count of keys must include the writes before it."""
         if self._queue:
-            self._append(_Parked((), action, missing=0, size=0))
+            self._append(_Parked((), action, is_loading=False, size=0))
         else:
             action()
 
@@ -95,8 +95,8 @@ class Parking:
         parked, cold = self._loading.pop(token)
         for (partition, key), record in zip(cold, found, strict=True):
             self._store.loaded(partition, key, record)
-        parked.missing = 0
-        while self._queue and not self._queue[0].missing:
+        parked.is_loading = False
+        while self._queue and not self._queue[0].is_loading:
             first = self._queue.popleft()
             self.keys_waiting -= len(first.keys) or 1
             self.bytes_waiting -= first.size
