@@ -34,8 +34,7 @@ def compile_in_background(log_path: Path) -> subprocess.Popen[bytes] | None:
     """Start to compile at the lowest priority, unless that is done, turned off or impossible."""
     if os.environ.get(SWITCH) == "no" or compiled_folder().is_dir() or importlib.util.find_spec("mypyc") is None:
         return None
-    safe_path = ["-P"] if sys.flags.safe_path else []
-    return processes.start(["nice", "-n", "19", sys.executable, *safe_path, "-m", "respkv", "compile"], log_path=log_path)
+    return processes.start(["nice", "-n", "19", *processes.respkv_command("compile")], log_path=log_path)
 
 
 def _say(text: str) -> None:

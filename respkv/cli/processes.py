@@ -7,6 +7,7 @@ import ctypes
 import os
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -15,6 +16,13 @@ STOP_PATIENCE_S = 15.0
 POLL_INTERVAL_S = 0.05
 # From <sys/prctl.h>.
 PR_SET_PDEATHSIG = 1
+
+
+def respkv_command(*arguments: str) -> list[str]:
+    """Return the command that runs respkv with this Python."""
+    # Pass -P on, so that no file in the working directory shadows a library.
+    safe_path = ["-P"] if sys.flags.safe_path else []
+    return [sys.executable, *safe_path, "-m", "respkv", *arguments]
 
 
 def start(command: Sequence[str], *, log_path: Path) -> subprocess.Popen[bytes]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import shlex
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Sequence
 from pathlib import Path
@@ -47,40 +46,15 @@ def say(text: str) -> None:
     print(text, flush=True)
 
 
-class Watched:
-    """A node and its process."""
-
-    def __init__(self, node: LocalNode) -> None:
-        self.node = node
-        self.process: subprocess.Popen[bytes] | None = None
-
-    @property
-    def is_running(self) -> bool:
-        """Whether it was started and has not been seen to end."""
-        return self.process is not None and self.process.returncode is None
-
-    def is_wanted(self) -> bool:
-        """Return whether `respkv console` has asked for the node since the last call, and it does not run."""
-        path = self.node.start_path
-        if self.is_running or not path.exists():
-            return False
-        path.unlink()
-        return not self.node.is_running()
-
-    def start(self) -> None:
-        # Pass -P on, so that no file in the working directory shadows a library.
-        safe_path = ["-P"] if sys.flags.safe_path else []
-        command = [sys.executable, *safe_path, "-m", "respkv", "server", str(self.node.conf_path)]
-        self.process = processes.start(command, log_path=self.node.log_path)
-
-
 class Supervisor:
     """Starts, watches and stops the processes. Its loop runs ten times a second."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
-        self._removed = cluster.removed_nodes()
-        self._watched = [Watched(node) for node in cluster.nodes if node not in self._removed]
+        removed = cluster.removed_nodes()
+        self._nodes = [node for node in cluster.nodes if node not in removed]
+        self._running: dict[LocalNode, subprocess.Popen[bytes]] = {}
+        """The processes that were started and have not been seen to end."""
         self._signals_received = 0
         self._is_announced = False
         self._compiler: subprocess.Popen[bytes] | None = None
@@ -91,10 +65,11 @@ class Supervisor:
         """Start all nodes, and stop them when a signal arrives."""
         before = {number: signal.signal(number, self._count_signal) for number in STOP_SIGNALS}
         try:
-            for node in self._removed:
-                say(f"{node.name} was removed from the ring and stays down. To let it join as a new node, delete {node.folder}.")
-            for watched in self._watched:
-                watched.start()
+            for node in self._cluster.nodes:
+                if node in self._nodes:
+                    self._start(node)
+                else:
+                    say(f"{node.name} was removed from the ring and stays down. To let it join as a new node, delete {node.folder}.")
             return self._watch()
         finally:
             self._stop()
@@ -112,7 +87,7 @@ class Supervisor:
             now = time.monotonic()
             self._reap()
             self._start_again()
-            if not any(watched.is_running for watched in self._watched):
+            if not self._running:
                 say("All nodes of this `respkv up` have ended.")
                 return EXIT_PROBLEM
             if not self._is_announced:
@@ -120,39 +95,44 @@ class Supervisor:
             time.sleep(TICK_S)
         return EXIT_OK
 
+    def _start(self, node: LocalNode) -> None:
+        self._running[node] = processes.start(processes.respkv_command("server", str(node.conf_path)), log_path=node.log_path)
+
     def _reap(self) -> None:
-        for watched in self._watched:
-            process, node = watched.process, watched.node
-            if process is None or not watched.is_running or process.poll() is None:
+        for node, process in list(self._running.items()):
+            if process.poll() is None:
                 continue
+            del self._running[node]
             say(f"{node.name} (port {node.port}, process {process.pid}) {processes.ending_of(process.returncode)}.")
             if process.returncode > 0:
                 say(tail_of(node.log_path))
             say(f"It stays down; start it again with: {server_line(node)}")
 
     def _start_again(self) -> None:
-        for watched in self._watched:
-            if watched.is_wanted():
-                watched.start()
-                say(f"{watched.node.name} is started again (process {watched.process.pid if watched.process else '?'}).")
+        """Start the nodes that `respkv console` has asked for."""
+        for node in self._nodes:
+            if node not in self._running and node.start_path.exists():
+                node.start_path.unlink()
+                if not node.is_running():
+                    self._start(node)
+                    say(f"{node.name} is started again (process {self._running[node].pid}).")
 
     def _announce_if_ready(self, now: float) -> None:
-        running = [watched.node for watched in self._watched if watched.is_running]
-        by_address = {self._cluster.address_of(node): node for node in running}
+        by_address = {self._cluster.address_of(node): node for node in self._running}
         if found := problem_among(list(by_address)):
             if now >= self._patience_until:
                 node, problem = by_address[found[0]], found[1]
                 say(f"Waiting for {node.name} (port {node.port}): it {problem}. Its log: {node.log_path}")
                 self._patience_until = now + PATIENCE_S
-        elif running:
+        else:
             self._is_announced = True
-            say(self._banner(len(running), took_s=time.monotonic() - self._started_at))
+            say(self._banner(took_s=time.monotonic() - self._started_at))
             self._compiler = compile_in_background(self._cluster.folder / "compile.log")
             if self._compiler is not None:
                 say("Compiling for more speed in the background. Nodes use it from their next start on.")
 
-    def _banner(self, running_count: int, *, took_s: float) -> str:
-        nodes = self._watched
+    def _banner(self, *, took_s: float) -> str:
+        nodes, running_count = self._nodes, len(self._running)
         count = f"{running_count} of {show_nodes(len(nodes))}" if running_count < len(nodes) else show_nodes(len(nodes))
         state = "is up and agrees on the ring" if running_count == 1 else "are up and agree on the ring"
         lines = [
@@ -160,11 +140,10 @@ class Supervisor:
             "",
             "  node  port   process  this line starts it again",
         ]
-        for watched in self._watched:
-            node = watched.node
-            pid = str(watched.process.pid) if watched.process and watched.is_running else "down"
+        for node in nodes:
+            pid = str(self._running[node].pid) if node in self._running else "down"
             lines.append(f"  {node.name:<4}  {node.port:<5}  {pid:<7}  {server_line(node)}")
-        port = next(watched.node.port for watched in self._watched if watched.is_running)
+        port = min(node.port for node in self._running)
         password = " -a PASSWORD" if self._cluster.address_of(self._cluster.nodes[0]).password else ""
         lines += ["", f"  redis-cli -p {port}{password} SET greeting hello", f"  {own_command()} status -p {port}{password}"]
         lines.append(f"  {own_command()} console -p {port}{password}")
@@ -175,18 +154,14 @@ class Supervisor:
         return "\n".join(lines)
 
     def _stop(self) -> None:
-        running = [watched.process for watched in self._watched if watched.process is not None and watched.is_running]
-        if running:
-            self._stop_all(running)
-        others = [watched.node for watched in self._watched if watched.node.is_running()]
+        if self._running:
+            say(f"Stopping {show_nodes(len(self._running))}.")
+            signals_before = self._signals_received
+            killed_count = processes.stop(list(self._running.values()), is_hurried=lambda: self._signals_received > signals_before)
+            say(f"Killed {show_nodes(killed_count)} that did not end." if killed_count else "All nodes ended.")
+        others = [node for node in self._nodes if node.is_running()]
         if others:
             say(f"Still running, as this `respkv up` did not start them:\n{how_to_stop(others)}")
-
-    def _stop_all(self, running: Sequence[subprocess.Popen[bytes]]) -> None:
-        say(f"Stopping {show_nodes(len(running))}.")
-        signals_before = self._signals_received
-        killed_count = processes.stop(running, is_hurried=lambda: self._signals_received > signals_before)
-        say(f"Killed {show_nodes(killed_count)} that did not end." if killed_count else "All nodes ended.")
 
 
 def tail_of(log_path: Path) -> str:
