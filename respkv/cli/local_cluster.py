@@ -10,7 +10,6 @@ DIR/n1/start            asks `respkv up` to start a node again; `respkv console`
 from __future__ import annotations
 
 import fcntl
-import json
 import os
 import secrets
 import socket
@@ -18,26 +17,24 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 import msgspec
 
 from respkv.cli.connection import Address
 from respkv.cli.directives import LOOPBACK, with_directives
+from respkv.cluster.state import NODE_FILE, RING_FILE
 from respkv.config.conf_file import configure
 from respkv.config.directives import CLUSTER_SECRET_LENGTH_MIN
 from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, MemberAddress
 from respkv.errors import DamageError, RespkvError
 from respkv.placement.ring import Ring, decode_ring
 from respkv.server.config_file import read_files
-from respkv.storage.files import read_checked, replace_file
+from respkv.storage.files import LOCK_NAME, read_checked, replace_file
 
-HOST = LOOPBACK
 NODE_COUNT = 5
 FIRST_PORT = 7001
 SECRET_BYTES = 32
 ABOUT_NAME = "cluster.json"
-LOCK_NAME = "lock"
 
 
 class UnfitFolderError(RespkvError):
@@ -102,8 +99,8 @@ class LocalCluster:
         confs = {node: self.conf_of(node, secret) for node in self.nodes}
         for node, text in confs.items():
             check_conf(str(node.conf_path), text)
-        about = {"nodes": len(self.nodes), "founders": self.founders_count, "port": self.nodes[0].port}
-        replace_file(self.about_path, json.dumps(about).encode() + b"\n")
+        about = About(nodes=len(self.nodes), founders=self.founders_count, port=self.nodes[0].port)
+        replace_file(self.about_path, msgspec.json.encode(about) + b"\n")
         replace_file(self.secret_path, f"{secret}\n".encode("utf-8", "surrogateescape"))
         for node, text in confs.items():
             node.folder.mkdir(exist_ok=True)
@@ -114,10 +111,11 @@ class LocalCluster:
         ours = {
             "port": [str(node.port)],
             "cluster-port": [str(node.cluster_port)],
-            "cluster-announce-ip": [HOST],
+            "cluster-announce-ip": [LOOPBACK],
             "dir": [str(node.folder.resolve())],
             "cluster-nodes": [
-                str(MemberAddress(host=HOST, port=each.port, cluster_port=each.cluster_port)) for each in self.nodes[: self.founders_count]
+                str(MemberAddress(host=LOOPBACK, port=each.port, cluster_port=each.cluster_port))
+                for each in self.nodes[: self.founders_count]
             ],
             "cluster-secret": [secret],
         }
@@ -141,7 +139,7 @@ class LocalCluster:
 
     def address_of(self, node: LocalNode) -> Address:
         settings = configure([str(node.conf_path)], read=read_files).settings
-        return Address(HOST, node.port, settings.requirepass or None)
+        return Address(LOOPBACK, node.port, settings.requirepass or None)
 
 
 def open_cluster(folder: Path, *, node_count: int | None, first_port: int | None, directives: Mapping[str, Sequence[str]]) -> LocalCluster:
@@ -165,7 +163,7 @@ def identity_of(node: LocalNode) -> tuple[str, Ring] | None:
     """Return the id and the ring that a node has saved, or None if it belongs to no cluster yet. It reports damaged files itself."""
     state = node.folder / "state"
     try:
-        its_id, ring = read_checked(state / "node-id") or b"", decode_ring(read_checked(state / "ring") or b"")
+        its_id, ring = read_checked(state / NODE_FILE) or b"", decode_ring(read_checked(state / RING_FILE) or b"")
     except (DamageError, msgspec.DecodeError):
         return None
     return (its_id.decode(), ring) if ring.epoch else None
@@ -230,7 +228,7 @@ def is_taken(port: int) -> bool:
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            probe.bind((HOST, port))
+            probe.bind((LOOPBACK, port))
         except OSError:
             return True
     return False
@@ -241,23 +239,19 @@ def check_conf(path: str, text: str) -> None:
     configure([path], read=lambda name: [(path, text)] if name == path else read_files(name))
 
 
-class About(NamedTuple):
+class About(msgspec.Struct):
     """The file about the cluster. Zeros if there is none."""
 
-    nodes: int = 0
-    founders: int = 0
-    port: int = 0
+    nodes: int
+    founders: int
+    port: int
 
 
 def read_about(path: Path) -> About:
     text = read_text(path)
-    if not text:
-        return About()
     try:
-        about = json.loads(text)
-        count = int(about["nodes"])
-        return About(count, int(about["founders"]), int(about["port"]))
-    except (ValueError, TypeError, KeyError):
+        return msgspec.json.decode(text, type=About) if text else About(nodes=0, founders=0, port=0)
+    except (msgspec.DecodeError, UnicodeError):
         raise UnfitFolderError(f'{path} is damaged; it should read like {{"nodes": 5, "founders": 5, "port": 7001}}') from None
 
 

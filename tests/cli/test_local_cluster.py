@@ -7,7 +7,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from respkv.cli.local_cluster import HOST, LocalCluster, UnfitFolderError, held_by_this_process, open_cluster
+from respkv.cli.directives import LOOPBACK
+from respkv.cli.local_cluster import LocalCluster, UnfitFolderError, held_by_this_process, open_cluster
 from respkv.config.conf_file import configure
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
@@ -158,7 +159,7 @@ def test_a_node_that_already_runs_is_named(folder: Path) -> None:
 
 def test_a_port_in_use_is_named(folder: Path) -> None:
     with socket.socket() as listener:
-        listener.bind((HOST, 0))
+        listener.bind((LOOPBACK, 0))
         listener.listen()
         port = listener.getsockname()[1]
         node = open_new(folder).nodes[0]

@@ -16,7 +16,8 @@ from typing import Any
 import redis
 
 from respkv.cli.console.history import Reading
-from respkv.cli.local_cluster import ABOUT_NAME, HOST, LocalNode, is_locked, open_cluster
+from respkv.cli.directives import LOOPBACK
+from respkv.cli.local_cluster import ABOUT_NAME, LocalNode, is_locked, open_cluster
 from respkv.commands.reports import Node
 from respkv.errors import RespkvError
 
@@ -46,7 +47,7 @@ class Controls:
 
     def find(self, node: Node) -> LocalNode | None:
         """Return the files of a node, or None if it cannot be controlled."""
-        return self._nodes.get(node.port) if node.host == HOST else None
+        return self._nodes.get(node.port) if node.host == LOOPBACK else None
 
     def stop(self, node: Node, client: Any) -> None:
         self._found(node)
