@@ -40,6 +40,10 @@ def print_parts(*parts: RenderableType) -> None:
         console.print(part, soft_wrap=isinstance(part, Text))
 
 
+def warning(sentence: str) -> Text:
+    return Text(f"[WARN] {sentence}", style="yellow")
+
+
 def new_table(left: Iterable[str], right: Iterable[str]) -> Table:
     """Return an empty table with these titles above texts and above numbers."""
     table = Table(box=None, pad_edge=False, header_style="bold")

@@ -17,7 +17,7 @@ from rich.text import Text
 
 from respkv.cli.connection import Address, connect, explained
 from respkv.cli.directives import LOOPBACK
-from respkv.cli.output import EXIT_OK, new_table, own_command, print_parts, refuse
+from respkv.cli.output import EXIT_OK, new_table, own_command, print_parts, refuse, warning
 from respkv.cli.status import progress
 from respkv.cli.units import show_bytes, show_share
 from respkv.commands.reports import Node, Plan, Status
@@ -218,8 +218,8 @@ def plan_table(plan: Plan) -> list[RenderableType]:
     parts: list[RenderableType] = [grid, Text(f"{plan.copies} copies of partitions are made, with about {show_bytes(plan.bytes)}.")]
     before = sum(each.partitions_before for each in plan.nodes) // plan.partitions
     if plan.replicas < before:
-        parts.append(Text(f"[WARN] too few nodes remain: each key will have {plan.replicas} replicas instead of {before}", style="yellow"))
+        parts.append(warning(f"too few nodes remain: each key will have {plan.replicas} replicas instead of {before}"))
     if plan.crowded:
         share_of_all = show_share(plan.crowded / plan.partitions)
-        parts.append(Text(f"[WARN] {share_of_all} of the data cannot be kept in as many zones as now", style="yellow"))
+        parts.append(warning(f"{share_of_all} of the data cannot be kept in as many zones as now"))
     return parts

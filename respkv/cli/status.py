@@ -11,7 +11,7 @@ from rich.table import Table
 from rich.text import Text
 
 from respkv.cli.connection import Address, ask, explained
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, new_table, own_command, print_parts
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, new_table, own_command, print_parts, warning
 from respkv.cli.units import UNKNOWN, show_bytes, show_count, show_duration, show_nodes, show_share
 from respkv.commands.reports import Change, Node, Status
 
@@ -74,9 +74,9 @@ def shown_state(node: Node) -> str:
     return "rebuilding" if node.rebuilding and node.state == "up" else node.state
 
 
-def warnings(status: Status) -> list[RenderableType]:
+def warnings(status: Status) -> list[Text]:
     down = [node for node in status.nodes if node.state == "down" and not node.has_left]
-    lines: list[RenderableType] = []
+    lines: list[Text] = []
     if down:
         share = show_share(status.cluster.short_ratio)
         hints = show_count(sum(node.hints_held_for or 0 for node in down))
@@ -86,35 +86,33 @@ def warnings(status: Status) -> list[RenderableType]:
             instead = "are handed to fallback nodes"
         else:
             instead = "reach fewer replicas, which keep hints"
-        lines.append(Text(f"[WARN] {show_nodes(len(down))} down: writes for {share} of the ring {instead} ({hints} hints)", style="yellow"))
+        lines.append(warning(f"{show_nodes(len(down))} down: writes for {share} of the ring {instead} ({hints} hints)"))
     rebuilding = [node.name for node in status.nodes if node.rebuilding and node.standing == "member"]
     if rebuilding:
         names = ", ".join(rebuilding)
-        lines.append(
-            Text(f"[WARN] still copying data from other replicas, and not counting for quorums until then: {names}", style="yellow")
-        )
+        lines.append(warning(f"still copying data from other replicas, and not counting for quorums until then: {names}"))
     marked = [node.name for node in status.nodes if node.must_rebuild and not node.rebuilding]
     if marked:
-        lines.append(Text(f"[WARN] {', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew", style="yellow"))
+        lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
     stand_ins = any(node.state == "up" and not node.refuses_writes for node in status.nodes)
     instead = "others stand in while they have room" if stand_ins else "there is nobody to stand in: clients are refused"
     for reason in sorted({node.refuses_writes for node in status.nodes if node.refuses_writes}):
         names = ", ".join(node.name for node in status.nodes if node.refuses_writes == reason)
-        lines.append(Text(f"[WARN] no writes are stored by {names}: {reason}; {instead}", style="yellow"))
+        lines.append(warning(f"no writes are stored by {names}: {reason}; {instead}"))
     if status.cluster.problem:
-        lines.append(Text(f"[WARN] {status.cluster.problem}", style="yellow"))
+        lines.append(warning(status.cluster.problem))
     if status.cluster.change is not None:
         lines.append(Text(f"[INFO] {subject(status) or 'data moves between nodes'}: {progress(status.cluster.change)}"))
         if awaited := [node for node in down if node.name in status.cluster.change.waits_for]:
-            lines.append(Text(waiting_for(awaited), style="yellow"))
+            lines.append(warning(waiting_for(awaited)))
     elif replaced := [(node, other) for node in down for other in status.nodes if other.state == "up" and other.place == node.place]:
         pairs = ", ".join(f"{other.name} takes the place of {node.name}" for node, other in replaced)
         lines.append(Text(f"[INFO] the directory at the same address is new: {pairs}"))
     elif status.cluster.waits and down and not status.cluster.problem:
         names = " ".join(node.name for node in down)
         waiting = f" ({who})" if (who := subject(status)) else ""
-        text = f"[WARN] no data moves while nodes are down{waiting}. If they do not come back: {own_command()} leave {names}"
-        lines.append(Text(text, style="yellow"))
+        text = f"no data moves while nodes are down{waiting}. If they do not come back: {own_command()} leave {names}"
+        lines.append(warning(text))
     return lines
 
 
@@ -133,7 +131,7 @@ def waiting_for(down: Sequence[Node]) -> str:
     names = [node.name for node in down]
     # A node that holds data cannot leave while partitions move.
     first = "" if all(node.standing == "joining" for node in down) else f"{own_command()} cancel, and then "
-    text = f"[WARN] this waits for {', '.join(names)}, which {'is' if len(names) == 1 else 'are'} down"
+    text = f"this waits for {', '.join(names)}, which {'is' if len(names) == 1 else 'are'} down"
     return f"{text}. If they do not come back: {first}{own_command()} leave {' '.join(names)}"
 
 

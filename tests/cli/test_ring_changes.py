@@ -119,7 +119,7 @@ def test_the_status_says_that_a_change_waits_for_a_node_that_has_died() -> None:
     status = status_of(client)
     assert status.cluster.change is not None
     assert status.cluster.change.left_s is None
-    line = warnings(status)[-1].plain  # type: ignore[union-attr]
+    line = warnings(status)[-1].plain
     assert line.startswith(f"[WARN] this waits for {dead}, which is down. If they do not come back: ")
     assert line.endswith(f" leave {dead}")
     assert " cancel, and then " in line

@@ -55,7 +55,7 @@ def test_a_warning_explains_what_happens_to_writes(n: int, sloppy: str, said: st
     status = status_of("up", "up", "up", "down")
     cluster = msgspec.structs.replace(status.cluster, n=n, sloppy=sloppy, short_ratio=1.0)
     (line,) = warnings(msgspec.structs.replace(status, cluster=cluster))
-    assert line.plain == f"[WARN] 1 node down: writes for 100.0% of the ring {said} (0 hints)"  # type: ignore[union-attr]
+    assert line.plain == f"[WARN] 1 node down: writes for 100.0% of the ring {said} (0 hints)"
 
 
 def test_the_exit_code_is_0_if_all_nodes_are_up() -> None:
@@ -79,10 +79,10 @@ def test_nodes_that_refuse_writes_are_named_with_the_reason() -> None:
     full = b'"rebuilding":false,"refuses_writes":"the disk is nearly full (min-free-disk)"'
     status = msgspec.json.decode(REPLY.replace(b'"rebuilding":false', full, 1), type=Status)
     told = "[WARN] no writes are stored by n1: the disk is nearly full (min-free-disk); there is nobody to stand in: clients are refused"
-    assert warnings(status)[-1].plain == told  # type: ignore[union-attr]
+    assert warnings(status)[-1].plain == told
     others = [*status.nodes, msgspec.structs.replace(status.nodes[0], name="n3", refuses_writes="")]
     told = "[WARN] no writes are stored by n1: the disk is nearly full (min-free-disk); others stand in while they have room"
-    assert warnings(msgspec.structs.replace(status, nodes=others))[-1].plain == told  # type: ignore[union-attr]
+    assert warnings(msgspec.structs.replace(status, nodes=others))[-1].plain == told
 
 
 def changing(change: str, *standings: str) -> Status:
@@ -106,11 +106,11 @@ def changing(change: str, *standings: str) -> Status:
 )
 def test_the_progress_of_a_change_of_the_ring(change: str, standing: str, line: str) -> None:
     status = changing(f'"change":{{"partitions":480,"copies":640,{change}}}', standing, "member")
-    assert f"[INFO] {line}" in [shown.plain for shown in warnings(status)]  # type: ignore[union-attr]
+    assert f"[INFO] {line}" in [shown.plain for shown in warnings(status)]
 
 
 def test_a_change_that_waits_for_a_dead_node_says_what_to_do() -> None:
-    line = warnings(changing('"waits":true', "joining", "member"))[-1].plain  # type: ignore[union-attr]
+    line = warnings(changing('"waits":true', "joining", "member"))[-1].plain
     assert line.startswith("[WARN] no data moves while nodes are down (n1 is joining). If they do not come back: ")
     assert line.endswith(" leave n2")
 
