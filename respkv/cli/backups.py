@@ -18,10 +18,10 @@ from typing import Any, BinaryIO, Final, cast
 
 from rich.text import Text
 
-from respkv.cli.connection import Address, connect
+from respkv.cli.connection import Address
 from respkv.cli.importing import exceptions
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, print_parts, progress_bar, refuse
-from respkv.cli.redis_source import GROUP_BYTES_MAX, PIECE_BYTES, PIECE_ELEMENTS_MAX, REPLY_TIMEOUT_S, Command, RedisNode, Writer
+from respkv.cli.redis_source import GROUP_BYTES_MAX, PIECE_BYTES, PIECE_ELEMENTS_MAX, Command, RedisNode, Writer
 from respkv.cli.units import show_bytes, show_duration
 from respkv.datatypes import rdb, rdb_files
 from respkv.datatypes.dumps import dumped_elements, restored
@@ -69,7 +69,7 @@ def run_backup(address: Address, path: Path) -> int:
     started = time.monotonic()
     if path.exists() and not path.is_file():
         return refuse(f"cannot write {path}: it exists, and is not a regular file")
-    node = RedisNode(address, connect(address, reply_timeout_s=REPLY_TIMEOUT_S))
+    node = RedisNode(address)
     count, failed = 0, defaultdict[str, list[bytes]](list)
     try:
         output = Output(path.resolve())
@@ -130,7 +130,7 @@ def _joined(pieces: Iterable[Command]) -> bytes | None:
 def run_restore(address: Address, path: Path, *, may_replace: bool) -> int:
     """Write the keys of a file into the cluster, show the progress, and return the exit code."""
     started = time.monotonic()
-    cluster = RedisNode(address, connect(address, reply_timeout_s=REPLY_TIMEOUT_S))
+    cluster = RedisNode(address)
     held_count = cluster.count()
     if held_count and not may_replace:
         return refuse(

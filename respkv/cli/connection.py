@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, NamedTuple
@@ -86,6 +86,14 @@ def ask(address: Address, *command: str | bytes) -> bytes:
     if not isinstance(reply, bytes):
         raise msgspec.DecodeError(f"{type(reply).__name__} instead of a bulk string")
     return reply
+
+
+def pairs_of(reply: object) -> dict[str, str]:
+    """Return the fields of an INFO reply. Some versions of redis-py have parsed it already."""
+    if isinstance(reply, Mapping):
+        return {str(name): str(value) for name, value in reply.items()}
+    text = reply.decode("utf-8", "replace") if isinstance(reply, bytes) else str(reply)
+    return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
 
 
 def _give_up(sentence: str) -> None:

@@ -12,9 +12,9 @@ from collections.abc import Iterable, Iterator
 import redis
 from rich.text import Text
 
-from respkv.cli.connection import Address, connect
+from respkv.cli.connection import Address
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, print_parts, progress_bar
-from respkv.cli.redis_source import REPLY_TIMEOUT_S, Command, RedisNode, Writer, nodes_of
+from respkv.cli.redis_source import Command, RedisNode, Writer, nodes_of
 from respkv.cli.units import show_duration
 
 KEYS_SHOWN_MAX = 3
@@ -24,7 +24,7 @@ def run_import(address: Address, url: str, *, match: str | None, prefix: str) ->
     """Copy the keys, show the progress, and return the exit code."""
     started = time.monotonic()
     nodes = nodes_of(url)
-    target = RedisNode(address, connect(address, reply_timeout_s=REPLY_TIMEOUT_S))
+    target = RedisNode(address)
     writer = Writer(target)
     with progress_bar() as progress:
         task = progress.add_task("copying", total=None if match else sum(node.count() for node in nodes), said="")

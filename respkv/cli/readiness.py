@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import redis
 
-from respkv.cli.connection import Address, connect
-from respkv.errors import RespkvError
+from respkv.cli.connection import Address, connect, pairs_of
 
 PROBE_TIMEOUT_S = 1.0
 
@@ -22,22 +21,11 @@ class View(NamedTuple):
     state: str
 
 
-class NotReadyError(RespkvError):
-    """A node cannot say anything yet, for the reason in the text."""
-
-
 def view_of(address: Address) -> View:
-    try:
-        with connect(address, timeout_s=PROBE_TIMEOUT_S, reply_timeout_s=PROBE_TIMEOUT_S) as client:
-            client.ping()
-            cluster_info = pairs_of(client.execute_command("CLUSTER", "INFO"))
-            respkv_info = pairs_of(client.execute_command("INFO", "respkv"))
-    except redis.AuthenticationError as error:
-        raise NotReadyError(f"refuses the password of its respkv.conf ({error})") from None
-    except (redis.ConnectionError, redis.TimeoutError, OSError):
-        raise NotReadyError("does not answer yet") from None
-    except redis.ResponseError as error:
-        raise NotReadyError(f"answers {error}") from None
+    with connect(address, timeout_s=PROBE_TIMEOUT_S, reply_timeout_s=PROBE_TIMEOUT_S) as client:
+        client.ping()
+        cluster_info = pairs_of(client.execute_command("CLUSTER", "INFO"))
+        respkv_info = pairs_of(client.execute_command("INFO", "respkv"))
     return View(
         members=int(cluster_info.get("cluster_known_nodes", 0)),
         counting=int(respkv_info.get("respkv_nodes_counting", 0)),
@@ -51,8 +39,12 @@ def problem_among(addresses: Sequence[Address]) -> tuple[Address, str] | None:
     for address in addresses:
         try:
             views[address] = view_of(address)
-        except NotReadyError as error:
-            return address, str(error)
+        except redis.AuthenticationError as error:
+            return address, f"refuses the password of its respkv.conf ({error})"
+        except (redis.ConnectionError, redis.TimeoutError, OSError):
+            return address, "does not answer yet"
+        except redis.ResponseError as error:
+            return address, f"answers {error}"
     return next(((address, problem) for address, view in views.items() if (problem := disagreement(view, list(views.values())))), None)
 
 
@@ -68,11 +60,3 @@ def disagreement(view: View, views: Sequence[View]) -> str:
     if view.counting < up:
         return f"sees {view.counting} of {up} nodes up and complete"
     return "" if view.state == "ok" else f"says cluster_state:{view.state}"
-
-
-def pairs_of(reply: object) -> dict[str, str]:
-    """Return the fields of an INFO reply. Some versions of redis-py have parsed it already."""
-    if isinstance(reply, Mapping):
-        return {str(name): str(value) for name, value in reply.items()}
-    text = reply.decode("utf-8", "replace") if isinstance(reply, bytes) else str(reply)
-    return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)

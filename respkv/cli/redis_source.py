@@ -11,7 +11,7 @@ import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from respkv.cli.connection import CONNECT_TIMEOUT_S, PASSWORD_ADVICE, Address, explained
+from respkv.cli.connection import CONNECT_TIMEOUT_S, PASSWORD_ADVICE, Address, connect, explained, pairs_of
 from respkv.cli.output import refuse
 
 REPLY_TIMEOUT_S: Final = 60.0
@@ -48,19 +48,6 @@ COLLECTIONS: Final = {
 }
 
 
-def persist(send: Callable[[list[Command]], list[Any]], commands: list[Command]) -> list[Any]:
-    """Run commands in one round trip, and repeat those that a cluster has refused for the moment. Returns replies and errors."""
-    replies = send(commands)
-    for repeat in range(REPEATS_MAX):
-        places = [place for place, reply in enumerate(replies) if _may_repeat(commands[place], reply)]
-        if not places:
-            break
-        time.sleep(min(0.05 * 2**repeat, REPEAT_DELAY_MAX_S))
-        for place, reply in zip(places, send([commands[place] for place in places]), strict=True):
-            replies[place] = reply
-    return replies
-
-
 def _may_repeat(command: Command, reply: Any) -> bool:
     """Return whether a command failed and can be repeated. An RPUSH that has timed out may have taken effect."""
     code = str(reply).partition(" ")[0] if isinstance(reply, redis.ResponseError) else ""
@@ -70,19 +57,27 @@ def _may_repeat(command: Command, reply: Any) -> bool:
 class RedisNode:
     """A server from which keys are read, or to which they are written."""
 
-    def __init__(self, address: Address, client: redis.Redis, *, advice: str = PASSWORD_ADVICE) -> None:
-        """`advice` says where the password belongs."""
+    def __init__(self, address: Address, options: dict[str, Any] | None = None) -> None:
+        """`options` are those of a connection of redis-py, for a server that was named by a URL."""
         self.address = address
-        self._advice = advice
-        self._client: Any = client
+        self._advice = URL_ADVICE if options else PASSWORD_ADVICE
+        self._client: Any = _connect_with(options) if options else connect(address, reply_timeout_s=REPLY_TIMEOUT_S)
         # Replies stay as the server sends them.
         self._client.response_callbacks.clear()
 
     def ask(self, *commands: Command) -> list[Any]:
-        """Run commands. Returns replies and errors."""
-        return persist(self._send, list(commands))
+        """Run commands in one round trip, and repeat those that a cluster has refused for the moment. Returns replies and errors."""
+        replies = self._send(commands)
+        for repeat in range(REPEATS_MAX):
+            places = [place for place, reply in enumerate(replies) if _may_repeat(commands[place], reply)]
+            if not places:
+                break
+            time.sleep(min(0.05 * 2**repeat, REPEAT_DELAY_MAX_S))
+            for place, reply in zip(places, self._send([commands[place] for place in places]), strict=True):
+                replies[place] = reply
+        return replies
 
-    def _send(self, commands: list[Command]) -> list[Any]:
+    def _send(self, commands: Sequence[Command]) -> list[Any]:
         with explained(self.address, advice=self._advice):
             pipeline = self._client.pipeline(transaction=False)
             for command in commands:
@@ -141,12 +136,9 @@ class RedisNode:
         """Return when a key expires, as in `dumps`, or 0 if it does not."""
         return _expiry(self.demand(command, key))
 
-    def kind(self, key: bytes) -> bytes:
-        return bytes(self.demand(b"TYPE", key))
-
     def pieces(self, key: bytes, size: int) -> Iterator[Command] | None:
         """Return the commands that write a collection of this size, without the key, or None for other types."""
-        verbs = COLLECTIONS.get(self.kind(key))
+        verbs = COLLECTIONS.get(self.demand(b"TYPE", key))
         if verbs is None:
             return None
         length = int(self.demand(verbs.length, key))
@@ -207,15 +199,13 @@ def _expiry(reply: Any) -> int:
     return max(reply, 1) if isinstance(reply, int) and reply >= 0 else 0
 
 
-def _source(address: Address, options: dict[str, Any]) -> RedisNode:
-    """Return a server. `options` are those of a connection of redis-py."""
+def _connect_with(options: dict[str, Any]) -> redis.Redis:
     timeouts: dict[str, Any] = {
         "socket_connect_timeout": CONNECT_TIMEOUT_S,
         "socket_timeout": REPLY_TIMEOUT_S,
         "retry": Retry(NoBackoff(), 0),
     }
-    pool = redis.ConnectionPool(**(timeouts | options), protocol=2)
-    return RedisNode(address, redis.Redis(connection_pool=pool), advice=URL_ADVICE)
+    return redis.Redis(connection_pool=redis.ConnectionPool(**(timeouts | options), protocol=2))
 
 
 def nodes_of(url: str) -> list[RedisNode]:
@@ -228,13 +218,13 @@ def nodes_of(url: str) -> list[RedisNode]:
         text = "this is not the URL of a Redis, such as redis://user:password@10.0.0.1:6379/0. Write / in a password as %2F, and @ as %40."
         raise SystemExit(refuse(text)) from None
     address = Address(options.setdefault("host", "localhost"), options.setdefault("port", PORT_DEFAULT))
-    first = _source(address, options)
-    fields = dict(line.split(":", 1) for line in first.demand(b"INFO").decode().splitlines() if ":" in line)
+    first = RedisNode(address, options)
+    fields = pairs_of(first.demand(b"INFO"))
     # Every node of respkv has all keys, unless its `scan-scope` says otherwise.
     has_all = first.ask([b"CONFIG", b"GET", b"scan-scope"]) == [[b"scan-scope", b"cluster"]]
     if fields.get("cluster_enabled") == "1" and not has_all:
         masters = {(master[0].decode() or address.host, master[1]) for _, _, master, *_ in first.demand(b"CLUSTER", b"SLOTS")}
-        return [_source(Address(host, port), options | {"host": host, "port": port}) for host, port in sorted(masters)]
+        return [RedisNode(Address(host, port), options | {"host": host, "port": port}) for host, port in sorted(masters)]
     databases = {int(name[2:]): text for name, text in fields.items() if name[:2] == "db" and name[2:].isdigit()}
     if "db" not in options and databases.keys() - {0}:
         held = ", ".join(f"{number} ({text.partition(',')[0].partition('=')[2]} keys)" for number, text in databases.items())

@@ -4,8 +4,8 @@ import socket
 
 import pytest
 
-from respkv.cli.connection import Address
-from respkv.cli.readiness import View, disagreement, pairs_of, problem_among
+from respkv.cli.connection import Address, pairs_of
+from respkv.cli.readiness import View, disagreement, problem_among
 
 
 @pytest.mark.parametrize(

@@ -13,11 +13,10 @@ import msgspec
 import redis
 import trio
 
-from respkv.cli.connection import Address, connect
+from respkv.cli.connection import Address, connect, pairs_of
 from respkv.cli.console.history import History, Reading, quantile_ms
 from respkv.cli.console.staleness import Cost, Delays, predict
 from respkv.cli.console.traffic import Traffic
-from respkv.cli.readiness import pairs_of
 from respkv.commands.reports import Node, Status
 
 INTERVAL_S: Final = 2.0
