@@ -33,7 +33,8 @@ _WHOLE_MAX: Final = 2.0**62
 
 _is_integer: Final = re.compile(rb"0|-?[1-9][0-9]{0,18}").fullmatch
 _is_cursor = re.compile(rb"(?:([+-])?0*([0-9]{1,20}))?").fullmatch
-_is_float = re.compile(rb"[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?0*([0-9]+))?").fullmatch
+_is_float = re.compile(rb"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?([0-9]+))?").fullmatch
+"""Each digit can match in one way only. Otherwise, refusing a long word would take quadratic time."""
 _is_infinity = re.compile(rb"([+-]?)inf(?:inity)?", re.IGNORECASE).fullmatch
 
 
@@ -123,7 +124,7 @@ def parse_float(data: bytes) -> LongDouble:
     if not shape:
         raise NotAFloatError
     # Check the exponent first: 1e999999999 is a short text, but a very long integer.
-    if len(shape[1] or b"") > 4:
+    if len((shape[1] or b"").lstrip(b"0")) > 4:
         if _mantissa_is_zero(data):
             return Fraction(0)
         raise NotAFloatError

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -173,3 +175,12 @@ def test_scores_are_written_as_by_redis(score: float) -> None:
 def test_scores_lose_no_digit(score: float) -> None:
     assert parse_double(format_double(score)) == score
     assert parse_double(repr(score).encode()) == score
+
+
+@pytest.mark.parametrize("start", [b"1", b"1.", b"1e"])
+def test_a_long_word_that_is_almost_a_number_is_refused_quickly(start: bytes) -> None:
+    """The pattern took quadratic time, so one ZADD could stop a node. Other tests have only short words, or valid ones."""
+    began = time.process_time()
+    with pytest.raises(NotAFloatError):
+        parse_double(start + b"0" * 10_000 + b"x")
+    assert time.process_time() - began < 0.1
