@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from respkv.commands.across import new_token, raise_error
 from respkv.commands.blocking import Blocked, shared_out, take_first
 from respkv.commands.entry import Command, KeyPositions
+from respkv.commands.options import options_in
 from respkv.commands.streams import encode_entries, parse_id, read_stream, write_stream
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from respkv.commands.context import Request
 
 _COUNT_AND_BLOCK = "[COUNT count:integer] [BLOCK milliseconds:integer]"
+_OPTIONS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
 LAST: Final = b"@last"
 UNREAD: Final = b"@unread"
 """Commands that return the last ID of a stream, and whether a group has not got all entries yet (see `internal`)."""
@@ -55,49 +57,45 @@ class Reading:
         return [*self.options, b"STREAMS", *[key for key, _ in streams], *[start for _, start in streams]]
 
 
-def parse_reading(words: list[bytes]) -> Reading:
-    reading, place, is_group = Reading(words[:1]), 1, words[0].upper() == b"XREADGROUP"
-    while place < len(words):
-        name, arguments = words[place].upper(), words[place + 1 : place + 3]
-        size = 2
-        if name == b"STREAMS" and arguments:
-            _parse_streams(reading, words[place + 1 :], command=words[0].lower().decode(), sign=">" if is_group else "$")
-            if is_group and reading.group is None:
-                raise ClientError("Missing GROUP option for XREADGROUP")
-            return reading
-        if name == b"BLOCK" and arguments:
-            reading.block_s = parse_milliseconds(arguments[0])
-        elif name == b"COUNT" and arguments:
-            reading.count = max(parse_integer(arguments[0]), 0)
-        elif name == b"NOACK" or (name == b"GROUP" and len(arguments) == 2):
-            if not is_group:
-                raise ClientError(f"The {name.decode()} option is only supported by XREADGROUP. You called XREAD instead.")
-            if name == b"GROUP":
-                reading.group, reading.consumer = arguments
-            else:
-                reading.is_pending = False
-            size = 3 if name == b"GROUP" else 1
-        else:
-            break
-        if name != b"BLOCK":
-            reading.options += words[place : place + size]
-        place += size
-    raise SyntaxProblemError
-
-
-def _parse_streams(reading: Reading, names: list[bytes], *, command: str, sign: str) -> None:
-    half = len(names) // 2
-    if len(names) % 2:
-        raise ClientError(f"Unbalanced '{command}' list of streams: for each stream key an ID or '{sign}' must be specified.")
-    reading.streams = list(zip(names[:half], names[half:], strict=True))
+def _split_at_streams(words: list[bytes]) -> tuple[list[bytes], list[bytes]]:
+    """Return the options, and the words after STREAMS. A group or a consumer may be called STREAMS, too."""
+    place = 1
+    while place < len(words) and words[place].upper() != b"STREAMS":
+        place += 1 + _OPTIONS.get(words[place].upper(), 0)
+    return words[1:place], words[place + 1 :]
 
 
 def _keys_of(words: list[bytes]) -> list[bytes]:
-    names = [word.upper() for word in words]
-    # A group or a consumer may have the same name.
-    first = 4 if names[0] == b"XREADGROUP" else 1
-    start = names.index(b"STREAMS", first) + 1 if b"STREAMS" in names[first:] else len(words)
-    return words[start : start + (len(words) - start) // 2]
+    _, keys_and_ids = _split_at_streams(words)
+    return keys_and_ids[: len(keys_and_ids) // 2]
+
+
+def parse_reading(words: list[bytes]) -> Reading:
+    reading, is_group = Reading(words[:1]), words[0].upper() == b"XREADGROUP"
+    options, keys_and_ids = _split_at_streams(words)
+    for name, arguments in options_in(options, _OPTIONS):
+        if name == b"BLOCK":
+            reading.block_s = parse_milliseconds(arguments[0])
+            continue
+        reading.options += (name, *arguments)
+        if name == b"COUNT":
+            reading.count = max(parse_integer(arguments[0]), 0)
+        elif not is_group:
+            raise ClientError(f"The {name.decode()} option is only supported by XREADGROUP. You called XREAD instead.")
+        elif name == b"GROUP":
+            reading.group, reading.consumer = arguments
+        else:
+            reading.is_pending = False
+    if not keys_and_ids:
+        raise SyntaxProblemError
+    if len(keys_and_ids) % 2:
+        command, sign = ("xreadgroup", ">") if is_group else ("xread", "$")
+        raise ClientError(f"Unbalanced '{command}' list of streams: for each stream key an ID or '{sign}' must be specified.")
+    if is_group and reading.group is None:
+        raise ClientError("Missing GROUP option for XREADGROUP")
+    half = len(keys_and_ids) // 2
+    reading.streams = list(zip(keys_and_ids[:half], keys_and_ids[half:], strict=True))
+    return reading
 
 
 def read_streams(request: Request, _: Command) -> Steps:

@@ -148,3 +148,9 @@ def test_a_function_is_not_shared_by_commands_that_may_add_to_memory_and_others(
     """When large collections fill the memory, `Leading.check_room` knows only the function, and would refuse reads as well."""
     growing = {entry.run for entry in all_entries() if "denyoom" in entry.flags and entry.run}
     assert [entry.name for entry in all_entries() if "denyoom" not in entry.flags and entry.run in growing] == []
+
+
+@pytest.mark.parametrize("options", [b"GROUP g streams", b"NOACK GROUP g streams", b"COUNT 1 GROUP streams c"])
+def test_a_group_or_consumer_called_streams_does_not_hide_the_keys(options: bytes) -> None:
+    """ACL and routing got a wrong key unless GROUP was the first option. No other test combines this name with another order."""
+    assert COMMANDS["XREADGROUP"].keys.of([b"XREADGROUP", *options.split(), b"STREAMS", b"a", b"b", b">", b">"]) == [b"a", b"b"]
