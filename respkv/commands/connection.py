@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from respkv.commands.acl import note_wrong_password
 from respkv.commands.causality import CausalContexts
 from respkv.commands.clients import check_name
 from respkv.commands.context import Request
 from respkv.commands.lookup import keyless_command
+from respkv.commands.options import options_in
 from respkv.commands.table import at_leader, command
 from respkv.commands.tracking import stop_tracking
 from respkv.commands.users import DEFAULT
@@ -58,17 +61,15 @@ def hello(request: Request) -> bytes:
     client, words = request.connection, request.args[1:]
     protocol = _parse_protocol(words.pop(0)) if words else client.resp
     name = client.name
-    credentials: tuple[bytes, bytes] | None = None
-    while words:
-        match words[0].upper(), words[1:]:
-            case b"AUTH", [user, password, *words]:
-                credentials = user, password
-            case b"SETNAME", [name, *words]:
-                check_name(name)
-            case _:
-                option = as_text(words[0])
-                raise ClientError(f"Syntax error in HELLO option '{option}'")
-    if credentials is not None:
+    credentials: Sequence[bytes] = ()
+    counts = {b"AUTH": 2, b"SETNAME": 1}
+    for option, arguments in options_in(words, counts, error=lambda word: ClientError(f"Syntax error in HELLO option '{as_text(word)}'")):
+        if option == b"AUTH":
+            credentials = arguments
+        else:
+            (name,) = arguments
+            check_name(name)
+    if credentials:
         _authenticate(request, *credentials)
     if not client.authenticated:
         raise ClientError(

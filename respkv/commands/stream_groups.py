@@ -29,19 +29,15 @@ container("XGROUP", group="stream", since="5.0.0")
 
 def _parse_options(words: list[bytes]) -> tuple[bool, int]:
     """Return whether XGROUP CREATE creates the stream, and the number of entries that count as delivered."""
-    creates, read_count, place = False, UNKNOWN, 5
-    while place < len(words):
-        name = words[place].upper()
-        if name == b"MKSTREAM" and words[1].upper() == b"CREATE":
+    creates, read_count = False, UNKNOWN
+    counts = {b"ENTRIESREAD": 1, b"MKSTREAM": 0} if words[1].upper() == b"CREATE" else {b"ENTRIESREAD": 1}
+    for name, arguments in options_in(words[5:], counts, error=lambda _: wrong_subcommand(words)):
+        if name == b"MKSTREAM":
             creates = True
-            place += 1
-        elif name == b"ENTRIESREAD" and place + 1 < len(words):
-            read_count = parse_integer(words[place + 1])
+        else:
+            read_count = parse_integer(arguments[0])
             if read_count < UNKNOWN:
                 raise ClientError("value for ENTRIESREAD must be positive or -1")
-            place += 2
-        else:
-            raise wrong_subcommand(words)
     return creates, read_count
 
 
@@ -229,25 +225,21 @@ class _ClaimOptions:
         self.deliveries_count: int | None = None
         self.is_forced = self.wants_ids = False
         self.last_id = NO_ID
-        place = 0
-        while place < len(words):
-            name, argument = words[place].upper(), words[place + 1 : place + 2]
-            place += 2
-            if name in {b"FORCE", b"JUSTID"}:
-                self.is_forced = self.is_forced or name == b"FORCE"
-                self.wants_ids = self.wants_ids or name == b"JUSTID"
-                place -= 1
-            elif name == b"LASTID" and argument:
-                self.last_id = parse_id(argument[0])
-            elif name in {b"IDLE", b"TIME", b"RETRYCOUNT"} and argument:
-                number = parse_integer(argument[0], f"Invalid {name.decode()} option argument for XCLAIM")
+        counts = {b"FORCE": 0, b"JUSTID": 0, b"LASTID": 1, b"IDLE": 1, b"TIME": 1, b"RETRYCOUNT": 1}
+        for name, arguments in options_in(words, counts, error=lambda word: ClientError(f"Unrecognized XCLAIM option '{as_text(word)}'")):
+            if name == b"FORCE":
+                self.is_forced = True
+            elif name == b"JUSTID":
+                self.wants_ids = True
+            elif name == b"LASTID":
+                self.last_id = parse_id(arguments[0])
+            else:
+                number = parse_integer(arguments[0], f"Invalid {name.decode()} option argument for XCLAIM")
                 if name == b"RETRYCOUNT":
                     self.deliveries_count = number if number >= 0 else None
                 else:
                     delivered_ms = now_ms - number if name == b"IDLE" else number
                     self.delivered_ms = delivered_ms if 0 <= delivered_ms <= now_ms else now_ms
-            else:
-                raise ClientError(f"Unrecognized XCLAIM option '{as_text(words[place - 2])}'")
 
 
 @key_command(
