@@ -13,8 +13,8 @@ Rule 3: A command that has reserved a key does not wait for other reservations. 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Generator, Iterable
+from typing import TYPE_CHECKING, Any, Final
 
 from respkv.coordinator.calls import TIMED_OUT
 from respkv.coordinator.keyspace import Keyspace
@@ -22,9 +22,9 @@ from respkv.coordinator.succession import Succession
 from respkv.coordinator.waits import INSIDE, MOVE, NOTHING, RELEASE
 from respkv.errors import ClientError, QuorumTimeoutError, error_from
 from respkv.resp.replies import blobs_in
-from respkv.resp.writer import ONE, ZERO, bulk
+from respkv.resp.writer import ZERO, bulk
 from respkv.storage.store import Store
-from respkv.transport.steps import Lead, Pause, Steps
+from respkv.transport.steps import Lead, Pause, Step, Steps
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 from respkv.versions.records import is_visible
@@ -47,87 +47,75 @@ RESERVED_TIMEOUTS: Final = 5
 
 def run_across(request: Request, command: Command) -> Steps:
     """Run a command on copies of its keys."""
+    records: dict[bytes, bytes] = {}
     if not command.is_write:
-        copies = _Copies(request, command)
-        yield from copies.run([])
-        return copies.reply
+        reply, _ = yield from _run_on_copies(request, command, records)
+        return reply
     keys = command.keys.of(request.args)
-    token = new_token(request)
-    copies = _Copies(request, command)
+    if not keys:
+        # The number of keys is wrong.
+        check_words(request, command)
+    first, token = keys[0], new_token(request)
     try:
+        fetching = {key: _fetching(command, key) for key in keys}
+        fetching[first] = [*reserving(request, first, token), FETCH, first]
+        yield from _fetch(records, fetching)
         while True:
-            yield from copies.run([[*reserving(request, keys[0], token), FETCH, keys[0]]] if keys and not copies.records else [])
-            if (yield from copies.write_back()):
-                return copies.reply
+            reply, keyspace = yield from _run_on_copies(request, command, records)
+            created = yield from _write_back(keyspace, records)
+            if created is None:
+                request.context.notifications.publish(keyspace.events)
+                return reply
+            del records[created]
     finally:
-        if keys:
-            release(request, keys[0], token)
+        release(request, first, token)
 
 
-class _Copies:
-    """Copies of the keys that a command uses."""
+def _run_on_copies(request: Request, command: Command, records: dict[bytes, bytes]) -> Generator[Step, Any, tuple[bytes, Keyspace]]:
+    """Fetch the keys that `records` lacks, and run the command. SORT names further keys only while it runs, so then it is run again."""
+    assert command.run is not None
+    keys = command.keys.of(request.args)
+    wanted: Iterable[bytes] = keys
+    while True:
+        yield from _fetch(records, {key: _fetching(command, key) for key in wanted if key not in records})
+        keyspace = new_keyspace(request, Store(ring_size=1))
+        wanted = keyspace.missing = set()
+        for key, record in records.items():
+            if record:
+                keyspace.load(key, record)
+        try:
+            reply = keyspace.call(command.run, request.args, keys)
+        except ClientError:
+            if wanted <= records.keys():
+                raise
+            continue
+        if wanted <= records.keys():
+            keyspace.end()
+            return reply, keyspace
 
-    def __init__(self, request: Request, command: Command) -> None:
-        self._request = request
-        self._command = command
-        self.records: dict[bytes, bytes] = {}
-        """The records as they were fetched."""
-        self._keyspace = new_keyspace(request, Store(ring_size=1))
-        self.reply = b""
 
-    def run(self, first: list[list[bytes]]) -> Steps:
-        """Fetch the keys, and run the command. SORT names further keys only while it runs, so then it is run again."""
-        request, command = self._request, self._command
-        wanted: Iterable[bytes] = command.keys.of(request.args)
-        while True:
-            yield from self._fetch(wanted, first)
-            first = []
-            keyspace = self._keyspace = new_keyspace(request, Store(ring_size=1))
-            missing = keyspace.missing = set()
-            for key, record in self.records.items():
-                if record:
-                    keyspace.load(key, record)
-            assert command.run is not None
-            error: ClientError | None = None
-            try:
-                self.reply = keyspace.call(command.run, request.args, command.keys.of(request.args))
-            except ClientError as raised:
-                error = raised
-            wanted = missing - self.records.keys()
-            if not wanted:
-                if error is not None:
-                    raise error
-                keyspace.end()
-                return b""
+def _fetching(command: Command, key: bytes) -> list[bytes]:
+    """Return the words that fetch a key. A command that writes has reserved a key, and does not wait for reservations."""
+    return [INSIDE, key, FETCH, key] if command.is_write else [FETCH, key]
 
-    def _fetch(self, wanted: Iterable[bytes], first: list[list[bytes]]) -> Steps:
-        """Fetch records. A command that writes has reserved a key, and does not wait for reservations."""
-        reserved = [words[1] for words in first]
-        keys = [key for key in dict.fromkeys(wanted) if key not in self.records and key not in reserved]
-        fetching = [[INSIDE, key, FETCH, key] if self._command.is_write else [FETCH, key] for key in keys]
-        replies = yield Lead([*first, *fetching])
-        for key, reply in zip([*reserved, *keys], replies, strict=True):
-            raise_error(reply)
-            (self.records[key],) = blobs_in(reply)
-        return b""
 
-    def write_back(self) -> Steps:
-        """Write what the command has changed. Returns nothing if it has to run again, because a key has come into existence meanwhile."""
-        keyspace = self._keyspace
-        changed = list(dict.fromkeys(keyspace.take()[::2]))
-        written = [key for key in changed if keyspace.exists(key)]
-        existed = {key: is_visible(self.records.get(key, b""), keyspace.now_ms) for key in written}
-        replies = yield Lead([[INSIDE, key, PUT, key, keyspace.whole(key), b"%d" % existed[key]] for key in written])
-        for key, reply in zip(written, replies, strict=True):
-            raise_error(reply)
-            if reply == ZERO:
-                del self.records[key]
-                return b""
-        replies = yield Lead([[INSIDE, key, REMOVE, key, self.records[key]] for key in changed if key not in written])
-        for reply in replies:
-            raise_error(reply)
-        self._request.context.notifications.publish(keyspace.events)
-        return ONE
+def _fetch(records: dict[bytes, bytes], commands: dict[bytes, list[bytes]]) -> Generator[Step, Any, None]:
+    """Run the command for each key, and add the record in its reply to `records`."""
+    replies = yield from lead_or_raise(list(commands.values()))
+    for key, reply in zip(commands, replies, strict=True):
+        (records[key],) = blobs_in(reply)
+
+
+def _write_back(keyspace: Keyspace, records: dict[bytes, bytes]) -> Generator[Step, Any, bytes | None]:
+    """Write what a command has changed. If another client has created one of these keys meanwhile, stop and return that key."""
+    changed = list(dict.fromkeys(keyspace.take()[::2]))
+    written = [key for key in changed if keyspace.exists(key)]
+    existed = {key: is_visible(records.get(key, b""), keyspace.now_ms) for key in written}
+    replies = yield from lead_or_raise([[INSIDE, key, PUT, key, keyspace.whole(key), b"%d" % existed[key]] for key in written])
+    if ZERO in replies:
+        return written[replies.index(ZERO)]
+    yield from lead_or_raise([[INSIDE, key, REMOVE, key, records[key]] for key in changed if key not in written])
+    return None
 
 
 def new_keyspace(request: Request, store: Store, *, clock: HybridClock | None = None, turn: Turn | None = None) -> Keyspace:
@@ -171,10 +159,8 @@ def finish_move(request: Request, found: bytes, *, look: list[bytes], token: byt
         raise_error(found)
         name, version, value = blobs_in(found)
         words = give(value)
-        (reply,) = yield Lead([[INSIDE, words[1], *words]])
-        raise_error(reply)
-        (reply,) = yield Lead([[RELEASE, source, token, TAKE, source, name, version, place]])
-        raise_error(reply)
+        yield from lead_or_raise([[INSIDE, words[1], *words]])
+        yield from lead_or_raise([[RELEASE, source, token, TAKE, source, name, version, place]])
     except ClientError:
         # Also after a timeout of the first command: the leader may have reserved the source.
         release(request, source, token)
@@ -223,6 +209,14 @@ def _release(request: Request, key: bytes, token: bytes) -> Steps:
             break
         yield Pause(turn.now + timeout_s / 10)
     return b""
+
+
+def lead_or_raise(commands: list[list[bytes]], resp: int = 2) -> Generator[Step, Any, list[bytes]]:
+    """Run commands on the leaders of their keys, and return the replies. Raises the first error among them."""
+    replies: list[bytes] = yield Lead(commands, resp)
+    for reply in replies:
+        raise_error(reply)
+    return replies
 
 
 def raise_error(reply: bytes) -> None:

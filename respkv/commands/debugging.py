@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from respkv.commands.across import lead_or_raise
 from respkv.commands.context import Request
 from respkv.commands.members import find_node
 from respkv.commands.table import command, wrong_subcommand
@@ -12,7 +13,7 @@ from respkv.errors import ClientError
 from respkv.resp.numbers import parse_double
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, array, simple
-from respkv.transport.steps import Lead, Pause, Steps
+from respkv.transport.steps import Pause, Steps
 
 HELP: Final = (
     "DEBUG <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -62,10 +63,7 @@ def _sleep(request: Request, seconds: bytes) -> Steps:
 
 
 def _describe(key: bytes) -> Steps:
-    replies = yield Lead([[b"OBJECT", b"ENCODING", key], [b"OBJECT", b"IDLETIME", key], [b"DUMP", key]])
-    for reply in replies:
-        if reply.startswith(b"-"):
-            return bytes(reply)
+    replies = yield from lead_or_raise([[b"OBJECT", b"ENCODING", key], [b"OBJECT", b"IDLETIME", key], [b"DUMP", key]])
     found = blobs_in(b"".join(replies))
     if not found:
         raise ClientError("no such key")

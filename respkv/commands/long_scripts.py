@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from respkv.commands.across import PUT, REMOVE, new_keyspace, raise_error, release
+from respkv.commands.across import PUT, REMOVE, lead_or_raise, new_keyspace, raise_error, release
 from respkv.commands.nested import RESERVED_S
 from respkv.commands.scripting import scripts_of, with_rights
 from respkv.commands.transactions import EXECUTE
@@ -129,11 +129,10 @@ class _LongScript:
         watched = [(key, identity(record), is_visible(record, keyspace.now_ms)) for key, record in run.records.items()]
         lines = [[PUT, key, keyspace.whole(key), b"1"] if keyspace.exists(key) else [REMOVE, key, run.records[key]] for key in changed]
         payload = msgspec.msgpack.encode((watched, lines))
-        (reply,) = yield Lead([[INSIDE, keys[0], EXECUTE, b"%d" % len(keys), *keys, payload]])
-        raise_error(reply)
+        (reply,) = yield from lead_or_raise([[INSIDE, keys[0], EXECUTE, b"%d" % len(keys), *keys, payload]])
         for each in blobs_in(reply):
             raise_error(each)
-        return bool(reply != NULL_2)
+        return reply != NULL_2
 
 
 def _end(running: list[Beside], run: Beside) -> None:

@@ -5,13 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from respkv.commands.across import new_keyspace, raise_error
+from respkv.commands.across import lead_or_raise, new_keyspace
 from respkv.commands.entry import Command, Where
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.resp.replies import blobs_in
 from respkv.storage.store import Store
-from respkv.transport.steps import Lead, Read, Steps
+from respkv.transport.steps import Read, Steps
 from respkv.versions.records import ABSENT, STRING, is_collection_of, is_visible, string
 
 if TYPE_CHECKING:
@@ -34,9 +34,8 @@ def run_on_records(request: Request, command: Command) -> Steps:
     if counters:
         # Only the leader of a key knows the value of a string that was incremented. By now, the key may have another type.
         name = b"MGET" if command.name == "MGET" else b"GET"
-        replies = yield Lead([[name, key] for key in counters])
+        replies = yield from lead_or_raise([[name, key] for key in counters])
         for key, reply in zip(counters, replies, strict=True):
-            raise_error(reply)
             values = blobs_in(reply)
             records[key] = string(values[0], stamp=0, actor=bytes(8)) if values else ABSENT
     store, keyspace = _reader(request)

@@ -10,7 +10,7 @@ import msgspec
 
 from respkv.cluster.members import MemberState
 from respkv.cluster.published import BYTES, KEYS, REBUILDING, REFUSES, RING_EPOCH
-from respkv.commands.across import raise_error
+from respkv.commands.across import lead_or_raise
 from respkv.commands.context import Context, Request
 from respkv.commands.members import (
     change_progress,
@@ -41,7 +41,7 @@ from respkv.resp.numbers import parse_integer
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, bulk, encode
 from respkv.transport import border
-from respkv.transport.steps import Ask, Lead, Read, Steps
+from respkv.transport.steps import Ask, Read, Steps
 from respkv.versions import records
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import NO_FLOOR
@@ -165,8 +165,7 @@ def respkv_siblings(request: Request) -> Steps:
     (record,) = yield Read([key])
     request.note_read({key: record})
     if records.is_collection(record):
-        (reply,) = yield Lead([[b"GET", key]])
-        raise_error(reply)
+        (reply,) = yield from lead_or_raise([[b"GET", key]])
         values = blobs_in(reply)  # It was incremented.
     else:
         siblings = records.siblings_in(record)

@@ -7,7 +7,7 @@ from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from respkv.commands.across import new_token, raise_error
+from respkv.commands.across import lead_or_raise, new_token, raise_error
 from respkv.commands.blocking import Blocked, shared_out, take_first
 from respkv.commands.entry import Command, KeyPositions
 from respkv.commands.options import options_in
@@ -108,9 +108,7 @@ def read_streams(request: Request, _: Command) -> Steps:
     if may_wait and reading.group is None:
         # Entries that are added from now on are new, also if the leaders are asked again later.
         new = [key for key, start in streams if start == b"$"]
-        replies = yield Lead([[LAST, key] for key in new])
-        for reply in replies:
-            raise_error(reply)
+        replies = yield from lead_or_raise([[LAST, key] for key in new])
         last_ids = dict(zip(new, [blobs_in(reply)[0] for reply in replies], strict=True))
         streams = [(key, last_ids[key] if start == b"$" else start) for key, start in streams]
     commands = {key: reading.words([(key, start)]) for key, start in streams}
@@ -122,7 +120,7 @@ def read_streams(request: Request, _: Command) -> Steps:
             raise_error(check)
             check_start_in_group(stream[1])
     parts = [[stream] for stream in streams] if len(shares) > 1 else [streams]
-    reply = _joined((yield Lead([reading.words(part) for part in parts], request.resp)))
+    reply = _joined((yield from lead_or_raise([reading.words(part) for part in parts], request.resp)))
     if reply not in NOTHING or not may_wait:
         return reply
     assert reading.block_s is not None
@@ -142,9 +140,7 @@ def read_streams(request: Request, _: Command) -> Steps:
 
 
 def _joined(replies: list[bytes]) -> bytes:
-    """Join what was read from several streams, or return the first error."""
-    for reply in replies:
-        raise_error(reply)
+    """Join what was read from several streams."""
     found = [reply for reply in replies if reply not in NOTHING]
     if len(found) < 2:
         return found[0] if found else replies[0]
