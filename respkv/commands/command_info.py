@@ -9,7 +9,7 @@ from respkv.commands.table import COMMANDS, all_entries, command, find_shown, fi
 from respkv.commands.users import BOTH, EITHER, READ, WRITE, access_of, categories_of
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.resp.glob import matches
-from respkv.resp.writer import array, bulk, bulks, encode, integer, mapping, null, set_of, simple
+from respkv.resp.writer import array, bulk, bulks, encode, integer, mapping, status_set
 
 _FLAGS = "loading stale"
 _POLICIES = {
@@ -38,7 +38,7 @@ def command_(request: Request) -> bytes:
     """Returns detailed information about all commands."""
     scope = request.context.settings.scan_scope
     reply: bytes = request.context.cached(
-        f"commands {request.resp}", scope, lambda: array([describe(entry, request) for entry in COMMANDS.values()])
+        f"commands {request.resp}", scope, lambda: encode([_describe(entry, request) for entry in COMMANDS.values()], request.resp)
     )
     return reply
 
@@ -76,14 +76,16 @@ def command_info(request: Request) -> bytes:
     if len(request.args) == 2:
         return command_(request)
     found = [find_shown(word) for word in request.args[2:]]
-    return array([null(request.resp) if entry is None else describe(entry, request) for entry in found])
+    return encode([None if entry is None else _describe(entry, request) for entry in found], request.resp)
 
 
 @command("COMMAND|DOCS [command-name ...]", flags=_FLAGS, since="7.0.0", complexity="O(N)")
 def command_docs(request: Request) -> bytes:
     """Returns documentary information about one, multiple or all commands."""
     found = [find_shown(word) for word in request.args[2:]] if len(request.args) > 2 else list(COMMANDS.values())
-    pairs = [(bulk(entry.shown_name.encode()), document(entry, request.resp)) for entry in found if entry is not None]
+    pairs = [
+        (bulk(entry.shown_name.encode()), encode(_document(entry, request.resp), request.resp)) for entry in found if entry is not None
+    ]
     return mapping(pairs, request.resp)
 
 
@@ -121,24 +123,22 @@ def _keys_in(line: list[bytes]) -> tuple[Command, list[bytes]]:
 help_subcommand("COMMAND")
 
 
-def describe(entry: Command, request: Request) -> bytes:
+def _describe(entry: Command, request: Request) -> list[object]:
     """Return a command's part of the reply of COMMAND. Its key specifications are left out: no client needs them."""
     keys, resp = entry.keys, request.resp
-    nothing = set_of([], resp)
-    return array(
-        [
-            bulk(entry.shown_name.encode()),
-            integer(entry.arity),
-            set_of([simple(flag) for flag in sorted(entry.flags)], resp),
-            integer(keys.first),
-            integer(keys.last),
-            integer(keys.step),
-            set_of([simple(f"@{category}") for category in categories_of(entry)], resp),
-            set_of([bulk(tip.encode()) for tip in tips(entry.name, scan_scope=request.context.settings.scan_scope)], resp),
-            nothing,
-            array([describe(each, request) for each in entry.subcommands.values()]) if entry.subcommands else nothing,
-        ]
-    )
+    nothing: set[object] = set()
+    return [
+        entry.shown_name,
+        entry.arity,
+        status_set(sorted(entry.flags), resp),
+        keys.first,
+        keys.last,
+        keys.step,
+        status_set([f"@{category}" for category in categories_of(entry)], resp),
+        dict.fromkeys(tips(entry.name, scan_scope=request.context.settings.scan_scope)).keys(),
+        nothing,
+        [_describe(each, request) for each in entry.subcommands.values()] or nothing,
+    ]
 
 
 def tips(name: str, *, scan_scope: str) -> list[str]:
@@ -147,36 +147,26 @@ def tips(name: str, *, scan_scope: str) -> list[str]:
     return [policy for policy, names in _POLICIES.items() if name in names.split()]
 
 
-def document(entry: Command, resp: int) -> bytes:
+def _document(entry: Command, resp: int) -> dict[str, object]:
     """Return a command's part of the reply of COMMAND DOCS."""
-    facts = (
-        ("summary", text_of(entry).partition("\n")[0]),
-        ("since", entry.since),
-        ("group", entry.group),
-        ("complexity", entry.complexity),
-    )
-    pairs = [(bulk(name.encode()), bulk(text.encode())) for name, text in facts]
-    arguments = arguments_of(entry.syntax)
-    if arguments:
-        pairs.append((bulk(b"arguments"), _encode_arguments(arguments, resp)))
+    fields: dict[str, object] = {
+        "summary": text_of(entry).partition("\n")[0],
+        "since": entry.since,
+        "group": entry.group,
+        "complexity": entry.complexity,
+    }
+    if entry.syntax:
+        fields["arguments"] = [_document_argument(each, resp) for each in arguments_of(entry.syntax)]
     if entry.subcommands:
-        subcommands = [(bulk(each.shown_name.encode()), document(each, resp)) for each in entry.subcommands.values()]
-        pairs.append((bulk(b"subcommands"), mapping(subcommands, resp)))
-    return mapping(pairs, resp)
+        fields["subcommands"] = {each.shown_name: _document(each, resp) for each in entry.subcommands.values()}
+    return fields
 
 
-def _encode_arguments(arguments: list[Argument], resp: int) -> bytes:
-    """Encode what `syntax` returns. Flags must be simple strings, or an assertion in redis-cli fails."""
-    encoded = []
-    for argument in arguments:
-        pairs = []
-        for name, value in argument.items():
-            if name == "flags":
-                part = set_of([simple(flag) for flag in value], resp)
-            elif name == "arguments":
-                part = _encode_arguments(value, resp)
-            else:
-                part = encode(value, resp)
-            pairs.append((bulk(name.encode()), part))
-        encoded.append(mapping(pairs, resp))
-    return array(encoded)
+def _document_argument(argument: Argument, resp: int) -> Argument:
+    """Flags must be simple strings, or an assertion in redis-cli fails."""
+    fields = dict(argument)
+    if "flags" in argument:
+        fields["flags"] = status_set(argument["flags"], resp)
+    if "arguments" in argument:
+        fields["arguments"] = [_document_argument(each, resp) for each in argument["arguments"]]
+    return fields

@@ -20,7 +20,7 @@ from respkv.coordinator.scripts import sha1_of
 from respkv.datatypes import rdb
 from respkv.errors import ClientError, as_text
 from respkv.resp.glob import matches
-from respkv.resp.writer import OK, array, bulk, encode, mapping, set_of, simple
+from respkv.resp.writer import OK, bulk, encode, status_set
 from respkv.scripting.machine import Function, Library
 from respkv.scripting.shebang import FLAGS, library_name
 from respkv.transport.steps import Step, Steps
@@ -126,24 +126,22 @@ def function_list(request: Request) -> Steps:
             raise ClientError(f"Unknown argument {as_text(option)}")
     libraries = yield from _libraries(request)
     found = [library for name, library in libraries.items() if matches(pattern, name.encode(), ignore_case=True)]
-    return array([_described(request, library, has_code=has_code) for library in found])
+    return encode([_described(request, library, has_code=has_code) for library in found], request.resp)
 
 
-def _described(request: Request, library: Library, *, has_code: bool) -> bytes:
-    resp = request.resp
-    functions = []
-    for function in library.functions:
-        flags = [simple(flag.decode()) for flag in FLAGS if flag in (function.script.flags or ())]
-        fields = [
-            (bulk(b"name"), encode(function.script.name, resp)),
-            (bulk(b"description"), encode(function.description, resp)),
-            (bulk(b"flags"), set_of(flags, resp)),
-        ]
-        functions.append(mapping(fields, resp))
-    fields = [(bulk(b"library_name"), encode(library.name, resp)), (bulk(b"engine"), bulk(b"LUA")), (bulk(b"functions"), array(functions))]
+def _described(request: Request, library: Library, *, has_code: bool) -> dict[str, object]:
+    functions = [
+        {
+            "name": function.script.name,
+            "description": function.description,
+            "flags": status_set([flag.decode() for flag in FLAGS if flag in (function.script.flags or ())], request.resp),
+        }
+        for function in library.functions
+    ]
+    fields: dict[str, object] = {"library_name": library.name, "engine": "LUA", "functions": functions}
     if has_code:
-        fields.append((bulk(b"library_code"), bulk(scripts_of(request).source_of(library.name))))
-    return mapping(fields, resp)
+        fields["library_code"] = scripts_of(request).source_of(library.name)
+    return fields
 
 
 @command("FUNCTION|STATS", flags="noscript allow_busy", since="7.0.0")

@@ -15,7 +15,7 @@ from respkv.datatypes.parts import Stream
 from respkv.datatypes.rdb_streams import NODE_ENTRIES
 from respkv.errors import ClientError
 from respkv.resp.numbers import parse_integer
-from respkv.resp.writer import array, bulk, integer, mapping
+from respkv.resp.writer import Encoded, array, encode
 
 ENTRIES_SHOWN = 10
 
@@ -29,17 +29,13 @@ def _existing(keys: Keyspace, key: bytes) -> Stream:
     return entries
 
 
-def _encode_fields(fields: dict[str, bytes], resp: int) -> bytes:
-    return mapping([(bulk(name.encode()), value) for name, value in fields.items()], resp)
-
-
-def _positions(keys: Keyspace, group: Group) -> dict[str, bytes]:
+def _positions(group: Group) -> dict[str, object]:
     """Return what both forms of XINFO tell about the position of a group."""
-    position, lag = group.position(), group.lag()
+    position = group.position()
     return {
-        "last-delivered-id": bulk(format_id(position.last_id)),
-        "entries-read": keys.nil if position.read_count == UNKNOWN else integer(position.read_count),
-        "lag": keys.nil if lag is None else integer(lag),
+        "last-delivered-id": format_id(position.last_id),
+        "entries-read": None if position.read_count == UNKNOWN else position.read_count,
+        "lag": group.lag(),
     }
 
 
@@ -55,83 +51,70 @@ def stream(keys: Keyspace, words: list[bytes]) -> bytes:
     state, length = entries.state(), entries.length()
     ends = [entries.entries(FIRST_ID, LAST_ID, count=1, left=left) for left in (True, False)]
     nodes_count = -(-length // NODE_ENTRIES)
-    fields = {
-        "length": integer(length),
-        "radix-tree-keys": integer(nodes_count),
-        "radix-tree-nodes": integer(nodes_count + 1),
-        "last-generated-id": bulk(format_id(entries.last_id())),
-        "max-deleted-entry-id": bulk(format_id(state.deleted_id)),
-        "entries-added": integer(state.removed_count + length),
-        "recorded-first-entry-id": bulk(format_id(ends[0][0][0] if length else NO_ID)),
+    fields: dict[str, object] = {
+        "length": length,
+        "radix-tree-keys": nodes_count,
+        "radix-tree-nodes": nodes_count + 1,
+        "last-generated-id": format_id(entries.last_id()),
+        "max-deleted-entry-id": format_id(state.deleted_id),
+        "entries-added": state.removed_count + length,
+        "recorded-first-entry-id": format_id(ends[0][0][0] if length else NO_ID),
     }
     groups = groups_of(entries)
     if options:
-        fields["entries"] = array(encode_entries(entries.entries(FIRST_ID, LAST_ID, count=count)))
-        fields["groups"] = array([_describe_fully(keys, group, count) for group in groups])
+        fields["entries"] = Encoded(array(encode_entries(entries.entries(FIRST_ID, LAST_ID, count=count))))
+        fields["groups"] = [_describe_fully(group, count or None) for group in groups]
     else:
-        fields["groups"] = integer(len(groups))
-        fields["first-entry"], fields["last-entry"] = (encode_entries(end)[0] if end else keys.nil for end in ends)
-    return _encode_fields(fields, keys.resp)
+        fields["groups"] = len(groups)
+        fields["first-entry"], fields["last-entry"] = (Encoded(encode_entries(end)[0]) if end else None for end in ends)
+    return encode(fields, keys.resp)
 
 
-def _describe_fully(keys: Keyspace, group: Group, count: int) -> bytes:
-    """Return a group's part of XINFO STREAM FULL, with `count` pending entries, or all of them if it is 0."""
-    shown = [
-        array([bulk(format_id(each.entry_id)), bulk(each.consumer), integer(each.delivered_ms), integer(each.deliveries_count)])
-        for each in islice(group.pending(), count or None)
-    ]
-    fields = {
-        "name": bulk(group.name),
-        **_positions(keys, group),
-        "pel-count": integer(group.pending_count()),
-        "pending": array(shown),
-        "consumers": array([_describe_consumer(keys, group, consumer, count) for consumer in group.consumers()]),
+def _describe_fully(group: Group, count: int | None) -> dict[str, object]:
+    """Return a group's part of XINFO STREAM FULL, with `count` pending entries, or all of them if it is None."""
+    shown = islice(group.pending(), count)
+    return {
+        "name": group.name,
+        **_positions(group),
+        "pel-count": group.pending_count(),
+        "pending": [[format_id(each.entry_id), each.consumer, each.delivered_ms, each.deliveries_count] for each in shown],
+        "consumers": [_describe_consumer(group, consumer, count) for consumer in group.consumers()],
     }
-    return _encode_fields(fields, keys.resp)
 
 
-def _describe_consumer(keys: Keyspace, group: Group, consumer: Consumer, count: int) -> bytes:
+def _describe_consumer(group: Group, consumer: Consumer, count: int | None) -> dict[str, object]:
     pending = [each for each in group.pending() if each.consumer == consumer.name]
-    shown = [
-        array([bulk(format_id(each.entry_id)), integer(each.delivered_ms), integer(each.deliveries_count)])
-        for each in (pending[:count] if count else pending)
-    ]
-    fields = {
-        "name": bulk(consumer.name),
-        "seen-time": integer(consumer.seen_ms),
-        "active-time": integer(consumer.active_ms),
-        "pel-count": integer(len(pending)),
-        "pending": array(shown),
+    return {
+        "name": consumer.name,
+        "seen-time": consumer.seen_ms,
+        "active-time": consumer.active_ms,
+        "pel-count": len(pending),
+        "pending": [[format_id(each.entry_id), each.delivered_ms, each.deliveries_count] for each in pending[:count]],
     }
-    return _encode_fields(fields, keys.resp)
 
 
 @key_command("XINFO|GROUPS key", flags="readonly", since="5.0.0")
 def groups(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns a list of the consumer groups of a stream."""
-    described: list[bytes] = []
-    for group in groups_of(_existing(keys, words[2])):
-        fields = {
-            "name": bulk(group.name),
-            "consumers": integer(len(group.consumers())),
-            "pending": integer(group.pending_count()),
-            **_positions(keys, group),
-        }
-        described.append(_encode_fields(fields, keys.resp))
-    return array(described)
+    described = [
+        {"name": group.name, "consumers": len(group.consumers()), "pending": group.pending_count(), **_positions(group)}
+        for group in groups_of(_existing(keys, words[2]))
+    ]
+    return encode(described, keys.resp)
 
 
 @key_command("XINFO|CONSUMERS key group", flags="readonly", since="5.0.0")
 def consumers(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns a list of the consumers in a consumer group."""
     group = group_of(_existing(keys, words[2]), words)
-    counts, described = Counter(pending.consumer for pending in group.pending()), []
-    for consumer in group.consumers():
-        fields = {
-            "name": bulk(consumer.name),
-            "pending": integer(counts[consumer.name]),
-            "idle": integer(max(keys.now_ms - consumer.seen_ms, 0)),
-            "inactive": integer(UNKNOWN if consumer.active_ms == UNKNOWN else keys.now_ms - consumer.active_ms),
+    counts = Counter(pending.consumer for pending in group.pending())
+    described = [
+        {
+            "name": consumer.name,
+            "pending": counts[consumer.name],
+            "idle": max(keys.now_ms - consumer.seen_ms, 0),
+            "inactive": UNKNOWN if consumer.active_ms == UNKNOWN else keys.now_ms - consumer.active_ms,
         }
-        described.append(_encode_fields(fields, keys.resp))
-    return array(described)
+        for consumer in group.consumers()
+    ]
+    return encode(described, keys.resp)

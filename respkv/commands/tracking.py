@@ -9,7 +9,7 @@ from respkv.commands.table import command
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.pubsub.tracking import Mode
 from respkv.resp.numbers import parse_integer
-from respkv.resp.writer import OK, bulk, bulks, integer, mapping, set_of
+from respkv.resp.writer import OK, encode, integer
 
 _FLAGS = "noscript loading stale"
 _SWITCHING = "before disabling tracking for this client, and then re-enabling it with a different mode."
@@ -135,9 +135,4 @@ def client_trackinginfo(request: Request) -> bytes:
             "broken_redirect": mode.redirect and mode.redirect not in request.context.clients,
         }
         flags = [name for name, is_set in states.items() if is_set]
-    pairs = [
-        (bulk(b"flags"), set_of([bulk(flag.encode()) for flag in flags], request.resp)),
-        (bulk(b"redirect"), integer(redirect)),
-        (bulk(b"prefixes"), bulks(prefixes)),
-    ]
-    return mapping(pairs, request.resp)
+    return encode({"flags": dict.fromkeys(flags).keys(), "redirect": redirect, "prefixes": prefixes}, request.resp)

@@ -105,11 +105,27 @@ def verbatim(text: str, resp: int) -> bytes:
     return b"=%d\r\ntxt:%b\r\n" % (len(encoded) + 4, encoded) if resp == 3 else bulk(encoded)
 
 
+class Encoded:
+    """A part of a value for `encode` that is encoded already."""
+
+    __slots__ = ("reply",)
+
+    def __init__(self, reply: bytes) -> None:
+        self.reply = reply
+
+
+def status_set(texts: Iterable[str], resp: int) -> Encoded:
+    """Return flags as a set of statuses, for `encode`."""
+    return Encoded(set_of([simple(text) for text in texts], resp))
+
+
 def encode(value: object, resp: int) -> bytes:
     """Encode a nested Python value. This is slower than the functions above."""
     match value:
         case None:
             return null(resp)
+        case Encoded():
+            return value.reply
         case bool():
             return boolean(value, resp)
         case int():
@@ -123,12 +139,12 @@ def encode(value: object, resp: int) -> bytes:
         case Mapping():
             return mapping([(encode(key, resp), encode(item, resp)) for key, item in value.items()], resp)
         case AbstractSet():
-            return set_of(_encoded(value, resp), resp)
+            return set_of(_encode_each(value, resp), resp)
         case list() | tuple():
-            return array(_encoded(value, resp))
+            return array(_encode_each(value, resp))
         case _:
             raise TypeError(f"no RESP type for {type(value).__name__}")
 
 
-def _encoded(values: Iterable[object], resp: int) -> list[bytes]:
+def _encode_each(values: Iterable[object], resp: int) -> list[bytes]:
     return [encode(value, resp) for value in values]
