@@ -127,10 +127,10 @@ def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes]
     """Do the same as `move_across`, but wait until there is an element."""
     words, partition = request.args, request.context.coordinator.store.partition
     source, destination = words[1:3]
-    if partition(source) == partition(destination):
-        blocked = Blocked(request, parse_timeout(words[-1]))
-        return (yield from blocked.find([blocked.new_wait({source: words}, LIST, new_token(request))]))[1]
     blocked, token = Blocked(request, parse_timeout(words[-1])), new_token(request)
+    if partition(source) == partition(destination):
+        _, reply = yield from blocked.find([blocked.new_wait({source: words}, LIST, token)])
+        return reply
     wait = blocked.new_wait({source: [*reserving(request, source, token, name=MOVE), *look]}, LIST, token)
     _, found = yield from blocked.find([wait])
     if blocked.is_gone:

@@ -116,7 +116,6 @@ class Command:
     """The same if the command always runs on the leader of its keys. Either the first argument is the only key, or it runs a script."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     statistics: CommandStatistics = field(default_factory=CommandStatistics)
-    is_for_scripts: bool = field(init=False)
     shown_name: str = field(init=False)
     """The name in error messages and INFO."""
     is_write: bool = field(init=False)
@@ -131,7 +130,6 @@ class Command:
         self.shown_name = self.name.lower()
         self.is_write = "write" in self.flags or self.name in UNFLAGGED_WRITERS
         self.is_tracked = "readonly" in self.flags or self.name in UNFLAGGED_WRITERS
-        self.is_for_scripts = "noscript" not in self.flags
         self.blocks = "blocking" in self.flags
         self.needs_others = self.is_write or not self.flags.isdisjoint(("readonly", "pubsub")) or self.name in UNFLAGGED_READERS
 

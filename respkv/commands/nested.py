@@ -99,7 +99,7 @@ def _allow(words: list[bytes]) -> _Allowed:
     if command.name in _FINDING_KEYS:
         raise ClientError(f"{command.name} is not allowed from script, because it asks all nodes. Use SCAN first, and pass on its keys")
     run = _WITHOUT_KEYS.get(command.name.partition("|")[0], command.run)
-    if run is None or not command.is_for_scripts:
+    if run is None or "noscript" in command.flags:
         raise ClientError("This Redis command is not allowed from script")
     if "movablekeys" in command.flags and command.where_of(words) is Where.COPIES:
         raise ClientError("BY and GET patterns of SORT are denied in scripts, because they read keys of other nodes")

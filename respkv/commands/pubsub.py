@@ -9,15 +9,15 @@ from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import ClientError
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.resp.glob import PATTERN_BYTES_MAX, matches
-from respkv.resp.writer import array, bulk, bulks, integer, null
+from respkv.resp.writer import array, bulk, bulks, integer
 
 _FLAGS = "pubsub noscript loading stale"
 _PUBLISHING = "pubsub loading stale fast"
 _INTROSPECTION = "pubsub loading stale"
 _KINDS = {
-    **dict.fromkeys((b"SUBSCRIBE", b"UNSUBSCRIBE", b"CHANNELS", b"NUMSUB"), CHANNEL),
+    **dict.fromkeys((b"SUBSCRIBE", b"UNSUBSCRIBE", b"PUBLISH", b"CHANNELS", b"NUMSUB"), CHANNEL),
     **dict.fromkeys((b"PSUBSCRIBE", b"PUNSUBSCRIBE"), PATTERN),
-    **dict.fromkeys((b"SSUBSCRIBE", b"SUNSUBSCRIBE", b"SHARDCHANNELS", b"SHARDNUMSUB"), SHARD_CHANNEL),
+    **dict.fromkeys((b"SSUBSCRIBE", b"SUNSUBSCRIBE", b"SPUBLISH", b"SHARDCHANNELS", b"SHARDNUMSUB"), SHARD_CHANNEL),
 }
 """What each command is about."""
 
@@ -63,39 +63,29 @@ def _confirmation(request: Request, kind: int, name: bytes | None) -> bytes:
     client = request.connection
     count = client.shard_channels_count if kind == SHARD_CHANNEL else len(client.topics) - client.shard_channels_count
     word = request.args[0].lower()
-    parts = bulk(word) + (null(request.resp) if name is None else bulk(name)) + integer(count)
+    parts = bulk(word) + bulk(name, request.resp) + integer(count)
     return (b">3\r\n" if request.resp == 3 else b"*3\r\n") + parts
 
 
 # --- publishing
 
 
+@command("SPUBLISH shardchannel message", flags=_PUBLISHING, keys=FIRST, group="pubsub", since="7.0.0", complexity="O(N)", waits=True)
 @command("PUBLISH channel message", flags=_PUBLISHING, group="pubsub", since="2.0.0", complexity="O(N+M)", waits=True)
 def publish(request: Request) -> bytes:
-    """Posts a message to a channel."""
-    return integer(request.context.messages.publish(CHANNEL, request.args[1], request.args[2]))
-
-
-@at_leader("PUBLISH")
-def publish_led(keys: Keyspace, words: list[bytes]) -> bytes:
-    return _publish_later(keys, CHANNEL, words)
-
-
-def _publish_later(keys: Keyspace, kind: int, words: list[bytes]) -> bytes:
-    """Publish a message together with the changes of a script or a transaction."""
-    keys.events.append((kind, words[1], words[2]))
-    return integer(keys.scripts.receivers(kind, words[1]))
-
-
-@command("SPUBLISH shardchannel message", flags=_PUBLISHING, keys=FIRST, group="pubsub", since="7.0.0", complexity="O(N)", waits=True)
-def spublish(request: Request) -> bytes:
-    """Posts a message to a shard channel."""
-    return integer(request.context.messages.publish(SHARD_CHANNEL, request.args[1], request.args[2]))
+    """Posts a message to a channel or a shard channel."""
+    name, channel, message = request.args
+    return integer(request.context.messages.publish(_KINDS[name.upper()], channel, message))
 
 
 @at_leader("SPUBLISH")
-def spublish_led(keys: Keyspace, words: list[bytes]) -> bytes:
-    return _publish_later(keys, SHARD_CHANNEL, words)
+@at_leader("PUBLISH")
+def publish_led(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Publish a message together with the changes of a script or a transaction."""
+    name, channel, message = words
+    kind = _KINDS[name.upper()]
+    keys.events.append((kind, channel, message))
+    return integer(keys.scripts.receivers(kind, channel))
 
 
 # --- PUBSUB

@@ -133,12 +133,12 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
             epoch = parse_integer(number)
             if epoch != ring.epoch:
                 raise ClientError(f"the ring is now of epoch {ring.epoch}, and the plan was for {epoch}; nothing was changed")
-            return context.choosing.choose(changed(ring))
         case []:
-            # If another operator is faster, this one has to look again.
-            return context.choosing.choose(changed(ring))
+            pass
         case _:
             raise SyntaxProblemError
+    # If another operator is faster, this one has to look again.
+    return context.choosing.choose(changed(ring))
 
 
 def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = frozenset()) -> Steps:
@@ -203,11 +203,11 @@ def cluster_meet(request: Request) -> bytes:
 
 
 @command("CLUSTER|FORGET node-id", flags="admin stale no_async_loading", since="3.0.0")
-def cluster_forget(request: Request) -> Steps:
+def cluster_forget(request: Request) -> bytes | Steps:
     """Removes a node from the list of members. OK also if it was removed already."""
     context = request.context
     if request.args[2].decode("ascii", "replace") not in context.cluster.ring.places:
-        return _ok()
+        return OK
     return respkv_forget(request)
 
 
@@ -226,8 +226,3 @@ def cluster_reset(request: Request) -> bytes:
 def cluster_setslot(_: Request) -> bytes:
     """Always refused, because the nodes themselves decide who holds what."""
     raise ClientError("slots move by themselves: RESPKV REBALANCE evens out the nodes, and RESPKV LEAVE empties one")
-
-
-def _ok() -> Steps:
-    yield Rest(0.0)
-    return OK

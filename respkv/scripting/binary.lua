@@ -1,7 +1,7 @@
 -- Numbers as bytes, for `struct` and `cmsgpack`. The numbers of Lua are floating point, with 53 bits for integers.
 
 local host_float_bytes, host_float = ...
-local byte, char, concat, floor, reverse = string.byte, string.char, table.concat, math.floor, string.reverse
+local byte, char, concat, floor = string.byte, string.char, table.concat, math.floor
 
 -- Returns the last `size` bytes of an integer, the highest first. Negative numbers become their two's complement.
 function respkv.integer_bytes(number, size)

@@ -23,6 +23,8 @@ end
 local UNESCAPED = {b = "\b", t = "\t", n = "\n", f = "\f", r = "\r", ['"'] = '"', ["\\"] = "\\", ["/"] = "/"}
 local WORDS = {[byte("t")] = "true", [byte("f")] = "false", [byte("n")] = "null"}
 local VALUES = {["true"] = true, ["false"] = false, ["null"] = null}
+-- Numbers that JSON does not allow. `decode_invalid_numbers` accepts them.
+local INVALID_NUMBERS = {"^[+-]?0[xX]%x+", "^[+-]?[iI][nN][fF][iI][nN][iI][tT][yY]", "^[+-]?[iI][nN][fF]", "^[+-]?[nN][aA][nN]"}
 local TOKENS = {
   ["{"] = "T_OBJ_BEGIN", ["}"] = "T_OBJ_END", ["["] = "T_ARR_BEGIN", ["]"] = "T_ARR_END", [","] = "T_COMMA", [":"] = "T_COLON",
   ['"'] = "T_STRING", ["t"] = "T_BOOLEAN", ["f"] = "T_BOOLEAN", ["n"] = "T_NULL",
@@ -212,18 +214,11 @@ local function new()
     end
     local _, stop = find(text, "^[+-]?%d+%.?%d*", position)
     if decode_invalid then
-      local _, word_stop = find(text, "^[+-]?0[xX]%x+", position)
-      if not word_stop then
-        _, word_stop = find(text, "^[+-]?[iI][nN][fF][iI][nN][iI][tT][yY]", position)
-      end
-      if not word_stop then
-        _, word_stop = find(text, "^[+-]?[iI][nN][fF]", position)
-      end
-      if not word_stop then
-        _, word_stop = find(text, "^[+-]?[nN][aA][nN]", position)
-      end
-      if word_stop then
-        return tonumber(sub(text, position, word_stop)), word_stop + 1
+      for _, pattern in ipairs(INVALID_NUMBERS) do
+        local word = match(text, pattern, position)
+        if word then
+          return tonumber(word), position + #word
+        end
       end
     end
     if not stop then

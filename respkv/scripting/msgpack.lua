@@ -22,7 +22,7 @@ end
 local function pack_number(number)
   if floor(number) ~= number or number >= INTEGER_MAX or number < -INTEGER_MAX then
     local short = respkv.float_bytes(number, 4)
-    if short and respkv.float(short) == number then
+    if respkv.float(short) == number then
       return "\202" .. short
     end
     return "\203" .. respkv.float_bytes(number, 8)

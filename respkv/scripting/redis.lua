@@ -84,16 +84,13 @@ function redis.pcall(...)
   return as_value((select("#", ...) > WORDS_MAX and call_in_parts or host_call)(...))
 end
 
-local function reply_with(field, prefix)
-  return function(...)
-    local text = ...
-    if select("#", ...) ~= 1 or type(text) ~= "string" then
-      return {err = "ERR wrong number or type of arguments"}
-    end
-    return {[field] = text}
+function redis.status_reply(...)
+  local text = ...
+  if select("#", ...) ~= 1 or type(text) ~= "string" then
+    return {err = "ERR wrong number or type of arguments"}
   end
+  return {ok = text}
 end
-redis.status_reply = reply_with("ok")
 
 function redis.error_reply(...)
   local text = ...
