@@ -114,7 +114,7 @@ def randomkey(request: Request) -> Steps:
             break
         node = context.rng.choices(nodes, weights=[counted[node][0] for node in nodes])[0]
         found = yield from walk.random_of(node, counted[node][1])
-        if found:
+        if found is not None:
             return bulk(found)
     return request.nil
 

@@ -56,6 +56,7 @@ class Piece(msgspec.Struct, array_like=True):
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode_pieces = border.reader(list[Piece])
+_decode_keys = border.reader(list[bytes])
 
 
 def partitions_in_scope(context: Context) -> Sequence[int]:
@@ -129,11 +130,11 @@ class Walk:
                 left.difference_update(shares[node])
         return counted
 
-    def random_of(self, node: NodeId, partitions: list[int]) -> Generator[Step, Any, bytes]:
-        """Ask a node for a random key of these partitions. Returns b"" if it has found none at its first try."""
-        answers = yield from self._call("random", {node: _encode(partitions)}, _read_key)
-        key: bytes = answers.get(node, b"")
-        return key
+    def random_of(self, node: NodeId, partitions: list[int]) -> Generator[Step, Any, bytes | None]:
+        """Ask a node for a random key of these partitions. Returns None if it has found none at its first try."""
+        answers = yield from self._call("random", {node: _encode(partitions)}, _decode_keys)
+        found: list[bytes] = answers.get(node, [])
+        return found[0] if found else None
 
     def _shares(self, partitions: Iterable[int]) -> dict[NodeId, list[int]]:
         """Return which node to ask for which partitions. Raises NoQuorumError if one has no live replica."""
@@ -188,10 +189,3 @@ def _read_count(answer: bytes) -> int:
     if not answer.isdigit() or len(answer) > COUNT_DIGITS_MAX:
         raise PeerProtocolError("answers with something other than a count")
     return int(answer)
-
-
-def _read_key(answer: bytes) -> bytes:
-    """Decode a plus sign and a key. The sign alone means that there is no key."""
-    if not answer.startswith(b"+"):
-        raise PeerProtocolError("answers with something other than a key")
-    return answer[1:]

@@ -71,7 +71,7 @@ class Scans:
         return _encode(pieces)
 
     def _random(self, call: Call) -> None:
-        """Return "+" and a random key of some partitions, or only "+" if none was found."""
+        """Return a list with a random key of some partitions. It is empty if none was found."""
         partitions = _decode_partitions(call.argument)
         if not self._refuses(call, partitions):
             self._local.operations.start(self._find_random_key(partitions), on_done=call.answer)
@@ -85,8 +85,8 @@ class Scans:
             for first_hash in (rng.getrandbits(64), 0):
                 rows, _ = yield from self._local.rows.fetch(partition, first_hash, RANDOM_ROWS)
                 if keys := self._visible(rows):
-                    return b"+" + rng.choice(keys)
-        return b"+"
+                    return _encode([rng.choice(keys)])
+        return _encode([])
 
     def _visible(self, rows: Rows, kind: int = 0) -> list[bytes]:
         wall_ms = self._local.turn.wall_ms

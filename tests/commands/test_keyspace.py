@@ -186,3 +186,12 @@ def test_a_node_that_lacks_the_partition_is_asked_again() -> None:
     client = only.connect()
     reply = client("KEYS", "*")
     assert str(reply) == f"TIMEOUT node {only.addresses[0].node[:8]} said ERR this node does not hold all of these partitions"
+
+
+@pytest.mark.parametrize("key", [b"", b"-1"])
+def test_randomkey_returns_any_name(key: bytes) -> None:
+    """These names were taken for "no key" and for an error. The other tests use ordinary names."""
+    world = World(1)
+    client = world.connect()
+    assert client("SET", key, "value") == b"OK"
+    assert client("RANDOMKEY") == key
