@@ -53,6 +53,7 @@ class Route:
     """Where the requests for some partitions go. `Reads` and `Writes` keep their open batches here."""
 
     __slots__ = (
+        "_replaced_count",
         "_sizes",
         "consulted",
         "counting",
@@ -87,7 +88,6 @@ class Route:
         self.quorum_set = core = frozenset(placement.counting)
         """Those of them that count for quorums. New replicas do not count before they have copied the data."""
         self._sizes = placement.sizes
-        self.quorum = joint_quorums([quorums(size) for size in self._sizes], n=len(core))
         self.spare = len(core) - min(self._sizes, default=0)
         """While partitions move: how many more nodes count than before, or than afterwards."""
         up = [node for node in primaries if node in view.usable]
@@ -108,6 +108,9 @@ class Route:
         counting = [node for node in whole if node in core]
         self.counting = frozenset((*counting, *standing_in))
         """Nodes whose acknowledgements count."""
+        self._replaced_count = len(core) - max([len(self.counting), *self._sizes]) if view.sloppy else 0
+        """While partitions move and no fallback is left: for how many absent nodes of one replica set those of the other stand in."""
+        self.quorum = self._joint([quorums(size) for size in self._sizes])
         self.write_up = len(self.counting)
         self.primaries_up = len(counting)
         self.local_write = me in up or me in owners_of
@@ -123,17 +126,24 @@ class Route:
         forgotten = sum(node in view.forgotten for node in core)
         self._draw_reads(view, counting=counting, standing_in=standing_in, last=free[:forgotten])
 
+    def _joint(self, parts: list[Quorums]) -> Quorums:
+        """Return the quorums that contain one of each replica set. Stand-ins count for R and W only."""
+        joint = joint_quorums(parts, n=len(self.quorum_set))
+        return joint._replace(r=joint.r - self._replaced_count, w=joint.w - self._replaced_count)
+
     def quorum_for(self, wanted: Quorums | None) -> Quorums:
         if wanted is None:
             return self.quorum
-        return joint_quorums([wanted._replace(n=size).cut() for size in self._sizes], n=self.quorum.n) if self.spare else wanted
+        return self._joint([wanted._replace(n=size).cut() for size in self._sizes]) if self.spare else wanted
 
     def quorum_after(self, former: Route, quorum: Quorums) -> Quorums:
         """Return what corresponds to a quorum of the route that these partitions had before."""
         if quorum == former.quorum:
             return self.quorum
         more = self.spare - former.spare
-        return Quorums(self.quorum.n, *(number and number + more for number in quorum[1:])).cut()
+        more_of_all = more - self._replaced_count + former._replaced_count
+        _, r, w, pr, pw = quorum
+        return Quorums(self.quorum.n, r + more_of_all, w + more_of_all, pr and pr + more, pw and pw + more).cut()
 
     def has_quorum(self, *, of_primaries: bool = False) -> bool:
         """Return whether reads and writes at the cluster's quorum can succeed now; with `of_primaries`, even without fallbacks."""

@@ -133,6 +133,22 @@ def test_of_two_nodes_a_dead_one_leaves() -> None:
     assert scene.node(older.index).cluster.ring.holders == {older.me}
 
 
+def test_clients_go_on_while_two_dead_nodes_of_five_leave() -> None:
+    """The three others were no quorum of both replica sets, and nobody was left to stand in. Earlier tests only read after the change."""
+    scene = Scene(nodes=5)
+    fill(scene)
+    for index in (3, 4):
+        scene.process(index).kill()
+    scene.run(3.0)
+    assert scene.ask(0, f"RESPKV LEAVE {scene.process(3).me} {scene.process(4).me}") == [b"OK"]
+    scene.wait_until(lambda: scene.node(0).cluster.ring.stage == BOTH, step_s=0.01)
+    count = 0
+    while scene.node(0).cluster.ring.stage:
+        count += 1
+        assert scene.ask(count % 3, *(f"GET {key}" for key in KEYS), *(f"INCR n{key}" for key in KEYS)) == [b"v"] * 60 + [count] * 60
+        scene.run(10.0)
+
+
 def test_a_whole_zone_can_die() -> None:
     scene = Scene(nodes=6, zones=3, directives=SIX)
     for index in (1, 4):
