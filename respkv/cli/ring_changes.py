@@ -166,7 +166,7 @@ def join(client: Any, member: str) -> Proposal:
     nodes = status_of(client).nodes
     if len(nodes) > 1:
         raise RefusedError("this node belongs to a cluster already. Use --port to name the node that joins")
-    done = "It joins, and data moves to it: {status}"
+    done = "It asks to join until it is added. Then data moves to it: {status}"
     command = ["JOIN", address.host, str(address.port), str(address.cluster_port)]
     return Proposal(
         [Text(f"{nodes[0].name} belongs to no cluster with other nodes.")], f"Let it join the cluster of {member}?", command, done

@@ -31,8 +31,9 @@ def show_status(address: Address, *, as_json: bool) -> int:
 
 
 def exit_code(status: Status) -> int:
-    """Return 0 if every node is up, apart from those that have left."""
-    return EXIT_OK if all(node.state == "up" or node.has_left for node in status.nodes) else EXIT_PROBLEM
+    """Return 0 if every node is up, apart from those that have left. A node without a cluster is a problem, too."""
+    are_up = all(node.state == "up" or node.has_left for node in status.nodes)
+    return EXIT_OK if are_up and status.cluster.epoch else EXIT_PROBLEM
 
 
 def headline(status: Status) -> RenderableType:

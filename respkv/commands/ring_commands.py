@@ -33,6 +33,8 @@ _ADMIN = "admin loading stale"
 def respkv_leave(request: Request) -> Steps:
     """Moves all data of nodes to the others. Afterwards the nodes can be stopped."""
     nodes, options = _split(request.args[2:])
+    if not nodes:
+        raise SyntaxProblemError
     return _change(request.context, {find_node(request.context, word): 0 for word in nodes}, options)
 
 
@@ -70,11 +72,11 @@ def respkv_forget(request: Request) -> Steps:
 
     def without(ring: Ring) -> Ring:
         if node in ring.active:
-            raise ClientError("this node holds data, or is to get some: let it leave first, with RESPKV LEAVE")
+            raise ClientError(f"{node[:8]} holds data, or is to get some: let it leave first, with RESPKV LEAVE")
         return ring.with_members([member for member in ring.members if member.node != node], is_due=False)
 
     if has_leftovers(context, node) and node not in context.cluster.ring.active:
-        raise ClientError("this node still hands over its last keys; try again in a moment")
+        raise ClientError(f"{node[:8]} still hands over its last keys; try again in a moment")
     return context.choosing.change(without)
 
 

@@ -90,7 +90,7 @@ def test_nodes_join_and_leave() -> None:
     assert [node.store.keys_count() for node in world.nodes] == [0, 100, 100, 0, 100]
     assert world.connect(0).ask("GET key:50") == b"$5\r\nvalue\r\n"
     assert world.connect(2).ask(f"RESPKV FORGET {leaving[0]}") == b"+OK\r\n"
-    assert world.connect(2).ask(f"RESPKV FORGET {world.nodes[1].me}").startswith(b"-ERR this node holds data")
+    assert b"holds data" in world.connect(2).ask(f"RESPKV FORGET {world.nodes[1].me}")
     world.run(1.0)
     assert [len(node.cluster.ring.members) for node in world.nodes[1:]] == [4] * 4
 
@@ -105,6 +105,7 @@ def test_a_plan_says_what_moves_and_fits_only_its_ring() -> None:
     assert plan["copies"] == shares[leaving][0]
     assert sum(after for _, after in shares.values()) == 3 * 64
     assert client.ask(f"RESPKV LEAVE {leaving} EPOCH 7").startswith(b"-ERR the ring is now of epoch 1, and the plan was for 7")
+    assert client.ask("RESPKV LEAVE PLAN") == b"-ERR syntax error\r\n"
     assert client.ask(f"RESPKV LEAVE {leaving} EPOCH 1") == b"+OK\r\n"
 
 
@@ -227,7 +228,7 @@ def test_a_change_goes_on_while_a_node_leaves_that_has_no_part_in_it() -> None:
     world.add()
     assert world.run_until(lambda: len(world.nodes[0].cluster.ring.members) == 5)
     # It would ask to join again at once.
-    assert world.connect().ask(f"RESPKV FORGET {world.nodes[4].me}").startswith(b"-ERR this node holds data, or is to get some")
+    assert b"holds data, or is to get some" in world.connect().ask(f"RESPKV FORGET {world.nodes[4].me}")
     assert world.connect().ask(f"RESPKV LEAVE {world.nodes[4].me}") == b"+OK\r\n"
     ring = world.nodes[0].cluster.ring
     assert (ring.moves, ring.members[4].weight) == (moves, 0)
