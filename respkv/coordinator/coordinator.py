@@ -177,17 +177,15 @@ class Coordinator:
         asked = self.leading.ask()
         return bool(reads or writes or asked)
 
-    def next_due(self) -> float | None:
+    def next_due(self) -> float:
         """Return when the node needs another turn."""
         if self.leading.is_resting():
             return self.turn.now
         due = self.deadlines.next_due()
         if self.repairs:
-            repair_due = self.repairs.next_due()
-            due = repair_due if due is None else min(due, repair_due)
+            due = min(due, self.repairs.next_due())
         if self.leading.keyspace.is_followed:
-            wait_due = self.turn.now if self._has_new_routes else self.leading.waits.next_due()
-            due = wait_due if due is None else min(due, wait_due)
+            due = min(due, self.turn.now if self._has_new_routes else self.leading.waits.next_due())
         return due
 
     def expire(self) -> None:

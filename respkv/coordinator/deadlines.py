@@ -6,6 +6,7 @@ error. Batches with long values are slow later, by the time that sending them ta
 
 from __future__ import annotations
 
+import math
 from bisect import insort
 from collections import deque
 from collections.abc import Callable
@@ -46,15 +47,13 @@ class Deadlines:
             self._slow.append((now + self.speculative_retry_s, batch, False))
         self._late.append((now + self.request_timeout_s, batch))
 
-    def next_due(self) -> float | None:
+    def next_due(self) -> float:
         slow, late = self._slow, self._late
         while slow and not slow[0][1].open:
             slow.popleft()
         while late and not late[0][1].open and not late[0][1].waiting:
             late.popleft()
-        if slow and late:
-            return min(slow[0][0], late[0][0])
-        return slow[0][0] if slow else late[0][0] if late else None
+        return min(slow[0][0] if slow else math.inf, late[0][0] if late else math.inf)
 
     def take_slow(self) -> list[Batch]:
         now, slow = self._turn.now, self._slow

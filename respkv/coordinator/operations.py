@@ -231,7 +231,7 @@ class Operations:
                 gathering.written()
                 return
 
-    def next_due(self) -> float | None:
+    def next_due(self) -> float:
         """Return when `expire` has to be called again."""
         due = self.calls.next_due()
         if self._conditions:
@@ -239,7 +239,7 @@ class Operations:
             due = min(due, *(now if condition() else deadline for _, condition, deadline in self._conditions))
         if self._resting:
             due = min(due, *(until for _, until in self._resting))
-        return None if due == math.inf else due
+        return due
 
 
 def _never() -> bool:

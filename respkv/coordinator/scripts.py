@@ -380,9 +380,9 @@ class Scripts:
             self._save_at = self._turn.now + SAVE_INTERVAL_S
             self._save(SCRIPTS_FILE, _encode([text.source for text in (self._older | self._recent).values()]))
 
-    def next_due(self) -> float | None:
-        """Return when `tick` has to be called, or None."""
-        return None if self._is_saved else self._save_at
+    def next_due(self) -> float:
+        """Return when `tick` has to be called."""
+        return math.inf if self._is_saved else self._save_at
 
 
 def sha1_of(source: bytes) -> bytes:

@@ -9,6 +9,8 @@ Rule 2: keys above the floor that are only in the tables have to be counted agai
 
 from __future__ import annotations
 
+import math
+
 from respkv.coordinator.operations import Operations
 from respkv.datatypes.collection import without_flushed
 from respkv.repair.rows import Rows, ScanTables
@@ -62,8 +64,8 @@ class Flush:
     def is_under_way(self) -> bool:
         return self._partition is not None or self._store.counting is not None
 
-    def next_due(self) -> float | None:
-        return self._turn.now if self._store.elements.has_dropped() or self._partition is not None else None
+    def next_due(self) -> float:
+        return self._turn.now if self._store.elements.has_dropped() or self._partition is not None else math.inf
 
     def _count(self) -> Steps:
         """Count the keys above the floor that are only in the tables, unless the floor rises meanwhile."""

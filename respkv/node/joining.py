@@ -166,7 +166,7 @@ class Joining:
 
     # --- Asking.
 
-    def next_due(self) -> float | None:
+    def next_due(self) -> float:
         return min(self._ask_at, self._add_at()) if self._applicants and not self._is_adding else self._ask_at
 
     def ask_soon(self) -> None:

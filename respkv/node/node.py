@@ -127,8 +127,7 @@ class Node(Parts):
     def _timers(self, now: float, *, is_idle: bool) -> None:
         self._look_at = math.inf
         coordinator, membership = self.coordinator, self.membership
-        due = coordinator.next_due()
-        if due is not None and due <= now:
+        if coordinator.next_due() <= now:
             coordinator.expire()
         self.operations.expire(is_idle=is_idle)
         self.forwarding.tick()
@@ -147,8 +146,7 @@ class Node(Parts):
             self.schedule.begin_delayed(has_started=has_started, now=now)
             self.call_server.begin_delayed(has_started=has_started, now=now)
         for machine in self.machines:
-            due = machine.next_due()
-            if due is not None and due <= now:
+            if machine.next_due() <= now:
                 machine.tick()
 
     def _depart(self) -> turns.Departures:
@@ -194,11 +192,9 @@ class Node(Parts):
         return min(self._look_at, self.framing.held_until)
 
     def _next_due(self) -> float:
-        first = min(self.membership.next_due, self.expiry.next_due())
+        first = self.membership.next_due
         for part in self.waiting:
-            due = part.next_due()
-            if due is not None and due < first:
-                first = due
+            first = min(first, part.next_due())
         return first
 
     def _stop_if_quiet(self) -> None:

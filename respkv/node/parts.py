@@ -79,8 +79,8 @@ from respkv.versions.clock import HybridClock
 class Waiting(Protocol):
     """Something that may need a turn even if nothing arrives."""
 
-    def next_due(self) -> float | None:
-        """Return when it needs the next turn, or None if it waits for an arrival."""
+    def next_due(self) -> float:
+        """Return when it needs the next turn, or `math.inf` if it waits for an arrival."""
 
 
 class Machine(Waiting, Protocol):
@@ -375,7 +375,7 @@ class Parts:
         )
         """The background work, in the order in which it runs."""
         self.waiting: tuple[Waiting, ...] = (
-            *(self.coordinator, self.operations, self.forwarding, self.handoff, self.persistence, self.schedule),
+            *(self.coordinator, self.operations, self.forwarding, self.handoff, self.expiry, self.persistence, self.schedule),
             *self.machines,
         )
         self._look_at = 0.0

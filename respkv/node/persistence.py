@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -64,10 +65,10 @@ class Persistence:
         """Write what memory holds to the tables as soon as possible, so that older log segments can be deleted."""
         self._log_bytes = FREEZE_NOW
 
-    def next_due(self) -> float | None:
+    def next_due(self) -> float:
         if self._must_log:
             return self._turn.now
-        return self._pack_at if self._is_packing else None
+        return self._pack_at if self._is_packing else math.inf
 
     def depart(self, out: Departures) -> None:
         turn = self._turn

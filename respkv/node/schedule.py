@@ -8,6 +8,7 @@ Rule 4: While the node starts, commands wait up to `request-timeout` for a quoru
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from typing import Final
 
@@ -52,9 +53,9 @@ class Schedule:
         for session in resumable:
             session.resume()
 
-    def next_due(self) -> float | None:
+    def next_due(self) -> float:
         """Return when the pause of the clients ends."""
-        return self._pause.until
+        return math.inf if self._pause.until is None else self._pause.until
 
     def needs_turn(self) -> bool:
         """Return whether sessions can go on although nothing has arrived."""

@@ -218,8 +218,8 @@ class AlignmentCalls:
     def table(self) -> dict[str, Callable[[Call], None]]:
         return {"large": self._begin, "large-ranges": self._divide, "large-equal": self._end}
 
-    def next_due(self) -> float | None:
-        return self._look_at if self._snapshots else None
+    def next_due(self) -> float:
+        return self._look_at if self._snapshots else math.inf
 
     def tick(self) -> None:
         """Release copies for which nobody asks any more. They take up memory once the collection has changed."""

@@ -138,16 +138,15 @@ class Handoff:
             else:
                 self._prepare(owner, flow)
 
-    def next_due(self) -> float | None:
+    def next_due(self) -> float:
         if not self._hints.rows:
-            return None
+            return math.inf
         due = [
             flow.wake_at if (flow := self._flows.get(owner)) else self._turn.now
             for owner in self._hints.rows
             if owner in self.usable or owner in self.set_aside
         ]
-        earliest = min(due, default=math.inf)
-        return None if earliest == math.inf else earliest
+        return min(due, default=math.inf)
 
     def _flow(self, owner: NodeId) -> _Flow:
         flow = self._flows.get(owner)

@@ -10,6 +10,7 @@ rounds in a row found the replica reachable from everywhere.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping
 
 import msgspec
@@ -55,7 +56,7 @@ class HintSurvey:
         self._is_asking = False
         self._is_outdated = False
         """Whether a node has returned since the present round began."""
-        self._due: float | None = None
+        self._due = math.inf
         self.holders: Mapping[NodeId, frozenset[NodeId]] = {}
         """The nodes that may hold hints, for each live node that may lack writes."""
 
@@ -70,12 +71,12 @@ class HintSurvey:
         self._usable = usable
 
     def tick(self) -> None:
-        self._due = None
+        self._due = math.inf
         self._is_asking = True
         self._operations.start(self._ask(), on_done=lambda _: None)
 
-    def next_due(self) -> float | None:
-        return None if self._is_asking else self._due
+    def next_due(self) -> float:
+        return math.inf if self._is_asking else self._due
 
     def _ask(self) -> Steps:
         others = self._usable - {self._me}

@@ -10,6 +10,7 @@ Rule 3: a deleted value must not return. So a version that the other node may ha
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Callable, Generator
 from typing import Any
@@ -58,8 +59,8 @@ class Leftovers:
         self._cleared: dict[int, int] = {}
         """For each partition, the last epoch for which nothing is left over. The store does not count what is only on disk."""
 
-    def next_due(self) -> float | None:
-        return None if self._is_running or self._clean_epoch == self._local.cluster.ring.epoch else self._look_at
+    def next_due(self) -> float:
+        return math.inf if self._is_running or self._clean_epoch == self._local.cluster.ring.epoch else self._look_at
 
     def tick(self) -> None:
         local = self._local

@@ -10,6 +10,7 @@ Rule 3: progress is published when the copies are on the disk. After a restart i
 
 from __future__ import annotations
 
+import math
 from functools import partial
 
 from respkv.cluster.published import DONE, MOVES, MOVES_SINCE
@@ -33,9 +34,9 @@ class Moving:
         self._is_done = self._is_ending = False
         self._look_at = 0.0
 
-    def next_due(self) -> float | None:
+    def next_due(self) -> float:
         ring = self._local.cluster.ring
-        return self._look_at if ring.stage or self._epoch != ring.epoch else None
+        return self._look_at if ring.stage or self._epoch != ring.epoch else math.inf
 
     def tick(self) -> None:
         local, ring = self._local, self._local.cluster.ring

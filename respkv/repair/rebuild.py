@@ -14,6 +14,7 @@ Rule 5: a node that was perhaps away for too long is held: it does not count unt
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import partial
 
@@ -107,8 +108,8 @@ class Rebuild:
             self._look_at = now + REPORT_S
             self._local.operations.start(self._local.cluster.report_rebuilt(self.set_aside), on_done=lambda _: None)
 
-    def next_due(self) -> float | None:
-        return self._look_at if self.lacks_data or self._mark() else None
+    def next_due(self) -> float:
+        return self._look_at if self.lacks_data or self._mark() else math.inf
 
     def _set_aside(self) -> None:
         """Restart once the mark is on the disk. Until then nobody may use the data of this node."""

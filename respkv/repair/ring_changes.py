@@ -14,6 +14,7 @@ Rule 5: after a newcomer was away for some time, its copies are no longer waited
 
 from __future__ import annotations
 
+import math
 import random
 from collections.abc import Mapping
 
@@ -59,8 +60,8 @@ class RingChanges:
         self._told: set[str] = set()
         """What the log says about this ring. Without a majority, the same change is tried again every second."""
 
-    def next_due(self) -> float | None:
-        return None if self._is_choosing else self._look_at
+    def next_due(self) -> float:
+        return math.inf if self._is_choosing else self._look_at
 
     def tick(self) -> None:
         local, ring = self._local, self._local.cluster.ring

@@ -11,6 +11,7 @@ the walk reaches it.
 
 from __future__ import annotations
 
+import math
 from bisect import bisect_left
 from collections.abc import Callable, Generator, Mapping
 from itertools import islice
@@ -132,8 +133,8 @@ class RowReader:
             if order.used_at + ORDER_KEPT_S <= self._turn.now:
                 del self._orders[partition]
 
-    def next_due(self) -> float | None:
-        return self._turn.now if self._waiting else next((order.used_at + ORDER_KEPT_S for order in self._orders.values()), None)
+    def next_due(self) -> float:
+        return self._turn.now if self._waiting else next((order.used_at + ORDER_KEPT_S for order in self._orders.values()), math.inf)
 
     def _read(self, partition: int, first_hash: int, limit: int, then: Then) -> bool:
         """Read, or return False if the partition is not sorted yet."""

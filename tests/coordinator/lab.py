@@ -175,8 +175,7 @@ class Bench:
         self.replica.use_routes(table, me=self.coordinator.me)
 
     def expire(self) -> None:
-        due = self.coordinator.next_due()
-        if due is not None and due <= self.turn.now:
+        if self.coordinator.next_due() <= self.turn.now:
             self.coordinator.expire()
 
     def seal(self) -> None:

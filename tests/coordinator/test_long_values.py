@@ -32,7 +32,6 @@ def test_fallbacks_of_a_long_write_are_asked_later() -> None:
     assert lab.happened("wait 100") == []
     assert lab.happened("b ack 1") == []
     due = lab.coordinator.next_due()
-    assert due is not None
     assert lab.turn.now < due < lab.turn.now + 0.25
     assert not late
     assert lab.happened("wait 250") == ["-> d #2 stand-in for c k"]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Any
 
@@ -177,7 +178,7 @@ def test_a_call_ends_with_an_answer_a_broken_link_or_a_timeout() -> None:
     assert bench.operations.next_due() == 2.0
     bench.run("wait 2001")
     assert bench.replies == [b"1 2 none none"]
-    assert bench.operations.next_due() is None
+    assert bench.operations.next_due() == math.inf
     bench.operations.calls.on_result(node_id("d"), numbers["d"], b"4")
 
 
@@ -217,7 +218,7 @@ def test_calls_time_out_in_the_order_of_their_deadlines() -> None:
     for expected, milliseconds in ((0, 900), (1, 200), (1, 1800), (2, 200), (3, 3000)):
         bench.run(f"wait {milliseconds}")
         assert len(bench.replies) == expected
-    assert bench.operations.next_due() is None
+    assert bench.operations.next_due() == math.inf
 
 
 def test_until_waits_for_a_condition_or_the_deadline() -> None:
@@ -258,7 +259,7 @@ def test_an_operation_resumes_as_soon_as_a_callback_sets_its_result() -> None:
     bench.run("wait 1001")
     results[2].set(b"late")
     assert bench.replies == [b"early", b"in time", b"timeout"]
-    assert bench.operations.next_due() is None
+    assert bench.operations.next_due() == math.inf
 
 
 def test_calls_of_other_nodes_are_served() -> None:
@@ -319,7 +320,7 @@ def test_each_idle_turn_ends_one_rest() -> None:
     assert bench.operations.next_due() == 2.0
     bench.run("wait 2000")
     assert ended == [1, 2, 0]
-    assert bench.operations.next_due() is None
+    assert bench.operations.next_due() == math.inf
 
 
 def test_a_rest_on_a_busy_node_ends_after_a_short_while() -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -55,7 +57,7 @@ def check(network: Network, said: list[Set], *, real_time: bool) -> None:
         coordinator = machine.coordinator
         assert len(coordinator.writes) == len(coordinator.reads) == coordinator.accounts.waiting_count == 0
         assert coordinator.writes.oldest_turn() is None
-        assert coordinator.next_due() is None
+        assert coordinator.next_due() == math.inf
         assert machine.hints.count() == 0
         assert machine.hints.bytes == 0
     for key in KEYS:

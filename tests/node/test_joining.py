@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import math
 import random
 
 import msgspec
@@ -77,7 +78,7 @@ def start_after_leaving(addresses: bytes) -> tuple[Startup, Node]:
 def test_a_node_that_was_told_of_another_cluster_keeps_nothing_of_its_own() -> None:
     _, node = start_after_leaving(b"127.0.0.1,7009,17009")
     assert [seed.port for seed in node.joining.addresses()] == [7009]
-    assert node.joining.next_due() is not None
+    assert node.joining.next_due() < math.inf
     # Its own users count until it knows those of the cluster, which must not get them.
     assert (node.context.users.is_open, node.cluster.value.users) == (False, {})
     assert (node.cluster.ring.epoch, node.cluster.ring.members, node.cluster.is_founded) == (0, (Member(ME.node, "z1"),), False)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import msgspec
 import pytest
 
@@ -147,7 +149,7 @@ def test_hint_that_does_not_fit_is_tried_rarely_and_does_not_delay_others(size: 
     world.run(3.0)
     assert owner.store.get(b"short") == short
     assert sorted(node.hints.rows[owner.me]) == [b"long", b"longer"]
-    assert (node.handoff.next_due() or 0.0) > world.now + REST_BEFORE_UNSENDABLE_S - 5.0
+    assert world.now + REST_BEFORE_UNSENDABLE_S - 5.0 < node.handoff.next_due() < math.inf
 
 
 def test_hint_stays_if_its_owner_has_not_stored_the_write() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 from collections import deque
 from collections.abc import Generator
@@ -145,10 +146,10 @@ def test_a_copy_is_released_when_nobody_asks_for_it_any_more() -> None:
     replica, found = Replica(large(count=1000).pack()), list[bytes]()
     replica.calls["large"](Call("a", "large", msgspec.msgpack.encode((KEY, False)), found.append, came_at=0.0))
     for now in (1.0, KEPT_S + 1.0):
-        assert replica.answers.next_due() is not None
+        assert replica.answers.next_due() < math.inf
         replica.local.turn.now = now
         replica.answers.tick()
-    assert replica.answers.next_due() is None
+    assert replica.answers.next_due() == math.inf
     replica.calls["large-ranges"](Call("a", "large-ranges", msgspec.msgpack.encode((KEY, [])), found.append, came_at=0.0))
     assert found[1].startswith(b"-ERR it has forgotten")
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 
 from respkv.repair.handoff import ANSWER_S, BATCH_BYTES_MAX, BATCH_KEYS_MAX, REST_AFTER_FAILURE_S, REST_BEFORE_UNSENDABLE_S
@@ -14,7 +16,7 @@ from tests.repair.holder import B, C, Holder, string
 def pause(holder: Holder) -> float:
     """Return how long nothing is due."""
     due = holder.handoff.next_due()
-    assert due is not None
+    assert due < math.inf
     return due - holder.turn.now
 
 
@@ -36,7 +38,7 @@ def test_an_acknowledgement_drops_the_hint_and_the_copy_of_a_stand_in(*, is_repl
     assert holder.store.get(b"k") == (string(b"v") if is_replica else b"")
     assert holder.log() == [(LOG_KEYS_DROPPED, [b"k"])] * (not is_replica) + [(LOG_HINTS_DROPPED, [B, [b"k"]])]
     assert holder.tick() == []
-    assert holder.handoff.next_due() is None
+    assert holder.handoff.next_due() == math.inf
     holder.handoff.on_ack(B, [sequence])
     assert holder.log() == []
 
@@ -143,7 +145,7 @@ def test_records_are_loaded_before_they_are_sent_and_before_their_hints_are_drop
     holder.hold(B, k=b"v", m=b"w", gone=b"x")
     holder.evict_all()
     assert holder.tick() == []
-    assert holder.handoff.next_due() is None
+    assert holder.handoff.next_due() == math.inf
     holder.load(k=string(b"v"), m=string(b"w"))
     ((_, sequence, found),) = holder.sent()
     assert set(found) == {b"k", b"m"}
@@ -253,7 +255,7 @@ def test_nothing_is_sent_to_a_node_that_is_away_or_has_a_long_queue() -> None:
     holder.handoff.usable = frozenset()
     holder.hold(B, k=b"v")
     assert holder.tick() == []
-    assert holder.handoff.next_due() is None
+    assert holder.handoff.next_due() == math.inf
     holder.handoff.usable = frozenset((B,))
     assert pause(holder) == 0.0
     holder.turn.backlog[B] = 10_000_000

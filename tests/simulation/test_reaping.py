@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import msgspec
@@ -134,7 +135,7 @@ def test_tombstone_stays_while_a_stand_in_has_a_hint_or_a_copy(*, is_hint: bool)
     if is_hint:
         # Nobody delivers it.
         handoff: Any = scene.node(3).handoff
-        handoff.tick = handoff.next_due = lambda: None
+        handoff.tick, handoff.next_due = lambda: None, lambda: math.inf
         hints.add(owner, [name, records.tombstone(stamp=1, actor=bytes(8))], 0.0)
     else:
         store.merge(store.partition(name), name, records.string(b"old", stamp=1, actor=bytes(8)))
