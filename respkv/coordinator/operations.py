@@ -23,6 +23,10 @@ REST_PATIENCE_S = 0.01
 """A rest ends after this time even if there was no idle turn. So a node that is never idle still does background work."""
 
 
+def _ignore(reply: bytes) -> None:
+    """Nobody waits for this reply."""
+
+
 class _Gathering:
     """The result of one step, while its parts come in. Parts that come after the step has failed are ignored."""
 
@@ -181,7 +185,7 @@ class Operations:
         self,
         steps: Steps,
         *,
-        on_done: Callable[[bytes], None],
+        on_done: Callable[[bytes], None] = _ignore,
         quorum: Quorums | None = None,
         client: Any = None,
     ) -> None:

@@ -59,7 +59,7 @@ class Flush:
             if self._partition == store.ring_size:
                 self._partition = None
                 if not store.resident:
-                    self._operations.start(self._count(), on_done=lambda _: None)
+                    self._operations.start(self._count())
 
     def is_under_way(self) -> bool:
         return self._partition is not None or self._store.counting is not None

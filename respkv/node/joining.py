@@ -195,7 +195,7 @@ class Joining:
                 self.problem = ""
             self._leave_if_outside()
             if nodes := self._whom_to_ask():
-                self._operations.start(self._ask(nodes), on_done=lambda _: None)
+                self._operations.start(self._ask(nodes))
             elif not self._cluster.is_founded:
                 self._found_if_empty({})
         # Who was added by another node must not be added again after it has left.

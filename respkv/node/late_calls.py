@@ -63,7 +63,7 @@ class LateCalls:
             return False
         doubt.calls.append(call)
         if len(doubt.calls) == 1:
-            self._operations.start(self._inquire(call.source, doubt), on_done=lambda _: None)
+            self._operations.start(self._inquire(call.source, doubt))
         return True
 
     def _inquire(self, peer: NodeId, doubt: _Doubt) -> Steps:

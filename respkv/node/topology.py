@@ -142,7 +142,7 @@ class Topology:
             return
         if all(membership.application_value(node, published.VALUE_MARK) == f"{mark:016x}" for node in live if node != cluster.me):
             self._transition_since = now
-            self._operations.start(cluster.settle(), on_done=lambda _: None)
+            self._operations.start(cluster.settle())
 
     def _distrusted(self) -> frozenset[NodeId]:
         """Return the nodes that must be rebuilt and still use their outdated data."""

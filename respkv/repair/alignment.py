@@ -154,11 +154,11 @@ def _ask(  # noqa: PLR0917
     timeout_s = min(ANSWER_S, until - local.turn.now)
     if timeout_s <= 0:
         raise AlignmentFailedError("it takes too long")
-    answers = yield Ask([peer], name, argument, timeout_s, lambda answer: (decode(answer),))
+    answers = yield Ask([peer], name, argument, timeout_s, decode)
     answer = answers[peer]
     if answer is None or is_error(answer):
         raise AlignmentFailedError("no answer" if answer is None else answer[1:].decode("utf-8", "replace").strip())
-    return answer[0]
+    return answer
 
 
 def _range(mine: Snapshot, kind: int, start: bytes, end: bytes) -> Range:
@@ -239,13 +239,12 @@ class AlignmentCalls:
         local = self._local
         snapshot = _snapshot(local, key)
         self._snapshots[call.source, key] = snapshot, local.turn.now
-        local.operations.start(self._prepare(call, snapshot), on_done=lambda _: None)
+        local.operations.start(self._prepare(snapshot), on_done=call.answer)
 
-    def _prepare(self, call: Call, snapshot: Snapshot) -> Steps:
+    def _prepare(self, snapshot: Snapshot) -> Steps:
         for _ in snapshot.prepare():
             yield Rest(self._local.turn.now)
-        call.answer(_encode(Seen(snapshot.identity, snapshot.gone, snapshot.kinds())))
-        return b""
+        return _encode(Seen(snapshot.identity, snapshot.gone, snapshot.kinds()))
 
     def _divide(self, call: Call) -> None:
         key, ranges = _decode_ranges(call.argument)
@@ -254,9 +253,9 @@ class AlignmentCalls:
             call.answer(b"-ERR it has forgotten what was compared\r\n")
             return
         self._snapshots[call.source, key] = kept[0], self._local.turn.now
-        self._local.operations.start(self._send_divisions(call, kept[0], ranges), on_done=lambda _: None)
+        self._local.operations.start(self._divisions(kept[0], ranges), on_done=call.answer)
 
-    def _send_divisions(self, call: Call, snapshot: Snapshot, ranges: list[Range]) -> Steps:
+    def _divisions(self, snapshot: Snapshot, ranges: list[Range]) -> Steps:
         divisions: list[Division] = []
         size = 0
         for each in ranges:
@@ -266,8 +265,7 @@ class AlignmentCalls:
             if size >= ANSWER_BYTES:
                 break
             yield Rest(self._local.turn.now)
-        call.answer(_encode(divisions))
-        return b""
+        return _encode(divisions)
 
     def _end(self, call: Call) -> None:
         key, identity = _decode_end(call.argument)

@@ -376,22 +376,20 @@ class ExchangeCalls:
         elif self._is_busy(call.source):
             call.answer(BUSY)
         else:
-            self._local.operations.start(self._send_roots(call, request), on_done=lambda _: None)
+            self._local.operations.start(self._current_roots(call.source, request), on_done=call.answer)
 
-    def _send_roots(self, call: Call, request: RootsRequest) -> Steps:
+    def _current_roots(self, source: NodeId, request: RootsRequest) -> Steps:
         local = self._local
         if self._look is None:
             self._look = local.store.changes.rounds
         is_current = yield from local.follow_changes(look=self._look, until=local.turn.now + FOLLOW_S)
         self._asked_at = local.turn.now
         if not is_current:
-            call.answer(NOT_YET)
-            return b""
+            return NOT_YET
         self._look = None
         self._epoch = request.epoch if request.epoch == local.table.ring.epoch else 0
-        roots = local.packed_roots(local.shared_with(call.source, request.partition))
-        call.answer(_encode(b"" if digest(roots) == request.digest else roots))
-        return b""
+        roots = local.packed_roots(local.shared_with(source, request.partition))
+        return _encode(b"" if digest(roots) == request.digest else roots)
 
     def _leaves(self, call: Call) -> None:
         local = self._local
@@ -411,9 +409,9 @@ class ExchangeCalls:
         if not leaves or not all(0 <= partition < partitions and 0 <= leaf < count for partition, leaf in leaves):
             call.answer(b"-ERR there are no such leaves\r\n")
             return
-        self._local.operations.start(self._send_keys(call, leaves[:LEAVES_PER_CALL]), on_done=lambda _: None)
+        self._local.operations.start(self._listings(leaves[:LEAVES_PER_CALL]), on_done=call.answer)
 
-    def _send_keys(self, call: Call, leaves: list[Leaf]) -> Steps:
+    def _listings(self, leaves: list[Leaf]) -> Steps:
         local = self._local
         listings: list[Listing] = []
         size = keys_count = 0
@@ -428,8 +426,7 @@ class ExchangeCalls:
                 size += len(listing.versions) + sum(map(len, listing.keys))
             if size >= REPLY_BYTES_MAX or keys_count >= KEYS_PER_LISTING_MAX or local.turn.now >= enough_at:
                 break
-        call.answer(_encode(listings))
-        return b""
+        return _encode(listings)
 
     def _offers(self, call: Call) -> None:
         local = self._local
@@ -439,7 +436,7 @@ class ExchangeCalls:
         if self._is_unable(call.source) or (local.replica.writes_disabled and any(offer.record for offer in offers)):
             call.answer(b"-ERR it lacks data or disk space\r\n")
             return
-        self._local.operations.start(self._take_offers(call, offers), on_done=lambda _: None)
+        self._local.operations.start(self._take_offers(call, offers))
 
     def _take_offers(self, call: Call, offers: list[Offer]) -> Steps:
         local = self._local

@@ -73,7 +73,7 @@ class HintSurvey:
     def tick(self) -> None:
         self._due = math.inf
         self._is_asking = True
-        self._operations.start(self._ask(), on_done=lambda _: None)
+        self._operations.start(self._ask())
 
     def next_due(self) -> float:
         return math.inf if self._is_asking else self._due

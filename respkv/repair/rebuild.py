@@ -106,7 +106,7 @@ class Rebuild:
             self._copy(may_finish=not self.is_damaged or bool(mark) or not self._marks_itself())
         elif mark and not self.is_held:
             self._look_at = now + REPORT_S
-            self._local.operations.start(self._local.cluster.report_rebuilt(self.set_aside), on_done=lambda _: None)
+            self._local.operations.start(self._local.cluster.report_rebuilt(self.set_aside))
 
     def next_due(self) -> float:
         return self._look_at if self.lacks_data or self._mark() else math.inf
@@ -143,7 +143,7 @@ class Rebuild:
             self._others_are_whole_since = now
         # Others that lack data as well need some time to publish that.
         elif now - self._others_are_whole_since >= max(DAMAGE_PATIENCE_S, 5 * self._local.cluster.settings.gossip_interval / 1000):
-            self._local.operations.start(self._local.cluster.mark(self._local.me), on_done=lambda _: None)
+            self._local.operations.start(self._local.cluster.mark(self._local.me))
         return True
 
     def objection(self, member: NodeId, *, among: frozenset[NodeId] | None = None) -> str:

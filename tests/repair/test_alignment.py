@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections import deque
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -29,6 +28,14 @@ KEY = b"k"
 NOW_MS = 1 << 40
 
 
+def _run_to_end(steps: Generator[Any, Any, bytes], on_done: Callable[[bytes], None]) -> None:
+    try:
+        while True:
+            next(steps)
+    except StopIteration as stop:
+        on_done(stop.value)
+
+
 class Replica:
     """A node with one key, and the parts that an alignment uses."""
 
@@ -44,7 +51,7 @@ class Replica:
             parking=Parking(store),
             turn=SimpleNamespace(now=0.0, wall_ms=NOW_MS),
             replica=SimpleNamespace(holds=[True] * 16, rebuilding=False, distrusted=()),
-            operations=SimpleNamespace(start=lambda steps, on_done: deque(steps, maxlen=0)),
+            operations=SimpleNamespace(start=_run_to_end),
             log_writes=self.log.extend,
             when_loaded=lambda keys, action: LocalNode.when_loaded(self.local, keys, action),
         )
