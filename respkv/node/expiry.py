@@ -20,7 +20,7 @@ from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import ClientError
 from respkv.pubsub.notifications import EXPIRED, Notifications
 from respkv.pubsub.tracking import Tracking
-from respkv.repair.rows import Rows, ScanTables
+from respkv.repair.rows import RowReader, Scanned
 from respkv.resp.writer import ONE, ZERO
 from respkv.versions.records import is_collection, is_visible, will_expire, without_expired_value
 
@@ -67,7 +67,7 @@ class Expiry:
         notifications: Notifications,
         tracking: Tracking,
         statistics: NodeStatistics,
-        scan_tables: ScanTables,
+        rows: RowReader,
     ) -> None:
         turn = self._turn = coordinator.turn
         self._store = coordinator.store
@@ -77,7 +77,7 @@ class Expiry:
         self._notifications = notifications
         self._tracking = tracking
         self._statistics = statistics
-        self._scan_tables = scan_tables
+        self._rows = rows
         self.due = turn.now + INTERVAL_S
         self._starts_at = turn.now + CLOCKS_KNOWN_AFTER_S
         self._sweep_at = turn.now
@@ -121,9 +121,10 @@ class Expiry:
 
     def _scan(self) -> None:
         self._is_scanning = True
-        self._scan_tables(self._partition, self._first_hash, self._budget, self._check_rows)
+        self._rows.scan_tables(self._partition, self._first_hash, self._budget, self._check_rows)
 
-    def _check_rows(self, rows: Rows, next_hash: int | None) -> None:
+    def _check_rows(self, scanned: Scanned) -> None:
+        rows, next_hash = scanned
         self._is_scanning = False
         shard, wall_ms = self._store.records(self._partition), self._wall_ms()
         expiring = [(key, record) for key, record in rows if key not in shard and will_expire(record)]

@@ -13,7 +13,7 @@ import math
 
 from respkv.coordinator.operations import Operations
 from respkv.datatypes.collection import without_flushed
-from respkv.repair.rows import Rows, ScanTables
+from respkv.repair.rows import RowReader, Scanned
 from respkv.storage.hints import HintBook
 from respkv.storage.section_rows import refers_to_rows
 from respkv.transport.steps import Result, Steps
@@ -28,14 +28,14 @@ ROWS_PER_SCAN = 1000
 class Flush:
     """Removes flushed records from memory, and counts what is left."""
 
-    def __init__(self, *, operations: Operations, hints: HintBook, scan_tables: ScanTables) -> None:
+    def __init__(self, *, operations: Operations, hints: HintBook, rows: RowReader) -> None:
         coordinator = operations.coordinator
         self._operations = operations
         self._turn = coordinator.turn
         self._clock = coordinator.clock
         self._store = coordinator.store
         self._hints = hints
-        self._scan_tables = scan_tables
+        self._rows = rows
         self._partition: int | None = None
         """The next partition to sweep."""
 
@@ -75,7 +75,8 @@ class Flush:
             found: list[bytes] = []
             first_hash: int | None = 0
             while first_hash is not None:
-                scanned = self._scan(partition, first_hash)
+                scanned: Result[Scanned] = Result()
+                self._rows.scan_tables(partition, first_hash, ROWS_PER_SCAN, scanned.set)
                 yield scanned
                 if store.floor != floor:
                     return b""
@@ -84,8 +85,3 @@ class Flush:
                 found += [key for key, record in rows if not refers_to_rows(record) and holds_value(without_flushed(record, floor))]
             store.sweep(partition, found)
         return b""
-
-    def _scan(self, partition: int, first_hash: int) -> Result[tuple[Rows, int | None]]:
-        scanned: Result[tuple[Rows, int | None]] = Result()
-        self._scan_tables(partition, first_hash, ROWS_PER_SCAN, lambda rows, next_hash: scanned.set((rows, next_hash)))
-        return scanned

@@ -84,7 +84,7 @@ class Node(Parts):
             case turns.LOADED:
                 self.parking.loaded(arrival[1], arrival[2])
             case turns.SCANNED:
-                self._scans.pop(arrival[1])(arrival[2], arrival[3])
+                self.rows.on_scanned(arrival[1], arrival[2], arrival[3])
             case turns.FLUSHED:
                 self.store.flushed()
             case turns.PRESSURE:
@@ -170,8 +170,8 @@ class Node(Parts):
             ]
         else:
             self.framing.held_until = math.inf  # The link may have closed while a frame was held.
-        out.loads = self.parking.requests
-        self.parking.requests = []
+        out.loads, self.parking.requests = self.parking.requests, []
+        out.scans, self.rows.requests = self.rows.requests, []
         out.events, turn.events = turn.events, []
         self.persistence.depart(out)
         if self.store.bounded or self.pressure.is_stalled:

@@ -66,7 +66,7 @@ from respkv.repair.moving import Moving
 from respkv.repair.reaping import Reaping
 from respkv.repair.rebuild import Rebuild
 from respkv.repair.ring_changes import RingChanges
-from respkv.repair.rows import RowReader, Then
+from respkv.repair.rows import RowReader
 from respkv.storage.hints import HintBook
 from respkv.storage.parking import Parking
 from respkv.storage.small_files import COMPLETE_NAME
@@ -120,7 +120,6 @@ class Parts:
         # Answers to requests of the last process may still arrive. They must not match a new request.
         turn.sequence = rng.randrange(1 << 31)
         self._out = turns.Departures()
-        self._scans: dict[int, Then] = {}
         self._stopping: tuple[int, float] | None = None
         """(exit code, deadline) of a node that is stopping."""
         self.parking = Parking(store)
@@ -278,16 +277,16 @@ class Parts:
 
     def _build_upkeep(self) -> None:
         """Build the background work that only concerns this node, and what all background work uses."""
-        self.rows = RowReader(turn=self._turn, store=self.store, scan_tables=self.scan_tables)
+        self.rows = RowReader(turn=self._turn, store=self.store)
         self.expiry = Expiry(
             coordinator=self.coordinator,
             membership=self.membership,
             notifications=self.notifications,
             tracking=self.tracking,
             statistics=self.statistics,
-            scan_tables=self.scan_tables,
+            rows=self.rows,
         )
-        self.flush = Flush(operations=self.operations, hints=self.hints, scan_tables=self.scan_tables)
+        self.flush = Flush(operations=self.operations, hints=self.hints, rows=self.rows)
         self.pulse = Pulse(
             coordinator=self.coordinator,
             facts=self.context.facts,
@@ -319,7 +318,7 @@ class Parts:
         local, topology = self.local, self.topology
         self.anti_entropy = AntiEntropy(local, returns=topology.returns, is_flushing=self.flush.is_under_way, rng=self.context.rng)
         self.alignment_calls = AlignmentCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside)
-        self.reaping = Reaping(local, self.scan_tables)
+        self.reaping = Reaping(local)
         self.rebuild = Rebuild(
             local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=partial(self._stop, turns.START_AGAIN)
         )
@@ -424,12 +423,6 @@ class Parts:
             self._stopping = (code, self._turn.now + self.settings.shutdown_timeout)
             for run in list(self.scripts.running):
                 run.kill()
-
-    def scan_tables(self, partition: int, first_hash: int, limit: int, then: Then) -> None:
-        """Read rows of the tables. `then(rows, next_hash)` receives them in a later turn."""
-        token = self._turn.next_sequence()
-        self._scans[token] = then
-        self._out.scans.append((token, partition, first_hash, limit))
 
     def _on_rebuild_change(self) -> None:
         rebuild = self.rebuild

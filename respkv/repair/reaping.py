@@ -22,7 +22,7 @@ from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair.differences import record_hash
 from respkv.repair.local_node import LocalNode
 from respkv.repair.remains import KEEP, REAP, SETTLE, Look, Reap, check_reaped_stamp, is_ripe, plan, raise_reaped_stamp, stamp_above
-from respkv.repair.rows import Rows, ScanTables
+from respkv.repair.rows import Scanned
 from respkv.storage.log_format import LOG_KEYS_DROPPED, LOG_WRITES
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Rest, Result, Step, Steps
@@ -57,9 +57,8 @@ class _Candidate:
 class Reaping:
     """Goes through the partitions that this node leads, again and again, and reaps in batches."""
 
-    def __init__(self, local: LocalNode, scan_tables: ScanTables) -> None:
+    def __init__(self, local: LocalNode) -> None:
         self._local = local
-        self._scan_tables = scan_tables
         self._look_at = 0.0
         self._calm_since: float | None = None
         self._is_passing = False
@@ -189,8 +188,8 @@ class Reaping:
         store.census.count_dropped_remains(partition, 0, anew=True)
         first_hash: int | None = 0
         while first_hash is not None:
-            scanned: Result[tuple[Rows, int | None]] = Result(timeout_s=READ_S)
-            self._scan_tables(partition, first_hash, SCAN_ROWS, lambda *answer: scanned.set(answer))  # noqa: B023
+            scanned: Result[Scanned] = Result(timeout_s=READ_S)
+            self._local.rows.scan_tables(partition, first_hash, SCAN_ROWS, scanned.set)
             if not (yield scanned):
                 store.census.count_dropped_remains(partition, 1)
                 return

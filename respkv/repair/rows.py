@@ -27,11 +27,9 @@ from respkv.transport.turn import Turn
 Rows = list[tuple[bytes, bytes]]
 """(key, record), including tombstones."""
 
-Then = Callable[[Rows, "int | None"], None]
-"""Receives the rows and the hash to go on from, or None at the end of the partition."""
-
-ScanTables = Callable[[int, int, int, Then], None]
-"""Reads rows that are in the tables: partition, first hash, limit, and what receives them in a later turn."""
+Scanned = tuple[Rows, int | None]
+"""Rows, and the hash to go on from, or None at the end of the partition."""
+Then = Callable[[Scanned], None]
 
 ABSORBED_PER_TURN_MAX = 4000
 ORDERS_MAX = 16
@@ -98,10 +96,13 @@ class HashOrder:
 class RowReader:
     """Reads partitions for everyone on this node."""
 
-    def __init__(self, *, turn: Turn, store: Store, scan_tables: ScanTables) -> None:
+    def __init__(self, *, turn: Turn, store: Store) -> None:
         self._turn = turn
         self._store = store
-        self._scan_tables = scan_tables
+        self.requests: list[tuple[int, int, int, int]] = []
+        """The scans that this turn asks of the disk (see `Departures.scans`)."""
+        self._scans: dict[int, Then] = {}
+        """What receives the rows of each scan, by token."""
         self._orders: dict[int, HashOrder] = {}
         """Sorted keys of partitions that are being read, least recently used first. Sorting them for each piece would be too slow."""
         self._waiting: list[tuple[int, int, int, Then]] = []
@@ -115,12 +116,21 @@ class RowReader:
         if not self._read(partition, first_hash, limit, then):
             self._waiting.append((partition, first_hash, limit, then))
 
-    def fetch(self, partition: int, first_hash: int, limit: int) -> Generator[Result[Any], Any, tuple[Rows, int | None]]:
+    def fetch(self, partition: int, first_hash: int, limit: int) -> Generator[Result[Any], Any, Scanned]:
         """Do the same as a step of an operation, and return the rows and the hash to go on from."""
-        result: Result[tuple[Rows, int | None]] = Result()
-        self.read(partition, first_hash, limit, lambda *answer: result.set(answer))
+        result: Result[Scanned] = Result()
+        self.read(partition, first_hash, limit, result.set)
         yield result
         return result.value
+
+    def scan_tables(self, partition: int, first_hash: int, limit: int, then: Then) -> None:
+        """Read rows of the tables only. `then` receives them in a later turn."""
+        token = self._turn.next_sequence()
+        self._scans[token] = then
+        self.requests.append((token, partition, first_hash, limit))
+
+    def on_scanned(self, token: int, rows: Rows, next_hash: int | None) -> None:
+        self._scans.pop(token)((rows, next_hash))
 
     def tick(self) -> None:
         """Continue to sort big partitions, and drop the order of one that is no longer read."""
@@ -140,7 +150,7 @@ class RowReader:
         """Read, or return False if the partition is not sorted yet."""
         store = self._store
         if store.resident and not store.records(partition):
-            then([], None)
+            then(([], None))
             return True
         order = self._order(partition)
         if not order.absorb(ABSORBED_PER_TURN_MAX):
@@ -148,15 +158,16 @@ class RowReader:
         keys, next_hash = order.take(first_hash, limit)
         rows = store.rows(partition, keys)
         if store.resident:
-            then(rows, next_hash)
+            then((rows, next_hash))
             return True
 
         # Keep the rows from memory: they may be in the tables, and no longer in memory, when the scan ends.
-        def merge_tables(found: Rows, next_hash_there: int | None) -> None:
+        def merge_tables(scanned: Scanned) -> None:
+            found, next_hash_there = scanned
             end = min((end for end in (next_hash, next_hash_there) if end is not None), default=None)
-            then(self._merged(partition, [*rows, *found], end), end)
+            then((self._merged(partition, [*rows, *found], end), end))
 
-        self._scan_tables(partition, first_hash, limit, merge_tables)
+        self.scan_tables(partition, first_hash, limit, merge_tables)
         return True
 
     def _order(self, partition: int) -> HashOrder:

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from xxhash import xxh64_intdigest
 
-from respkv.repair.rows import BUCKET_KEYS, HashOrder, Rows
+from respkv.repair.rows import BUCKET_KEYS, HashOrder, Rows, Scanned
 from respkv.storage.store import ABSENT_KEYS_MAX
 from respkv.transport.steps import Result
 from tests.commands.harness import World
@@ -19,8 +19,8 @@ def read_all(world: World, partition: int, *, limit: int) -> Rows:
     found: Rows = []
     position: int | None = 0
     while position is not None:
-        read: Result[tuple[Rows, int | None]] = Result()
-        reader.read(partition, position, limit, lambda *answer: read.set(answer))  # noqa: B023
+        read: Result[Scanned] = Result()
+        reader.read(partition, position, limit, read.set)
         world.processes[0].turn()
         world.run_until(lambda: read.is_set)  # noqa: B023
         rows, next_hash = read.value
@@ -71,8 +71,8 @@ def test_records_that_leave_memory_during_a_scan_are_not_missed() -> None:
     process = world.processes[0]
     process.flush_to_tables()
     world.connect()("SET", "{tag}late", "value")
-    answers: list[tuple[Rows, int | None]] = []
-    process.node.rows.read(partition, 0, 1000, lambda *answer: answers.append(answer))
+    answers: list[Scanned] = []
+    process.node.rows.read(partition, 0, 1000, answers.append)
     # The tables are read. Then the new key is written to them and leaves memory, and only then the answer arrives.
     process.turn()
     process.flush_to_tables()
