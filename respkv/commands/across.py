@@ -127,7 +127,7 @@ def new_keyspace(request: Request, store: Store, *, clock: HybridClock | None = 
         store=store,
         clock=clock,
         turn=turn,
-        succession=Succession(actor=coordinator.actor, store=store, clock=clock, turn=turn, use_actor=lambda _: None),
+        succession=Succession(actor=coordinator.actor, store=store, clock=clock, turn=turn),
         statistics=coordinator.statistics,
         rng=rng,
     )

@@ -8,7 +8,7 @@
 `accounts` count waiting clients, and report slow and failed commands.
 `fallbacks` stand in for replicas that do not take a write. If there are none, this node keeps hints.
 `read_repairs` send the newest record to replicas whose answers were stale.
-`succession` makes the new records of keys that keep siblings.
+`succession` has this node's actor, and makes the new records of keys that keep siblings.
 `losses` judges records that lost to a newer version on a replica, and have to be sent again.
 `comparisons` reads answers that only have what this node lacks.
 `routes` are drawn from the ring and from what this node believes about the others.

@@ -28,7 +28,7 @@ from respkv.storage.parking import Parking
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
-from respkv.versions.records import stamped, string_tail
+from respkv.versions.records import stamped
 
 
 class Coordinator:
@@ -39,7 +39,6 @@ class Coordinator:
     ) -> None:
         """`use_routes` has to follow before the first request."""
         self.me = me
-        self.actor = actor
         self.store = store
         self.clock = clock
         self.turn = turn
@@ -64,9 +63,10 @@ class Coordinator:
         )
         self.repairs = ReadRepairs(me=me, store=store, turn=turn, accounts=accounts, deadlines=deadlines, take_in=self.take_in)
         self.reads = Reads(me=me, store=store, parking=parking, turn=turn, accounts=accounts, deadlines=deadlines, repairs=self.repairs)
+        self.succession = Succession(actor=actor, store=store, clock=clock, turn=turn)
         self.writes = Writes(
             me=me,
-            actor=actor,
+            succession=self.succession,
             store=store,
             parking=parking,
             clock=clock,
@@ -75,7 +75,6 @@ class Coordinator:
             deadlines=deadlines,
             fallbacks=fallbacks,
         )
-        self.succession = Succession(actor=actor, store=store, clock=clock, turn=turn, use_actor=self.use_actor)
         keyspace = Keyspace(
             store=store,
             clock=clock,
@@ -86,10 +85,9 @@ class Coordinator:
         )
         self.leading = Leading(me=me, store=store, parking=parking, turn=turn, keyspace=keyspace, reads=self.reads, writes=self.writes)
 
-    def use_actor(self, actor: bytes) -> None:
-        """Write as a new incarnation of this node."""
-        self.actor = self.succession.actor = actor
-        self.writes.use_actor(actor)
+    @property
+    def actor(self) -> bytes:
+        return self.succession.actor
 
     def use_routes(self, table: RouteTable) -> None:
         """Use new routes. Call `seal` before: the open batches of a turn belong to the old routes."""
@@ -119,7 +117,7 @@ class Coordinator:
 
     def strings(self, words: list[bytes]) -> list[tuple[bytes, bytes]]:
         """Return (key, record) for [key, value, key, value, ...], as new versions."""
-        clock, tail = self.clock, string_tail(self.actor)
+        clock, tail = self.clock, self.succession.string_tail
         pairs: list[tuple[bytes, bytes]] = []
         for place in range(0, len(words), 2):
             clock.last += 1

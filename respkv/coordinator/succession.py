@@ -9,7 +9,6 @@ writes of its own that it no longer knows (Riak's kv679). Elsewhere it keeps its
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
 
 from respkv.config.settings import Settings
 from respkv.coordinator.routes import Route
@@ -20,7 +19,7 @@ from respkv.transport.bounds import siblings_bytes_max
 from respkv.transport.turn import Turn
 from respkv.versions.clock import CLOCK_AHEAD_MAX_MS, HybridClock, milliseconds
 from respkv.versions.policy import ConflictPolicy
-from respkv.versions.records import newest_stamp_of, restamped, siblings_in
+from respkv.versions.records import newest_stamp_of, restamped, siblings_in, string_tail
 from respkv.versions.vectors import successor
 
 CONTEXT_AHEAD_MAX_MS = CLOCK_AHEAD_MAX_MS // 2
@@ -28,15 +27,15 @@ CONTEXT_AHEAD_MAX_MS = CLOCK_AHEAD_MAX_MS // 2
 
 
 class Succession:
-    """Makes the new records of keys that keep siblings."""
+    """Has the actor as which this node writes, and makes the new records of keys that keep siblings."""
 
-    def __init__(self, *, actor: bytes, store: Store, clock: HybridClock, turn: Turn, use_actor: Callable[[bytes], None]) -> None:
-        """`use_actor` is called with a new actor when this node needs one."""
+    def __init__(self, *, actor: bytes, store: Store, clock: HybridClock, turn: Turn) -> None:
         self._store = store
         self._clock = clock
         self._turn = turn
-        self._use_actor = use_actor
         self.actor = actor
+        self.string_tail = string_tail(actor)
+        """What stands between the stamp and the value in the record of a plain SET."""
         self.routes: list[Route] = []
         self.policy = ConflictPolicy()
         self.siblings_max = 100
@@ -53,7 +52,8 @@ class Succession:
 
     def renew_actor(self) -> None:
         """Continue as a new actor, because this node no longer knows everything that the old one wrote."""
-        self._use_actor(new_actor(self.rng))
+        self.actor = new_actor(self.rng)
+        self.string_tail = string_tail(self.actor)
 
     def replaced(self, key: bytes, plain: bytes, seen: bytes | None) -> bytes:
         """Turn a plain record into the one that is to be written. The key is in memory.

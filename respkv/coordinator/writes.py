@@ -20,6 +20,7 @@ from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import Fallbacks
 from respkv.coordinator.losses import Losses
 from respkv.coordinator.routes import Route
+from respkv.coordinator.succession import Succession
 from respkv.coordinator.tallies import refusal
 from respkv.errors import ClockSkewError, OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
@@ -32,7 +33,7 @@ from respkv.transport import frames
 from respkv.transport.bounds import LONG_BYTES, SECTION_BYTES_MAX
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
-from respkv.versions.records import stamped, string_tail
+from respkv.versions.records import stamped
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -44,7 +45,7 @@ class Writes:
         self,
         *,
         me: NodeId,
-        actor: bytes,
+        succession: Succession,
         store: Store,
         parking: Parking,
         clock: HybridClock,
@@ -54,7 +55,7 @@ class Writes:
         fallbacks: Fallbacks,
     ) -> None:
         self._me = me
-        self._tail = string_tail(actor)
+        self._succession = succession
         self._store = store
         self._shift = store.shift
         self._parking = parking
@@ -79,9 +80,6 @@ class Writes:
     def __len__(self) -> int:
         return len(self._in_flight) + len(self._fallbacks.shares)
 
-    def use_actor(self, actor: bytes) -> None:
-        self._tail = string_tail(actor)
-
     def refuse_for_clock(self, skew_ms: int | None) -> None:
         """Refuse writes while this node's clock is this far off. With None, accept them again."""
         self._skew_ms = skew_ms
@@ -101,7 +99,7 @@ class Writes:
             batch = self._open(route, None)
         clock = self._clock
         clock.last += 1
-        record = stamped(clock.last, self._tail) + value
+        record = stamped(clock.last, self._succession.string_tail) + value
         if route.local_write:
             self._store.merge(partition, key, record)
         items = batch.items

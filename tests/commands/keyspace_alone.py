@@ -27,7 +27,7 @@ class Leader:
         self.clock = HybridClock()
         self.store = Store(ring_size=16)
         self.replica: dict[bytes, bytes] = {}
-        succession = Succession(actor=ACTOR, store=self.store, clock=self.clock, turn=self.turn, use_actor=lambda _: None)
+        succession = Succession(actor=ACTOR, store=self.store, clock=self.clock, turn=self.turn)
         self.keys = Keyspace(
             store=self.store,
             clock=self.clock,

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 from typing import Any
 
-from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.succession import Succession
 from respkv.node.node import Node
 from respkv.simulation.scenario import SIBLINGS_PREFIXES
@@ -38,7 +37,7 @@ def actor_reused() -> list[Patch]:
 )
 def actor_kept() -> list[Patch]:
     """A node that gave up copies goes on with its old actor id."""
-    return [(Coordinator, "use_actor", lambda self, actor: None)]
+    return [(Succession, "renew_actor", lambda self: None)]
 
 
 @bug("sibling dropped by a merge", faults=("cut", "stop"), directives={**SLOPPY, **SIBLINGS})
