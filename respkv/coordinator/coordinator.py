@@ -13,7 +13,6 @@ from respkv.config.settings import Settings
 from respkv.coordinator.accounts import NEVER_SLOW, Accounts
 from respkv.coordinator.batches import Batch, Cell, ReadBatch, Waiter, WriteBatch
 from respkv.coordinator.deadlines import Deadlines
-from respkv.coordinator.fallbacks import Fallbacks
 from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.leading import Leading
 from respkv.coordinator.read_repairs import ReadRepairs
@@ -46,21 +45,11 @@ class Coordinator:
         self.table: RouteTable
         self.quorum = Quorums(3, 2, 2, 0, 0)
         """Among the present replicas of a partition."""
-        self._has_new_routes = False
         self._epoch: int | None = None
         """The epoch of the ring from which the present routes were drawn."""
         self.accounts = accounts = Accounts(turn)
         self.statistics = accounts.statistics
         self.deadlines = deadlines = Deadlines(turn, accounts.statistics)
-        self.fallbacks = fallbacks = Fallbacks(
-            me=me,
-            store=store,
-            hints=hints,
-            turn=turn,
-            deadlines=deadlines,
-            take_in=self.take_in,
-            finish=lambda batch: self.writes.finish(batch),  # noqa: PLW0108 - it is built later
-        )
         self.repairs = ReadRepairs(me=me, store=store, turn=turn, accounts=accounts, deadlines=deadlines, take_in=self.take_in)
         self.reads = Reads(me=me, store=store, parking=parking, turn=turn, accounts=accounts, deadlines=deadlines, repairs=self.repairs)
         self.succession = Succession(actor=actor, store=store, clock=clock, turn=turn)
@@ -73,7 +62,8 @@ class Coordinator:
             turn=turn,
             accounts=accounts,
             deadlines=deadlines,
-            fallbacks=fallbacks,
+            hints=hints,
+            take_in=self.take_in,
         )
         keyspace = Keyspace(
             store=store,
@@ -91,12 +81,11 @@ class Coordinator:
 
     def use_routes(self, table: RouteTable) -> None:
         """Use new routes. Call `seal` before: the open batches of a turn belong to the old routes."""
-        self.table = self.repairs.table = self.fallbacks.table = table
-        self.reads.routes = self.writes.routes = self.succession.routes = table.routes
-        self.leading.leaders = table.first_live
-        self.leading.keyspace.places = table.places
+        self.table = self.repairs.table = table
+        self.reads.routes = self.succession.routes = table.routes
+        self.writes.use_routes(table)
+        self.leading.use_routes(table)
         self.quorum = table.quorums(table.ring.replica_count)
-        self._has_new_routes = True
         if self._epoch not in {None, table.ring.epoch}:
             self.writes.reroute()
             self.reads.reroute()
@@ -179,11 +168,9 @@ class Coordinator:
         """Return when the node needs another turn."""
         if self.leading.is_resting():
             return self.turn.now
-        due = self.deadlines.next_due()
+        due = min(self.deadlines.next_due(), self.leading.next_due())
         if self.repairs:
             due = min(due, self.repairs.next_due())
-        if self.leading.keyspace.is_followed:
-            due = min(due, self.turn.now if self._has_new_routes else self.leading.waits.next_due())
         return due
 
     def expire(self) -> None:
@@ -191,19 +178,13 @@ class Coordinator:
         for batch in self.deadlines.take_slow():
             self._on_slow(batch)
         for batch in self.deadlines.take_late():
-            if isinstance(batch, WriteBatch):
-                self.writes.give_up(batch)
-            elif isinstance(batch, ReadBatch):
+            if isinstance(batch, ReadBatch):
                 self.reads.give_up(batch)
             else:
-                self.fallbacks.give_up(batch)
+                self.writes.give_up(batch)
         if self.repairs:
             self.repairs.expire()
-        if self.leading.keyspace.is_followed:
-            if self._has_new_routes:
-                self._has_new_routes = False
-                self.leading.waits.follow_leaders(lambda key: self.leader_of(key) == self.me)
-            self.leading.waits.expire()
+        self.leading.expire()
 
     def _on_slow(self, batch: Batch) -> None:
         for peer in batch.waiting:

@@ -14,6 +14,7 @@ question.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import partial
 from itertools import takewhile
@@ -27,7 +28,7 @@ from respkv.coordinator.groups import Group, Lane, Question
 from respkv.coordinator.jobs import Job
 from respkv.coordinator.keyspace import Keyspace, Run
 from respkv.coordinator.reads import Reads
-from respkv.coordinator.routes import Route
+from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import NO_REPLICA
 from respkv.coordinator.waits import Waits
 from respkv.coordinator.writes import Writes
@@ -79,7 +80,10 @@ class Leading:
         self.align: Callable[[dict[bytes, set[NodeId]], Callable[[bool], None]], None]
         """Merges large collections with those of some replicas, and tells whether it has got everything from them. Set by the owner."""
         self._lanes = [Lane(partition) for partition in range(store.ring_size)]
-        self.leaders: list[NodeId] = []
+        self._routes: list[Route] = []
+        self._has_new_routes = False
+        """Whether commands that wait may have another leader now."""
+        self._leaders: list[NodeId] = []
         """The leader of each partition."""
         self.waits = Waits(turn=turn, keyspace=keyspace, execute=self.execute, resume=self.resume)
         self.growing: frozenset[Run] = frozenset()
@@ -99,6 +103,25 @@ class Leading:
     def __len__(self) -> int:
         """Return the number of partitions on which commands wait."""
         return sum(bool(lane.waiting or lane.group) for lane in self._lanes)
+
+    def use_routes(self, table: RouteTable) -> None:
+        self._routes, self._leaders = table.routes, table.first_live
+        self.keyspace.places = table.places
+        self._has_new_routes = True
+
+    def next_due(self) -> float:
+        """Return when `expire` has to be called again."""
+        if not self.keyspace.is_followed:
+            return math.inf
+        return self._turn.now if self._has_new_routes else self.waits.next_due()
+
+    def expire(self) -> None:
+        """End the waits that are over, and those for keys that another node leads now."""
+        if self.keyspace.is_followed:
+            if self._has_new_routes:
+                self._has_new_routes = False
+                self.waits.follow_leaders(lambda key: self._leaders[self.keyspace.partition(key)] == self._me)
+            self.waits.expire()
 
     def submit(self, job: Job) -> None:
         """Run a command after those that wait already. Raises ClientError if it cannot run."""
@@ -125,11 +148,11 @@ class Leading:
         """
         keyspace = self.keyspace
         partition = keyspace.partition(key)
-        route = self._reads.routes[partition]
+        route = self._routes[partition]
         if not route.instant_read or not self._lanes[partition].is_idle() or (keyspace.is_followed and self.waits.concern(key)):
             return None
         if is_write:
-            if self.leaders[partition] != self._me or not self._writes.is_instant(route):
+            if self._leaders[partition] != self._me or not self._writes.is_instant(route):
                 return None
             if route is not self._route:
                 self._route, self._routes_count = route, self._routes_count + 1
@@ -172,7 +195,7 @@ class Leading:
         for lane in ready:
             shared.setdefault(self._sharing_key(lane), []).append(lane)
         for key, lanes in shared.items():
-            group = Group(lanes, key[1], routes=self._reads.routes, doubtful=self._writes.doubtful, publish=self.publish)
+            group = Group(lanes, key[1], routes=self._routes, doubtful=self._writes.doubtful, publish=self.publish)
             scripts = [job.script for job in group.jobs if job.script]
             if scripts:
                 self.fetch(scripts, partial(self._load, group))
@@ -185,7 +208,7 @@ class Leading:
 
         Commands that only read do not wait for the writes of others, and nobody waits for the disk or a script of others.
         """
-        jobs, route = lane.waiting, self._reads.routes[lane.partition]
+        jobs, route = lane.waiting, self._routes[lane.partition]
         is_alone = lane.is_alone or not self._store.resident or len(self._parking.keys) > 0
         lane.is_alone = is_write = has_quorum = False
         for job in jobs:
@@ -233,12 +256,12 @@ class Leading:
     def _run(self, group: Group, found: list[bytes]) -> None:
         """Merge what the replicas knew, then run the commands in order, and send what they have changed."""
         self.flush()
-        if len(group.lanes) > 1 and group.routes is not self._reads.routes:
+        if len(group.lanes) > 1 and group.routes is not self._routes:
             # They may go to different replicas now.
             self._ask_alone(group)
             return
         partition = group.lanes[0].partition
-        keyspace, now, route = self.keyspace, self._turn.now, self._reads.routes[partition]
+        keyspace, now, route = self.keyspace, self._turn.now, self._routes[partition]
         if not route.local_write:
             # Nobody would remove what this node took in now.
             self._go_on(group)

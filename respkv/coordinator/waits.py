@@ -263,8 +263,6 @@ class Waits:
 
     def next_due(self) -> float:
         """Return when `expire` has to be called again."""
-        if not self._keyspace.is_followed:
-            return math.inf
         ends = [until for owners in self._keyspace.reserved.values() for until, _ in owners.values()]
         return min([self._look_at, *ends, *self._collecting.values(), *(due for due, _ in self._dues[:1])])
 

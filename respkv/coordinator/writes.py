@@ -17,15 +17,16 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.accounts import Accounts
 from respkv.coordinator.batches import BLIND_WRITES, Share, Waiter, WriteBatch, Writing
 from respkv.coordinator.deadlines import Deadlines
-from respkv.coordinator.fallbacks import Fallbacks
+from respkv.coordinator.fallbacks import Fallbacks, TakeIn
 from respkv.coordinator.losses import Losses
-from respkv.coordinator.routes import Route
+from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.succession import Succession
 from respkv.coordinator.tallies import refusal
 from respkv.errors import ClockSkewError, OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.placement.slots import key_slot
 from respkv.resp.writer import OK
+from respkv.storage.hints import HintBook
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.parking import Parking
 from respkv.storage.store import Store
@@ -52,7 +53,8 @@ class Writes:
         turn: Turn,
         accounts: Accounts,
         deadlines: Deadlines,
-        fallbacks: Fallbacks,
+        hints: HintBook,
+        take_in: TakeIn,
     ) -> None:
         self._me = me
         self._succession = succession
@@ -63,7 +65,6 @@ class Writes:
         self._turn = turn
         self._accounts = accounts
         self._deadlines = deadlines
-        self._fallbacks = fallbacks
         self._losses = Losses(turn=turn, clock=clock, deadlines=deadlines)
         self._opened: list[WriteBatch] = []
         self._in_flight: dict[int, WriteBatch] = {}
@@ -76,9 +77,14 @@ class Writes:
         """How far this node's clock is off, once that is too far to stamp writes."""
         self.on_long_hinted: Callable[[NodeId, int, list[bytes]], None] = lambda _peer, _sequence, _pairs: None
         """Called with a long write that becomes a hint because its owner did not acknowledge in time. The owner may still do so."""
+        self._fallbacks = Fallbacks(me=me, store=store, hints=hints, turn=turn, deadlines=deadlines, take_in=take_in, finish=self.finish)
 
     def __len__(self) -> int:
         return len(self._in_flight) + len(self._fallbacks.shares)
+
+    def use_routes(self, table: RouteTable) -> None:
+        self.routes = table.routes
+        self._fallbacks.table = table
 
     def refuse_for_clock(self, skew_ms: int | None) -> None:
         """Refuse writes while this node's clock is this far off. With None, accept them again."""
@@ -423,8 +429,11 @@ class Writes:
             if self._fallbacks.stand_in_for(batch, peer):
                 self._accounts.statistics.speculative_writes_total += batch.count
 
-    def give_up(self, batch: WriteBatch) -> None:
+    def give_up(self, batch: WriteBatch | Share) -> None:
         """A batch is late: keep hints of what was not acknowledged, and return an error to clients that still wait."""
+        if isinstance(batch, Share):
+            self._fallbacks.give_up(batch)
+            return
         late = sorted(batch.waiting - {self._me})
         batch.waiting -= set(late)
         for peer in late:

@@ -128,7 +128,7 @@ def test_commands_follow_their_key_to_another_leader(monkeypatch: pytest.MonkeyP
     leading, questions, jobs = _asked_together(monkeypatch, writes="a")
     redirected: list[Any] = []
     leading.redirect = redirected.extend
-    for route in leading._reads.routes:
+    for route in leading._routes:
         route.local_write = False
     for question, keys in questions:
         for index in range(len(keys)):
