@@ -180,9 +180,9 @@ class Parts:
             store=self.store,
             hints=self.hints,
             parking=self.parking,
-            is_replica=lambda partition: self.replica.holds[partition],
             replicas=self.coordinator.replicas,
             pause_s=self.background.pause_s,
+            align=partial(self._align, is_urgent=False),
         )
 
     def _build_context(self, *, address: MemberAddress, seeds: list[MemberAddress], rng: random.Random, facts: dict[str, Any]) -> None:
@@ -348,7 +348,6 @@ class Parts:
             command.run for command in COMMANDS.values() if "denyoom" in command.flags and command.run is not None
         )
         self.coordinator.leading.align = partial(self._align, is_urgent=True)
-        self.handoff.align = partial(self._align, is_urgent=False)
         self.cluster.live_peers = lambda: sorted(self.live.usable())
         self.cluster.on_change = self._apply_changes
         self.cluster.on_removed = self.handoff.release

@@ -87,13 +87,14 @@ class Handoff:
         store: Store,
         hints: HintBook,
         parking: Parking,
-        is_replica: Callable[[int], bool],
         replicas: Callable[[int], Sequence[NodeId]],
         pause_s: Callable[[int, float], float],
+        align: Callable[[dict[bytes, set[NodeId]], Callable[[bool], None]], None],
     ) -> None:
-        """`replicas` returns the replicas of a partition, and `is_replica` whether this node keeps a copy of it.
+        """`replicas` returns the replicas of a partition.
 
-        `pause_s` returns how long to rest after a number of bytes that were sent at some time.
+        `pause_s` returns how long to rest after a number of bytes that were sent at some time. `align` makes large collections equal to
+        those of some replicas, and tells whether that was possible.
         """
         self._me = me
         self._pause_s = pause_s
@@ -101,16 +102,14 @@ class Handoff:
         self._store = store
         self._hints = hints
         self._parking = parking
-        self._is_replica = is_replica
         self._replicas = replicas
+        self._align = align
         self._flows: dict[NodeId, _Flow] = {}
         hints.on_added = self._on_hints_added
         self.usable: frozenset[NodeId] = frozenset()
         self.set_aside: frozenset[NodeId] = frozenset()
         """Owners that are away, and will be rebuilt or have left the ring. Their hints go to the present replicas."""
         self.batches_total = 0
-        self.align: Callable[[dict[bytes, set[NodeId]], Callable[[bool], None]], None]
-        """Makes large collections equal to those of some replicas, and tells whether that was possible. Set by the owner."""
         self._aligning: set[tuple[NodeId, bytes]] = set()
 
     def use_members(self, *, usable: frozenset[NodeId], set_aside: frozenset[NodeId]) -> None:
@@ -169,8 +168,8 @@ class Handoff:
 
     def _deliver(self, owner: NodeId, flow: _Flow, keys: list[bytes]) -> None:
         """Send records, or compare them with the owner's if they are large."""
-        is_divided, partition = self._store.elements.is_divided, self._store.partition
-        large = [key for key in keys if is_divided(key) and self._is_replica(partition(key)) and not self._is_moved(owner, key)]
+        is_divided = self._store.elements.is_divided
+        large = [key for key in keys if is_divided(key) and self._is_replica(self._me, key) and not self._is_moved(owner, key)]
         if large:
             self._hints.postpone(owner, large)
             for key in large:
@@ -181,9 +180,12 @@ class Handoff:
         else:
             flow.wake_at = self._turn.now + REST_AFTER_FAILURE_S
 
+    def _is_replica(self, node: NodeId, key: bytes) -> bool:
+        return node in self._replicas(self._store.partition(key))
+
     def _is_moved(self, owner: NodeId, key: bytes) -> bool:
         """Return whether the hint of a key has to go to its other replicas."""
-        return owner in self.set_aside or owner not in self._replicas(self._store.partition(key))
+        return owner in self.set_aside or not self._is_replica(owner, key)
 
     def _send(self, owner: NodeId, flow: _Flow, keys: list[bytes]) -> None:
         pairs: list[bytes] = []
@@ -248,7 +250,7 @@ class Handoff:
             else:
                 flow.acknowledged.remove(batch)
 
-        self.align({key: {owner}}, end)
+        self._align({key: {owner}}, end)
 
     def _await(self, flow: _Flow, sequence: int, batch: _Batch, *, size: int) -> None:
         now = self._turn.now
@@ -339,7 +341,7 @@ class Handoff:
             return False
         # The copy of a stand-in goes with its last hint. That hint has to deliver exactly this copy, which may hold a write that this
         # node took while it was still a replica.
-        is_kept = self._is_replica(self._store.partition(key))
+        is_kept = self._is_replica(self._me, key)
         return is_kept or any(key in rows for other, rows in self._hints.rows.items() if other != owner)
 
     def release(self) -> None:
@@ -373,7 +375,7 @@ class Handoff:
         if not dropped:
             return
         store = self._store
-        guests = [key for key in dropped if not self._is_replica(store.partition(key)) and not self._hints.is_held(key)]
+        guests = [key for key in dropped if not self._is_replica(self._me, key) and not self._hints.is_held(key)]
         for key in guests:
             store.forget(store.partition(key), key)
         if guests:

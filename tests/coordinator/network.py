@@ -97,9 +97,9 @@ class Machine(Bench):
             store=self.store,
             hints=self.hints,
             parking=self.parking,
-            is_replica=lambda partition: self.replica.holds[partition],
             replicas=self.coordinator.replicas,
             pause_s=lambda _size, _since: 0.0,
+            align=lambda _unequal, then: then(False),
         )
         self.cut: set[str] = set()
         """Peers that this node has no link to."""

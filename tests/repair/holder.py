@@ -28,7 +28,7 @@ class Holder:
         self.store = Store(ring_size=16)
         self.hints = HintBook(bytes_max=0)
         self.parking = Parking(self.store)
-        self.replicas = [B, C]
+        self.replicas = [A, B, C] if is_replica else [B, C]
         self.pause_s = 0.0
         """How long background work rests after each piece."""
         self.handoff = Handoff(
@@ -37,9 +37,9 @@ class Holder:
             store=self.store,
             hints=self.hints,
             parking=self.parking,
-            is_replica=lambda _partition: is_replica,
             replicas=lambda _partition: self.replicas,
             pause_s=lambda _size, _since: self.pause_s,
+            align=lambda _unequal, then: then(False),
         )
         self.handoff.usable = frozenset((B, C))
 

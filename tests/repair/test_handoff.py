@@ -10,7 +10,7 @@ from respkv.repair.handoff import ANSWER_S, BATCH_BYTES_MAX, BATCH_KEYS_MAX, RES
 from respkv.storage.log_format import LOG_HINTS, LOG_HINTS_DROPPED, LOG_KEYS_DROPPED
 from respkv.transport.bounds import transfer_s
 from tests.commands.harness import World
-from tests.repair.holder import B, C, Holder, string
+from tests.repair.holder import A, B, C, Holder, string
 
 
 def pause(holder: Holder) -> float:
@@ -77,7 +77,7 @@ def test_a_hint_that_was_added_after_a_delivery_is_not_settled_by_it() -> None:
     assert found == {b"k": string(b"taken", stamp=10)}
     # The same for a hint that moves to this owner, because C is no replica any more.
     holder.hold(C, k=b"v")
-    holder.replicas = [B]
+    holder.replicas = [A, B]
     holder.store.merge_pairs([b"k", string(b"moved", stamp=11)])
     holder.tick()
     assert set(holder.hints.rows) == {B}
