@@ -24,13 +24,11 @@ class Accounting:
     """Keeps the statistics of commands. Methods that take an error return its reply."""
 
     def __init__(self, context: Context) -> None:
-        """Receive the plain GETs and SETs that the coordinator reports."""
         self._context = context
         self._set, self._get = COMMANDS["SET"], COMMANDS["GET"]
         self._slow_until = 0.0
         self._slow_left = self._slowest_us = 0
         """How many slow commands the log still takes until then, and the slowest one that it has taken."""
-        context.coordinator.accounts.on_ended = self.plain_ended
 
     def count_plain(self, sets: int, gets: int, others: int) -> None:
         """Count plain SETs and GETs, which are not reported one by one, and others whose own statistics are kept already."""

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from respkv.commands.context import Context
+from respkv.commands.context import NodeStatistics
+from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError, OverloadedError, PeerProtocolError
 from respkv.node.accounting import Accounting
 from respkv.node.dispatch import DISK_OVERLOADED
 from respkv.node.forwarding import CALL as COMMANDS
-from respkv.node.forwarding import Forwarding
 from respkv.node.late_calls import LateCalls
 from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL
 from respkv.transport.steps import Call
@@ -22,23 +22,23 @@ AT_ONCE = frozenset(("value", "waits", SUBSCRIPTIONS_CALL))
 class CallServer:
     """Finds the handler of each call, and decides when it runs."""
 
-    __slots__ = ("_accounting", "_context", "_delayed", "_is_starting", "handlers", "late_calls")
+    __slots__ = ("_accounting", "_coordinator", "_delayed", "_handlers", "_is_starting", "late_calls")
 
-    def __init__(self, context: Context, accounting: Accounting, forwarding: Forwarding) -> None:
-        """The owner adds further `handlers`, by the name of the call."""
-        self._context = context
+    def __init__(
+        self, operations: Operations, accounting: Accounting, *, statistics: NodeStatistics, handlers: dict[str, Callable[[Call], None]]
+    ) -> None:
+        """`handlers` serve the calls, by name."""
+        self._coordinator = operations.coordinator
         self._accounting = accounting
         self._is_starting = True
         self._delayed: deque[Call] = deque()
         """Commands that wait because this node is starting."""
-        self.late_calls = LateCalls(context.operations, context.statistics, carry_out=self._carry_out)
-        self.handlers: dict[str, Callable[[Call], None]] = {
-            COMMANDS: forwarding.serve,
-            "waits": self.late_calls.answer_waits,
-        }
+        self.late_calls = LateCalls(operations, statistics, carry_out=self._carry_out)
+        self._handlers = handlers
+        self._handlers["waits"] = self.late_calls.answer_waits
 
     def serve(self, call: Call) -> None:
-        if call.name not in self.handlers:
+        if call.name not in self._handlers:
             call.answer(b"-ERR unknown call\r\n")
         elif call.name in AT_ONCE:
             self._handle(call)
@@ -48,7 +48,7 @@ class CallServer:
     def begin_delayed(self, *, has_started: bool, now: float) -> None:
         """Run the commands that have waited for `request-timeout` while this node starts, or all once it has started."""
         self._is_starting = not has_started
-        came_by = now - self._context.coordinator.request_timeout_s
+        came_by = now - self._coordinator.request_timeout_s
         while self._delayed and (has_started or self._delayed[0].came_at <= came_by):
             self._begin(self._delayed.popleft())
 
@@ -59,7 +59,7 @@ class CallServer:
             self._begin(call)
 
     def _begin(self, call: Call) -> None:
-        parking = self._context.coordinator.parking
+        parking = self._coordinator.parking
         if parking.is_full:
             call.answer(OverloadedError(DISK_OVERLOADED).reply())
         else:
@@ -67,11 +67,11 @@ class CallServer:
 
     def _handle(self, call: Call) -> None:
         try:
-            self.handlers[call.name](call)
+            self._handlers[call.name](call)
         except ClientError as error:
             call.answer(error.reply())
         except PeerProtocolError as error:
-            self._context.turn.events.append(("warning", f"malformed call {call.name} from {call.source[:8]}: {error}"))
+            self._coordinator.turn.events.append(("warning", f"malformed call {call.name} from {call.source[:8]}: {error}"))
             call.answer(b"-ERR malformed call\r\n")
         except Exception as error:
             call.answer(self._accounting.internal_error(error))

@@ -28,7 +28,7 @@ from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.scripts import Scripts
 from respkv.ids import NodeId
-from respkv.node import joining, turns
+from respkv.node import forwarding, joining, turns
 from respkv.node.accounting import Accounting
 from respkv.node.admission import Admission
 from respkv.node.call_server import CallServer
@@ -122,6 +122,7 @@ class Parts:
         self._out = turns.Departures()
         self._stopping: tuple[int, float] | None = None
         """(exit code, deadline) of a node that is stopping."""
+        self.statistics = NodeStatistics()
         self.parking = Parking(store)
         self._build_cluster(address, seeds=seeds, actor=actor, ring=ring, value=value, rng=rng)
         self.coordinator = Coordinator(me=me, actor=actor, store=store, clock=clock, turn=turn, hints=hints, parking=self.parking)
@@ -131,11 +132,13 @@ class Parts:
             internal_error=lambda error: self.accounting.internal_error(error),  # noqa: PLW0108
         )
         self.replica = Replica(store=store, turn=turn, hints=hints, parking=self.parking)
-        self._build_handoff(rng)
+        self.persistence = Persistence(coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics)
+        self.freeze_soon = self.persistence.freeze_soon
+        self._build_background(rng)
+        self._build_repair(rng)
         self._build_context(address=address, seeds=seeds, rng=rng, facts=facts if facts is not None else {})
         self._build_service()
         self._build_upkeep()
-        self._build_repair()
         self._connect()
         self.coordinator.succession.rng = random.Random(rng.random())
         self._apply_changes()
@@ -164,7 +167,8 @@ class Parts:
         self.choosing = Choosing(self.cluster, rng=random.Random(rng.random()))
         self.live = LiveNodes(membership=self.membership, cluster=self.cluster, hints=self.hints)
 
-    def _build_handoff(self, rng: random.Random) -> None:
+    def _build_background(self, rng: random.Random) -> None:
+        """Build what all background work uses."""
         statistics = self.coordinator.statistics
         self.background = Background(
             turn=self._turn,
@@ -174,6 +178,26 @@ class Parts:
             foreground=Foreground(statistics.read_latencies, statistics.write_latencies),
             rng=rng,
         )
+        self.rows = RowReader(turn=self._turn, store=self.store)
+        self.flush = Flush(operations=self.operations, hints=self.hints, rows=self.rows)
+        self.local = LocalNode(
+            me=self.me,
+            turn=self._turn,
+            store=self.store,
+            parking=self.parking,
+            hints=self.hints,
+            coordinator=self.coordinator,
+            replica=self.replica,
+            operations=self.operations,
+            cluster=self.cluster,
+            membership=self.membership,
+            live=self.live,
+            rows=self.rows,
+            background=self.background,
+        )
+
+    def _build_repair(self, rng: random.Random) -> None:
+        """Build what makes replicas equal, deletes tombstones, and moves partitions between nodes."""
         self.handoff = Handoff(
             me=self.me,
             turn=self._turn,
@@ -184,6 +208,26 @@ class Parts:
             pause_s=self.background.pause_s,
             align=partial(self._align, is_urgent=False),
         )
+        self.topology = Topology(
+            cluster=self.cluster,
+            handoff=self.handoff,
+            hints=self.hints,
+            live=self.live,
+            membership=self.membership,
+            operations=self.operations,
+            replica=self.replica,
+        )
+        local, topology = self.local, self.topology
+        self.anti_entropy = AntiEntropy(local, returns=topology.returns, is_flushing=self.flush.is_under_way, rng=rng)
+        self.alignment_calls = AlignmentCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside)
+        self.reaping = Reaping(local)
+        self.rebuild = Rebuild(
+            local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=partial(self._stop, turns.START_AGAIN)
+        )
+        self.moving = Moving(local, self.anti_entropy)
+        self.leftovers = Leftovers(local, freeze_soon=self.freeze_soon)
+        self.ring_changes = RingChanges(local, self.choosing)
+        self.downtime = Downtime(local, rebuild=self.rebuild, save_file=self._save)
 
     def _build_context(self, *, address: MemberAddress, seeds: list[MemberAddress], rng: random.Random, facts: dict[str, Any]) -> None:
         self.joining = Joining(
@@ -204,7 +248,6 @@ class Parts:
         self.messages = Messages(self.subscriptions, turn=self._turn)
         self.notifications = Notifications(self.messages)
         self.tracking = Tracking(self.subscriptions, clients=self.clients, settings=self.settings, turn=self._turn)
-        self.statistics = NodeStatistics()
         self.context = Context(
             me=self.me,
             settings=self.settings,
@@ -238,28 +281,18 @@ class Parts:
             leave_cluster=self.joining.leave,
             found_cluster=self.joining.found_alone,
             why_outside=lambda: self.joining.problem,
-            mark_node=lambda node: self.downtime.mark(node),  # noqa: PLW0108 - it is built later
+            mark_node=self.downtime.mark,
             repair_figures=lambda: self.anti_entropy.info() | self.background.info() | self.reaping.figures(),
         )
 
     def _build_service(self) -> None:
         context = self.context
-        self.topology = Topology(
-            cluster=self.cluster,
-            handoff=self.handoff,
-            hints=self.hints,
-            live=self.live,
-            membership=self.membership,
-            operations=self.operations,
-            replica=self.replica,
-        )
-        self.clock_watch = ClockWatch(coordinator=self.coordinator, membership=self.membership, settings=self.settings)
         self.accounting = Accounting(context)
         self.schedule = Schedule(self.coordinator, self.clients, context.pause)
         self.forwarding = Forwarding(self.operations, self.live)
         self.dispatcher = Dispatcher(context, accounting=self.accounting, schedule=self.schedule, forwarding=self.forwarding)
         self.admission = Admission(self.dispatcher)
-        self.call_server = CallServer(context, self.accounting, self.forwarding)
+        self.call_server = CallServer(self.operations, self.accounting, statistics=self.statistics, handlers=self._calls())
         self.peers = Peers(
             cluster=self.cluster,
             handoff=self.handoff,
@@ -271,13 +304,11 @@ class Parts:
             late_calls=self.call_server.late_calls,
         )
         self.framing = Framing(self._turn)
-        self.persistence = Persistence(coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics)
-        self.freeze_soon = self.persistence.freeze_soon
-        self.pressure = Pressure(coordinator=self.coordinator, replica=self.replica, settings=self.settings, freeze_soon=self.freeze_soon)
 
     def _build_upkeep(self) -> None:
-        """Build the background work that only concerns this node, and what all background work uses."""
-        self.rows = RowReader(turn=self._turn, store=self.store)
+        """Build the background work that only concerns this node."""
+        self.clock_watch = ClockWatch(coordinator=self.coordinator, membership=self.membership, settings=self.settings)
+        self.pressure = Pressure(coordinator=self.coordinator, replica=self.replica, settings=self.settings, freeze_soon=self.freeze_soon)
         self.expiry = Expiry(
             coordinator=self.coordinator,
             membership=self.membership,
@@ -286,7 +317,6 @@ class Parts:
             statistics=self.statistics,
             rows=self.rows,
         )
-        self.flush = Flush(operations=self.operations, hints=self.hints, rows=self.rows)
         self.pulse = Pulse(
             coordinator=self.coordinator,
             facts=self.context.facts,
@@ -297,35 +327,6 @@ class Parts:
             slow_events=self.context.slow_events,
             background=self.background,
         )
-        self.local = LocalNode(
-            me=self.me,
-            turn=self._turn,
-            store=self.store,
-            parking=self.parking,
-            hints=self.hints,
-            coordinator=self.coordinator,
-            replica=self.replica,
-            operations=self.operations,
-            cluster=self.cluster,
-            membership=self.membership,
-            live=self.live,
-            rows=self.rows,
-            background=self.background,
-        )
-
-    def _build_repair(self) -> None:
-        """Build what makes replicas equal, deletes tombstones, and moves partitions between nodes."""
-        local, topology = self.local, self.topology
-        self.anti_entropy = AntiEntropy(local, returns=topology.returns, is_flushing=self.flush.is_under_way, rng=self.context.rng)
-        self.alignment_calls = AlignmentCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside)
-        self.reaping = Reaping(local)
-        self.rebuild = Rebuild(
-            local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=partial(self._stop, turns.START_AGAIN)
-        )
-        self.moving = Moving(local, self.anti_entropy)
-        self.leftovers = Leftovers(local, freeze_soon=self.freeze_soon)
-        self.ring_changes = RingChanges(local, self.choosing)
-        self.downtime = Downtime(local, rebuild=self.rebuild, save_file=self._save)
 
     def _connect(self) -> None:
         """Let parts call those that were built after them."""
@@ -354,7 +355,7 @@ class Parts:
         self.cluster.start_again = partial(self._stop, turns.START_AGAIN)
         self.coordinator.deadlines.on_late = lambda peer: self.membership.late_answer(peer, self._turn.now)
         self.coordinator.writes.on_long_hinted = self.handoff.expect
-        self.call_server.handlers |= self._calls()
+        self.coordinator.accounts.on_ended = self.accounting.plain_ended
         self.machines: tuple[Machine, ...] = (
             self.topology.survey,
             self.flush,
@@ -380,12 +381,13 @@ class Parts:
         """When to look at them next. Before that, turns only handle what arrives."""
 
     def _calls(self) -> dict[str, Callable[[Call], None]]:
-        """Return the handlers of calls that other nodes make for their background work and for KEYS, SCAN and EXEC."""
+        """Return the handlers of the calls that nodes make of each other."""
         local, anti_entropy = self.local, self.anti_entropy
         exchange_calls = ExchangeCalls(
             local, is_busy_for=anti_entropy.is_busy_for, on_complete=anti_entropy.completed_with, figures=anti_entropy.figures
         )
         return {
+            forwarding.CALL: self.forwarding.serve,
             "value": self.cluster.serve_value,
             SUBSCRIPTIONS_CALL: self.subscriptions.serve,
             hint_survey.CALL: self.topology.survey.answer,
