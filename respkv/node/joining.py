@@ -66,7 +66,7 @@ def _decode_answer(answer: bytes) -> Application | None:
 
 
 def saved_addresses(content: bytes) -> list[MemberAddress]:
-    """Read the small file of addresses. Those from CLUSTER MEET and older releases have no ids."""
+    """Read the small file of addresses. Those from CLUSTER MEET have no ids."""
     lines = [line.split(",") for line in content.decode().split()]
     return [MemberAddress(host=host, port=int(port), cluster_port=int(other), node="".join(node)) for host, port, other, *node in lines]
 
@@ -149,7 +149,7 @@ class Joining:
         is_alone = self._cluster.members_count == 1
         if not self._cluster.is_founded or is_alone or not knows_all or not self._live.has_majority():
             found += self.seeds
-        return [address for address in found if (address.host, address.cluster_port) != (self._me.host, self._me.cluster_port)]
+        return [address for address in found if address.place != self._me.place]
 
     def guests(self) -> dict[NodeId, MemberAddress]:
         """Return where the nodes are that have asked to join. One may die before gossip brings its address."""
@@ -198,7 +198,7 @@ class Joining:
                 self._operations.start(self._ask(nodes))
             elif not self._cluster.is_founded:
                 self._found_if_empty({})
-        # Who was added by another node must not be added again after it has left.
+        # Forget applicants that another node has added, or they would be added again after they have left.
         self._applicants = {node: each for node, each in self._applicants.items() if node not in self._cluster.ring.places}
         if self._applicants and not self._is_adding and now >= self._add_at():
             self._is_adding = True
@@ -244,10 +244,12 @@ class Joining:
 
     # --- Founding.
 
+    def _has_heard_of_cluster(self) -> bool:
+        return self._cluster.turn.now - self._heard_of_cluster_at < GUEST_S
+
     def _may_found(self) -> bool:
         """Return whether this node would found a cluster if nobody has one."""
-        has_heard = self._cluster.turn.now - self._heard_of_cluster_at < GUEST_S
-        return bool(self._listed) and not self._cluster.is_founded and not has_heard and not self._has_keys()
+        return bool(self._listed) and not self._cluster.is_founded and not self._has_heard_of_cluster() and not self._has_keys()
 
     def _found_if_empty(self, answers: Mapping[NodeId, Application | bytes | None]) -> None:
         """Found a cluster if all nodes of `cluster-nodes` are empty, or note why not."""
@@ -283,7 +285,7 @@ class Joining:
         """Begin a cluster with this node. Empty nodes that know its address join it. Raises ClientError if it has one."""
         if self._cluster.is_founded:
             raise ClientError("this node belongs to a cluster already")
-        if self._cluster.turn.now - self._heard_of_cluster_at < GUEST_S:
+        if self._has_heard_of_cluster():
             raise ClientError("there is a cluster, which this node is about to join")
         self._found([Member(self._me.node, self._me.zone)])
 
@@ -353,6 +355,7 @@ class Joining:
         if wanted.is_member and call.source not in cluster.ring.places:
             _, since = self._applicants.get(call.source, (None, now))
             self._applicants[call.source] = (Member(call.source, wanted.zone), since)
+        # Send the ring whatever epoch the caller has: -1 is older than all.
         cluster.on_other_epoch(call.source, -1)
         call.answer(OK)
 
