@@ -330,8 +330,7 @@ def test_the_trees_are_rebuilt_under_full_load(monkeypatch: pytest.MonkeyPatch) 
 
     monkeypatch.setattr(anti_entropy.AntiEntropy, "tick", write_all_and_tick)
     node.store.trees.spoil(range(16))
-    scene.run(10.0)
-    assert node.anti_entropy.info()["tree_partitions_unread"] == 0
+    scene.wait_until(lambda: node.anti_entropy.info()["tree_partitions_unread"] == 0, within_s=10.0, step_s=0.01)
 
 
 def test_nodes_under_full_load_do_not_keep_each_other_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
