@@ -208,7 +208,9 @@ class AntiEntropy:
         """Return why this node cannot be compared with another one now, or an empty string. Usually both `must_store` what they lack."""
         if self._local.replica.rebuilding:
             return f"{self._local.me[:8]} lacks data and is being rebuilt"
-        if peer not in self._pairs or peer not in self._local.live.usable():
+        if peer not in self._pairs:
+            return "the ring has changed, and they share no partitions any more"
+        if peer not in self._local.live.usable():
             return f"{peer[:8]} cannot be reached"
         if self._local.live.lacks_data(peer):
             return f"{peer[:8]} lacks data and is being rebuilt"

@@ -42,7 +42,8 @@ START_S = 1.2
 ROUTES_S = 1.2
 """How long it takes until the routes of every node follow what it has heard."""
 DRAIN_S = 25.0
-REST_S = 120.0
+REST_S = 300.0
+"""At the lowest `handoff-rate-max`, delivering the hints of a burst of writes can take three minutes."""
 READ_S = 1.0
 EXCHANGES_INTERVALS = 3
 EXCHANGES_S = 15.0

@@ -129,6 +129,8 @@ class World:
                 return f"n{process.index} does not believe its wall clock yet"
             if reason := self._why_ring_changes(node):
                 return f"n{process.index} {reason}"
+            if node.cluster.ring.is_due:
+                return f"n{process.index} expects partitions to move"
         return next(filter(None, (self._unfinished(process, node) for process, node in self.nodes())), "")
 
     def _unfinished(self, process: Process, node: Node) -> str:

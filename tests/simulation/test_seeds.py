@@ -30,6 +30,7 @@ FOUND = {
     9100713: "The simulator deleted the disk of the only voter, and nobody ran `respkv recover`.",
     9100820: "A node was added to the ring ten seconds after it had asked to join and died.",
     9300055: "The check did not allow for RESPKV REBUILD to wait until a slow disk has saved the mark.",
+    26000336: "A repair began just before a node left, and called it unreachable. The checks did not wait for the change.",
     50666: "An expiry that was set on an earlier version hid the later version from those who compared: they never became equal.",
 }
 """Seeds that failed once, and why: what it was has a test of its own beside the code."""
