@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 
 from respkv.cluster.choosing import ANSWER_S_MAX
 from respkv.cluster.state import FLUSH_LEAD_MS, SAVE_S
+from respkv.coordinator.losses import SLOW_S
 from respkv.simulation.copies import held_record, value_seen
 from respkv.simulation.history import ADDING, BEGINNING, END, NEVER, History, Outcome, Read, Register, Request, Write
 from respkv.simulation.world import World
@@ -39,14 +40,17 @@ class Order:
         """Whether every node must have seen a FLUSHALL when it was answered. A node that was away learns of it on its return."""
         self.flush_slack_s = self.skew_s + FLUSH_LEAD_MS / 1000 + SAME_MOMENT_S
         self.slack_s = 0.0 if scenario.writes_overlap else self.skew_s + SAME_MOMENT_S
+        self.slow_s = world.settings.speculative_retry / 1000 or SLOW_S
 
     def is_before(self, first: Write, second: Write) -> bool:
         """Return whether `first` was done before `second` began, with more time between them than clocks can be apart.
 
-        If clocks are apart and `second` takes long, it may have met `first` on its way, so its duration counts as well.
+        If clocks are apart, `second` may have met `first` on its way, so its duration counts as well. If it was slow, only clocks decide
+        (see `coordinator.losses`).
         """
         slack_s = self.flush_slack_s if first.is_flush or second.is_flush else self.slack_s
-        if first.done + max(slack_s, min(second.done - second.invoked, self.skew_s)) < second.invoked:
+        took_s = second.done - second.invoked
+        if first.done + max(slack_s, min(took_s, self.skew_s) if took_s < self.slow_s else self.skew_s) < second.invoked:
             return True
         return first.is_certain and not slack_s and follows(second.request, first.request)
 
