@@ -108,14 +108,13 @@ class Peers:
                 # It may have values whose tombstones were deleted everywhere after it had been removed.
                 turn.post(peer, frames.REFUSED, sequence, b"this node was removed from the ring")
                 continue
-            if epoch != present and kind in _NEEDS_EPOCH:
-                if epoch < present:
-                    turn.post(peer, frames.OUTDATED, sequence, b"")
-                    continue
-                if kind == frames.STAND_IN:
-                    # The owners may be new nodes, which this one does not know yet.
-                    turn.post(peer, frames.REFUSED, sequence, b"an older ring")
-                    continue
+            if epoch < present and kind in _NEEDS_EPOCH:
+                turn.post(peer, frames.OUTDATED, sequence, b"")
+                continue
+            if kind == frames.STAND_IN and epoch > self._coordinator.table.ring.epoch:
+                # The owners may be new nodes. Even if their ring has just arrived, the routes only follow at the end of the turn.
+                turn.post(peer, frames.REFUSED, sequence, b"an older ring")
+                continue
             handler = handlers.get(kind)
             if handler is None:
                 raise PeerProtocolError(f"unknown section {kind}")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from respkv.placement.ring import BOTH, Ring
+from respkv.node import turns
+from respkv.placement.ring import BOTH, Member, Ring
+from respkv.transport import frames
 from tests.commands.harness import World
 
 
@@ -30,6 +32,17 @@ def test_a_newer_epoch_is_adopted_and_an_older_one_ignored() -> None:
     assert all(node.cluster.ring == newer for node in world.nodes)
     world.nodes[0].cluster.on_ring(world.nodes[2].me, 0, older.encoded)
     assert world.nodes[0].cluster.ring == newer
+
+
+def test_a_node_is_asked_to_stand_in_for_a_new_member_in_the_turn_in_which_it_hears_of_it() -> None:
+    """It took the request for malformed, and closed the link. In other tests, its routes had followed the ring by then."""
+    world = World(3)
+    sender, node = world.nodes[:2]
+    ring = node.cluster.ring.with_members([*node.cluster.ring.members, Member("f" * 40)])
+    header = frames.pack_header(sender.clock.last, ring.epoch, sender.cluster.value_mark)
+    sections = [(frames.RING, ring.encoded), (frames.STAND_IN, frames.pack_owners(("f" * 40,)) + b"\x90")]
+    arrivals = [(turns.PEER_FRAME, sender.me, header + frames.pack_section(kind, 1, body)) for kind, body in sections]
+    assert node.turn(world.now, world.wall_ms, arrivals).peer_closes == []
 
 
 def test_replicas_refuse_writes_by_an_older_ring() -> None:

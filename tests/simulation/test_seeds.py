@@ -31,6 +31,8 @@ FOUND = {
     9100820: "A node was added to the ring ten seconds after it had asked to join and died.",
     9300055: "The check did not allow for RESPKV REBUILD to wait until a slow disk has saved the mark.",
     26000336: "A repair began just before a node left, and called it unreachable. The checks did not wait for the change.",
+    26002001: "With clocks half an hour apart, a slow SET lost to an earlier one. The check demanded more than is promised.",
+    26002063: "A new node was asked to stand in right after its first ring, before its routes had the members. It closed the link.",
     50666: "An expiry that was set on an earlier version hid the later version from those who compared: they never became equal.",
 }
 """Seeds that failed once, and why: what it was has a test of its own beside the code."""
