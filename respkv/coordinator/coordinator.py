@@ -124,7 +124,7 @@ class Coordinator:
 
     def is_ready(self, key: bytes) -> bool:
         """Return whether a request for a key need not wait for the disk: the record is in memory, or this node does not hold it."""
-        if self.store.resident and not self.parking.keys:
+        if self.parking.is_unneeded():
             return True
         partition = key_slot(key) >> self.store.shift
         route = self.table.routes[partition]

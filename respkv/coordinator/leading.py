@@ -209,7 +209,7 @@ class Leading:
         Commands that only read do not wait for the writes of others, and nobody waits for the disk or a script of others.
         """
         jobs, route = lane.waiting, self._routes[lane.partition]
-        is_alone = lane.is_alone or not self._store.resident or len(self._parking.keys) > 0
+        is_alone = lane.is_alone or not self._parking.is_unneeded()
         lane.is_alone = is_write = has_quorum = False
         for job in jobs:
             is_write = is_write or job.is_write

@@ -135,7 +135,7 @@ class Operation:
     def _to_load(self, keys: Sequence[bytes]) -> Sequence[bytes]:
         """Return the keys that have to be in memory first: none, or all. A key must not leave while the others are loaded."""
         coordinator = self._runner.coordinator
-        if coordinator.store.resident and not coordinator.parking.keys:
+        if coordinator.parking.is_unneeded():
             return ()
         return () if all(map(coordinator.is_ready, keys)) else keys
 

@@ -90,7 +90,7 @@ class Replica:
         pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
         if self.writes_disabled:
             self._refuse(peer, sequence, self.writes_disabled)
-        elif self._store.resident and not self._parking.keys:
+        elif self._parking.is_unneeded():
             self._merge(peer, sequence, pairs, body)
         elif self._parking.has_room_for(pairs[::2]):
             self._parking.when_loaded(pairs[::2], lambda: self._merge(peer, sequence, pairs, body), len(body))
@@ -234,7 +234,7 @@ class Replica:
             self._refuse(peer, sequence, "rebuilding: keys that are missing here may exist")
         elif not stand_in and not all(self.holds[partition] for partition in partitions):
             self._refuse(peer, sequence, NOT_HELD)
-        elif self._store.resident and not self._parking.keys:
+        elif self._parking.is_unneeded():
             self._answer(peer, sequence, partitions, keys, identities=identities)
         elif self._parking.has_room_for(keys):
             self._parking.when_loaded(keys, lambda: self._answer(peer, sequence, partitions, keys, identities=identities))

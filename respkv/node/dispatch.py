@@ -76,7 +76,7 @@ class Dispatcher:
         if result is None or isinstance(result, bytes):
             return result
         if isinstance(result, Write):
-            if self.coordinator.store.resident and not self.coordinator.parking.keys:
+            if self.coordinator.parking.is_unneeded():
                 return self._write(command, request, result, session)
             result = _writing(result)
         return self._run(command, request, result, session)

@@ -134,7 +134,7 @@ class Session(Client):
         out, pending, busy, table = self.out, self.pending, self.busy, TABLE
         may_be_plain = dispatcher.runs_plain and not schedule.is_starting
         long_bytes_max = schedule.long_bytes_max()
-        in_memory = coordinator.store.resident and not coordinator.parking.keys
+        in_memory = coordinator.parking.is_unneeded()
         policy = coordinator.succession.policy
         last_wins = not policy.is_used
         may_be_quick = may_be_plain and in_memory and last_wins

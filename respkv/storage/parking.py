@@ -51,6 +51,10 @@ class Parking:
         """Whether new requests that have to wait are refused."""
         return self.keys_waiting >= KEYS_MAX or self.bytes_waiting >= BYTES_MAX
 
+    def is_unneeded(self) -> bool:
+        """Whether every request can run at once, because all keys are in memory and nothing waits."""
+        return self._store.resident and not self.keys
+
     def has_room_for(self, keys: Sequence[bytes]) -> bool:
         """Whether to accept a request on these keys, because there is room or it need not wait."""
         return not self.is_full or (not self._store.cold(keys) and self.keys.keys().isdisjoint(keys))
