@@ -44,14 +44,17 @@ def configured_quorums(settings: Settings, *, members: int | None = None) -> Quo
     return Quorums(n, *(resolve_quorum(word, n) for word in words))
 
 
-def joint_quorums(parts: Sequence[Quorums], *, n: int) -> Quorums:
-    """Return the quorums among `n` nodes that contain a quorum of each of some replica sets. The `n` nodes are those of all sets."""
+def joint_quorums(parts: Sequence[Quorums], *, n: int, answering: int) -> Quorums:
+    """Return the quorums among `n` nodes that contain a quorum of each of some replica sets. The `n` nodes are those of all sets.
+
+    If fewer are `answering`, the nodes of one set stand in for the absent ones of another. Like all stand-ins they count for R and W only.
+    """
     if len(parts) == 1:
         return parts[0]
     return Quorums(
         n,
-        r=max([_among(n, needed=part.r, replicas=part.n) for part in parts]),
-        w=max([_among(n, needed=part.w, replicas=part.n) for part in parts]),
+        r=max([_among(answering, needed=part.r, replicas=part.n) for part in parts]),
+        w=max([_among(answering, needed=part.w, replicas=part.n) for part in parts]),
         pr=max([_among(n, needed=part.pr, replicas=part.n) for part in parts]),
         pw=max([_among(n, needed=part.pw, replicas=part.n) for part in parts]),
     )
@@ -59,4 +62,4 @@ def joint_quorums(parts: Sequence[Quorums], *, n: int) -> Quorums:
 
 def _among(n: int, *, needed: int, replicas: int) -> int:
     """Return how many of `n` nodes are sure to include `needed` of some `replicas`: all other nodes may answer first."""
-    return n - replicas + needed if needed else 0
+    return max(n - replicas, 0) + needed if needed else 0

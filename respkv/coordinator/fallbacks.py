@@ -81,7 +81,7 @@ class Fallbacks:
     @staticmethod
     def _owners_behind(batch: WriteBatch, node: NodeId) -> list[NodeId]:
         """Return for which owners a node was asked to take a batch: itself if it is a primary, and those for which it stands in."""
-        owners = [node] if node in batch.route.primary_set else []
+        owners = [node] if node in batch.route.stored_set else []
         for peer, stood_for in batch.route.stand_ins:
             if peer == node:
                 owners += stood_for
@@ -112,7 +112,7 @@ class Fallbacks:
         A copy without a hint does not count and is not kept: it would never be handed back.
         """
         kept = [self._keep(batch, owner, batch.items) for owner in batch.route.local_owners]
-        if all(kept) or self._me in batch.route.primary_set:
+        if all(kept) or self._me in batch.route.stored_set:
             return True
         stranded = [key for key in dict.fromkeys(batch.items[::2]) if not self._hints.is_held(key)]
         for key in stranded:
@@ -123,7 +123,7 @@ class Fallbacks:
 
     def kept_here(self, route: Route, pairs: list[bytes]) -> list[bytes]:
         """Return which of these records this node has kept: all as a primary, those with a hint as a fallback."""
-        if self._me in route.primary_set:
+        if self._me in route.stored_set:
             return pairs
         items = iter(pairs)
         return [word for pair in zip(items, items, strict=True) if self._hints.is_held(pair[0]) for word in pair]
@@ -152,7 +152,7 @@ class Fallbacks:
         because it would count twice.
         """
         route, table = batch.route, self.table
-        taken = route.primary_set | {peer for peer, _ in route.stand_ins} | ({self._me} if route.local_write else set())
+        taken = route.stored_set | {peer for peer, _ in route.stand_ins} | ({self._me} if route.local_write else set())
         asked = [(node, keys) for stand_in in batch.diverted.values() for node, keys in stand_in.keys.items()]
         shares: dict[NodeId, list[bytes]] = {}
         items = iter(pairs)

@@ -53,7 +53,7 @@ class Route:
     """Where the requests for some partitions go. `Reads` and `Writes` keep their open batches here."""
 
     __slots__ = (
-        "_replaced_count",
+        "_answering_count",
         "_sizes",
         "consulted",
         "counting",
@@ -66,13 +66,13 @@ class Route:
         "primaries_up",
         "primary_set",
         "quorum",
-        "quorum_set",
         "read_batches",
         "read_peers",
         "reading",
         "spare",
         "spread_count",
         "stand_ins",
+        "stored_set",
         "turn_peer",
         "write_batches",
         "write_peers",
@@ -83,17 +83,17 @@ class Route:
     def __init__(self, placement: Placement, *, view: View, fallbacks: list[NodeId], quorums: Callable[[int], Quorums]) -> None:
         """Draw a route. `fallbacks` are the nodes that can stand in for primaries, in the order of the preference list."""
         me, primaries = view.me, placement.stored
-        self.primary_set = frozenset(primaries)
+        self.stored_set = frozenset(primaries)
         """The nodes that writes are sent to."""
-        self.quorum_set = core = frozenset(placement.counting)
-        """Those of them that count for quorums. New replicas do not count before they have copied the data."""
+        self.primary_set = core = frozenset(placement.counting)
+        """Those of them that count for quorums. New replicas that still copy the data can only stand in."""
         self._sizes = placement.sizes
         self.spare = len(core) - min(self._sizes, default=0)
         """While partitions move: how many more nodes count than before, or than afterwards."""
         up = [node for node in primaries if node in view.usable]
         whole = [node for node in up if node not in view.rebuilding]
         owners_of: dict[NodeId, tuple[NodeId, ...]] = {}
-        free = list(fallbacks) if view.sloppy else []
+        free = [*fallbacks, *(node for node in whole if node not in core)] if view.sloppy else []
         for owner in primaries:
             if owner in up or owner in view.forgotten:
                 continue
@@ -104,13 +104,13 @@ class Route:
                 # It still counts as one node.
                 keeper = me if me in keepers else keepers[0]
                 owners_of[keeper] = (*owners_of.get(keeper, ()), owner)
-        standing_in = [node for node, owners in owners_of.items() if node not in self.primary_set and not core.isdisjoint(owners)]
+        outside = [node for node in owners_of if view.sloppy and node not in core and node not in view.rebuilding]
+        standing_in = [node for node in outside if not core.isdisjoint(owners_of[node])]
         counting = [node for node in whole if node in core]
         self.counting = frozenset((*counting, *standing_in))
         """Nodes whose acknowledgements count."""
-        self._replaced_count = len(core) - max([len(self.counting), *self._sizes]) if view.sloppy else 0
-        """While partitions move and no fallback is left: for how many absent nodes of one replica set those of the other stand in."""
-        self.quorum = self._joint([quorums(size) for size in self._sizes])
+        self._answering_count = len(self.counting) if view.sloppy else len(core)
+        self.quorum = joint_quorums([quorums(size) for size in self._sizes], n=len(core), answering=self._answering_count)
         self.write_up = len(self.counting)
         self.primaries_up = len(counting)
         self.local_write = me in up or me in owners_of
@@ -126,24 +126,24 @@ class Route:
         forgotten = sum(node in view.forgotten for node in core)
         self._draw_reads(view, counting=counting, standing_in=standing_in, last=free[:forgotten])
 
-    def _joint(self, parts: list[Quorums]) -> Quorums:
-        """Return the quorums that contain one of each replica set. Stand-ins count for R and W only."""
-        joint = joint_quorums(parts, n=len(self.quorum_set))
-        return joint._replace(r=joint.r - self._replaced_count, w=joint.w - self._replaced_count)
-
     def quorum_for(self, wanted: Quorums | None) -> Quorums:
         if wanted is None:
             return self.quorum
-        return self._joint([wanted._replace(n=size).cut() for size in self._sizes]) if self.spare else wanted
+        if not self.spare:
+            return wanted
+        return joint_quorums([wanted._replace(n=size).cut() for size in self._sizes], n=self.quorum.n, answering=self._answering_count)
 
     def quorum_after(self, former: Route, quorum: Quorums) -> Quorums:
         """Return what corresponds to a quorum of the route that these partitions had before."""
         if quorum == former.quorum:
             return self.quorum
         more = self.spare - former.spare
-        more_of_all = more - self._replaced_count + former._replaced_count
+        more_of_all = self._answering_spare() - former._answering_spare()
         _, r, w, pr, pw = quorum
         return Quorums(self.quorum.n, r + more_of_all, w + more_of_all, pr and pr + more, pw and pw + more).cut()
+
+    def _answering_spare(self) -> int:
+        return max(self._answering_count - min(self._sizes, default=0), 0)
 
     def has_quorum(self, *, of_primaries: bool = False) -> bool:
         """Return whether reads and writes at the cluster's quorum can succeed now; with `of_primaries`, even without fallbacks."""

@@ -42,7 +42,7 @@ class WriteTally:
 
     def acknowledge_for(self, owner: NodeId) -> bool:
         """Count the fallbacks that together have everything that an unreachable owner should have."""
-        if owner in self.route.quorum_set:
+        if owner in self.route.primary_set:
             self.acks += 1
         return self.is_reached()
 
