@@ -11,6 +11,7 @@ from respkv.commands.reports import Change
 from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH, COPY
+from respkv.repair.copying import sources_needed
 from respkv.repair.moving import progress_of
 
 
@@ -53,6 +54,13 @@ ESTIMATE_S_MIN = 5
 """How long a node has to copy before it can be said how long the rest will take."""
 
 
+def _missing_sources(context: Context) -> set[NodeId]:
+    """Return the replicas that are away and needed for comparing, because the others may lack acknowledged writes."""
+    ring, live, needed = context.cluster.ring, context.live.usable(), sources_needed(context.coordinator.quorum)
+    groups = {ring.nodes(present) - context.live.lost for present, _ in ring.transfers}
+    return {node for group in groups if len(group & live) < needed for node in group - live}
+
+
 def change_progress(context: Context) -> Change | None:
     """Return how far a change of the ring has come, or None if no partitions move."""
     ring, published = context.cluster.ring, context.membership.application_value
@@ -72,6 +80,8 @@ def change_progress(context: Context) -> Change | None:
             waits_for.append(node[:8])
             elapsed_s = context.turn.wall_ms // 1000 - int(published(node, MOVES_SINCE) or 0)
             left_s = max(left_s, elapsed_s * (100 - percent) / percent if percent and elapsed_s >= ESTIMATE_S_MIN else math.inf)
+    if ring.stage != COPY and (missing := _missing_sources(context)):
+        waits_for = [node[:8] for node in missing]
     return Change(
         stage=STAGES[ring.stage],
         partitions=len(ring.moves),

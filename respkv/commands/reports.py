@@ -22,7 +22,7 @@ class Change(msgspec.Struct, frozen=True):
     left_s: int | None
     """How long copying will still take, or None if that is not known."""
     waits_for: list[str]
-    """The names of the nodes that make copies and are not done with this stage."""
+    """The names of the nodes that are not done with this stage, or of the absent ones without which it cannot end."""
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):

@@ -142,11 +142,30 @@ def test_clients_go_on_while_two_dead_nodes_of_five_leave() -> None:
     scene.run(3.0)
     assert scene.ask(0, f"RESPKV LEAVE {scene.process(3).me} {scene.process(4).me}") == [b"OK"]
     scene.wait_until(lambda: scene.node(0).cluster.ring.stage == BOTH, step_s=0.01)
+    scene.run(2.0)
+    waits_for = json.loads(cast("bytes", scene.ask(0, "RESPKV STATUS")[0]))["cluster"]["change"]["waits_for"]
+    assert waits_for == sorted(scene.process(index).me[:8] for index in (3, 4))
     count = 0
     while scene.node(0).cluster.ring.stage:
         count += 1
         assert scene.ask(count % 3, *(f"GET {key}" for key in KEYS), *(f"INCR n{key}" for key in KEYS)) == [b"v"] * 60 + [count] * 60
         scene.run(10.0)
+
+
+@pytest.mark.parametrize("stage", [COPY, BOTH])
+def test_clients_go_on_if_two_of_five_nodes_die_while_all_become_replicas(stage: int) -> None:
+    """New replicas neither counted nor stood in. Seeds allow any request to be refused while nodes are away."""
+    scene = Scene(nodes=5)
+    fill(scene)
+    assert scene.ask(0, *(f"SADD {{{key}}} a" for key in KEYS)) == [1] * 60
+    assert scene.ask(0, "CONFIG SET replication-factor 5") == [b"OK"]
+    scene.wait_until(lambda: scene.node(0).cluster.ring.stage == stage, step_s=0.001)
+    for index in (3, 4):
+        scene.process(index).kill()
+    for count in range(2, 8):
+        scene.run(3.0)
+        replies = scene.ask(count % 3, *(f"GET {key}" for key in KEYS), *(f"SADD {{{key}}} {count}" for key in KEYS))
+        assert replies + scene.ask(2, *(f"SCARD {{{key}}}" for key in KEYS)) == [b"v"] * 60 + [1] * 60 + [count] * 60
 
 
 def test_a_whole_zone_can_die() -> None:
