@@ -15,11 +15,13 @@ from respkv.datatypes.entry_ids import NO_ID, format_id
 from respkv.datatypes.groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.parts import Stream
 from respkv.errors import ClientError, SyntaxProblemError, as_text
-from respkv.resp.numbers import parse_at_least, parse_integer
+from respkv.resp.numbers import INTEGER_MAX, parse_at_least, parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer, null_array
 
 LOOKED_AT: Final = 10
 """XAUTOCLAIM looks at up to this many pending entries for each one that it may return."""
+COUNT_MAX: Final = INTEGER_MAX // 16
+"""The highest COUNT of XAUTOCLAIM, as in Redis."""
 
 container("XGROUP", group="stream", since="5.0.0")
 
@@ -252,6 +254,8 @@ def xautoclaim(keys: Keyspace, words: list[bytes]) -> bytes:
     for name, arguments in options_in(words[6:], {b"COUNT": 1, b"JUSTID": 0}):
         if name == b"COUNT":
             count = parse_at_least(1, arguments[0], "COUNT must be > 0")
+            if count > COUNT_MAX:
+                raise ClientError("COUNT must be > 0")
         else:
             wants_ids = True
     find_group(keys, words[1], words[2])

@@ -168,3 +168,10 @@ def test_xinfo_tells_what_redis_7_2_does() -> None:
             [b"name", b"d", b"seen-time", then + 5, b"active-time", -1, b"pel-count", 0, b"pending", []],
         ],
     ]
+
+
+@pytest.mark.stock("redis-server")
+def test_a_huge_count_of_xautoclaim_is_refused(stock: Path) -> None:
+    """It caused an internal error. The counts of the other tests are small, or no 64-bit numbers."""
+    claims = [f"XAUTOCLAIM x g c 0 0 COUNT {count}" for count in (2**59, 2**63 - 1)]
+    compare(stock, [line.encode().split() for line in ("XGROUP CREATE x g 0 MKSTREAM", *claims)], resp=2, unordered=frozenset())
