@@ -229,7 +229,8 @@ def nodes_of(url: str) -> list[RedisNode]:
     if "db" not in options and databases.keys() - {0}:
         held = ", ".join(f"{number} ({text.partition(',')[0].partition('=')[2]} keys)" for number, text in databases.items())
         text = (
-            f"{address} has several databases: {held}. respkv has only one, so name the one to copy: redis://{address}/0. "
+            f"{address} has keys in these databases: {held}. respkv has only one, so name the one to copy: "
+            f"redis://{address}/{min(databases)}. "
             "Copy others with --prefix, such as db1:, if their keys may have the same names."
         )
         raise SystemExit(refuse(text))

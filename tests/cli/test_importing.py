@@ -79,7 +79,7 @@ def test_databases_are_copied_one_at_a_time(servers: list[Any], target: Any, cap
     with pytest.raises(SystemExit) as refused:
         run_import(address_of(target), f"redis://{source}", match=None, prefix="")
     assert refused.value.code == 1
-    assert "several databases: 0 (1 keys), 3 (3 keys)" in capsys.readouterr().err
+    assert "these databases: 0 (1 keys), 3 (3 keys)" in capsys.readouterr().err
     assert run_import(address_of(target), f"redis://{source}/0", match=None, prefix="") == 0
     assert run_import(address_of(target), f"redis://{source}/3", match="[ab]", prefix="three:") == 0
     assert target.mget("a", "three:a", "three:b", "three:c") == [b"1", b"2", b"3", None]
