@@ -135,5 +135,5 @@ class Lane:
         """The last write that needed other nodes."""
 
     def is_idle(self) -> bool:
-        """Return whether a new command has nothing to wait for."""
-        return not self.waiting and self.group is None and (self.last is None or not self.last.open)
+        """Return whether a new command has nothing to wait for. While commands wait, the lane is ready or has a group."""
+        return not self.is_ready and self.group is None and (self.last is None or not self.last.open)

@@ -24,7 +24,7 @@ from respkv.storage.log_format import LOG_HINTS, LOG_WRITES
 from respkv.storage.parking import Parking
 from respkv.storage.store import Store
 from respkv.transport import border, frames
-from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES
+from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES, bytes_in
 from respkv.transport.turn import Turn
 from respkv.versions.clock import highest_credible
 from respkv.versions.records import are_well_formed, identity, newest_stamp_of
@@ -249,7 +249,7 @@ class Replica:
                     records[index] = frames.SAME
                 elif not self._store.elements.is_divided(key):
                     records[index] = self._store.get_whole(key)
-        size = sum(map(len, records))
+        size = bytes_in(records)
         if size <= LONG_BYTES or self._may_answer(peer, sequence, records, size):
             self._turn.post(peer, frames.RECORDS, sequence, _encode(records))
 

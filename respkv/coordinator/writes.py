@@ -31,7 +31,7 @@ from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.parking import Parking
 from respkv.storage.store import Store
 from respkv.transport import frames
-from respkv.transport.bounds import LONG_BYTES, SECTION_BYTES_MAX
+from respkv.transport.bounds import LONG_BYTES, SECTION_BYTES_MAX, bytes_in
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 from respkv.versions.records import stamped
@@ -163,7 +163,7 @@ class Writes:
 
     def add(self, pairs: list[bytes], shared: Route | None) -> None:
         """Send what commands have changed whose replies need nobody else. The store has it already. All have the `shared` route, if any."""
-        if shared is not None and (size := sum(map(len, pairs))) <= SECTION_BYTES_MAX:
+        if shared is not None and (size := bytes_in(pairs)) <= SECTION_BYTES_MAX:
             self._add(shared, None, pairs, size)
             return
         for place in range(0, len(pairs), 2):
@@ -176,7 +176,7 @@ class Writes:
         The batch has its quorum only once those in `after` have theirs: the commands have seen those changes, too.
         """
         route = self.routes[key_slot(pairs[0]) >> self._shift]
-        batch = self._add(route, quorum, pairs, sum(map(len, pairs)))
+        batch = self._add(route, quorum, pairs, bytes_in(pairs))
         if not batch.instant:
             batch.operations.append(operation)
             for other in after:

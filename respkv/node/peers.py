@@ -24,7 +24,7 @@ from respkv.pubsub.messages import Messages
 from respkv.pubsub.tracking import Tracking
 from respkv.repair.handoff import Handoff
 from respkv.transport import border, frames
-from respkv.transport.bounds import SECTION_BYTES_MAX
+from respkv.transport.bounds import SECTION_BYTES_MAX, bytes_in
 from respkv.transport.turn import Turn
 from respkv.versions.clock import highest_credible, milliseconds
 
@@ -175,8 +175,8 @@ class Framing:
                 continue
             if peer not in turn.urgent:
                 unanswered[peer] = turn.now
-            if sum(map(len, sections)) <= SECTION_BYTES_MAX:
-                out.frames.append((peer, header + b"".join(sections)))
+            if bytes_in(sections) <= SECTION_BYTES_MAX:
+                out.frames.append((peer, b"".join([header, *sections])))
             else:
                 out.frames += [(peer, header + part) for part in self._parts(peer, sections)]
         turn.framed(held=held)

@@ -18,6 +18,14 @@ LONG_BYTES_PER_S: Final = 16 << 20
 """The lowest throughput of a healthy link. Transfers get this much time before they count as slow."""
 
 
+def bytes_in(parts: list[bytes]) -> int:
+    """Return the sum of the lengths. Compiled, this loop creates no objects, unlike `sum(map(len, parts))`."""
+    size = 0
+    for part in parts:
+        size += len(part)
+    return size
+
+
 def transfer_s(size: int) -> float:
     """Return the additional time that a transfer of this size may take."""
     return size / LONG_BYTES_PER_S if size > LONG_BYTES else 0.0
