@@ -76,6 +76,9 @@ def check_registers(world: World) -> Iterator[str]:
         if scenario.reads_are_monotonic:
             yield from check_monotonic(key, register, late_s=patience_s(world))
         lasting = [write for write in register.writes if write.is_certain and not may_be_lost(world, write.request)]
+        if scenario.keeps_all_siblings and not scenario.reads_overlap:
+            # A deletion only removes the siblings that it has read.
+            lasting = [write for write in lasting if write.value is not None or write.is_flush]
         for read in [*(register.reads if scenario.reads_overlap else ()), final]:
             yield from check_read(key, register, read, order, lasting=lasting)
 
