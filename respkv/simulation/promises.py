@@ -26,7 +26,7 @@ UNSYNCED_S = 2.5
 STARTING_S = 5.0
 WAITS_FOR_THE_DISK = {b"CONFIG", b"FLUSHALL", b"FLUSHDB", b"REBUILD"}
 """Commands and subcommands that are answered after a file was saved, or two files if a quorum changes."""
-CHANGES_THE_RING = {b"LEAVE", b"REBALANCE"}
+CHANGES_THE_RING = {b"LEAVE", b"REBALANCE", b"CANCEL"}
 """What follows RESPKV in commands that are answered after two votes. Nodes wait longer for those, because voters save them first."""
 
 
