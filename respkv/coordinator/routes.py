@@ -31,6 +31,8 @@ class View:
     """Nodes that have not received all of their hints yet. They are read last."""
     suspects: frozenset[NodeId] = frozenset()
     """Nodes that are suspected to be away. Commands that they would lead wait."""
+    refusing: frozenset[NodeId] = frozenset()
+    """Nodes that store no writes, because their disks are full or stalled. They lead a key only if no other replica can."""
     forgotten: frozenset[NodeId] = frozenset()
     """Nodes that have been away for longer than `max-hint-window`. They get no hints any more."""
     hint_holders: Mapping[NodeId, frozenset[NodeId]] = field(default_factory=dict)
@@ -43,6 +45,7 @@ class View:
             self.usable ^ former.usable,
             self.rebuilding ^ former.rebuilding,
             self.stale ^ former.stale,
+            self.refusing ^ former.refusing,
             self.forgotten ^ former.forgotten,
             self.hint_holders,
             former.hint_holders,
@@ -203,7 +206,8 @@ class Drawn:
         usable = [node for node in placement.counting if node in view.usable]
         counting = [node for node in usable if node not in view.rebuilding]
         further = [node for node in preference if node in view.usable]
-        self.leader = (counting or usable or further or [view.me])[0]
+        storing = [node for node in counting if node not in view.refusing]
+        self.leader = (storing or counting or usable or further or [view.me])[0]
         self.holds = view.me in stored
         self.place = stored.index(view.me) if self.holds else 0
 

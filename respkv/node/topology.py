@@ -162,6 +162,7 @@ class Topology:
             forgotten=self._forgotten(usable) | (marked_nodes(self._cluster.value) - usable),
             hint_holders=self.survey.holders,
             suspects=suspects,
+            refusing=frozenset(node for node in usable if membership.application_value(node, published.REFUSES)),
             stale=suspects.union(self._live.hints_outstanding()),
             sloppy=effective_sloppy(self._cluster.value),
         )

@@ -30,6 +30,20 @@ def test_commands_that_wait_for_their_leader_are_not_looked_at_one_by_one() -> N
     assert waiting.replies == list(range(1, 1001))
 
 
+def test_another_replica_leads_while_the_disk_of_the_leader_is_full() -> None:
+    """It refused all commands on its keys but SET. Other tests of full disks only write plain strings, or to the keys of other leaders."""
+    scene = Scene()
+    key = scene.key_of(primary=0)
+    assert scene.ask(1, f"INCR {key}") == [1]
+    for free_bytes, leader, counts in ((1000, 1, [2, 3, 4]), (1 << 40, 0, [5, 6, 7])):
+        scene.process(0).press(free_bytes=free_bytes)
+        scene.run(3.0)
+        assert {node.coordinator.leader_of(key.encode()) for _, node in scene.world.nodes()} == {
+            scene.world.primaries(key.encode())[leader].me
+        }
+        assert [scene.ask(index, f"INCR {key}")[0] for index in range(3)] == counts
+
+
 @pytest.mark.parametrize("hangs", [False, True])
 def test_the_next_leader_serves_waiting_clients_in_order(*, hangs: bool) -> None:
     """It served them as their nodes repeated the waits. In earlier tests, the elements came long after the takeover."""
