@@ -145,16 +145,17 @@ def _play(world: World) -> list[str]:
 
 def _wait_for_exchanges(world: World) -> str:
     """Wait until every pair of replicas has compared its hash trees. Return who has not done so in time."""
-    since = {process.me: process.clock.read(world.schedule.now) for process in world.processes}
-    return _wait(world, lambda: _unmet(world, since), EXCHANGES_INTERVALS * world.settings.anti_entropy_interval + EXCHANGES_S)
+    # Earlier comparisons may have later times, because clocks were set back.
+    before = {process.me: dict(node.anti_entropy.completed_at_ms) for process, node in world.nodes()}
+    return _wait(world, lambda: _unmet(world, before), EXCHANGES_INTERVALS * world.settings.anti_entropy_interval + EXCHANGES_S)
 
 
-def _unmet(world: World, since: dict[NodeId, int]) -> str:
+def _unmet(world: World, before: dict[NodeId, dict[NodeId, int]]) -> str:
     lists = [world.primaries_of(partition) for partition in range(world.scenario.ring_size)]
     for process, node in world.nodes():
         met = node.anti_entropy.completed_at_ms
         others = {other.me for primaries in lists if process in primaries for other in primaries if other is not process}
-        missing = [f"n{world.index_of[other]}" for other in sorted(others) if met.get(other, 0) <= since[process.me]]
+        missing = [f"n{world.index_of[other]}" for other in sorted(others) if met.get(other) == before.get(process.me, {}).get(other)]
         if missing:
             return f"n{process.index} has not compared its trees with {', '.join(missing)}"
     return ""

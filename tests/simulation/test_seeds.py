@@ -35,6 +35,7 @@ FOUND = {
     26002063: "A new node was asked to stand in right after its first ring, before its routes had the members. It closed the link.",
     26003218: "A DEL missed a sibling that only absent nodes had. That is documented, but the check took it for a lost write.",
     26007294: "The check did not allow for RESPKV CANCEL to wait for votes, as other changes of the ring do.",
+    28101188: "After clocks were set back, the checks took old comparisons of hash trees for new ones, and began too early.",
     50666: "An expiry that was set on an earlier version hid the later version from those who compared: they never became equal.",
 }
 """Seeds that failed once, and why: what it was has a test of its own beside the code."""
