@@ -235,14 +235,15 @@ async def _shells(reactor: Reactor, facts: dict[str, Any]) -> None:
     source = host if is_loopback(host) else ""
     async with trio.open_nursery() as nursery:
         await nursery.start(reactor.disk.run)
-        nursery.start_soon(_watch_signals, reactor.sockets)
+        await nursery.start(_watch_signals, reactor.sockets)
         nursery.start_soon(partial(keep_links, reactor.peers, source_host=source))
         nursery.start_soon(keep_house, reactor, facts)
         await reactor.run()
         nursery.cancel_scope.cancel()
 
 
-async def _watch_signals(sockets: Sockets) -> None:
+async def _watch_signals(sockets: Sockets, task_status: trio.TaskStatus[None]) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as received:
+        task_status.started()
         async for number in received:
             sockets.post((turns.SIGNALLED, signal.Signals(number).name.removeprefix("SIG")))
