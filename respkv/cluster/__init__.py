@@ -12,5 +12,4 @@
 `messages`   the format of gossip messages, and their limits
 `members`    what is known about each member: address, incarnation, heartbeat and published values
 `clocks`     how far this node's clock is from the median of its peers
-`options`    settings of gossip and failure detection
 """

@@ -18,15 +18,17 @@ import math
 from collections import deque
 
 from respkv.cluster.members import MemberState
-from respkv.cluster.options import MembershipOptions
+from respkv.config.settings import Settings
 
+FANOUT_COUNT = 3
+"""Peers per round of gossip. A change reaches n nodes after about log(n) / log(2 * fanout + 1) rounds."""
 WINDOW_LEN = 64
 PHI_MAX = 300.0
 """Beyond this, the probability is too small for a float. No threshold can be set as high."""
 PHI_SUSPECT = 1.0
 """A peer is SUSPECT at this level, after about 1 s of silence. Other replicas are then asked first."""
 PHI_CONFIRMED_RATIO = 0.75
-"""This part of `phi_down` is enough if at least one other node suspects the peer as well."""
+"""This part of `phi-threshold` is enough if at least one other node suspects the peer as well."""
 BEAT_MIN_S = 0.2
 """A beat is the gossip interval, but at least this: a process that waits for a processor can be silent for longer than a short interval."""
 # In beats:
@@ -41,6 +43,8 @@ REFUSED_CONFIRMED, REFUSED_ALONE = 0.5, 2.5
 it arrives."""
 LATE_SILENCE = 1.5
 """A late answer makes a peer SUSPECT if nothing else was heard from it for this long."""
+REVIVAL_S = 1.0
+"""How much later than its death a peer's heartbeat must be to revive it. Earlier ones may just have been under way."""
 SLACK_MAX_S = 3.0
 """After this node did not run for a while, all deadlines are extended by that time, up to this maximum (the local health of Lifeguard)."""
 SLACK_HALF_LIFE_S = 5.0
@@ -50,7 +54,7 @@ NEVER = -math.inf
 class Health:
     """What this node knows about one peer. All times are of this node's monotonic clock."""
 
-    __slots__ = ("down_heartbeat", "heard_at", "intervals_s", "late_at", "link_open", "news_at", "refused_at", "sampled_at", "troubled")
+    __slots__ = ("down_heartbeat", "heard_at", "intervals_s", "late_at", "link_open", "news_at", "refused_at", "sampled_at")
 
     def __init__(self, *, now: float) -> None:
         self.heard_at = now  # the last frame from the peer
@@ -59,7 +63,6 @@ class Health:
         self.late_at = NEVER  # the first late answer since the last frame
         self.refused_at = NEVER  # the first refused connection since the link closed
         self.link_open = False
-        self.troubled = True  # not UP, so the next frame changes the state
         self.down_heartbeat = 0  # the last one before the peer went DOWN; only clearly later ones revive it
         self.intervals_s: deque[float] = deque(maxlen=WINDOW_LEN)  # between signs of life
 
@@ -81,17 +84,20 @@ Verdict = tuple[MemberState, str]
 class Detector:
     """Judges peers, with longer deadlines after this node was slow itself."""
 
-    def __init__(self, options: MembershipOptions, *, direct_interval_s: float) -> None:
-        """`direct_interval_s` is the longest time between two messages from this node to the same peer."""
+    def __init__(self, settings: Settings) -> None:
         self._slack_s = 0.0
         self._slack_at = 0.0
-        self.set_options(options, direct_interval_s=direct_interval_s)
+        self.apply_settings(settings, peers_count=0)
 
-    def set_options(self, options: MembershipOptions, *, direct_interval_s: float) -> None:
-        interval_s = self._interval_s = options.gossip_interval_s
+    def apply_settings(self, settings: Settings, *, peers_count: int) -> None:
+        interval_s = self._interval_s = settings.gossip_interval / 1000
         beat_s = self._beat_s = max(interval_s, BEAT_MIN_S)
-        self._phi_down = options.phi_down
+        self._phi_down = float(settings.phi_threshold)
+        rounds = 1 if settings.membership_protocol == "broadcast" else math.ceil(max(peers_count, 1) / FANOUT_COUNT)
+        # The longest time between two messages from this node to the same peer.
+        direct_interval_s = rounds * interval_s
         self.probe_after_s = direct_interval_s + 2 * interval_s
+        """After this much silence, a peer is sent a message out of turn."""
         self._mute_after_s = direct_interval_s + 2 * DEVIATION_MIN * beat_s
         self._redial_after_s = max(SILENCE_MIN * beat_s, direct_interval_s + 4 * DEVIATION_MIN * beat_s)
 
@@ -151,6 +157,10 @@ class Detector:
     def is_mute(self, health: Health, *, now: float) -> bool:
         """Return whether an open link has been silent for so long that it should be dialled again."""
         return health.link_open and now - health.heard_at - self.slack_s(now) >= self._redial_after_s
+
+    def is_revived(self, health: Health, *, heartbeat: int) -> bool:
+        """Return whether a heartbeat that another node has passed on shows that a peer has lived after it went DOWN."""
+        return heartbeat - health.down_heartbeat > REVIVAL_S / self._interval_s
 
     def judge(self, health: Health, *, state: MemberState, now: float, confirmations: int) -> Verdict:
         """Return the state that the evidence supports, for a peer that is not DOWN. Only a sign of life ends that state."""

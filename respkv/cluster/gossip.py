@@ -15,6 +15,7 @@ import random
 from collections.abc import Mapping, Sequence
 
 from respkv.cluster.clocks import PEERS_MIN, PeerClocks
+from respkv.cluster.detector import FANOUT_COUNT, Detector
 from respkv.cluster.liveness import Liveness, Peer
 from respkv.cluster.members import (
     APPLICATION_KEY_LEN_MAX,
@@ -27,9 +28,9 @@ from respkv.cluster.members import (
     Traffic,
 )
 from respkv.cluster.messages import Deltas, Digest, Message, Reply, decode, encode
-from respkv.cluster.options import FANOUT_COUNT, MembershipOptions
 from respkv.cluster.reconcile import News, Reconciler
 from respkv.config.founders import MemberAddress
+from respkv.config.settings import Settings
 from respkv.ids import NodeId
 
 PROBES_MAX = 3
@@ -41,25 +42,19 @@ WAKING_S = 1.0
 class Membership:
     """The members, their states, and the messages that keep them up to date."""
 
-    def __init__(
-        self,
-        me: MemberAddress,
-        *,
-        generation: int,
-        seeds: Sequence[MemberAddress],
-        options: MembershipOptions,
-        rng: random.Random,
-        now: float,
-    ) -> None:
-        """`seeds` are the members whose addresses are known. `generation` is the wall clock in milliseconds."""
-        self._options = options
+    def __init__(self, me: MemberAddress, *, generation: int, settings: Settings, rng: random.Random, now: float) -> None:
+        """Begin without other members: `use_members` names them. `generation` is the wall clock in milliseconds."""
+        self._settings = settings
         self._rng = rng
-        self._members = {address.node: Member(address) for address in (*seeds, me)}
-        own = self._me = self._members[me.node]
+        own = self._me = Member(me)
         own.begin(generation=generation, heartbeat=1)
         own.state = MemberState.UP
-        self._reconciler = Reconciler(self._members, own)
-        liveness = self._liveness = Liveness(me.node, options, [member for member in self._members.values() if member is not own], now=now)
+        self._members = {me.node: own}
+        self.links: set[NodeId] = set()
+        """The nodes to which this one has an open link, whether they are members or not."""
+        self._reconciler = Reconciler(own)
+        self._detector = Detector(settings)
+        liveness = self._liveness = Liveness(me.node, self._detector)
         self._peers: Mapping[NodeId, Peer] = liveness.peers
         self._clocks = PeerClocks()
         self._wall_offset_ms = generation - now * 1000.0
@@ -76,7 +71,7 @@ class Membership:
 
     @property
     def _traffic(self) -> Traffic:
-        return self.statistics.broadcast if self._options.protocol == "broadcast" else self.statistics.gossip
+        return self.statistics.broadcast if self._settings.membership_protocol == "broadcast" else self.statistics.gossip
 
     @property
     def next_due(self) -> float:
@@ -94,7 +89,7 @@ class Membership:
                 self._liveness.check(now, sample=False)
             targets = [self._peers[node] for node in self._greetings]
         else:
-            self._gossip_due = now + self._options.gossip_interval_s
+            self._gossip_due = now + self._settings.gossip_interval / 1000
             self._me.heartbeat += 1
             self._liveness.check(now, sample=True)
             targets = self._targets(now)
@@ -110,6 +105,7 @@ class Membership:
             self._is_waking = True
 
     def link_opened(self, node: NodeId, now: float) -> None:
+        self.links.add(node)
         if node in self._peers:
             self._greetings[node] = None
             self._greeted_at = now
@@ -120,6 +116,7 @@ class Membership:
 
         `refused` means that its port refused the connection (ECONNREFUSED). A timeout is silence, not a refusal.
         """
+        self.links.discard(node)
         if node in self._peers:
             self._greetings.pop(node, None)
             self._liveness.link_closed(node, now, refused=refused)
@@ -176,14 +173,14 @@ class Membership:
         me.set(key, value, version=me.heartbeat)
         me.state_version = me.heartbeat
 
-    def set_options(self, options: MembershipOptions, now: float) -> None:
-        self._options = options
-        self._liveness.set_options(options)
-        self._gossip_due = min(self._gossip_due, now + options.gossip_interval_s)
+    def apply_settings(self, settings: Settings, now: float) -> None:
+        self._settings = settings
+        self._detector.apply_settings(settings, peers_count=len(self._peers))
+        self._gossip_due = min(self._gossip_due, now + settings.gossip_interval / 1000)
 
     def _targets(self, now: float) -> list[Peer]:
         linked = [peer for peer in self._peers.values() if peer.link_open]
-        if self._is_waking or self._options.protocol == "broadcast":
+        if self._is_waking or self._settings.membership_protocol == "broadcast":
             self._is_waking = False
             return linked
         chosen = {node: self._peers[node] for node in self._greetings}
@@ -196,7 +193,7 @@ class Membership:
             peer = self._rotation.pop()
             if peer.link_open:
                 chosen[peer.member.node] = peer
-        silent_since = now - self._liveness.probe_after_s()
+        silent_since = now - self._detector.probe_after_s
         silent = [
             peer for peer in linked if (peer.heard_at <= silent_since or peer.late_at > peer.heard_at) and peer.member.node not in chosen
         ]
@@ -240,27 +237,24 @@ class Membership:
         member = self._members.get(node)
         return None if member is None else member.application.get(key)
 
-    def use_members(
-        self, zones: Mapping[NodeId, str], now: float, *, known: Mapping[NodeId, MemberAddress] | None = None
-    ) -> tuple[list[MemberAddress], list[NodeId]]:
-        """Follow a change of the ring. Returns the members that have left, and those that have come.
-
-        Gossip brings the addresses that are not `known`.
-        """
-        left, come = sorted(self._members.keys() - zones.keys() - {self._me.node}), sorted(zones.keys() - self._members.keys())
-        former = [self._members[node].address for node in left]
-        for node in left:
-            self._reconciler.remove(self._members.pop(node))
-            self._liveness.remove(node)
-            self._clocks.forget(node)
-            self._greetings.pop(node, None)
-        for node in come:
+    def use_members(self, zones: Mapping[NodeId, str], now: float, *, known: Sequence[MemberAddress] = ()) -> list[MemberAddress]:
+        """Follow a change of the ring, and return the members that have left. Gossip brings the addresses that are not `known`."""
+        left = [self._members.pop(node) for node in list(self._peers) if node not in zones]
+        for member in left:
+            self._liveness.remove(member.node)
+            self._clocks.forget(member.node)
+            self._greetings.pop(member.node, None)
+        addresses = {address.node: address for address in known}
+        for node in [node for node in zones if node not in self._members]:
             nowhere = MemberAddress(node=node, host="", port=0, cluster_port=0, zone=zones[node])
-            member = self._members[node] = Member((known or {}).get(node, nowhere))
-            self._reconciler.add(member)
+            member = self._members[node] = Member(addresses.get(node, nowhere))
             self._liveness.add(member, now=now)
+            if node in self.links:
+                self.link_opened(node, now)
+        self._reconciler.use_members(self._members.values())
+        self._detector.apply_settings(self._settings, peers_count=len(self._peers))
         self._rotation.clear()
-        return former, come
+        return [member.address for member in left]
 
     def addresses(self) -> list[MemberAddress]:
         return [member.address for member in self._members.values() if member is not self._me and member.address.host]

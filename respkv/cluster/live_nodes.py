@@ -17,12 +17,12 @@ class LiveNodes:
     """Combines open links with what membership and the cluster's value say about each node."""
 
     def __init__(self, *, membership: Membership, cluster: ClusterState, hints: HintBook) -> None:
-        """Start without open links. `hints` are those of this node."""
+        """`hints` are those of this node."""
         self._membership = membership
         self._cluster = cluster
         self._hints = hints
-        self.links: set[NodeId] = set()
-        """Peers to which this node has an open link. Only `node.topology` changes it."""
+        self.links = membership.links
+        """Peers to which this node has an open link."""
         self.lost: frozenset[NodeId] = frozenset()
         """Members that were told to leave and have been away since. Nobody waits for their data. If they return, `repair.leftovers`
         hands it over. Only `repair.downtime` changes this."""

@@ -1,6 +1,6 @@
 """The state of each peer.
 
-Rule 1: `heard` runs once per frame. It stays at one lookup and one assignment.
+Rule 1: `heard` runs once per frame. It stays at one lookup, one assignment and one comparison.
 Rule 2: a peer stays until it leaves the ring. The first sign of life ends DOWN.
 Rule 3: a node suspects a peer only on its own evidence. Other nodes can only speed up or refute the suspicion.
 """
@@ -8,12 +8,11 @@ Rule 3: a node suspects a peer only on its own evidence. Other nodes can only sp
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 
 from respkv.cluster.detector import NEVER, Detector, Health
 from respkv.cluster.members import Member, MembershipStatistics, MemberState
 from respkv.cluster.messages import ENTRIES_MAX, Accusation
-from respkv.cluster.options import FANOUT_COUNT, MembershipOptions
 from respkv.ids import NodeId
 
 Change = tuple[NodeId, MemberState, MemberState, str]
@@ -22,10 +21,6 @@ Change = tuple[NodeId, MemberState, MemberState, str]
 CHECK_INTERVAL_S = 0.1
 """How often suspects are judged, whatever the gossip interval is."""
 ACCUSATION_AGE_MAX_S = 2.0
-REVIVAL_S = 1.0
-"""How much later than its death a peer's heartbeat must be to revive it. Earlier ones may just have been under way."""
-
-
 _REACHABLE = (MemberState.UP, MemberState.SUSPECT)
 
 
@@ -47,12 +42,11 @@ class Peer(Health):
 class Liveness:
     """Decides which peers are up."""
 
-    def __init__(self, me: NodeId, options: MembershipOptions, peers: Iterable[Member], *, now: float) -> None:
+    def __init__(self, me: NodeId, detector: Detector) -> None:
         self._me = me
-        self._options = options
-        self.peers = {member.node: Peer(member, now=now) for member in peers}
+        self._detector = detector
+        self.peers: dict[NodeId, Peer] = {}
         """Only this class changes them."""
-        self._detector = Detector(options, direct_interval_s=self._direct_interval_s())
         self._checked_at = NEVER
         self._changes: list[Change] = []
         self._suspects_len = 0
@@ -60,30 +54,22 @@ class Liveness:
 
     def add(self, member: Member, *, now: float) -> None:
         self.peers[member.node] = Peer(member, now=now)
-        self.set_options(self._options)
 
     def remove(self, node: NodeId) -> None:
         self._suspects_len -= self.peers.pop(node).member.state is MemberState.SUSPECT
-        self.set_options(self._options)
-
-    def set_options(self, options: MembershipOptions) -> None:
-        self._options = options
-        self._detector.set_options(options, direct_interval_s=self._direct_interval_s())
-
-    def _direct_interval_s(self) -> float:
-        """Return the longest time between two messages from this node to the same peer."""
-        options = self._options
-        if options.protocol == "broadcast":
-            return options.gossip_interval_s
-        return options.gossip_interval_s * -(-max(1, len(self.peers)) // FANOUT_COUNT)
 
     def heard(self, node: NodeId, now: float) -> None:
         peer = self.peers.get(node)
         if peer is None:
             return
         peer.heard_at = now
-        if peer.troubled:
-            self._heard_from_troubled(peer)
+        state = peer.member.state
+        if state is MemberState.UP:
+            return
+        if peer.link_open:
+            self._move(peer, MemberState.UP, "heard")
+        elif state is not MemberState.SUSPECT:
+            self._move(peer, MemberState.SUSPECT, "heard, but there is no link to it")
 
     def link_opened(self, node: NodeId, now: float) -> None:
         peer = self.peers[node]
@@ -91,8 +77,8 @@ class Liveness:
         peer.refused_at = NEVER
         peer.heard_at = now
         # A peer that was never heard has no link to this node yet, so it cannot answer. It sends a greeting when it has one.
-        if peer.troubled and peer.member.state is not MemberState.UNKNOWN:
-            self._heard_from_troubled(peer)
+        if peer.member.state is not MemberState.UNKNOWN:
+            self.heard(node, now)
 
     def link_closed(self, node: NodeId, now: float, *, refused: bool) -> None:
         peer = self.peers[node]
@@ -117,7 +103,7 @@ class Liveness:
         """Record that another node knows a newer heartbeat of this member, so it was alive a moment ago."""
         peer = self.peers[member.node]
         peer.news_at = now
-        if member.state is MemberState.DOWN and member.heartbeat - peer.down_heartbeat > REVIVAL_S / self._options.gossip_interval_s:
+        if member.state is MemberState.DOWN and self._detector.is_revived(peer, heartbeat=member.heartbeat):
             self._move(peer, MemberState.SUSPECT, "others hear it")
 
     def restarted(self, member: Member) -> None:
@@ -151,19 +137,12 @@ class Liveness:
             if verdict is not state:
                 self._move(peer, verdict, reason)
 
-    def _heard_from_troubled(self, peer: Peer) -> None:
-        if peer.link_open:
-            self._move(peer, MemberState.UP, "heard")
-        elif peer.member.state is not MemberState.SUSPECT:
-            self._move(peer, MemberState.SUSPECT, "heard, but there is no link to it")
-
     def _move(self, peer: Peer, state: MemberState, reason: str) -> None:
         member = peer.member
         old = member.state
         self._changes.append((member.node, old, state, reason))
         self._suspects_len += (state is MemberState.SUSPECT) - (old is MemberState.SUSPECT)
         member.state = state
-        peer.troubled = state is not MemberState.UP
         if state is MemberState.DOWN:
             self.statistics.downs_total += 1
             peer.down_heartbeat = member.heartbeat
@@ -178,7 +157,7 @@ class Liveness:
         accused = [
             (peer.member.short_id, peer.member.generation)
             for peer in self.peers.values()
-            if peer.troubled
+            if peer.member.state is not MemberState.UP
             and peer.member.generation
             and (peer.member.state is MemberState.DOWN or self._detector.is_unheard(peer, now=now))
         ]
@@ -209,10 +188,6 @@ class Liveness:
         """Return the level of suspicion against a peer, 0 for this node and for strangers."""
         peer = self.peers.get(node)
         return 0.0 if peer is None else self._detector.suspicion(peer, now=now)
-
-    def probe_after_s(self) -> float:
-        """Return after how much silence a peer is sent a message out of turn."""
-        return self._detector.probe_after_s
 
     def mute_links(self, now: float) -> list[NodeId]:
         """Return open links that have been silent for so long that the caller should dial them again.

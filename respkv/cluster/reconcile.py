@@ -10,12 +10,11 @@ its values seldom do, and only new values are worth a delta.
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Sequence
 
-from respkv.cluster.members import Member
+from respkv.cluster.members import SHORT_ID_BYTES, Member
 from respkv.cluster.messages import DELTA_BYTES_SOFT_MAX, ENTRIES_MAX, GENERATION_MAX, HEARTBEAT_MAX, Delta, Entry, Request
 from respkv.config.founders import MemberAddress
-from respkv.ids import NodeId
 
 DELTA_BYTES = 96
 ITEM_BYTES = 24
@@ -38,20 +37,16 @@ class News:
 class Reconciler:
     """Compares messages of other nodes with the table of members."""
 
-    def __init__(self, members: Mapping[NodeId, Member], me: Member) -> None:
-        self._members = members
-        self._by_short_id = {member.short_id: member for member in members.values()}
+    def __init__(self, me: Member) -> None:
         self._me = me
+        self._by_short_id = {me.short_id: me}
 
-    def add(self, member: Member) -> None:
-        self._by_short_id[member.short_id] = member
-
-    def remove(self, member: Member) -> None:
-        self._by_short_id.pop(member.short_id, None)
+    def use_members(self, members: Iterable[Member]) -> None:
+        self._by_short_id = {member.short_id: member for member in members}
 
     def digest(self, rng: random.Random) -> list[Entry]:
         """Return how new the knowledge of each member is, in large clusters for this node and a random selection."""
-        members = list(self._members.values())
+        members = list(self._by_short_id.values())
         if len(members) > ENTRIES_MAX:
             others = [member for member in members if member is not self._me]
             members = [self._me, *rng.sample(others, ENTRIES_MAX - 1)]
@@ -89,8 +84,8 @@ class Reconciler:
     def absorb(self, deltas: Sequence[Delta], news: News) -> None:
         """Take what is newer in these deltas."""
         for delta in deltas:
-            member = self._members.get(delta.node.hex())
-            if member is None:
+            member = self._by_short_id.get(delta.node[:SHORT_ID_BYTES])
+            if member is None or member.node != delta.node.hex():
                 continue
             if member is self._me:
                 self._outbid(delta.generation, delta.heartbeat, delta.state_version)

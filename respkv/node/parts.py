@@ -12,7 +12,6 @@ from respkv.cluster import choosing, published
 from respkv.cluster.choosing import Choosing
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
-from respkv.cluster.options import membership_options
 from respkv.cluster.state import ClusterState
 from respkv.commands.acl import check_in_script, follow_users
 from respkv.commands.context import Context, NodeStatistics
@@ -124,7 +123,7 @@ class Parts:
         """(exit code, deadline) of a node that is stopping."""
         self.statistics = NodeStatistics()
         self.parking = Parking(store)
-        self._build_cluster(address, seeds=seeds, actor=actor, ring=ring, value=value, rng=rng)
+        self._build_cluster(address, actor=actor, ring=ring, value=value, rng=rng)
         self.coordinator = Coordinator(me=me, actor=actor, store=store, clock=clock, turn=turn, hints=hints, parking=self.parking)
         self.operations = Operations(
             self.coordinator,
@@ -143,16 +142,10 @@ class Parts:
         self.coordinator.succession.rng = random.Random(rng.random())
         self._apply_changes()
 
-    def _build_cluster(
-        self, address: MemberAddress, *, seeds: list[MemberAddress], actor: bytes, ring: Ring, value: ClusterValue, rng: random.Random
-    ) -> None:
+    def _build_cluster(self, address: MemberAddress, *, actor: bytes, ring: Ring, value: ClusterValue, rng: random.Random) -> None:
+        turn = self._turn
         self.membership = Membership(
-            address,
-            generation=self._turn.wall_ms,
-            seeds=[seed for seed in seeds if seed.node in ring.places],
-            options=membership_options(self.settings),
-            rng=random.Random(rng.random()),
-            now=self._turn.now,
+            address, generation=turn.wall_ms, settings=self.settings, rng=random.Random(rng.random()), now=turn.now
         )
         self.cluster = ClusterState(
             me=address.node,
@@ -435,12 +428,9 @@ class Parts:
         self.freeze_soon()
 
     def _follow_members(self) -> None:
-        now = self._turn.now
         zones = {member.node: member.zone for member in self.cluster.ring.members}
-        former, come = self.membership.use_members(zones, now, known=self.joining.guests())
-        self.joining.see_off(former)
-        for node in sorted(self.live.links.intersection(come)):
-            self.membership.link_opened(node, now)
+        known = [*self.joining.seeds, *self.joining.guests().values()]
+        self.joining.see_off(self.membership.use_members(zones, self._turn.now, known=known))
 
     def _apply_changes(self) -> None:
         settings, cluster, membership = self.settings, self.cluster, self.membership
@@ -452,7 +442,7 @@ class Parts:
         self.coordinator.leading.keyspace.observer = self.notifications if self.notifications.is_on else None
         self.hints.limit(settings.max_hints_size)
         self.store.bound(settings.maxmemory)
-        membership.set_options(membership_options(settings), self._turn.now)
+        membership.apply_settings(settings, self._turn.now)
         self._follow_members()
         membership.publish(published.RING_EPOCH, cluster.ring.epoch)
         membership.publish(published.TLS_PORT, settings.tls_port if settings.port else 0)

@@ -79,13 +79,11 @@ class Topology:
         self._is_redraw_due = True
 
     def link_opened(self, peer: NodeId) -> None:
-        self._live.links.add(peer)
         self._membership.link_opened(peer, self._turn.now)
         self._is_redraw_due = True
 
     def link_closed(self, peer: NodeId, *, refused: bool) -> None:
         was_open = peer in self._live.links
-        self._live.links.discard(peer)
         self._turn.drop(peer)
         self._membership.link_closed(peer, self._turn.now, refused=refused)
         if was_open:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import pytest
 
 from respkv.cluster.members import MemberState
-from respkv.cluster.options import MembershipOptions
-from tests.cluster.world import BROADCAST, GOSSIP, World
+from respkv.config.settings import Settings
+from tests.cluster.world import BROADCAST, GOSSIP, World, settings_with
 
-PROTOCOLS = pytest.mark.parametrize("options", [GOSSIP, BROADCAST], ids=["gossip", "broadcast"])
+PROTOCOLS = pytest.mark.parametrize("directives", [GOSSIP, BROADCAST], ids=["gossip", "broadcast"])
 
 
-def settled(count: int, *, seed: int = 0, loss: float = 0.0, options: MembershipOptions = GOSSIP) -> World:
-    world = World(count, seed=seed, options=options, loss=loss)
+def settled(count: int, *, seed: int = 0, loss: float = 0.0, directives: Settings = GOSSIP) -> World:
+    world = World(count, seed=seed, settings=directives, loss=loss)
     world.settle()
     return world
 
@@ -28,8 +28,8 @@ def times_of(world: World, state: MemberState, *, target: int, since: float) -> 
 
 @PROTOCOLS
 @pytest.mark.parametrize(("count", "loss"), [(2, 0.0), (3, 0.2), (10, 0.0), (10, 0.2)])
-def test_a_killed_node_is_down_within_a_second_and_a_paused_one_within_six(count: int, loss: float, options: MembershipOptions) -> None:
-    world = settled(count, seed=count, loss=loss, options=options)
+def test_a_killed_node_is_down_within_a_second_and_a_paused_one_within_six(count: int, loss: float, directives: Settings) -> None:
+    world = settled(count, seed=count, loss=loss, directives=directives)
     since = world.now
     world.kill(0)
     world.run(0.01)
@@ -69,8 +69,8 @@ def test_the_times_are_the_same_among_thirty_two_nodes() -> None:
 
 @PROTOCOLS
 @pytest.mark.parametrize(("count", "loss"), [(2, 0.2), (5, 0.0), (10, 0.2)])
-def test_a_node_that_pauses_for_two_seconds_stays_up(count: int, loss: float, options: MembershipOptions) -> None:
-    world = settled(count, seed=count, loss=loss, options=options)
+def test_a_node_that_pauses_for_two_seconds_stays_up(count: int, loss: float, directives: Settings) -> None:
+    world = settled(count, seed=count, loss=loss, directives=directives)
     world.stop(0, 2.0)
     world.run(6.0)
     assert world.moves(MemberState.DOWN) == []
@@ -79,8 +79,8 @@ def test_a_node_that_pauses_for_two_seconds_stays_up(count: int, loss: float, op
 
 @PROTOCOLS
 @pytest.mark.parametrize(("count", "seconds"), [(2, 0.7), (3, 5.0), (5, 300.0), (10, 20.0)])
-def test_a_node_that_was_paused_declares_nobody_down_when_it_continues(count: int, seconds: float, options: MembershipOptions) -> None:
-    world = settled(count, seed=count, options=options)
+def test_a_node_that_was_paused_declares_nobody_down_when_it_continues(count: int, seconds: float, directives: Settings) -> None:
+    world = settled(count, seed=count, directives=directives)
     paused = {0, 1} if count > 3 else {0}
     for index in paused:
         world.stop(index, seconds + index / 2)
@@ -90,8 +90,8 @@ def test_a_node_that_was_paused_declares_nobody_down_when_it_continues(count: in
 
 
 @PROTOCOLS
-def test_nobody_is_down_in_a_network_that_loses_messages(options: MembershipOptions) -> None:
-    world = World(5, seed=7, loss=0.2, options=options, delay_s=(0.0002, 0.1))
+def test_nobody_is_down_in_a_network_that_loses_messages(directives: Settings) -> None:
+    world = World(5, seed=7, loss=0.2, settings=directives, delay_s=(0.0002, 0.1))
     world.settle()
     world.run(100.0)
     assert world.moves(MemberState.DOWN) == []
@@ -131,7 +131,7 @@ def test_a_restarted_node_is_up_at_once_and_its_old_values_are_gone() -> None:
     assert world.run_until(world.everybody_up, within_s=2.0) < 0.5
     world.run(1.0)
     for observer in range(1, 4):
-        view = world.machine(observer).members(world.now)[0]
+        (view,) = [each for each in world.machine(observer).members(world.now) if each.address == world.addresses[0]]
         assert view.generation > old
         assert view.application == {}
 
@@ -149,7 +149,7 @@ def test_a_quick_restart_is_reported_as_a_change() -> None:
 @pytest.mark.parametrize("interval_s", [0.05, 0.5, 1.0])
 def test_deadlines_follow_from_the_gossip_interval(interval_s: float) -> None:
     beat_s = max(interval_s, 0.2)
-    world = settled(5, seed=1, options=MembershipOptions(gossip_interval_s=interval_s))
+    world = settled(5, seed=1, directives=settings_with(gossip_interval=str(round(interval_s * 1000))))
     since = world.now
     world.stop(0, 60.0)
     world.run(30.0)

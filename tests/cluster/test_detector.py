@@ -8,11 +8,11 @@ from hypothesis import strategies as st
 
 from respkv.cluster.detector import Detector, Health
 from respkv.cluster.members import MemberState
-from respkv.cluster.options import MembershipOptions
+from tests.cluster.world import settings_with
 
 
-def make(*, phi_down: float = 8.0) -> Detector:
-    return Detector(MembershipOptions(phi_down=phi_down), direct_interval_s=0.2)
+def make(*, phi_down: int = 8) -> Detector:
+    return Detector(settings_with(phi_threshold=str(phi_down)))
 
 
 def linked(*, interval_s: float = 0.2, beats: int = 50) -> Health:
@@ -51,8 +51,8 @@ def test_an_irregular_rhythm_does_not_hide_a_death() -> None:
     assert verdict(detector, health, now=5.8) is MemberState.DOWN
 
 
-@pytest.mark.parametrize(("phi_down", "latest"), [(5.0, 3.0), (8.0, 3.7), (12.0, 4.6), (16.0, 5.5), (100.0, 13.4)])
-def test_a_higher_threshold_waits_longer(phi_down: float, latest: float) -> None:
+@pytest.mark.parametrize(("phi_down", "latest"), [(5, 3.0), (8, 3.7), (12, 4.6), (16, 5.5), (100, 13.4)])
+def test_a_higher_threshold_waits_longer(phi_down: int, latest: float) -> None:
     detector, health = make(phi_down=phi_down), linked()
     assert verdict(detector, health, now=latest - 0.7) is MemberState.SUSPECT
     assert verdict(detector, health, now=latest) is MemberState.DOWN
@@ -62,7 +62,7 @@ def test_the_suspicion_of_another_node_speeds_up_the_verdict_within_limits() -> 
     detector, health = make(), linked()
     assert verdict(detector, health, now=3.2) is MemberState.SUSPECT
     assert verdict(detector, health, now=3.2, confirmations=1) is MemberState.DOWN
-    eager = make(phi_down=2.0)
+    eager = make(phi_down=2)
     assert verdict(eager, health, now=2.4, confirmations=3) is MemberState.SUSPECT
     assert verdict(eager, health, now=2.6, confirmations=3) is MemberState.DOWN
 

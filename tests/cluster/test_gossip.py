@@ -13,16 +13,16 @@ from hypothesis import strategies as st
 from respkv.cluster.gossip import Membership
 from respkv.cluster.members import MemberState
 from respkv.cluster.messages import ENTRIES_MAX, Delta, Deltas, Digest, Message, Reply, decode, encode
-from respkv.cluster.options import MembershipOptions
+from respkv.config.settings import Settings
 from respkv.errors import PeerProtocolError
-from tests.cluster.world import BROADCAST, EPOCH_MS, GOSSIP, World, address_of
+from tests.cluster.world import BROADCAST, EPOCH_MS, GOSSIP, World, address_of, introduce, settings_with
 
 ME, PEER, OTHER = (address_of(index).node for index in range(3))
 
 
-def make(*, count: int = 3, options: MembershipOptions = GOSSIP) -> Membership:
+def make(*, count: int = 3, directives: Settings = GOSSIP) -> Membership:
     seeds = [address_of(i) for i in range(count)]
-    return Membership(seeds[0], generation=EPOCH_MS, seeds=seeds, options=options, rng=random.Random(0), now=0.0)
+    return introduce(Membership(seeds[0], generation=EPOCH_MS, settings=directives, rng=random.Random(0), now=0.0), seeds)
 
 
 def reply_to(machine: Membership, message: Message, *, source: str) -> Reply:
@@ -38,15 +38,15 @@ def short(node: str) -> bytes:
 
 
 def test_both_protocols_spread_values_and_count_their_own_traffic() -> None:
-    for options in (GOSSIP, BROADCAST):
-        world = World(5, options=options)
+    for directives in (GOSSIP, BROADCAST):
+        world = World(5, settings=directives)
         world.settle()
         world.machine(0).publish("keys", 17)
         world.run(1.0)
         assert {p.machine.application_value(world.addresses[0].node, "keys") for p in world.processes} == {17}
-        assert [view.address.zone for view in world.machine(2).members(world.now)] == ["z0", "z1", "z2", "z0", "z1"]
+        assert {view.address for view in world.machine(2).members(world.now)} == set(world.addresses)
         counted = world.machine(1).statistics
-        used, unused = (counted.broadcast, counted.gossip) if options is BROADCAST else (counted.gossip, counted.broadcast)
+        used, unused = (counted.broadcast, counted.gossip) if directives is BROADCAST else (counted.gossip, counted.broadcast)
         assert 0 < used.bytes_sent_total < 64 * 1024  # in 7 seconds
         assert used.messages_received_total > 0
         assert unused.bytes_sent_total == unused.bytes_received_total == 0
@@ -56,7 +56,7 @@ def test_no_node_goes_down_while_the_protocol_changes() -> None:
     world = World(5, seed=4)
     world.settle()
     for process in world.processes[:2]:
-        process.machine.set_options(BROADCAST, world.now)
+        process.machine.apply_settings(BROADCAST, world.now)
     world.run(10.0)
     assert world.everybody_up()
     assert world.moves(MemberState.DOWN) == []
@@ -75,10 +75,10 @@ def test_a_node_that_restarts_with_its_clock_set_back_is_believed_at_once() -> N
     assert [world.machine(index).application_value(ME, "rebuilding") for index in range(3)] == [1, 1, 1]
 
 
-@pytest.mark.parametrize("options", [GOSSIP, BROADCAST], ids=["gossip", "broadcast"])
-def test_addresses_are_passed_on(options: MembershipOptions) -> None:
+@pytest.mark.parametrize("directives", [GOSSIP, BROADCAST], ids=["gossip", "broadcast"])
+def test_addresses_are_passed_on(directives: Settings) -> None:
     """Nodes that had joined through the same node never found each other with `broadcast`."""
-    world = World(3, options=options)
+    world = World(3, settings=directives)
     world.settle()
     world.cut({0}, {2})
     machine, zones = world.machine(2), {address.node: address.zone for address in world.addresses}
@@ -317,9 +317,9 @@ def test_the_interval_can_be_changed_at_run_time() -> None:
     machine = make()
     machine.tick(0.0, EPOCH_MS)
     assert machine.next_due == pytest.approx(0.2)
-    machine.set_options(MembershipOptions(gossip_interval_s=0.05), 0.0)
+    machine.apply_settings(settings_with(gossip_interval="50"), 0.0)
     assert machine.next_due == pytest.approx(0.05)
-    machine.set_options(MembershipOptions(gossip_interval_s=1.0), 0.05)
+    machine.apply_settings(settings_with(gossip_interval="1000"), 0.05)
     machine.tick(0.05, EPOCH_MS)
     assert machine.next_due == pytest.approx(1.05)
 

@@ -108,7 +108,7 @@ def spread(count: int) -> tuple[float, float]:
 
 def test_a_new_ring_reaches_all_nodes_of_a_large_cluster_within_a_few_rounds_of_gossip() -> None:
     small, large = spread(10), spread(100)
-    assert large[0] - small[0] <= 2 * GOSSIP.gossip_interval_s
+    assert large[0] - small[0] <= 2 * GOSSIP.gossip_interval / 1000
     assert large[1] < 2
 
 

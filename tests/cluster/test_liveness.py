@@ -10,7 +10,7 @@ from respkv.cluster.clocks import PeerClocks
 from respkv.cluster.gossip import Membership
 from respkv.cluster.members import MemberState
 from respkv.cluster.messages import Accusation, Delta, Deltas, Digest, Reply, decode, encode
-from tests.cluster.world import EPOCH_MS, GOSSIP, address_of
+from tests.cluster.world import EPOCH_MS, GOSSIP, address_of, introduce
 
 ME, PEER, OTHER = (address_of(index).node for index in range(3))
 GENERATION = 7
@@ -24,8 +24,9 @@ def make(*, count: int = 3) -> Membership:
     """A node whose links have been open since time 0."""
     seeds = [address_of(index) for index in range(count)]
     machine = Membership(
-        next(seed for seed in seeds if seed.node == ME), generation=EPOCH_MS, seeds=seeds, options=GOSSIP, rng=random.Random(1), now=0.0
+        next(seed for seed in seeds if seed.node == ME), generation=EPOCH_MS, settings=GOSSIP, rng=random.Random(1), now=0.0
     )
+    introduce(machine, seeds)
     deltas = [
         Delta(bytes.fromhex(a.node), GENERATION, 1, 0, 0, (a.host, a.port, a.cluster_port, a.zone), []) for a in seeds if a.node != ME
     ]

@@ -15,12 +15,19 @@ from dataclasses import dataclass, field
 from respkv.cluster.gossip import Membership
 from respkv.cluster.liveness import Change
 from respkv.cluster.members import MemberState
-from respkv.cluster.options import MembershipOptions
 from respkv.config.founders import MemberAddress
+from respkv.config.settings import Settings
 from tests.addresses import address_at
 
-GOSSIP = MembershipOptions()
-BROADCAST = MembershipOptions(protocol="broadcast")
+
+def settings_with(**directives: str) -> Settings:
+    settings = Settings()
+    settings.update({name.replace("_", "-"): text for name, text in directives.items()})
+    return settings
+
+
+GOSSIP = settings_with()
+BROADCAST = settings_with(membership_protocol="broadcast")
 EPOCH_MS = 1_700_000_000_000
 RESET_DELAY_S = 0.002
 REDIAL_S = 0.1
@@ -29,6 +36,11 @@ DIAL_TIMEOUT_S = 0.5
 
 def address_of(index: int) -> MemberAddress:
     return address_at(host="10.0.0.1", port=7000 + index, zone=f"z{index % 3}")
+
+
+def introduce(machine: Membership, members: list[MemberAddress], *, now: float = 0.0) -> Membership:
+    machine.use_members({address.node: address.zone for address in members}, now, known=members)
+    return machine
 
 
 @dataclass
@@ -53,13 +65,13 @@ class World:
         count: int,
         *,
         seed: int = 0,
-        options: MembershipOptions = GOSSIP,
+        settings: Settings = GOSSIP,
         loss: float = 0.0,
         delay_s: tuple[float, float] = (0.0002, 0.002),
     ) -> None:
         self.rng = random.Random(seed)
         self.now = 1000.0
-        self.options = options
+        self.settings = settings
         self.loss = loss
         self.delay_s = delay_s
         self.cuts: set[tuple[int, int]] = set()
@@ -145,14 +157,9 @@ class World:
 
     def _process(self, index: int, *, wall_offset_ms: int = 0) -> Process:
         address = self.addresses[index]
-        machine = Membership(
-            address,
-            generation=EPOCH_MS + round(self.now * 1000) + wall_offset_ms,
-            seeds=self.addresses,
-            options=self.options,
-            rng=random.Random(self.rng.random()),
-            now=self.now,
-        )
+        generation = EPOCH_MS + round(self.now * 1000) + wall_offset_ms
+        machine = Membership(address, generation=generation, settings=self.settings, rng=random.Random(self.rng.random()), now=self.now)
+        introduce(machine, self.addresses, now=self.now)
         return Process(index=index, address=address, machine=machine, wall_offset_ms=wall_offset_ms)
 
     def _begin(self, process: Process, *, delay_s: float) -> None:
