@@ -80,7 +80,8 @@ class ClusterState:
         """Called with a saved ring that only a new start can use."""
         self.was_removed = False
         """Whether the others removed this node from the ring while it was away, and have not added it again."""
-        self._is_leaving = False
+        self.is_leaving = False
+        """Whether this node is about to start again without a cluster."""
         self.is_founding = False
         """Whether this node is about to found a cluster."""
 
@@ -262,14 +263,14 @@ class ClusterState:
         is_newer = ring.epoch > self.ring.epoch if ring.cluster == self.ring.cluster else not self.is_founded
         if not is_newer:
             return
-        if self.me in ring.places or (self.is_founded and not self._is_to_stay()):
+        if self.me in ring.places or (self.is_founded and not self.is_to_stay()):
             self._use_ring(ring, f"learnt from {peer[:8]}")
         elif self.is_founded and not self.was_removed:
             # With its old ring it gets no quorum. The present one would let it serve clients, although nobody sends it anything.
             self.was_removed = True
             self.turn.events.append(("warning", "this node was removed from the ring while it was away, so it asks to join again"))
 
-    def _is_to_stay(self) -> bool:
+    def is_to_stay(self) -> bool:
         """Return whether this node is a member that was not told to leave, as far as it knows."""
         member = _member_of(self.ring, self.me)
         return member is not None and member.weight > 0
@@ -286,15 +287,15 @@ class ClusterState:
 
         The node must not keep anything: its tombstones, its last FLUSHALL and its settings would take effect in the next cluster.
         """
-        if self._is_leaving:
+        if self.is_leaving:
             return
-        self._is_leaving = True
+        self.is_leaving = True
         self._ring_file.write(b"")
         self._ring_file.when_saved(self.start_again)
         self.turn.events.append(("notice", "this node has left its cluster, and starts again without its data"))
 
     def _use_ring(self, ring: Ring, source: str) -> None:
-        if self._is_leaving:
+        if self.is_leaving:
             return
         has_other_size = ring.size != self.ring.size
         member = _member_of(ring, self.me)

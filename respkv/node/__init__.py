@@ -12,8 +12,8 @@ Clients:
 `accounting`   counts commands and errors, and reports slow commands.
 
 Other nodes:
-`joining`      finds the cluster of a fresh node, adds others to this one, and decides which addresses are dialled.
-`founding`     decides whether empty nodes found a cluster.
+`addresses`    decides which addresses are dialled.
+`joining`      finds the cluster of a fresh node. `newcomers` adds such nodes to the ring; `founding` makes the first ring.
 `topology`     follows which nodes can be reached, and updates the routes; `clock_watch` compares clocks.
 `peers`        receives frames, and builds those that are sent.
 `call_server`  serves calls; `scans` has those of KEYS and SCAN.

@@ -1,6 +1,6 @@
 """Decides whether empty nodes found a cluster. Pure.
 
-A node without a cluster asks every node that it reaches, and `founders_among` judges the answers.
+A node without a cluster asks every node that it reaches, and `found_with` judges the answers.
 
 Rule 1: a node that has a ring adds the others. So nobody founds a cluster who has heard of one.
 Rule 2: all nodes of `cluster-nodes` have to answer, be empty, and have the same list. One that is away may hold the data of an older
@@ -13,17 +13,28 @@ RESPKV FOUND begins a cluster of one node.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Mapping, Sequence
+import math
+from collections.abc import Callable, Mapping, Sequence
 from typing import Annotated
 
 import msgspec
 from msgspec import Meta
 
 from respkv.cluster.messages import Host, Port, Zone
+from respkv.cluster.state import ClusterState
+from respkv.config.checks import is_loopback, is_wildcard
+from respkv.config.cluster_value import ClusterValue
 from respkv.config.founders import MemberAddress, host_and_port
-from respkv.errors import RespkvError
+from respkv.errors import ClientError, RespkvError
 from respkv.ids import NodeId
-from respkv.placement.ring import Member
+from respkv.placement.ring import Member, first_ring
+
+LISTEN_S = 0.5
+LISTEN_FAR_S = 2.0
+"""How long a node runs before it founds a cluster, on a loopback address and elsewhere. Members of an older one need this time to notice
+that it is back: a dial to a machine without power takes 0.9 s, and the next one follows 0.3 s later."""
+HEARD_S = 10.0
+"""How long a node founds no cluster after it has heard of one."""
 
 
 class Application(msgspec.Struct, frozen=True, array_like=True):
@@ -39,40 +50,74 @@ class Application(msgspec.Struct, frozen=True, array_like=True):
     """Identifies the list of nodes with which it would found a cluster. Empty if it would not, or has one."""
     has_cluster: bool = False
 
-    @property
-    def place(self) -> tuple[str, int]:
-        return self.host, self.cluster_port
-
 
 class NotYetError(RespkvError):
     """This node founds no cluster now, for the reason in the text."""
 
 
-def digest_of(listed: Iterable[MemberAddress]) -> str:
-    """Identify a list of addresses, whatever its order."""
-    places = sorted(f"{address.host}:{address.cluster_port}" for address in listed)
-    return hashlib.sha1("\n".join(places).encode(), usedforsecurity=False).hexdigest()
+class Founding:
+    """Founds a cluster with this node."""
 
+    def __init__(
+        self,
+        me: MemberAddress,
+        cluster: ClusterState,
+        *,
+        listed: Sequence[MemberAddress],
+        value: ClusterValue,
+        has_keys: Callable[[], bool],
+    ) -> None:
+        """It may found one with the `listed` nodes, and the settings in `value`."""
+        self._me = me
+        self._cluster = cluster
+        self._listed = listed
+        self._value = value
+        self._has_keys = has_keys
+        self.not_before = cluster.turn.now + (LISTEN_S if is_loopback(me.host) else LISTEN_FAR_S)
+        self._heard_until = -math.inf
 
-def founders_among(me: MemberAddress, listed: Sequence[MemberAddress], answers: Mapping[NodeId, Application]) -> list[Member]:
-    """Return the members of the cluster that this node founds now. Raises NotYetError.
+    def hear_of_cluster(self) -> None:
+        self._heard_until = self._cluster.turn.now + HEARD_S
 
-    `listed` is `cluster-nodes`, and `answers` are those of the nodes without a cluster.
-    """
-    others = [address for address in listed if address.place != me.place]
-    if len(others) == len(listed):
-        raise NotYetError("none of the nodes in cluster-nodes has a cluster that this node could join")
-    found = {answer.place: (node, answer) for node, answer in answers.items()}
-    away = [host_and_port(address.host, address.port) for address in others if address.place not in found]
-    if away:
-        names = ", ".join(away)
-        raise NotYetError(f"{names} cannot be reached, and may hold data. Start it. If it is lost for ever, begin without it: respkv found")
-    members = [Member(me.node, me.zone)]
-    for address in others:
-        node, answer = found[address.place]
-        if answer.founders != digest_of(listed):
-            raise NotYetError(f"{host_and_port(address.host, address.port)} has other addresses in cluster-nodes, or was told to wait")
-        members.append(Member(node, answer.zone))
-    if me.node != min(member.node for member in members):
-        raise NotYetError("another node is about to found the cluster")
-    return members
+    def digest(self) -> str:
+        """Identify the list of nodes with which this one would found a cluster, whatever its order. Empty if it would found none."""
+        if not self._listed or self._cluster.is_founded or self._cluster.turn.now < self._heard_until or self._has_keys():
+            return ""
+        places = sorted(f"{address.host}:{address.cluster_port}" for address in self._listed)
+        return hashlib.sha1("\n".join(places).encode(), usedforsecurity=False).hexdigest()
+
+    def found_with(self, answers: Mapping[NodeId, Application]) -> None:
+        """Found a cluster with all listed nodes, given the answers of those without a cluster. Raises NotYetError."""
+        me, digest = self._me, self.digest()
+        others = [address for address in self._listed if address.place != me.place]
+        if not digest:
+            raise NotYetError("there is one, which cannot add it yet. Run `respkv status` on its nodes to see why")
+        if not others and not is_loopback(me.host) and not is_wildcard(me.host):
+            raise NotYetError("it was told of no others. To begin a cluster with it: respkv found")
+        if len(others) == len(self._listed):
+            raise NotYetError("none of the nodes in cluster-nodes has a cluster that this node could join")
+        found = {(answer.host, answer.cluster_port): (node, answer) for node, answer in answers.items()}
+        if away := ", ".join(host_and_port(address.host, address.port) for address in others if address.place not in found):
+            advice = "Start it. If it is lost for ever, begin without it: respkv found"
+            raise NotYetError(f"{away} cannot be reached, and may hold data. {advice}")
+        members = [Member(me.node, me.zone)]
+        for address in others:
+            node, answer = found[address.place]
+            if answer.founders != digest:
+                raise NotYetError(f"{host_and_port(address.host, address.port)} has other addresses in cluster-nodes, or was told to wait")
+            members.append(Member(node, answer.zone))
+        if me.node != min(member.node for member in members):
+            raise NotYetError("another node is about to found the cluster")
+        self._found(members)
+
+    def found_alone(self) -> None:
+        """Begin a cluster with this node. Empty nodes that know its address join it. Raises ClientError if there is one."""
+        if self._cluster.is_founded:
+            raise ClientError("this node belongs to a cluster already")
+        if self._cluster.turn.now < self._heard_until:
+            raise ClientError("there is a cluster, which this node is about to join")
+        self._found([Member(self._me.node, self._me.zone)])
+
+    def _found(self, members: Sequence[Member]) -> None:
+        cluster = self._cluster
+        cluster.found(first_ring(members, ring_size=cluster.ring.size, replica_count=cluster.settings.replication_factor), self._value)

@@ -1,60 +1,42 @@
-"""Lets a fresh node find its cluster, and lets others join this one. Pure.
+"""Lets a fresh node find its cluster, and answers nodes that look for one. Pure.
 
-A node is fresh until it belongs to a cluster. It asks every node that it reaches whether it may join. One that has a cluster adds it to
-the ring, and sends it the ring. Then partitions move to it: see `repair.ring_changes`. If nobody has one, see `founding`.
+A node is fresh until it belongs to a cluster. It asks every node that it reaches (`addresses`) whether it may join. One that has a cluster
+adds it to the ring (`newcomers`), and sends it the ring. Then partitions move to it: see `repair.ring_changes`. If nobody has a cluster,
+see `founding`.
 
-Rule 1: the addresses of `cluster-nodes` are only a way to find others. Once a node knows the ring, it learns the addresses of the members
-by gossip.
-Rule 2: links go in one direction, so a node dials everybody who asks to join.
-Rule 3: a node also asks the members that it has a link to and does not hear. Perhaps they have lost its address, because they restarted
-soon after it had joined. Or it was removed from the ring while it was away. And it asks strangers at the addresses of members, because
-these may be members that have lost their disks, and must hear of the cluster before they found another one.
-Rule 4: nodes that ask at about the same time are added together, by the node that decides about changes of the ring. The others add them
-only if it does not.
+A member also asks the members that it has a link to and does not hear. Perhaps they have lost its address, because they restarted soon
+after it had joined. Or it was removed from the ring while it was away. And it asks strangers at the addresses of members, because these
+may be members that have lost their disks, and must hear of the cluster before they found another one.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 
 import msgspec
 
 from respkv.cluster.choosing import Choosing
-from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
-from respkv.config.checks import is_loopback, is_wildcard
-from respkv.config.cluster_value import ClusterValue
+from respkv.config.checks import is_wildcard
 from respkv.config.founders import MemberAddress
 from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError
 from respkv.ids import NodeId
-from respkv.node.founding import Application, NotYetError, digest_of, founders_among
-from respkv.placement.ring import Member, Ring, first_ring
+from respkv.node.addresses import GUEST_S, Addresses
+from respkv.node.founding import Application, Founding, NotYetError
+from respkv.node.newcomers import Newcomers
+from respkv.placement.ring import Member
 from respkv.resp.writer import OK
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Steps
 
 CALL = "join"
-ADDRESSES_FILE = "addresses"
 ASK_S = 0.5
 ANSWER_S = 1.0
-LISTEN_S = 0.5
-LISTEN_FAR_S = 2.0
-"""How long a node runs before it founds a cluster, on a loopback address and elsewhere. Members of an older one need this time to notice
-that it is back: a dial to a machine without power takes 0.9 s, and the next one follows 0.3 s later."""
 PATIENCE_S = 5.0
-"""After this time the log says why a node still belongs to no cluster."""
-GATHER_S = 0.5
-OTHERS_GATHER_S = 10.0
-"""How long the node that decides about changes, and all others, wait for more nodes that want to join."""
-APPLICATION_S = 4 * ASK_S
-"""How long the wish to join counts unless it is repeated."""
-SAVE_S = 1.0
-GUEST_S = 10.0
-"""How long a node is dialled that has asked to join, and one that has left the ring."""
-
+"""After this time the log says why a node still belongs to no cluster. Before it, others may just be starting."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = border.reader(Application)
@@ -65,250 +47,114 @@ def _decode_answer(answer: bytes) -> Application | None:
     return None if answer == OK else _decode(answer)
 
 
-def saved_addresses(content: bytes) -> list[MemberAddress]:
-    """Read the small file of addresses. Those from CLUSTER MEET have no ids."""
-    lines = [line.split(",") for line in content.decode().split()]
-    return [MemberAddress(host=host, port=int(port), cluster_port=int(other), node="".join(node)) for host, port, other, *node in lines]
-
-
 class Joining:
-    """Asks to join, and adds others."""
+    """Makes and serves the call "join"."""
 
     def __init__(
         self,
-        *,
         me: MemberAddress,
-        seeds: Sequence[MemberAddress],
+        *,
+        addresses: Addresses,
+        founding: Founding,
         cluster: ClusterState,
         live: LiveNodes,
-        membership: Membership,
         operations: Operations,
         choosing: Choosing,
         has_keys: Callable[[], bool],
-        save_file: Callable[[str, bytes], None],
     ) -> None:
-        """`seeds` are the addresses of `cluster-nodes`, and those that the last process knew."""
         self._me = me
-        self.seeds = list(seeds)
+        self._addresses = addresses
+        self._founding = founding
         self._cluster = cluster
         self._live = live
-        self._membership = membership
         self._operations = operations
-        self._choosing = choosing
         self._has_keys = has_keys
-        self._save_file = save_file
-        self._is_invited = True
-        self._has_warned = False
-        """Whether the log says that nobody can join this node."""
-        self._saved: tuple[str, ...] = ()
-        """The addresses in the small file."""
-        self._save_at = cluster.turn.now + SAVE_S
+        self._newcomers = Newcomers(cluster, choosing, operations, on_no_quorum=self._warn_if_ring_is_stuck)
         self._ask_at = 0.0
-        self._is_adding = False
-        self._began_at = cluster.turn.now
-        self._found_from = self._began_at + (LISTEN_S if is_loopback(me.host) else LISTEN_FAR_S)
-        self._listed: Sequence[MemberAddress] = ()
-        """The nodes of `cluster-nodes`, if this one may found a cluster with them."""
-        self._founding_value: ClusterValue | None = None
-        self._heard_of_cluster_at = -math.inf
-        self.problem = ""
-        """Why this node belongs to no cluster yet, or has not the one that it should have."""
+        self._began_at = self._member_at = cluster.turn.now
+        """When this node started, and when the ring last named it."""
+        self._problem = ""
         self._met_other_at = -math.inf
-        self._told_problem = ""
-        """What the log has said about it."""
-        self._member_at = cluster.turn.now
-        """When the ring named this node last."""
-        self._guests: dict[NodeId, tuple[MemberAddress, float]] = {}
-        """Nodes outside of the ring that are dialled nevertheless, and until when."""
-        self._applicants: dict[NodeId, tuple[Member, float]] = {}
-        """Nodes that want to join, and since when."""
-
-    def restore(self, content: bytes | None, *, listed: Sequence[MemberAddress] = (), value: ClusterValue | None = None) -> None:
-        """Load the small file of addresses.
-
-        A node without a cluster has one only after CLUSTER MEET, which names where to join, or CLUSTER RESET. Otherwise it may found a
-        cluster with the `listed` nodes, and the settings in `value`.
-        """
-        self._founding_value = value
-        if content is None:
-            self._listed = listed
-        else:
-            self._is_invited = self._cluster.is_founded or bool(content)
-            self._saved = tuple(content.decode().split())
-
-    # --- Whom to dial.
-
-    def addresses(self) -> list[MemberAddress]:
-        """Return the addresses to which this node should have a link."""
-        now = self._cluster.turn.now
-        self._guests = {node: guest for node, guest in self._guests.items() if guest[1] > now}
-        members = self._membership.addresses()
-        found = members + [address for address, _ in self._guests.values()]
-        # Gossip brings the addresses of the other members soon after the first link is open.
-        knows_all = len(members) >= self._cluster.members_count - 1
-        is_alone = self._cluster.members_count == 1
-        if not self._cluster.is_founded or is_alone or not knows_all or not self._live.has_majority():
-            found += self.seeds
-        return [address for address in found if address.place != self._me.place]
-
-    def guests(self) -> dict[NodeId, MemberAddress]:
-        """Return where the nodes are that have asked to join. One may die before gossip brings its address."""
-        return {node: address for node, (address, _) in self._guests.items()}
-
-    def see_off(self, former: Sequence[MemberAddress]) -> None:
-        """Keep links to nodes that have left the ring for a while, so that they hear of it.
-
-        Save where the others are. If one loses its disk before this node has restarted, only its address shows who replaces it.
-        """
-        until = self._cluster.turn.now + GUEST_S
-        self._guests |= {address.node: (address, until) for address in former}
-        self._save_addresses()
+        self._warnings: set[str] = set()
 
     # --- Asking.
 
     def next_due(self) -> float:
-        return min(self._ask_at, self._add_at()) if self._applicants and not self._is_adding else self._ask_at
+        return self._ask_at
 
     def ask_soon(self) -> None:
         """Ask again with the next turn, because another node can be reached now."""
         self._ask_at = self._cluster.turn.now
 
-    def _save_addresses(self) -> None:
-        members = self._membership.addresses()
-        known = {f"{each.host},{each.port},{each.cluster_port},{each.node}" for each in members}
-        if len(members) < self._cluster.members_count - 1:
-            # Until gossip has brought all addresses, the last process may have known others that are still right.
-            known.update(self._saved)
-        present = tuple(sorted(known))
-        if present and present != self._saved:
-            self._saved = present
-            self._save_file(ADDRESSES_FILE, "\n".join(present).encode())
-
     def tick(self) -> None:
-        now = self._cluster.turn.now
-        if now >= self._save_at:
-            self._save_at = now + SAVE_S
-            self._save_addresses()
-        if now >= self._ask_at:
-            self._ask_at = now + ASK_S
-            if self._cluster.is_founded and now >= self._met_other_at + GUEST_S:
-                self.problem = ""
-            self._leave_if_outside()
-            if nodes := self._whom_to_ask():
-                self._operations.start(self._ask(nodes))
-            elif not self._cluster.is_founded:
-                self._found_if_empty({})
-        # Forget applicants that another node has added, or they would be added again after they have left.
-        self._applicants = {node: each for node, each in self._applicants.items() if node not in self._cluster.ring.places}
-        if self._applicants and not self._is_adding and now >= self._add_at():
-            self._is_adding = True
-            self._operations.start(self._add(), on_done=self._added)
-
-    def _leave_if_outside(self) -> None:
-        """Forget the cluster some time after this node has left and was removed from the ring, unless it still hands over its last keys.
-
-        Nobody keeps links to it, so it would serve clients only now and then. CLUSTER RESET does the same at once.
-        """
-        now, cluster = self._cluster.turn.now, self._cluster
-        if not cluster.is_founded or self._me.node in cluster.ring.places:
-            self._member_at = now
-        elif now - self._member_at >= GUEST_S and not self._has_keys():
-            self._member_at = math.inf
-            text = "the cluster has forgotten this node, which refuses clients from now on. To use it again, empty its directory"
-            cluster.turn.events.append(("warning", text))
-            self._move_to("")
-
-    def _whom_to_ask(self) -> list[NodeId]:
-        unheard, cluster = self._live.unheard(), self._cluster
-        if cluster.was_removed:
-            return sorted(self._live.links)
-        return unheard if self._is_invited or cluster.is_founded else []
+        self._ask_at = self._cluster.turn.now + ASK_S
+        self._addresses.save()
+        self._leave_if_forgotten()
+        if self._addresses.was_reset and not self._cluster.is_founded:
+            self._complain("this node belongs to no cluster: it has left one. To use it again, empty its directory")
+        elif nodes := sorted(self._live.links) if self._cluster.was_removed else self._live.unheard():
+            self._operations.start(self._ask(nodes))
+        else:
+            self._try_to_found({})
 
     def _ask(self, nodes: list[NodeId]) -> Steps:
-        """Ask nodes that can be reached and are not heard. Those that have a cluster send their ring."""
+        """Ask nodes to add this one. Those that have a cluster send their ring."""
         own, cluster = self._application(), self._cluster
         # Strangers only have to hear of the cluster.
         strangers = set(nodes) - cluster.members if cluster.is_founded and not cluster.was_removed else set()
         wish, news = _encode(own), _encode(msgspec.structs.replace(own, is_member=False))
         answers = yield Ask(nodes, CALL, {node: news if node in strangers else wish for node in nodes}, ANSWER_S, _decode_answer)
-        if not self._cluster.is_founded:
-            self._found_if_empty(answers)
+        self._try_to_found({node: answer for node, answer in answers.items() if isinstance(answer, Application)})
         return b""
 
     def _application(self) -> Application:
-        """Return what this node tells others about itself."""
-        me, ring, has_cluster = self._me, self._cluster.ring, self._cluster.is_founded
-        is_member = me.node in ring.places and ring.members[ring.places[me.node]].weight > 0
-        founders = digest_of(self._listed) if self._may_found() else ""
-        return Application(me.host, me.port, me.cluster_port, me.zone, is_member, founders, has_cluster)
+        me, cluster = self._me, self._cluster
+        return Application(me.host, me.port, me.cluster_port, me.zone, cluster.is_to_stay(), self._founding.digest(), cluster.is_founded)
 
-    # --- Founding.
-
-    def _has_heard_of_cluster(self) -> bool:
-        return self._cluster.turn.now - self._heard_of_cluster_at < GUEST_S
-
-    def _may_found(self) -> bool:
-        """Return whether this node would found a cluster if nobody has one."""
-        return bool(self._listed) and not self._cluster.is_founded and not self._has_heard_of_cluster() and not self._has_keys()
-
-    def _found_if_empty(self, answers: Mapping[NodeId, Application | bytes | None]) -> None:
-        """Found a cluster if all nodes of `cluster-nodes` are empty, or note why not."""
-        now, listed = self._cluster.turn.now, self._listed
-        if self._cluster.is_founding:
+    def _try_to_found(self, answers: Mapping[NodeId, Application]) -> None:
+        if self._cluster.is_founded or self._cluster.is_founding:
             return
-        if now < self._found_from:
-            self._ask_at = min(self._ask_at, self._found_from)
+        if self._cluster.turn.now < self._founding.not_before:
+            self._ask_at = min(self._ask_at, self._founding.not_before)
             return
         try:
-            if not self._is_invited:
-                raise NotYetError("it has left one. To use it again, empty its directory")
-            if not self._may_found():
-                raise NotYetError("there is one, which cannot add it yet. Run `respkv status` on its nodes to see why")
-            can_others_join = not is_loopback(self._me.host) and not is_wildcard(self._me.host)
-            if can_others_join and [each.place for each in listed] == [self._me.place]:
-                raise NotYetError("it was told of no others. To begin a cluster with it: respkv found")
-            members = founders_among(self._me, listed, {node: each for node, each in answers.items() if isinstance(each, Application)})
+            self._founding.found_with(answers)
         except NotYetError as error:
-            self.problem = f"this node belongs to no cluster: {error}"
-            self._warn(self.problem)
-        else:
-            self._found(members)
+            self._complain(f"this node belongs to no cluster: {error}")
 
-    def _found(self, members: Sequence[Member]) -> None:
-        cluster = self._cluster
-        assert self._founding_value is not None
-        ring = first_ring(members, ring_size=cluster.ring.size, replica_count=cluster.settings.replication_factor)
-        self.problem = ""
-        cluster.found(ring, self._founding_value)
+    # --- Answering.
 
-    def found_alone(self) -> None:
-        """Begin a cluster with this node. Empty nodes that know its address join it. Raises ClientError if it has one."""
-        if self._cluster.is_founded:
-            raise ClientError("this node belongs to a cluster already")
-        if self._has_heard_of_cluster():
-            raise ClientError("there is a cluster, which this node is about to join")
-        self._found([Member(self._me.node, self._me.zone)])
+    def serve(self, call: Call) -> None:
+        wanted, cluster = _decode(call.argument), self._cluster
+        if is_wildcard(self._me.host):
+            # The members that join later could not connect to this node.
+            problem = f"others cannot join {self._me.host}: set cluster-announce-ip"
+            self._warn_once(problem)
+            raise ClientError(problem)
+        address = MemberAddress(node=call.source, host=wanted.host, port=wanted.port, cluster_port=wanted.cluster_port, zone=wanted.zone)
+        if self._addresses.add_guest(address):
+            # Its link to this node is open, so it can answer from now on.
+            self.ask_soon()
+        if not cluster.is_founded:
+            if wanted.has_cluster:
+                self._founding.hear_of_cluster()
+            call.answer(_encode(self._application()))
+            return
+        if wanted.is_member:
+            self._newcomers.apply(Member(call.source, wanted.zone))
+        # Send the ring whatever epoch the caller has: -1 is older than all.
+        cluster.on_other_epoch(call.source, -1)
+        call.answer(OK)
 
-    def on_other_cluster(self, place: str) -> None:
-        """Say that the node at this address belongs to another cluster. Perhaps both were founded by mistake."""
-        self._met_other_at = self._cluster.turn.now
-        advice = f"If this node is alone and has no keys, it can join the other one: respkv join {place}"
-        self.problem = f"{place} belongs to another cluster, and the two never merge. {advice}"
-        self._warn(self.problem)
-
-    def _warn(self, problem: str) -> None:
-        """Log once why this node or others cannot join. Before some time has passed, others may just be starting."""
-        if problem != self._told_problem and self._cluster.turn.now >= self._began_at + PATIENCE_S:
-            self._told_problem = problem
-            self._cluster.turn.events.append(("warning", problem))
+    # --- Leaving.
 
     def meet(self, host: str, port: int, cluster_port: int) -> None:
         """Join the cluster of the node at this address. Raises ClientError if that is impossible."""
         if is_wildcard(self._me.host):
             raise ClientError(f"others cannot reach this node at {self._me.host}: set cluster-announce-ip")
-        if len(self._cluster.ring.members) > 1 or self._has_keys():
+        if self._cluster.members_count > 1 or self._has_keys():
             raise ClientError("this node belongs to a cluster or holds keys, so it cannot join another one")
-        self._move_to(f"{host},{port},{cluster_port}")
+        self._addresses.start_again_with([MemberAddress(host=host, port=port, cluster_port=cluster_port)])
 
     def leave(self) -> None:
         """Forget the cluster, and wait for CLUSTER MEET. Raises ClientError if this node still holds data."""
@@ -316,67 +162,42 @@ class Joining:
         place = ring.places.get(self._me.node)
         if self._has_keys() or (len(ring.members) > 1 and any(place in replicas for replicas in ring.sets)):
             raise ClientError("this node holds data of its cluster: let it leave first, with RESPKV LEAVE")
-        self._move_to("")
+        self._addresses.start_again_with([])
 
-    def _move_to(self, addresses: str) -> None:
-        """Start again without a cluster, and with these addresses."""
-        self._save_at = math.inf
-        self._save_file(ADDRESSES_FILE, addresses.encode())
-        self._cluster.forget_ring()
+    def _leave_if_forgotten(self) -> None:
+        """Leave some time after this node was removed from the ring, unless it still hands over its last keys.
 
-    # --- Adding.
+        Nobody keeps links to it, so it would serve clients only now and then.
+        """
+        now, cluster = self._cluster.turn.now, self._cluster
+        if self._me.node in cluster.ring.places:
+            self._member_at = now
+        elif now - self._member_at >= GUEST_S and not self._has_keys() and not cluster.is_leaving:
+            self._warn_once("the cluster has forgotten this node, which refuses clients from now on. To use it again, empty its directory")
+            self._addresses.start_again_with([])
 
-    def _add_at(self) -> float:
-        since = min(since for _, since in self._applicants.values())
-        return since + (GATHER_S if self._cluster.decides_changes() else OTHERS_GATHER_S)
+    # --- Telling the operator.
 
-    def serve(self, call: Call) -> None:
-        """The call "join"."""
-        wanted, cluster = _decode(call.argument), self._cluster
-        if is_wildcard(self._me.host):
-            # The members that join later could not connect to this node.
-            problem = f"others cannot join {self._me.host}: set cluster-announce-ip"
-            if not self._has_warned:
-                self._has_warned = True
-                cluster.turn.events.append(("warning", problem))
-            call.answer(f"-ERR {problem}\r\n".encode())
-            return
-        now = cluster.turn.now
-        if call.source not in self._guests:
-            # Its link to this node is open, so it can answer from now on.
-            self.ask_soon()
-        address = MemberAddress(node=call.source, host=wanted.host, port=wanted.port, cluster_port=wanted.cluster_port, zone=wanted.zone)
-        self._guests[call.source] = (address, now + GUEST_S)
-        if not cluster.is_founded:
-            if wanted.has_cluster:
-                self._heard_of_cluster_at = now
-            call.answer(_encode(self._application()))
-            return
-        if wanted.is_member and call.source not in cluster.ring.places:
-            _, since = self._applicants.get(call.source, (None, now))
-            self._applicants[call.source] = (Member(call.source, wanted.zone), since)
-        # Send the ring whatever epoch the caller has: -1 is older than all.
-        cluster.on_other_epoch(call.source, -1)
-        call.answer(OK)
+    def problem(self) -> str:
+        """Return why this node belongs to no cluster yet, or not to that of a node that it has lately dialled."""
+        return self._problem if not self._cluster.is_founded or self._cluster.turn.now < self._met_other_at + GUEST_S else ""
 
-    def _add(self) -> Steps:
-        # A member that is away keeps all partitions from moving, so nodes that have stopped asking are not added.
-        now = self._cluster.turn.now
-        asking = {node for node, (_, until) in self._guests.items() if now - (until - GUEST_S) < APPLICATION_S}
-        applicants, self._applicants = [member for member, _ in self._applicants.values() if member.node in asking], {}
+    def on_other_cluster(self, place: str) -> None:
+        """Say that the node at this address belongs to another cluster. Perhaps both were founded by mistake."""
+        self._met_other_at = self._cluster.turn.now
+        advice = f"If this node is alone and has no keys, it can join the other one: respkv join {place}"
+        self._complain(f"{place} belongs to another cluster, and the two never merge. {advice}")
 
-        def grown(ring: Ring) -> Ring:
-            newcomers = [msgspec.structs.replace(member, since=ring.epoch + 1) for member in applicants if member.node not in ring.places]
-            return ring.with_members([*ring.members, *newcomers], is_due=bool(newcomers))
+    def _complain(self, problem: str) -> None:
+        self._problem = problem
+        if self._cluster.turn.now >= self._began_at + PATIENCE_S:
+            self._warn_once(problem)
 
-        names = ", ".join(sorted(member.node[:8] for member in applicants if member.node not in self._cluster.members))
-        reply = (yield from self._choosing.change(grown)) if names else OK
-        if names and reply == OK:
-            self._cluster.turn.events.append(("notice", f"{names} joins the cluster"))
-        return reply
+    def _warn_if_ring_is_stuck(self) -> None:
+        if problem := self._live.why_ring_is_stuck():
+            self._warn_once(f"empty nodes ask to join, but {problem}")
 
-    def _added(self, reply: bytes) -> None:
-        # If it was not possible, the nodes ask again.
-        self._is_adding = False
-        if reply.startswith(b"-NOQUORUM") and (problem := self._live.why_ring_is_stuck()):
-            self._warn(f"empty nodes ask to join, but {problem}")
+    def _warn_once(self, text: str) -> None:
+        if text not in self._warnings:
+            self._warnings.add(text)
+            self._cluster.turn.events.append(("warning", text))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol
 
@@ -29,6 +29,7 @@ from respkv.coordinator.scripts import Scripts
 from respkv.ids import NodeId
 from respkv.node import forwarding, joining, turns
 from respkv.node.accounting import Accounting
+from respkv.node.addresses import Addresses
 from respkv.node.admission import Admission
 from respkv.node.call_server import CallServer
 from respkv.node.clock_watch import ClockWatch
@@ -36,6 +37,7 @@ from respkv.node.dispatch import Dispatcher
 from respkv.node.expiry import Expiry
 from respkv.node.flush import Flush
 from respkv.node.forwarding import Forwarding
+from respkv.node.founding import Founding
 from respkv.node.joining import Joining
 from respkv.node.peers import Framing, Peers
 from respkv.node.persistence import Persistence, Pressure
@@ -99,8 +101,10 @@ class Parts:
         actor: bytes,
         settings: Settings,
         ring: Ring,
-        seeds: list[MemberAddress],
         value: ClusterValue,
+        founding_value: ClusterValue,
+        listed: Sequence[MemberAddress],
+        saved_addresses: bytes | None,
         store: Store,
         hints: HintBook,
         clock: HybridClock,
@@ -109,7 +113,7 @@ class Parts:
         wall_ms: int,
         facts: dict[str, Any] | None = None,
     ) -> None:
-        """`store`, `hints` and `clock` were restored from the disk. `seeds` are addresses of other nodes. `facts` are shown by INFO."""
+        """`store`, `hints` and `clock` were restored from the disk. `listed` is `cluster-nodes`. `facts` are shown by INFO."""
         me = self.me = address.node
         self.settings = settings
         self.store, self.hints, self.clock = store, hints, clock
@@ -135,7 +139,8 @@ class Parts:
         self.freeze_soon = self.persistence.freeze_soon
         self._build_background(rng)
         self._build_repair(rng)
-        self._build_context(address=address, seeds=seeds, rng=rng, facts=facts if facts is not None else {})
+        self._build_joining(address, listed=listed, saved=saved_addresses, value=founding_value)
+        self._build_context(rng=rng, facts=facts if facts is not None else {})
         self._build_service()
         self._build_upkeep()
         self._connect()
@@ -222,18 +227,24 @@ class Parts:
         self.ring_changes = RingChanges(local, self.choosing)
         self.downtime = Downtime(local, rebuild=self.rebuild, save_file=self._save)
 
-    def _build_context(self, *, address: MemberAddress, seeds: list[MemberAddress], rng: random.Random, facts: dict[str, Any]) -> None:
+    def _build_joining(self, me: MemberAddress, *, listed: Sequence[MemberAddress], saved: bytes | None, value: ClusterValue) -> None:
+        cluster, live = self.cluster, self.live
+        self.addresses = Addresses(
+            me, saved=saved, listed=listed, cluster=cluster, live=live, membership=self.membership, save_file=self._save
+        )
+        self.founding = Founding(me, cluster, listed=self.addresses.founders, value=value, has_keys=self._has_keys)
         self.joining = Joining(
-            me=address,
-            seeds=seeds,
-            cluster=self.cluster,
-            live=self.live,
-            membership=self.membership,
+            me,
+            addresses=self.addresses,
+            founding=self.founding,
+            cluster=cluster,
+            live=live,
             operations=self.operations,
             choosing=self.choosing,
-            has_keys=lambda: self.store.keys_count() > 0,
-            save_file=self._save,
+            has_keys=self._has_keys,
         )
+
+    def _build_context(self, *, rng: random.Random, facts: dict[str, Any]) -> None:
         self.scripts = Scripts(turn=self._turn, redis_version=REDIS_VERSION, save=self._save)
         self.coordinator.leading.keyspace.scripts = self.scripts
         self.clients: dict[int, Session] = {}
@@ -272,8 +283,8 @@ class Parts:
             save_file=self._save,
             meet=self.joining.meet,
             leave_cluster=self.joining.leave,
-            found_cluster=self.joining.found_alone,
-            why_outside=lambda: self.joining.problem,
+            found_cluster=self.founding.found_alone,
+            why_outside=self.joining.problem,
             mark_node=self.downtime.mark,
             repair_figures=lambda: self.anti_entropy.info() | self.background.info() | self.reaping.figures(),
         )
@@ -404,6 +415,9 @@ class Parts:
     def _save(self, name: str, data: bytes) -> None:
         self._out.saves.append((name, data))
 
+    def _has_keys(self) -> bool:
+        return self.store.keys_count() > 0
+
     def _align(self, unequal: dict[bytes, set[NodeId]], then: Callable[[bool], None], *, is_urgent: bool) -> None:
         self.operations.start(align_all(self.local, unequal, is_urgent=is_urgent), on_done=lambda error: then(not error))
 
@@ -427,11 +441,6 @@ class Parts:
         # Older segments of the log may be damaged, and a freeze deletes them.
         self.freeze_soon()
 
-    def _follow_members(self) -> None:
-        zones = {member.node: member.zone for member in self.cluster.ring.members}
-        known = [*self.joining.seeds, *self.joining.guests().values()]
-        self.joining.see_off(self.membership.use_members(zones, self._turn.now, known=known))
-
     def _apply_changes(self) -> None:
         settings, cluster, membership = self.settings, self.cluster, self.membership
         self._turn.apply_settings(settings)
@@ -443,7 +452,7 @@ class Parts:
         self.hints.limit(settings.max_hints_size)
         self.store.bound(settings.maxmemory)
         membership.apply_settings(settings, self._turn.now)
-        self._follow_members()
+        self.addresses.follow_ring()
         membership.publish(published.RING_EPOCH, cluster.ring.epoch)
         membership.publish(published.TLS_PORT, settings.tls_port if settings.port else 0)
         membership.publish(published.VALUE_MARK, f"{cluster.value_mark:016x}")

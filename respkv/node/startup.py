@@ -21,7 +21,7 @@ from respkv.config.settings import Settings
 from respkv.coordinator.scripts import SCRIPTS_FILE
 from respkv.errors import DamageError
 from respkv.ids import NodeId, new_actor
-from respkv.node.joining import ADDRESSES_FILE, saved_addresses
+from respkv.node.addresses import ADDRESSES_FILE
 from respkv.node.node import Node
 from respkv.node.restore import LogRecord, Restoration, Row
 from respkv.placement.ring import Member, Ring, decode_ring, unfounded_ring
@@ -157,17 +157,15 @@ class Startup:
         assert restoration is not None
         if damages and self._ring.replica_count < 2 and not settings.accept_data_loss:
             raise DamageError("there is no other replica to copy it from; `--accept-data-loss yes` starts with what is left")
-        saved = files.get(ADDRESSES_FILE)
-        seeds = saved_addresses(saved or b"")
-        if self._ring.epoch or saved is None:
-            seeds += [each for each in listed if each.place != address.place]
         node = Node(
             address=address,
             actor=new_actor(rng),
             settings=settings,
             ring=self._ring,
-            seeds=seeds,
             value=value,
+            founding_value=self._founding_value,
+            listed=listed,
+            saved_addresses=files.get(ADDRESSES_FILE),
             store=restoration.store,
             hints=restoration.hints,
             clock=restoration.clock,
@@ -181,7 +179,6 @@ class Startup:
         node.context.turn.log += self._owed
         node.context.turn.events += self.events
         node.rebuild.set_aside = self._set_aside_mark
-        node.joining.restore(saved, listed=listed or [address], value=self._founding_value)
         node.choosing.restore(files.get(VOTES_FILE, b""))
         node.membership.publish(DISK, node.choosing.votes.disk)
         is_complete = COMPLETE_NAME in files and not damages

@@ -35,7 +35,7 @@ async def keep_links(peers: Peers, *, source_host: str) -> None:
     dialled: dict[tuple[str, int], trio.CancelScope] = {}
     async with trio.open_nursery() as nursery:
         while True:
-            wanted = {(address.host, address.cluster_port): address for address in node.joining.addresses()}
+            wanted = {address.place: address for address in node.addresses.to_dial()}
             for place in dialled.keys() - wanted.keys():
                 dialled.pop(place).cancel()
             for place in wanted.keys() - dialled.keys():

@@ -19,6 +19,7 @@ from respkv.config.cluster_value import founding_value
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.node import turns
+from respkv.node.addresses import encode_addresses
 from respkv.node.node import Node
 from respkv.placement.ring import Member, Ring, first_ring, unfounded_ring
 from respkv.resp.writer import bulks
@@ -64,8 +65,10 @@ class Process:
             actor=rng.randbytes(8),
             settings=self.settings,
             ring=ring or world.ring,
-            seeds=[other for other in world.addresses if other is not address],
             value=founding_value(self.settings, {}),
+            founding_value=founding_value(self.settings, {}),
+            listed=[],
+            saved_addresses=encode_addresses(other for other in world.addresses if other is not address),
             store=Store(ring_size=world.ring.size),
             hints=HintBook(bytes_max=1 << 30),
             clock=HybridClock(),

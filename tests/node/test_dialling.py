@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from respkv.node.joining import GUEST_S
+from respkv.node.addresses import GUEST_S
 from tests.commands.harness import World
 
 
@@ -14,7 +14,7 @@ def test_the_addresses_of_the_last_process_are_dialled_until_gossip_brings_those
     world.run(GUEST_S)
     node = world.nodes[0]
     assert node.live.has_majority()
-    assert node.joining.addresses() == node.membership.addresses()
-    member = node.membership._members[node.joining.seeds[0].node]
+    assert node.addresses.to_dial() == node.membership.addresses()
+    member = node.membership._members[node.addresses.seeds[0].node]
     member.address = dataclasses.replace(member.address, host="", port=0, cluster_port=0)
-    assert node.joining.seeds[0] in node.joining.addresses()
+    assert node.addresses.seeds[0] in node.addresses.to_dial()

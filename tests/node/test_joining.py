@@ -15,7 +15,8 @@ from respkv.cluster.state import NODE_FILE, RING_FILE, VALUE_FILE, VOTES_FILE
 from respkv.config import cluster_value
 from respkv.config.settings import Settings
 from respkv.node import turns
-from respkv.node.joining import ADDRESSES_FILE, GUEST_S, PATIENCE_S, saved_addresses
+from respkv.node.addresses import ADDRESSES_FILE, GUEST_S, decode_addresses
+from respkv.node.joining import PATIENCE_S
 from respkv.node.node import Node
 from respkv.node.startup import Startup
 from respkv.placement.ring import Member, first_ring
@@ -47,8 +48,8 @@ def test_a_node_says_that_another_one_has_founded_its_own_cluster() -> None:
     """After `respkv found` on both, neither said why it had only one node."""
     world = World()
     node, client = world.nodes[0], world.connect()
-    node.joining.seeds = [FORMER]
-    assert node.joining.addresses() == [FORMER]
+    node.addresses.seeds = [FORMER]
+    assert node.addresses.to_dial() == [FORMER]
     world.run(PATIENCE_S)
     world.arrive(0, (turns.OTHER_CLUSTER, "127.0.0.1:7002"))
     assert b"127.0.0.1:7002 belongs to another cluster" in client.ask("RESPKV STATUS")
@@ -77,7 +78,7 @@ def start_after_leaving(addresses: bytes) -> tuple[Startup, Node]:
 
 def test_a_node_that_was_told_of_another_cluster_keeps_nothing_of_its_own() -> None:
     _, node = start_after_leaving(b"127.0.0.1,7009,17009")
-    assert [seed.port for seed in node.joining.addresses()] == [7009]
+    assert [seed.port for seed in node.addresses.to_dial()] == [7009]
     assert node.joining.next_due() < math.inf
     # Its own users count until it knows those of the cluster, which must not get them.
     assert (node.context.users.is_open, node.cluster.value.users) == (False, {})
@@ -88,7 +89,7 @@ def test_a_node_that_was_told_of_another_cluster_keeps_nothing_of_its_own() -> N
 
 def test_a_node_without_a_cluster_does_not_return_to_its_former_one() -> None:
     startup, node = start_after_leaving(b"")
-    assert node.joining.addresses() == []
+    assert node.addresses.to_dial() == []
     again = Startup(me=ME.node, settings=Settings(), files=startup.new_files)
     assert again.set_aside_reason == ""
 
@@ -123,13 +124,13 @@ def test_a_restarted_node_keeps_the_addresses_of_members_that_it_has_not_met_aga
     """It forgot them after 5 seconds. If all nodes of `cluster-nodes` were dead, it found nobody after the next restart."""
     world = World(4)
     node, saved = world.nodes[0], dict[str, bytes]()
-    node.joining._save_file = saved.__setitem__
-    node.joining.restore(b"127.0.0.1,7004,17004")
+    node.addresses._save_file = saved.__setitem__
+    node.addresses._saved = b"127.0.0.1,7004,17004"
     zones = {each.me: "" for each in world.nodes}
     node.membership.use_members({each: "" for each in zones if each != world.nodes[3].me}, world.now)
     node.membership.use_members(zones, world.now)
-    node.joining._save_addresses()
-    assert [each.port for each in saved_addresses(saved[ADDRESSES_FILE])] == [7002, 7003, 7004]
+    node.addresses.save()
+    assert [each.port for each in decode_addresses(saved[ADDRESSES_FILE])] == [7002, 7003, 7004]
 
 
 def test_a_running_node_that_was_forgotten_refuses_clients() -> None:
@@ -148,7 +149,7 @@ def test_members_whose_addresses_the_others_have_lost_tell_them_again(monkeypatc
     world = World(lost + 2)
     world.run(GUEST_S + 2)
     newcomers, other = {node.me for node in world.nodes[:lost]}, world.nodes[-1]
-    assert len(other.joining.addresses()) == lost + 1
+    assert len(other.addresses.to_dial()) == lost + 1
     deliver = world.deliver
 
     def deliver_without_links(source: str, target: str, frame: bytes) -> None:
@@ -156,7 +157,7 @@ def test_members_whose_addresses_the_others_have_lost_tell_them_again(monkeypatc
             deliver(source, target, frame)
 
     monkeypatch.setattr(world, "deliver", deliver_without_links)
-    assert world.run_until(lambda: len(other.joining.addresses()) > 2 * lost, within_s=2.5)
+    assert world.run_until(lambda: len(other.addresses.to_dial()) > 2 * lost, within_s=2.5)
 
 
 def test_the_uptime_of_a_member_is_unknown_until_it_says_when_it_started() -> None:
@@ -209,8 +210,8 @@ def test_a_node_that_knows_no_others_founds_a_cluster_unless_some_may_have_joine
 
     assert run(0.0) == (host != "10.0.0.1")
     if not node.cluster.is_founded:
-        assert node.joining.problem.endswith("To begin a cluster with it: respkv found")
-        node.joining.found_alone()
+        assert node.joining.problem().endswith("To begin a cluster with it: respkv found")
+        node.founding.found_alone()
         assert run(4.0)
 
 
@@ -222,4 +223,4 @@ def test_a_node_that_was_forgotten_says_how_to_use_it_again() -> None:
     node = startup.build_node(files=files, damages=[], address=ME, listed=[ME], rng=random.Random(1), now=0.0, wall_ms=1)
     node.turn(10.0, 10_000, [])
     node.turn(20.0, 20_000, [])
-    assert node.joining.problem.endswith("it has left one. To use it again, empty its directory")
+    assert node.joining.problem().endswith("it has left one. To use it again, empty its directory")

@@ -8,7 +8,7 @@ import pytest
 
 from respkv.cluster.choosing import Votes
 from respkv.cluster.published import DISK
-from respkv.node import joining
+from respkv.node import newcomers
 from respkv.node.node import Node
 from respkv.placement.ring import COPY
 from respkv.repair.downtime import LOST_S
@@ -333,7 +333,7 @@ def test_copies_that_are_only_in_the_tables_are_deleted_as_well() -> None:
 
 def test_a_node_that_left_soon_after_it_had_joined_is_not_added_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes that do not decide about the ring wait longer before they add those who have asked."""
-    monkeypatch.setattr(joining, "OTHERS_GATHER_S", 60.0)
+    monkeypatch.setattr(newcomers, "OTHERS_GATHER_S", 60.0)
     world = World(3)
     newcomer = world.add().node.me
     assert world.run_until(lambda: all(len(node.cluster.ring.members) == 4 for node in world.nodes))

@@ -36,7 +36,7 @@ class Dialling:
         node: Any = SimpleNamespace(
             me=ME,
             cluster=SimpleNamespace(id=NO_CLUSTER),
-            joining=SimpleNamespace(addresses=lambda: self.addresses),
+            addresses=SimpleNamespace(to_dial=lambda: self.addresses),
             rebuild=SimpleNamespace(is_new=False),
         )
         self.sockets = Sockets(node=node, settings=Settings(), on_event=lambda _level, text: self.events.append(text))

@@ -10,7 +10,7 @@ import msgspec
 
 from respkv.cluster.choosing import Choosing, Votes
 from respkv.config.cluster_value import quorums_among
-from respkv.node import joining, peers, topology
+from respkv.node import founding, peers, topology
 from respkv.node.topology import Topology
 from respkv.placement.ring import Placement, Ring
 from respkv.repair import copying, downtime
@@ -122,7 +122,7 @@ def ring_announced_unsaved() -> list[Patch]:
 @bug("lone node founds")
 def lone_node_founds() -> list[Patch]:
     """A node that others can reach founds a cluster whenever its disk is empty."""
-    return [(joining, "is_loopback", lambda host: True)]
+    return [(founding, "is_loopback", lambda host: True)]
 
 
 @bug("lowest ballot wins")

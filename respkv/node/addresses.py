@@ -1,0 +1,102 @@
+"""Decides which addresses this node dials, and saves those of the members for the next start. Pure.
+
+Rule 1: seeds are only a way to find others. Once a node knows the ring, it learns the addresses of the members by gossip.
+Rule 2: links go in one direction, so a node also dials guests: nodes that ask to join, and nodes that have just left.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+
+from respkv.cluster.gossip import Membership
+from respkv.cluster.live_nodes import LiveNodes
+from respkv.cluster.state import ClusterState
+from respkv.config.founders import MemberAddress
+from respkv.ids import NodeId
+
+ADDRESSES_FILE = "addresses"
+"""A node without a cluster has this file after CLUSTER MEET, which names where to join. It is empty after CLUSTER RESET."""
+GUEST_S = 10.0
+"""How long a guest is dialled."""
+
+
+def encode_addresses(addresses: Iterable[MemberAddress]) -> bytes:
+    return "\n".join(sorted({f"{each.host},{each.port},{each.cluster_port},{each.node}" for each in addresses})).encode()
+
+
+def decode_addresses(content: bytes) -> list[MemberAddress]:
+    lines = [line.split(",") for line in content.decode().split()]
+    return [MemberAddress(host=host, port=int(port), cluster_port=int(other), node="".join(node)) for host, port, other, *node in lines]
+
+
+class Addresses:
+    """The addresses of members, guests and seeds."""
+
+    def __init__(
+        self,
+        me: MemberAddress,
+        *,
+        saved: bytes | None,
+        listed: Sequence[MemberAddress],
+        cluster: ClusterState,
+        live: LiveNodes,
+        membership: Membership,
+        save_file: Callable[[str, bytes], None],
+    ) -> None:
+        """`saved` is the small file, if there is one. `listed` is `cluster-nodes`, which CLUSTER MEET and RESET overrule."""
+        self._me = me
+        self._cluster = cluster
+        self._live = live
+        self._membership = membership
+        self._save_file = save_file
+        self._saved = saved or b""
+        self.seeds = [*decode_addresses(self._saved), *(listed if saved is None or cluster.is_founded else ())]
+        self.founders = (listed or [me]) if saved is None else ()
+        """The nodes with which this one may found a cluster."""
+        self.was_reset = saved == b"" and not cluster.is_founded
+        """Whether this node has left its cluster, and was told of no other one."""
+        self._guests: dict[NodeId, tuple[MemberAddress, float]] = {}
+        """The address of each guest, and until when it is dialled."""
+
+    def to_dial(self) -> list[MemberAddress]:
+        """Return the addresses to which this node should have a link."""
+        found = self._membership.addresses() + self._present_guests()
+        # A node without a cluster is the only member of its ring.
+        if self._cluster.members_count == 1 or not self._knows_all() or not self._live.has_majority():
+            found += self.seeds
+        return [address for address in found if address.place != self._me.place]
+
+    def _knows_all(self) -> bool:
+        """Return whether gossip has brought the addresses of all members."""
+        return len(self._membership.addresses()) >= self._cluster.members_count - 1
+
+    def _present_guests(self) -> list[MemberAddress]:
+        self._guests = {node: guest for node, guest in self._guests.items() if guest[1] > self._cluster.turn.now}
+        return [address for address, _ in self._guests.values()]
+
+    def add_guest(self, address: MemberAddress) -> bool:
+        """Dial a node for a while, and return whether it is a new guest."""
+        is_new = address.node not in self._guests
+        self._guests[address.node] = (address, self._cluster.turn.now + GUEST_S)
+        return is_new
+
+    def follow_ring(self) -> None:
+        """Tell membership who is in the ring. Those that have left become guests, so that they hear of it."""
+        zones = {member.node: member.zone for member in self._cluster.ring.members}
+        # A newcomer may die before gossip brings its address.
+        for address in self._membership.use_members(zones, self._cluster.turn.now, known=self.seeds + self._present_guests()):
+            self.add_guest(address)
+        # If a member loses its disk before this node has restarted, only its address shows who replaces it.
+        self.save()
+
+    def save(self) -> None:
+        """Save the addresses of the members if they have changed. Until all are known, the saved ones are kept, too."""
+        content = encode_addresses(self._membership.addresses() + ([] if self._knows_all() else decode_addresses(self._saved)))
+        if content and content != self._saved and not self._cluster.is_leaving:
+            self._saved = content
+            self._save_file(ADDRESSES_FILE, content)
+
+    def start_again_with(self, seeds: Sequence[MemberAddress]) -> None:
+        """Leave the cluster, and look for the next one at these addresses."""
+        self._save_file(ADDRESSES_FILE, encode_addresses(seeds))
+        self._cluster.forget_ring()

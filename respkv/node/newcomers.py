@@ -1,0 +1,72 @@
+"""Adds nodes to the ring that ask to join. Pure.
+
+Rule 1: nodes that ask at about the same time are added together, by the node that decides about changes of the ring. The others add them
+only if it does not.
+Rule 2: a node that has stopped asking is not added, because a member that is away keeps all partitions from moving.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from respkv.cluster.choosing import Choosing
+from respkv.cluster.state import ClusterState
+from respkv.coordinator.operations import Operations
+from respkv.placement.ring import Member, Ring
+from respkv.resp.writer import OK
+from respkv.transport.steps import Pause, Steps, Until
+
+GATHER_S = 0.5
+OTHERS_GATHER_S = 10.0
+"""How long the node that decides about changes, and all others, wait for more nodes that want to join."""
+APPLICATION_S = 2.0
+"""How long the wish to join counts. Nodes repeat it four times as often."""
+
+
+class Newcomers:
+    """The nodes that want to join this node's cluster."""
+
+    def __init__(self, cluster: ClusterState, choosing: Choosing, operations: Operations, *, on_no_quorum: Callable[[], None]) -> None:
+        self._cluster = cluster
+        self._choosing = choosing
+        self._operations = operations
+        self._on_no_quorum = on_no_quorum
+        self._asked_at: dict[Member, float] = {}
+        """When each of them has last asked. While there are any, `_add` runs."""
+
+    def apply(self, member: Member) -> None:
+        """Add a node soon, unless it is a member."""
+        if member.node not in self._cluster.ring.places:
+            is_first = not self._asked_at
+            self._asked_at[member] = self._cluster.turn.now
+            if is_first:
+                self._operations.start(self._add(), on_done=self._ended)
+
+    def _waiting(self) -> list[Member]:
+        """Return those that still ask, and that no other node has added."""
+        now, places = self._cluster.turn.now, self._cluster.ring.places
+        waiting = {member.node: member for member, at in self._asked_at.items() if now - at < APPLICATION_S and member.node not in places}
+        return list(waiting.values())
+
+    def _add(self) -> Steps:
+        cluster, began_at = self._cluster, self._cluster.turn.now
+        yield Pause(began_at + GATHER_S)
+        yield Until(lambda: cluster.decides_changes() or not self._waiting(), began_at + OTHERS_GATHER_S)
+        waiting = self._waiting()
+
+        def grown(ring: Ring) -> Ring:
+            added = [msgspec.structs.replace(member, since=ring.epoch + 1) for member in waiting if member.node not in ring.places]
+            return ring.with_members([*ring.members, *added], is_due=bool(added))
+
+        if waiting:
+            yield from self._choosing.change(grown)
+            cluster.turn.events.append(("notice", f"{', '.join(sorted(member.node[:8] for member in waiting))} joins the cluster"))
+        return OK
+
+    def _ended(self, reply: bytes) -> None:
+        # If they could not be added, they ask again.
+        self._asked_at.clear()
+        if reply.startswith(b"-NOQUORUM"):
+            self._on_no_quorum()
