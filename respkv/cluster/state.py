@@ -43,7 +43,7 @@ FLUSH_LEAD_MS = 20
 class ClusterState:
     """The ring and the settings that all nodes share."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         *,
         me: NodeId,
@@ -54,8 +54,16 @@ class ClusterState:
         ring: Ring,
         value: ClusterValue,
         save: Callable[[str, bytes], None],
+        live_peers: Callable[[], list[NodeId]],
+        on_change: Callable[[], None],
+        on_removed: Callable[[], None],
+        start_again: Callable[[], None],
     ) -> None:
-        """`value` is the saved value, or the founding value of a new node."""
+        """`live_peers` returns the nodes that are up, including this one, in the order of their ids.
+
+        `on_change` is called after the ring or a setting has changed, and `on_removed` when this node learns that it was removed from the
+        ring, even if it was added again since. `start_again` is called with a saved ring that only a new start can use.
+        """
         self.me = me
         self.actor = actor
         self.settings = settings
@@ -66,18 +74,13 @@ class ClusterState:
         # This node's next timestamps are later, even if its wall clock was set back.
         clock.absorb(max(value.stamp, value.flush_floor - 1))
         self.value_mark = cluster_value.fingerprint(value)
-        self.on_change: Callable[[], None] = lambda: None
-        """Called after the ring or the value changed, so that routes are computed again."""
-        self.live_peers: Callable[[], list[NodeId]] = list
+        self.live_peers = live_peers
+        self._on_change, self._on_removed, self._start_again = on_change, on_removed, start_again
         self._value_file, self._ring_file = SavedFile(VALUE_FILE, save), SavedFile(RING_FILE, save)
         self.votes_file = SavedFile(VOTES_FILE, save)
         self._files = {file.name: file for file in (self._value_file, self._ring_file, self.votes_file)}
         self._sent_at: dict[tuple[int, NodeId], float] = {}
         """When the value or the ring was last sent to a peer, by the kind of section."""
-        self.on_removed: Callable[[], None] = lambda: None
-        """Called when this node learns that it was removed from the ring. It may have been added again since."""
-        self.start_again: Callable[[], None] = lambda: None
-        """Called with a saved ring that only a new start can use."""
         self.was_removed = False
         """Whether the others removed this node from the ring while it was away, and have not added it again."""
         self.is_leaving = False
@@ -98,6 +101,9 @@ class ClusterState:
     def members_count(self) -> int:
         return len(self.ring.members)
 
+    def live_others(self) -> list[NodeId]:
+        return [node for node in self.live_peers() if node != self.me]
+
     def decides_changes(self) -> bool:
         """Return whether this node proposes the next rings: it is the live voter with the lowest id. If several did, they would disturb."""
         return next((node for node in self.live_peers() if node in self.ring.voters), None) == self.me
@@ -115,7 +121,7 @@ class ClusterState:
         self.clock.absorb(max(merged.stamp, merged.flush_floor - 1))
         self.settings.update(cluster_value.shared_settings(merged))
         self._value_file.write(cluster_value.encode(merged))
-        self.on_change()
+        self._on_change()
         return True
 
     def on_saved(self, name: str) -> None:
@@ -165,7 +171,7 @@ class ClusterState:
         self.adopt(change(self.value))
         saved: Result[None] = Result(timeout_s=SAVE_S)
         self._value_file.when_saved(lambda: saved.set(None))
-        peers = [node for node in self.live_peers() if node != self.me]
+        peers = self.live_others()
         answers = (yield Ask(peers, "value", cluster_value.encode(self.value))) if peers else {}
         if not (yield saved):
             return b"-TIMEOUT the change is in force, but not yet saved on this node's disk\r\n"
@@ -186,7 +192,7 @@ class ClusterState:
                 return reply
         if staged.node:
             self.settings.update(staged.node)
-            self.on_change()
+            self._on_change()
         return OK
 
     def settle(self) -> Steps:
@@ -277,7 +283,7 @@ class ClusterState:
 
     def use_chosen(self, ring: Ring) -> None:
         """Use a ring that was chosen, and tell the others."""
-        former = [peer for peer in self.live_peers() if peer != self.me]
+        former = self.live_others()
         self._use_ring(ring, "chosen by a majority")
         for peer in former[:RING_PEERS_MAX]:
             self.turn.post(peer, frames.RING, 0, ring.encoded)
@@ -291,7 +297,7 @@ class ClusterState:
             return
         self.is_leaving = True
         self._ring_file.write(b"")
-        self._ring_file.when_saved(self.start_again)
+        self._ring_file.when_saved(self._start_again)
         self.turn.events.append(("notice", "this node has left its cluster, and starts again without its data"))
 
     def _use_ring(self, ring: Ring, source: str) -> None:
@@ -300,16 +306,16 @@ class ClusterState:
         has_other_size = ring.size != self.ring.size
         member = _member_of(ring, self.me)
         if self.is_founded and (member is None or member.since > self.ring.epoch):
-            self.on_removed()
+            self._on_removed()
         self.was_removed = False
         self._ring_file.write(ring.encoded)
         news = ring.news(self.ring) if self.is_founded else ""
         self.turn.events.append(("notice", f"the ring is now of epoch {ring.epoch}, {source}{news and f': {news}'}"))
         if has_other_size:
-            self._ring_file.when_saved(self.start_again)
+            self._ring_file.when_saved(self._start_again)
         else:
             self.ring = ring
-            self.on_change()
+            self._on_change()
 
 
 def _member_of(ring: Ring, node: NodeId) -> Member | None:

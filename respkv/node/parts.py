@@ -161,6 +161,10 @@ class Parts:
             ring=ring,
             value=value,
             save=self._save,
+            live_peers=lambda: sorted(self.membership.up()),
+            on_change=self._apply_changes,
+            on_removed=lambda: self.handoff.release(),  # noqa: PLW0108 - it is built later
+            start_again=partial(self._stop, turns.START_AGAIN),
         )
         self.choosing = Choosing(self.cluster, rng=random.Random(rng.random()))
         self.live = LiveNodes(membership=self.membership, cluster=self.cluster, hints=self.hints)
@@ -344,7 +348,7 @@ class Parts:
         self.scripts.elements = self.store.elements
         self.scripts.monitors = self.context.monitors
         self.notifications.show_line = partial(show_line, self.context)
-        self.scripts.peers = lambda: [node for node in self.cluster.live_peers() if node != self.me]
+        self.scripts.peers = self.cluster.live_others
         self.coordinator.leading.fetch = self._fetch_scripts
         self.coordinator.leading.redirect = self.forwarding.redirect
         self.coordinator.leading.publish = self.notifications.publish
@@ -353,10 +357,6 @@ class Parts:
             command.run for command in COMMANDS.values() if "denyoom" in command.flags and command.run is not None
         )
         self.coordinator.leading.align = partial(self._align, is_urgent=True)
-        self.cluster.live_peers = lambda: sorted(self.live.usable())
-        self.cluster.on_change = self._apply_changes
-        self.cluster.on_removed = self.handoff.release
-        self.cluster.start_again = partial(self._stop, turns.START_AGAIN)
         self.coordinator.deadlines.on_late = lambda peer: self.membership.late_answer(peer, self._turn.now)
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         self.coordinator.accounts.on_ended = self.accounting.plain_ended

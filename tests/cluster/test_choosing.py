@@ -37,6 +37,10 @@ class Voter:
             ring=RING,
             value=founding_value(Settings(), {}),
             save=self._save,
+            live_peers=list,
+            on_change=lambda: None,
+            on_removed=lambda: None,
+            start_again=lambda: None,
         )
         self.choosing = Choosing(self.cluster, rng=random.Random(f"{me} {life}"))
         self.choosing.restore(votes)

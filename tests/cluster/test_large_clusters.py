@@ -35,7 +35,7 @@ class RingWorld(World):
 
     def _cluster(self, process: Process) -> ClusterState:
         settings = Settings()
-        cluster = ClusterState(
+        cluster: ClusterState = ClusterState(
             me=process.address.node,
             actor=bytes(8),
             settings=settings,
@@ -44,9 +44,11 @@ class RingWorld(World):
             ring=self.ring,
             value=founding_value(settings, {}),
             save=lambda *_: None,
+            live_peers=lambda: [address.node for address in self.addresses],
+            on_change=lambda: process.machine.publish("ring_epoch", cluster.ring.epoch),
+            on_removed=lambda: None,
+            start_again=lambda: None,
         )
-        cluster.on_change = lambda: process.machine.publish("ring_epoch", cluster.ring.epoch)
-        cluster.live_peers = lambda: [address.node for address in self.addresses]
         return cluster
 
     def _begin(self, process: Process, *, delay_s: float) -> None:
