@@ -42,7 +42,7 @@ class Restoration:
         self.store.bound(memory_bytes_max)
         self.hints = HintBook(bytes_max=hints_bytes_max)
         self.clock = HybridClock()
-        self.log_records_count = self.rows_count = self.unconfirmed_count = 0
+        self.log_records_count = self.rows_count = 0
         self._memory_bytes_max = memory_bytes_max
         self._now = now
         self._tail: deque[tuple[int, list[bytes]]] = deque()
@@ -153,16 +153,17 @@ class Restoration:
                 self.store.delete_rows(partition, key, set(rows))
         self._sections.clear()
 
+    def unconfirmed_keys(self) -> list[bytes]:
+        return list(dict.fromkeys(key for _, keys in self._tail for key in keys))
+
     def owe_tail(self, *, me: NodeId, replicas: Callable[[int], Sequence[NodeId]]) -> list[tuple[int, bytes]]:
         """Keep hints for the writes that the log does not confirm. `replicas` returns the replicas of a partition.
 
         Returns the hints as (kind, body), to be logged before the node sends anything.
         """
         store = self.store
-        keys = dict.fromkeys(key for _, found in self._tail for key in found)
-        self.unconfirmed_count = len(keys)
         pairs_by_owner: dict[NodeId, list[bytes]] = {}
-        for key in keys:
+        for key in self.unconfirmed_keys():
             record = store.get_for_log(key)
             for owner in replicas(store.partition(key)) if record else ():
                 if owner != me:

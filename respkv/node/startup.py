@@ -3,13 +3,14 @@
 1. `Startup(...)` takes the small files. If `set_aside_reason` is not empty, the caller moves log and tables away, and deletes
    `obsolete_files`. Then it writes `new_files`.
 2. `restore` takes the log and the tables. After a DamageError the caller may repair the tables and call it again.
-3. `build_node` takes what was found damaged.
+3. `build_node` takes the result, and what was found damaged.
 """
 
 from __future__ import annotations
 
 import random
 from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 from respkv.cluster.published import DISK
@@ -20,7 +21,7 @@ from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.coordinator.scripts import SCRIPTS_FILE
 from respkv.errors import DamageError
-from respkv.ids import NodeId, new_actor
+from respkv.ids import new_actor
 from respkv.node.addresses import ADDRESSES_FILE
 from respkv.node.node import Node
 from respkv.node.restore import LogRecord, Restoration, Row
@@ -40,31 +41,32 @@ class Startup:
 
     def __init__(
         self,
+        address: MemberAddress,
         *,
-        me: NodeId,
-        zone: str = "",
         settings: Settings,
         files: Mapping[str, bytes],
         given: Collection[str] = (),
         users: Mapping[str, bytes] | None = None,
     ) -> None:
-        """`me` and `zone` are for a new directory. `given` names the directives in the configuration. `users` has the rules of each."""
+        """The id in `address` is for a new directory. `given` names the configured directives. `users` has the rules of each."""
         self.new_files: dict[str, bytes] = {}
         self.obsolete_files: tuple[str, ...] = FILES_ABOUT_DATA
-        self.events: list[tuple[str, str]] = []
+        self._events: list[tuple[str, str]] = []
         self._settings = settings
         has_left = files.get(RING_FILE) == b""
-        # With its former id, a node that has founded a cluster alone would found the same one again.
-        self.me = self._find_node_id({} if has_left else files, me)
         if has_left:
             self.obsolete_files += FILES_ABOUT_CLUSTER
+            # It also takes a new id. With its former one, a node that has founded a cluster alone would found the same one again.
             files = {}
-        if has_left or NODE_FILE not in files:
+        self.me = files.get(NODE_FILE, address.node.encode()).decode()
+        """The id belongs to the directory. It stays the same when the address of the node changes."""
+        self._address = replace(address, node=self.me)
+        if NODE_FILE not in files:
             # An empty node lacks nothing.
-            self.new_files[COMPLETE_NAME] = b"1"
+            self.new_files |= {NODE_FILE: self.me.encode(), COMPLETE_NAME: b"1"}
         self._users = users or {}
         self._value = self._founding_value = self._find_value(files, given)
-        self._ring = self._find_ring(files, unfounded_ring(Member(self.me, zone), ring_size=settings.ring_size))
+        self._ring = self._find_ring(files, unfounded_ring(Member(self.me, address.zone), ring_size=settings.ring_size))
         if not self._ring.epoch:
             self._value = cluster_value.value_before_joining()
         self._mark = cluster_value.mark_of(self._value, self.me)
@@ -82,15 +84,6 @@ class Startup:
             )
             self._set_aside_mark = self._mark
             self.new_files[SET_ASIDE_FILE] = b"%d" % self._mark
-        self._restoration: Restoration | None = None
-        self._owed: list[tuple[int, bytes]] = []
-
-    def _find_node_id(self, files: Mapping[str, bytes], fresh: NodeId) -> NodeId:
-        """Return the id of this directory. It stays the same when the address of the node changes."""
-        kept = files.get(NODE_FILE)
-        if kept is None:
-            self.new_files[NODE_FILE] = fresh.encode()
-        return fresh if kept is None else kept.decode()
 
     def _find_ring(self, files: Mapping[str, bytes], fresh: Ring) -> Ring:
         kept = files.get(RING_FILE)
@@ -99,7 +92,7 @@ class Startup:
             return fresh
         ring = decode_ring(kept)
         if ring.size != fresh.size:
-            self.events.append(("notice", f"ring-size stays {ring.size}, with which the cluster was founded"))
+            self._events.append(("notice", f"ring-size stays {ring.size}, with which the cluster was founded"))
         return ring
 
     def _find_value(self, files: Mapping[str, bytes], given: Collection[str]) -> cluster_value.ClusterValue:
@@ -110,37 +103,36 @@ class Startup:
             value = cluster_value.merge(founding, cluster_value.decode(files[VALUE_FILE]))
             for name, in_file, in_force in cluster_value.differences(founding, value):
                 if name in given:
-                    self.events.append(("notice", f"{name} is {in_force}, as CONFIG SET made it, not {in_file} as the file says"))
+                    self._events.append(("notice", f"{name} is {in_force}, as CONFIG SET made it, not {in_file} as the file says"))
             if settings.restore_users:
                 value = cluster_value.with_other_users(value, self._users)
                 self.new_files[VALUE_FILE] = cluster_value.encode(value)
             elif self._users and self._users != cluster_value.users_in(value):
-                self.events.append(("notice", "the users are those of the cluster, not those of the configuration; ACL LOAD replaces them"))
+                self._events.append(
+                    ("notice", "the users are those of the cluster, not those of the configuration; ACL LOAD replaces them")
+                )
             settings.update(cluster_value.shared_settings(value))
         return value
 
     def restore(self, log: Iterable[LogRecord], rows: Iterable[Row], *, now: float) -> Restoration:
         """Rebuild the node's memory. Raises DamageError if the log or the tables cannot be understood."""
-        settings, value, ring = self._settings, self._value, self._ring
         restoration = Restoration(
-            ring_size=ring.size,
-            flush_floor=value.flush_floor,
-            hints_bytes_max=settings.max_hints_size,
-            memory_bytes_max=settings.maxmemory,
+            ring_size=self._ring.size,
+            flush_floor=self._value.flush_floor,
+            hints_bytes_max=self._settings.max_hints_size,
+            memory_bytes_max=self._settings.maxmemory,
             now=now,
         )
         restoration.replay(log)
         restoration.read_tables(rows)
-        self._owed = restoration.owe_tail(me=self.me, replicas=lambda partition: ring.placements[partition].stored)
-        self._restoration = restoration
         return restoration
 
     def build_node(
         self,
+        restoration: Restoration,
         *,
         files: Mapping[str, bytes],
         damages: list[str],
-        address: MemberAddress,
         listed: Sequence[MemberAddress],
         rng: random.Random,
         now: float,
@@ -153,16 +145,16 @@ class Startup:
 
         Raises DamageError if data is missing and there is no replica to copy it from.
         """
-        restoration, settings, value = self._restoration, self._settings, self._value
-        assert restoration is not None
-        if damages and self._ring.replica_count < 2 and not settings.accept_data_loss:
+        settings, ring = self._settings, self._ring
+        if damages and ring.replica_count < 2 and not settings.accept_data_loss:
             raise DamageError("there is no other replica to copy it from; `--accept-data-loss yes` starts with what is left")
+        owed = restoration.owe_tail(me=self.me, replicas=lambda partition: ring.placements[partition].stored)
         node = Node(
-            address=address,
+            address=self._address,
             actor=new_actor(rng),
             settings=settings,
-            ring=self._ring,
-            value=value,
+            ring=ring,
+            value=self._value,
             founding_value=self._founding_value,
             listed=listed,
             saved_addresses=files.get(ADDRESSES_FILE),
@@ -176,8 +168,8 @@ class Startup:
         )
         node.context.users.configured = self._users
         follow_users(node.context)
-        node.context.turn.log += self._owed
-        node.context.turn.events += self.events
+        node.context.turn.log += owed
+        node.context.turn.events += self._events
         node.rebuild.set_aside = self._set_aside_mark
         node.choosing.restore(files.get(VOTES_FILE, b""))
         node.membership.publish(DISK, node.choosing.votes.disk)

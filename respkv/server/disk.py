@@ -99,14 +99,14 @@ class Disk:
         log: CommitLog,
         tables: Tables,
         directory: Path,
+        post: Callable[[Arrival], None],
         crash_hook: Callable[[str], None] = _no_crash,
     ) -> None:
-        """Tests can end the process in `crash_hook`, which is called with the name of each step."""
+        """`post` receives the arrivals. Tests can end the process in `crash_hook`, which is called with the name of each step."""
         self._log = log
         self._tables = tables
         self._directory = directory
-        self.post: Callable[[Arrival], None]
-        """Receives arrivals. Set by the owner."""
+        self._post = post
         self._crash_hook = crash_hook
         self._syncs: _Queue[int] = _Queue()
         """The number of the last turn that has to become durable."""
@@ -207,7 +207,7 @@ class Disk:
     async def _sync(self, turn: int) -> None:
         await trio.to_thread.run_sync(self._log.sync, limiter=self._log_thread)
         self._crash_hook("after_sync")
-        self.post((LOG_DURABLE, turn))
+        self._post((LOG_DURABLE, turn))
 
     async def _drop(self, segment: int) -> None:
         self._crash_hook("before_drop")
@@ -235,7 +235,7 @@ class Disk:
         for read in list(self._reads):  # Rule 3.
             if not read.is_set():
                 await read.wait()
-        self.post((FLUSHED,))
+        self._post((FLUSHED,))
         self._begin(self._drops, segment)
 
     async def _write(self, write: Callable[[], bool]) -> float:
@@ -286,7 +286,7 @@ class Disk:
         self._keys_loaded_total += len(keys)
         start = 0
         for read, token, asked in jobs:
-            self.post((LOADED, token, records[start : start + len(asked)]))
+            self._post((LOADED, token, records[start : start + len(asked)]))
             start += len(asked)
             self._end_read(read)
 
@@ -294,7 +294,7 @@ class Disk:
         read, (token, partition, first_hash, limit) = job
         rows, next_hash = await self._guarded(self._scan_in_pieces(partition, first_hash, limit))
         self._rows_scanned_total += len(rows)
-        self.post((SCANNED, token, rows, next_hash))
+        self._post((SCANNED, token, rows, next_hash))
         self._end_read(read)
 
     async def _scan_in_pieces(self, partition: int, first_hash: int, limit: int) -> tuple[list[tuple[bytes, bytes]], int | None]:
@@ -324,12 +324,12 @@ class Disk:
     async def _save(self, job: tuple[str, bytes]) -> None:
         name, content = job
         await trio.to_thread.run_sync(write_atomic, state_path(self._directory, name), content, limiter=self._threads)
-        self.post((SAVED, name))
+        self._post((SAVED, name))
 
     async def _watch_pressure(self) -> None:
         while True:
             self._free_bytes = await trio.to_thread.run_sync(free_disk_bytes, self._directory, limiter=self._threads)
-            self.post((PRESSURE, self._room_bytes()))
+            self._post((PRESSURE, self._room_bytes()))
             await trio.sleep(PRESSURE_INTERVAL_S)
 
     def _room_bytes(self) -> int:

@@ -18,15 +18,16 @@ _SYSTEM_BYTES = os.sysconf("SC_PHYS_PAGES") * _PAGE_BYTES
 STATM = Path("/proc/self/statm")
 
 
-async def keep_house(reactor: Reactor, facts: dict[str, Any]) -> None:
-    """Run until the node stops. INFO shows `facts`."""
+async def keep_house(reactor: Reactor) -> None:
+    """Run until the node stops."""
+    node, links = reactor.sockets.node, reactor.peers.links
+    facts, statistics = node.context.facts, node.statistics
     last_at, last_commands, last_input, last_output = time.monotonic(), 0, 0, 0
     while True:
         await trio.sleep(INTERVAL_S)
         now = time.monotonic()
-        statistics = reactor.sockets.node.statistics
-        facts["loop_lag_ms"] = max(int((now - last_at - INTERVAL_S) * 1000), 0)
         elapsed_s = now - last_at
+        facts["loop_lag_ms"] = max(int((elapsed_s - INTERVAL_S) * 1000), 0)
         facts["instantaneous_ops_per_sec"] = int((statistics.commands_total - last_commands) / elapsed_s)
         facts["instantaneous_input_kbps"] = (statistics.net_input_bytes - last_input) / elapsed_s / 1024
         facts["instantaneous_output_kbps"] = (statistics.net_output_bytes - last_output) / elapsed_s / 1024
@@ -34,11 +35,11 @@ async def keep_house(reactor: Reactor, facts: dict[str, Any]) -> None:
         last_input, last_output = statistics.net_input_bytes, statistics.net_output_bytes
         facts.update(process_facts())
         facts["disk"] = reactor.disk.statistics()
-        facts["peer_queue_bytes"] = {peer: link.queued_bytes for peer, link in reactor.peers.links.items()}
+        facts["peer_queue_bytes"] = {peer: link.queued_bytes for peer, link in links.items()}
         for handshakes in reactor.sockets.handshakes:
             handshakes.refuse_late(now)
-        for link in reactor.peers.links.values():
-            reactor.sockets.node.coordinator.statistics.network.record(link.round_trip_us())
+        for link in links.values():
+            node.coordinator.statistics.network.record(link.round_trip_us())
         reactor.peers.hear()
         reactor.clients.close_idle(now)
         reactor.clients.close_hoarders()

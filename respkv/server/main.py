@@ -18,7 +18,6 @@ import sys
 import traceback
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import trio
 
@@ -29,6 +28,7 @@ from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.node import turns
 from respkv.server.clients import Clients
 from respkv.server.config_file import read_files
+from respkv.server.disk import Disk
 from respkv.server.housekeeping import keep_house, process_facts
 from respkv.server.journal import Journal
 from respkv.server.links import keep_links
@@ -166,17 +166,18 @@ def _run(start: Start, journal: Journal) -> int:
     directory = DataDirectory(_usable(Path(settings.dir)))
     startup_bytes = process_facts()["rss_bytes"]
     try:
-        node, disk, facts = build(start, journal, directory, me)
+        node, log, tables = build(start, journal, directory, me)
+        facts = node.context.facts
         facts.update(process_facts(), rss_startup_bytes=startup_bytes, certificates=certificates, clients_max=clients_max)
         sockets = Sockets(node=node, settings=settings, on_event=journal.write)
-        disk.post = sockets.post
+        disk = Disk(log=log, tables=tables, directory=directory.path, post=sockets.post)
         reactor = Reactor(sockets, Clients(sockets), Peers(sockets, secret=secret, certificates=certificates), disk)
         _open_ports(reactor, certificates, clients=client_listeners, tls_clients=tls_listeners, nodes=peer_listeners)
         _calm_collector()
         tls = f" and with TLS on {settings.tls_port}" if settings.port and settings.tls_port else ""
         where = f"clients on port {port}{tls}, nodes on {me.cluster_port}; data in {directory.path}"
         journal.write("notice", f"node {node.me[:8]} ({facts['code']} code) serves {where}")
-        _serve(reactor, facts)
+        _serve(reactor)
         journal.write("notice", "stopped")
         return reactor.exit_code or EXIT_STOPPED
     finally:
@@ -204,11 +205,11 @@ def _open_ports(
             sockets.listen(listener, accept)
 
 
-def _serve(reactor: Reactor, facts: dict[str, Any]) -> None:
+def _serve(reactor: Reactor) -> None:
     """Run the node until it stops. If the disk fails, raise its first error: closing the files may cause others."""
     failures: list[BaseException] = []
     try:
-        trio.run(_shells, reactor, facts)
+        trio.run(_shells, reactor)
     except* StorageError as group:
         failures.append(_first_of(group))
     finally:
@@ -229,7 +230,7 @@ def _first_of(error: BaseException) -> BaseException:
     return error
 
 
-async def _shells(reactor: Reactor, facts: dict[str, Any]) -> None:
+async def _shells(reactor: Reactor) -> None:
     """Run all tasks of a node until the reactor stops or a task fails."""
     host = reactor.sockets.settings.bind[0].removeprefix("-")
     source = host if is_loopback(host) else ""
@@ -237,7 +238,7 @@ async def _shells(reactor: Reactor, facts: dict[str, Any]) -> None:
         await nursery.start(reactor.disk.run)
         await nursery.start(_watch_signals, reactor.sockets)
         nursery.start_soon(partial(keep_links, reactor.peers, source_host=source))
-        nursery.start_soon(keep_house, reactor, facts)
+        nursery.start_soon(keep_house, reactor)
         await reactor.run()
         nursery.cancel_scope.cancel()
 

@@ -27,23 +27,25 @@ from respkv.node.node import Node
 from respkv.node.restore import Restoration
 from respkv.node.startup import Startup
 from respkv.server.config_file import ConfigFile
-from respkv.server.disk import Disk
 from respkv.server.journal import Journal
 from respkv.storage.directory import DataDirectory, Recovery
-from respkv.storage.tables import TablesOptions
+from respkv.storage.log import CommitLog
+from respkv.storage.tables import Tables, TablesOptions
 
 DAMAGES_KEPT_MAX = 1000
 
 
-def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAddress) -> tuple[Node, Disk, dict[str, Any]]:
-    """Return the node, its disk, and the facts about the process that INFO shows."""
+def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAddress) -> tuple[Node, CommitLog, Tables]:
+    """Return the node, its log and its tables."""
     settings = start.settings
     users, rng = _read_users(start), random.SystemRandom()
     if NODE_FILE not in directory.small_files and (owner := directory.find_owner()):
         # Only the small file is lost. A new id would not fit to the data.
         directory.keep(NODE_FILE, owner.hex().encode())
     try:
-        startup = Startup(me=new_node_id(rng), zone=me.zone, settings=settings, files=directory.small_files, given=start.given, users=users)
+        startup = Startup(
+            replace(me, node=new_node_id(rng)), settings=settings, files=directory.small_files, given=start.given, users=users
+        )
     except (PeerProtocolError, msgspec.DecodeError) as error:
         # The files have the right checksums.
         raise ConfigurationError(f"another version of respkv has written the data in {directory.path} ({error})") from None
@@ -58,26 +60,24 @@ def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAd
         directory.forget(VOTES_FILE)
         journal.write("notice", "this directory is a copy, so the node votes for the ring again once the others know it")
     directory.remember_place()
-    recovery = _read_data(startup, journal, directory, settings)
+    recovery, restoration = _read_data(startup, journal, directory, settings)
     damages = recovery.damages
     for damage in damages:
         journal.write("warning", f"durable data is missing or damaged: {damage}")
-    facts = _facts(start, port=me.port)
     node = startup.build_node(
+        restoration,
         files=directory.small_files,
         damages=damages,
-        address=replace(me, node=startup.me),
         listed=settings.founders(),
         rng=rng,
         now=time.monotonic(),
         wall_ms=time.time_ns() // 1_000_000,
-        facts=facts,
+        facts=_facts(start, port=me.port),
     )
     node.scripts.clock = time.monotonic
     log = recovery.open_log()
-    facts["damages"] = _remember_damages(directory, damages)
-    disk = Disk(log=log, tables=recovery.tables, directory=directory.path)
-    return node, disk, facts
+    node.context.facts["damages"] = _remember_damages(directory, damages)
+    return node, log, recovery.tables
 
 
 def _read_users(start: Start) -> dict[str, bytes]:
@@ -97,7 +97,7 @@ def _read_users(start: Start) -> dict[str, bytes]:
         raise ConfigurationError(str(error)) from None
 
 
-def _read_data(startup: Startup, journal: Journal, directory: DataDirectory, settings: Settings) -> Recovery:
+def _read_data(startup: Startup, journal: Journal, directory: DataDirectory, settings: Settings) -> tuple[Recovery, Restoration]:
     """Read the log and the tables. If the tables turn out to be damaged, a second attempt rebuilds them."""
     began = time.monotonic()
     result: tuple[Recovery, Restoration] | None = None
@@ -113,9 +113,9 @@ def _read_data(startup: Startup, journal: Journal, directory: DataDirectory, set
     journal.write(
         "notice",
         f"restored {restoration.rows_count} rows of the tables and {restoration.log_records_count} records of the log "
-        f"in {time.monotonic() - began:.2f} s; sending {restoration.unconfirmed_count} keys to the other replicas again",
+        f"in {time.monotonic() - began:.2f} s; sending {len(restoration.unconfirmed_keys())} keys to the other replicas again",
     )
-    return recovery
+    return recovery, restoration
 
 
 def _try_to_read(startup: Startup, directory: DataDirectory, settings: Settings) -> tuple[Recovery, Restoration]:

@@ -134,25 +134,19 @@ class Process(Machine):
 
     def _build(self, now: float, wall_ms: int) -> Node:
         disk = self.disk
-        startup = Startup(me=self.me, zone=self._address.zone, settings=self._scenario.settings(), files=disk.files)
+        startup = Startup(replace(self._address, node=self.me), settings=self._scenario.settings(), files=disk.files)
         if startup.set_aside_reason:
             self._note(f"sets aside its data: {startup.set_aside_reason}")
             self.wipes.append(self._schedule.now)
             disk.set_aside(*startup.obsolete_files)
         disk.files.update(startup.new_files)
-        startup.restore(disk.records(), disk.rows(), now=now)
+        restoration = startup.restore(disk.records(), disk.rows(), now=now)
         damages, disk.damages = disk.damages, []
         if damages:
             disk.files.pop(COMPLETE_NAME, None)
             disk.files[DAMAGE_KNOWN_NAME] = "\n".join(damages).encode()
         return startup.build_node(
-            files=disk.files,
-            damages=damages,
-            address=replace(self._address, node=self.me),
-            listed=self._listed,
-            rng=self._rng,
-            now=now,
-            wall_ms=wall_ms,
+            restoration, files=disk.files, damages=damages, listed=self._listed, rng=self._rng, now=now, wall_ms=wall_ms
         )
 
     def kill(self, *, power_lost: bool = False, wiped: bool = False, emptied: bool = False, damaged: bool = False) -> None:

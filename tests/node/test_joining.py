@@ -13,6 +13,7 @@ from respkv.cluster.choosing import Votes
 from respkv.cluster.published import DISK
 from respkv.cluster.state import NODE_FILE, RING_FILE, VALUE_FILE, VOTES_FILE
 from respkv.config import cluster_value
+from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.node import turns
 from respkv.node.addresses import ADDRESSES_FILE, GUEST_S, decode_addresses
@@ -60,6 +61,11 @@ def test_a_node_says_that_another_one_has_founded_its_own_cluster() -> None:
 USERS = {"default": b"off"}
 
 
+def build(startup: Startup, files: dict[str, bytes], *, listed: list[MemberAddress]) -> Node:
+    restoration = startup.restore([], [], now=0.0)
+    return startup.build_node(restoration, files=files, damages=[], listed=listed, rng=random.Random(1), now=0.0, wall_ms=1)
+
+
 def start_after_leaving(addresses: bytes) -> tuple[Startup, Node]:
     """Start a node that has left its cluster. `addresses` is where it was told to go."""
     settings = Settings()
@@ -67,12 +73,11 @@ def start_after_leaving(addresses: bytes) -> tuple[Startup, Node]:
     value = cluster_value.flushed(cluster_value.founding_value(settings, {}), 5 << 60, stamp=5 << 60, actor=b"an actor")
     about = {VALUE_FILE: cluster_value.encode(value), VOTES_FILE: b"old votes", COMPLETE_NAME: b"1"}
     files = {RING_FILE: b"", ADDRESSES_FILE: addresses, **about}
-    startup = Startup(me=ME.node, zone="z1", settings=settings, files=files, users=USERS)
+    startup = Startup(dataclasses.replace(ME, zone="z1"), settings=settings, files=files, users=USERS)
     assert startup.set_aside_reason == "it belongs to no cluster any more"
     files = {name: content for name, content in files.items() if name not in startup.obsolete_files} | startup.new_files
     assert about.keys() & files.keys() == {COMPLETE_NAME}
-    startup.restore([], [], now=0.0)
-    node = startup.build_node(files=files, damages=[], address=ME, listed=[FORMER], rng=random.Random(1), now=0.0, wall_ms=1)
+    node = build(startup, files, listed=[FORMER])
     return startup, node
 
 
@@ -90,13 +95,13 @@ def test_a_node_that_was_told_of_another_cluster_keeps_nothing_of_its_own() -> N
 def test_a_node_without_a_cluster_does_not_return_to_its_former_one() -> None:
     startup, node = start_after_leaving(b"")
     assert node.addresses.to_dial() == []
-    again = Startup(me=ME.node, settings=Settings(), files=startup.new_files)
+    again = Startup(ME, settings=Settings(), files=startup.new_files)
     assert again.set_aside_reason == ""
 
 
 def test_a_node_that_has_left_its_cluster_takes_a_new_id() -> None:
     """It had founded the cluster alone, and did so again. Both clusters had the same id, so they would have merged."""
-    startup = Startup(me=ME.node, settings=Settings(), files={NODE_FILE: FORMER.node.encode(), RING_FILE: b""})
+    startup = Startup(ME, settings=Settings(), files={NODE_FILE: FORMER.node.encode(), RING_FILE: b""})
     assert startup.me == ME.node
     assert startup.new_files[NODE_FILE] == ME.node.encode()
 
@@ -106,17 +111,16 @@ def test_a_marked_node_sets_aside_its_data_once_although_its_address_has_changed
     value = cluster_value.with_mark(cluster_value.founding_value(settings, {}), kept, 5)
     ring = first_ring([Member(kept)], ring_size=16)
     files = {NODE_FILE: kept.encode(), VALUE_FILE: cluster_value.encode(value), RING_FILE: ring.encoded}
-    startup = Startup(me=ME.node, settings=settings, files=files)
+    startup = Startup(ME, settings=settings, files=files)
     assert startup.set_aside_reason
-    assert not Startup(me=ME.node, settings=settings, files=files | startup.new_files).set_aside_reason
+    assert not Startup(ME, settings=settings, files=files | startup.new_files).set_aside_reason
 
 
 def test_a_restarted_node_publishes_the_name_of_its_directory() -> None:
     """With another name, the ring would change at each restart."""
     files = {VOTES_FILE: msgspec.msgpack.encode(Votes("kept"))}
-    startup = Startup(me=ME.node, settings=Settings(), files=files)
-    startup.restore([], [], now=0.0)
-    node = startup.build_node(files=files, damages=[], address=ME, listed=[], rng=random.Random(1), now=0.0, wall_ms=1)
+    startup = Startup(ME, settings=Settings(), files=files)
+    node = build(startup, files, listed=[])
     assert node.membership.application_value(ME.node, DISK) == "kept"
 
 
@@ -197,9 +201,8 @@ def test_a_node_that_others_cannot_reach_meets_no_cluster() -> None:
 def test_a_node_that_knows_no_others_founds_a_cluster_unless_some_may_have_joined_it(host: str) -> None:
     """After it had lost its disk, it founded another one, and those that had joined it stayed alone."""
     address = dataclasses.replace(ME, host=host)
-    startup = Startup(me=ME.node, settings=Settings(), files={})
-    startup.restore([], [], now=0.0)
-    node = startup.build_node(files=startup.new_files, damages=[], address=address, listed=[], rng=random.Random(1), now=0.0, wall_ms=1)
+    startup = Startup(address, settings=Settings(), files={})
+    node = build(startup, startup.new_files, listed=[])
     arrivals: list[turns.Arrival] = []
 
     def run(start: float) -> bool:
@@ -217,10 +220,9 @@ def test_a_node_that_knows_no_others_founds_a_cluster_unless_some_may_have_joine
 
 def test_a_node_that_was_forgotten_says_how_to_use_it_again() -> None:
     """It advised to ask the other nodes why they did not add it. They did not know of it."""
-    startup = Startup(me=ME.node, settings=Settings(), files={RING_FILE: b"", ADDRESSES_FILE: b""})
-    startup.restore([], [], now=0.0)
+    startup = Startup(ME, settings=Settings(), files={RING_FILE: b"", ADDRESSES_FILE: b""})
     files = {ADDRESSES_FILE: b""}
-    node = startup.build_node(files=files, damages=[], address=ME, listed=[ME], rng=random.Random(1), now=0.0, wall_ms=1)
+    node = build(startup, files, listed=[ME])
     node.turn(10.0, 10_000, [])
     node.turn(20.0, 20_000, [])
     assert node.joining.problem().endswith("it has left one. To use it again, empty its directory")

@@ -90,7 +90,7 @@ def test_clock_starts_above_all_stamps() -> None:
 def test_unconfirmed_writes_become_hints_for_all_other_replicas() -> None:
     start = Start([writes(b"a", record(1)), checkpoint(1), writes(b"b", record(2)), confirmed(1), writes(b"c", record(3))])
     assert start.owed() == {A: {b"b", b"c"}, B: {b"b", b"c"}}
-    assert start.restored.unconfirmed_count == 2
+    assert len(start.restored.unconfirmed_keys()) == 2
     # The hints are in the log, so a second start finds them even after a later confirmation.
     again = Start([writes(b"b", record(2)), *start.logged, checkpoint(1), confirmed(1)])
     assert again.owed() == {A: {b"b", b"c"}, B: {b"b", b"c"}}

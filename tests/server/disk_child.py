@@ -66,8 +66,7 @@ async def write_on(directory: DataDirectory, *, point: str, passes: int, seed: i
                 os._exit(EXIT_AT_POINT)
 
     arrivals: list[Arrival] = []
-    disk = Disk(log=log, tables=recovery.tables, directory=directory.path, crash_hook=crash)
-    disk.post = arrivals.append
+    disk = Disk(log=log, tables=recovery.tables, directory=directory.path, post=arrivals.append, crash_hook=crash)
     memory: dict[bytes, bytes] = {}
     dirty: set[bytes] = set()
     for _, body, _ in replayed:

@@ -69,8 +69,7 @@ class Running:
         self.directory = directory
         self.tables = tables
         self.log = log
-        self.disk = Disk(log=log, tables=tables, directory=directory.path)
-        self.disk.post = self.inbox.post
+        self.disk = Disk(log=log, tables=tables, directory=directory.path, post=self.inbox.post)
 
     def obey(self, **wanted: object) -> None:
         departures = Departures()
