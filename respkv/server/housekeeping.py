@@ -40,6 +40,7 @@ async def keep_house(reactor: Reactor) -> None:
             handshakes.refuse_late(now)
         for link in links.values():
             node.coordinator.statistics.network.record(link.round_trip_us())
+        reactor.sockets.resume_listeners()
         reactor.peers.hear()
         reactor.clients.close_idle(now)
         reactor.clients.close_hoarders()

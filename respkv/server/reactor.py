@@ -120,4 +120,3 @@ class Reactor:
             self.sockets.on_event(level, text)
         if departures.stop is not None:
             self.exit_code = departures.stop
-        self.sockets.resume_listeners()

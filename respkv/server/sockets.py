@@ -18,7 +18,6 @@ from respkv.node.node import Node
 READ: Final = select.EPOLLIN
 WRITE: Final = select.EPOLLOUT
 ACCEPTS_PER_TURN_MAX: Final = 64
-ACCEPT_PAUSE_S: Final = 0.1
 HANDSHAKE_S: Final = 5.0
 KEEP_ALIVE_S_MAX: Final = 32767
 """The kernel refuses a longer interval."""
@@ -55,7 +54,9 @@ class ListenerChannel(Channel):
             except BlockingIOError:
                 return
             except OSError as error:
-                self._sockets.pause_listener(self, str(error))
+                # No file descriptor is left. Pause until `resume_listeners`, or epoll would report this socket in every turn.
+                self._sockets.on_event("warning", f"cannot accept a connection: {error}")
+                self._sockets.modify(self, 0)
                 return
             accepted.setblocking(False)
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -102,7 +103,7 @@ class Sockets:
         self.handshakes: list[Handshakes] = []
         """Those of all ports."""
         self._channels: dict[int, Channel] = {}
-        self._paused_listeners: list[tuple[float, ListenerChannel]] = []
+        self._listeners: list[ListenerChannel] = []
         self._is_woken = False
         self._wake_descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self.epoll.register(self._wake_descriptor, READ)
@@ -158,21 +159,13 @@ class Sockets:
 
     def listen(self, listener: socket.socket, accept: Callable[[socket.socket, str], None]) -> None:
         listener.setblocking(False)
-        self.add(ListenerChannel(self, listener, accept))
-
-    def pause_listener(self, channel: ListenerChannel, reason: str) -> None:
-        """Try again in a moment, because no file descriptor is left."""
-        self.on_event("warning", f"cannot accept a connection: {reason}")
-        self.epoll.unregister(channel.descriptor)
-        self._paused_listeners.append((time.monotonic() + ACCEPT_PAUSE_S, channel))
+        channel = ListenerChannel(self, listener, accept)
+        self._listeners.append(channel)
+        self.add(channel)
 
     def resume_listeners(self) -> None:
-        if self._paused_listeners:
-            now = time.monotonic()
-            due = [channel for when, channel in self._paused_listeners if when <= now]
-            self._paused_listeners = [item for item in self._paused_listeners if item[0] > now]
-            for channel in due:
-                self.epoll.register(channel.descriptor, channel.interest)
+        for channel in self._listeners:
+            self.modify(channel, READ)
 
     def close(self) -> None:
         """Close every socket. Peers still receive what was sent."""
