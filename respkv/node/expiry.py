@@ -14,14 +14,15 @@ from collections.abc import Callable
 
 from respkv.cluster.gossip import Membership
 from respkv.commands.context import NodeStatistics
-from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.jobs import Job
 from respkv.coordinator.keyspace import Keyspace
+from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError
 from respkv.pubsub.notifications import EXPIRED, Notifications
 from respkv.pubsub.tracking import Tracking
-from respkv.repair.rows import RowReader, Scanned
+from respkv.repair.rows import RowReader, Rows, Scanned
 from respkv.resp.writer import ONE, ZERO
+from respkv.transport.steps import Pause, Result, Steps
 from respkv.versions.records import is_collection, is_visible, will_expire, without_expired_value
 
 INTERVAL_S = 0.1
@@ -62,52 +63,42 @@ class Expiry:
     def __init__(
         self,
         *,
-        coordinator: Coordinator,
+        operations: Operations,
         membership: Membership,
         notifications: Notifications,
         tracking: Tracking,
         statistics: NodeStatistics,
         rows: RowReader,
     ) -> None:
+        coordinator = self._coordinator = operations.coordinator
         turn = self._turn = coordinator.turn
         self._store = coordinator.store
-        self._coordinator = coordinator
-        self._parking = coordinator.parking
+        self._operations = operations
         self._membership = membership
         self._notifications = notifications
         self._tracking = tracking
         self._statistics = statistics
         self._rows = rows
-        self.due = turn.now + INTERVAL_S
-        self._starts_at = turn.now + CLOCKS_KNOWN_AFTER_S
+        self.due = turn.now + CLOCKS_KNOWN_AFTER_S
         self._sweep_at = turn.now
+        """When the next sweep may begin. Infinite during a sweep."""
         self._deleting: set[bytes] = set()
         """Expired collections that are being deleted."""
-        self._is_scanning = False
-        self._budget = 0
-        self._partition = 0
-        self._first_hash = 0
-        # The store counts records with an expiry that have left memory. If none has left since a sweep that found nothing pending, the
-        # tables need not be read again.
         self._dropped_checked = 0
-        self._dropped_at_start = 0
-        self._found_pending = False
-        """Whether this sweep found a value that is still to expire."""
+        """How many records with an expiry had left memory before the last sweep that found none still to expire. The tables need not be
+        read again until more have left."""
 
     def tick(self) -> None:
         turn, store = self._turn, self._store
         if turn.now < self.due:
             return
         self.due = turn.now + INTERVAL_S
-        if turn.now < self._starts_at:
-            return
         expired = self._expire(store.census.next_volatile(KEYS_PER_TURN))
         if expired > BACKLOG_KEYS:
             self.due = turn.now + BACKLOG_INTERVAL_S
-        if store.census.expiries_dropped > self._dropped_checked and not self._is_scanning and turn.now >= self._sweep_at:
-            self._sweep_at = turn.now + INTERVAL_S
-            self._budget = ROWS_PER_CYCLE
-            self._scan()
+        if store.census.expiries_dropped > self._dropped_checked and turn.now >= self._sweep_at:
+            self._sweep_at = math.inf
+            self._operations.start(self._sweep(), on_done=self._swept)
 
     def next_due(self) -> float:
         """Return when it needs the next turn: never, as long as nothing expires."""
@@ -119,30 +110,38 @@ class Expiry:
         turn = self._turn
         return turn.wall_ms - max(self._membership.clock_skew_ms(turn.wall_ms, turn.now) or 0, 0)
 
-    def _scan(self) -> None:
-        self._is_scanning = True
-        self._rows.scan_tables(self._partition, self._first_hash, self._budget, self._check_rows)
+    def _sweep(self) -> Steps:
+        """Read all rows of the tables, `ROWS_PER_CYCLE` in each interval."""
+        dropped, pending_count, budget = self._store.census.expiries_dropped, 0, ROWS_PER_CYCLE
+        for partition in range(self._store.ring_size):
+            first_hash: int | None = 0
+            while first_hash is not None:
+                if budget <= 0:
+                    yield Pause(self._turn.now + INTERVAL_S)
+                    budget = ROWS_PER_CYCLE
+                scanned: Result[Scanned] = Result()
+                self._rows.scan_tables(partition, first_hash, budget, scanned.set)
+                yield scanned
+                rows, first_hash = scanned.value
+                pending_count += self._expire_rows(partition, rows)
+                budget -= len(rows) + COST_OF_A_SCAN
+        if not pending_count:
+            self._dropped_checked = dropped
+        return b""
 
-    def _check_rows(self, scanned: Scanned) -> None:
-        rows, next_hash = scanned
-        self._is_scanning = False
-        shard, wall_ms = self._store.records(self._partition), self._wall_ms()
+    def _swept(self, _: bytes) -> None:
+        self._sweep_at = self._turn.now + PAUSE_AFTER_SWEEP_S
+
+    def _expire_rows(self, partition: int, rows: Rows) -> int:
+        """Load and expire the rows that are only in the tables and have expired. Returns how many others will expire later."""
+        shard, wall_ms = self._store.records(partition), self._wall_ms()
         expiring = [(key, record) for key, record in rows if key not in shard and will_expire(record)]
         expired = [
             key for key, record in expiring if not is_visible(record, wall_ms) or without_expired_value(record, wall_ms) is not record
         ]
-        self._found_pending |= len(expired) < len(expiring)
         if expired:
-            self._parking.when_loaded(expired, lambda: self._expire(expired))
-        self._first_hash = next_hash or 0
-        if next_hash is None:
-            self._partition = (self._partition + 1) % self._store.ring_size
-            if not self._partition:
-                self._end_sweep()
-                return
-        self._budget -= len(rows) + COST_OF_A_SCAN
-        if self._budget > 0:
-            self._scan()
+            self._coordinator.parking.when_loaded(expired, lambda: self._expire(expired))
+        return len(expiring) - len(expired)
 
     def _expire(self, keys: list[bytes]) -> int:
         """Remove the values of these keys that have expired. Returns how many."""
@@ -191,10 +190,3 @@ class Expiry:
     def _deleted(self, key: bytes, reply: bytes) -> None:
         self._deleting.discard(key)
         self._statistics.expired_keys += reply == ONE
-
-    def _end_sweep(self) -> None:
-        if not self._found_pending:
-            self._dropped_checked = self._dropped_at_start
-        self._dropped_at_start = self._store.census.expiries_dropped
-        self._found_pending = False
-        self._sweep_at = self._turn.now + PAUSE_AFTER_SWEEP_S

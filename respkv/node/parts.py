@@ -318,7 +318,7 @@ class Parts:
         self.clock_watch = ClockWatch(coordinator=self.coordinator, membership=self.membership, settings=self.settings)
         self.pressure = Pressure(coordinator=self.coordinator, replica=self.replica, settings=self.settings, freeze_soon=self.freeze_soon)
         self.expiry = Expiry(
-            coordinator=self.coordinator,
+            operations=self.operations,
             membership=self.membership,
             notifications=self.notifications,
             tracking=self.tracking,
