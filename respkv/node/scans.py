@@ -12,7 +12,7 @@ import msgspec
 
 from respkv.commands.partition_walk import PIECE_BYTES_MAX, PIECE_ROWS_MAX, Piece, ScanRequest
 from respkv.commands.respkv_commands import KeyState
-from respkv.errors import PeerProtocolError
+from respkv.errors import ClientError, PeerProtocolError
 from respkv.repair.local_node import LocalNode
 from respkv.repair.rows import Rows
 from respkv.resp.glob import matches
@@ -40,9 +40,9 @@ class Scans:
     def _count(self, call: Call) -> None:
         """Return the number of live keys in some partitions."""
         partitions = _decode_partitions(call.argument)
-        if not self._refuses(call, partitions):
-            live = self._local.store.census.live
-            call.answer(b"%d" % sum(live[partition] for partition in partitions))
+        self._check_held(partitions)
+        live = self._local.store.census.live
+        call.answer(b"%d" % sum(live[partition] for partition in partitions))
 
     def _scan(self, call: Call) -> None:
         """Return keys of some partitions, for `commands.partition_walk`."""
@@ -52,8 +52,8 @@ class Scans:
         if request.pattern is not None:
             # Raise the error for an invalid pattern here, and not later, when rows arrive from the tables.
             matches(request.pattern, b"-")
-        if not self._refuses(call, [partition for partition, _ in request.positions]):
-            self._local.operations.start(self._find_keys(request), on_done=call.answer)
+        self._check_held([partition for partition, _ in request.positions])
+        self._local.operations.start(self._find_keys(request), on_done=call.answer)
 
     def _find_keys(self, request: ScanRequest) -> Steps:
         pieces: list[Piece] = []
@@ -73,8 +73,8 @@ class Scans:
     def _random(self, call: Call) -> None:
         """Return a list with a random key of some partitions. It is empty if none was found."""
         partitions = _decode_partitions(call.argument)
-        if not self._refuses(call, partitions):
-            self._local.operations.start(self._find_random_key(partitions), on_done=call.answer)
+        self._check_held(partitions)
+        self._local.operations.start(self._find_random_key(partitions), on_done=call.answer)
 
     def _find_random_key(self, partitions: Sequence[int]) -> Steps:
         live, rng = self._local.store.census.live, self._rng
@@ -103,17 +103,14 @@ class Scans:
             size = None
             if is_collection(record):
                 collection = store.open(store.partition(key), key)
-                size = collection.count() if record[17] != STRING else len(collection.string() or b"")
+                size = collection.count() if kind_of(record) != STRING else len(collection.string() or b"")
             call.answer(_encode(KeyState(record, owners, size)))
 
         self._local.parking.when_loaded([key], answer)
 
-    def _refuses(self, call: Call, partitions: Sequence[int]) -> bool:
+    def _check_held(self, partitions: Sequence[int]) -> None:
         holds = self._local.replica.holds
         if self._local.replica.rebuilding:
-            call.answer(b"-ERR this node is being rebuilt\r\n")
-            return True
+            raise ClientError("this node is being rebuilt")
         if len(partitions) > len(holds) or not all(0 <= partition < len(holds) and holds[partition] for partition in partitions):
-            call.answer(b"-ERR this node does not hold all of these partitions\r\n")
-            return True
-        return False
+            raise ClientError("this node does not hold all of these partitions")
