@@ -20,7 +20,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache, cached_property, lru_cache
 from itertools import chain, islice
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -108,11 +108,6 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     def places(self) -> Mapping[NodeId, int]:
         """The place of each member in `members`."""
         return {member.node: place for place, member in enumerate(self.members)}
-
-    @cached_property
-    def next_sets(self) -> Mapping[int, ReplicaSet]:
-        """The next replica set of each partition that moves."""
-        return dict(self.moves)
 
     @cached_property
     def transfers(self) -> frozenset[tuple[ReplicaSet, ReplicaSet]]:
@@ -225,27 +220,12 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         counts = Counter(replicas[0] for replicas in self.sets if replicas)
         return {member.node: counts[place] for place, member in enumerate(self.members)}
 
-    def digest(self) -> str:
-        """Return a short hash."""
-        return hashlib.sha256(self.encoded).hexdigest()[:16]
-
     @cached_property
     def encoded(self) -> bytes:
         """The ring as bytes. Those of equal rings are equal."""
         moves = [(partition, *following) for partition, following in self.moves]
-        return _encode(
-            _Packed(
-                self.epoch,
-                self.cluster,
-                self.members,
-                len(self.sets),
-                _pack(self.sets),
-                self.stage,
-                len(moves),
-                _pack(moves),
-                self.is_due,
-            )
-        )
+        sets = _pack(self.sets)
+        return _encode(_Packed(self.epoch, self.cluster, self.members, self.size, sets, self.stage, len(moves), _pack(moves), self.is_due))
 
     def news(self, former: Ring) -> str:
         """Return in words what is different from the former ring, for the log."""
@@ -267,14 +247,22 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     # --- The next ring.
 
+    def _next(self, **changes: Any) -> Ring:
+        return msgspec.structs.replace(self, epoch=self.epoch + 1, **changes)
+
+    def _members_keeping(self, places: Collection[int]) -> tuple[Member, ...]:
+        """Return the members. Those at these places are to stay, and all others to leave."""
+        return tuple(
+            msgspec.structs.replace(member, weight=max(member.weight, 1) if place in places else 0)
+            for place, member in enumerate(self.members)
+        )
+
     def with_members(self, members: Sequence[Member], *, is_due: bool = True) -> Ring:
         """Return the next ring with other members, while its partitions stay where they are. New members come last."""
         places = {member.node: place for place, member in enumerate(members)}
         renamed = {place: places[member.node] for place, member in enumerate(self.members) if member.node in places}
         new_sets = {replicas: tuple(renamed[place] for place in replicas) for replicas in self.different_sets}
-        return msgspec.structs.replace(
-            self,
-            epoch=self.epoch + 1,
+        return self._next(
             members=tuple(members),
             sets=tuple(new_sets[replicas] for replicas in self.sets),
             moves=tuple((partition, tuple(renamed[place] for place in replicas)) for partition, replicas in self.moves),
@@ -294,20 +282,20 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     def moving_to(self, sets: Sequence[ReplicaSet]) -> Ring:
         """Return the next ring, which begins to move partitions. If none has to move, nothing but the owners changes."""
-        changed = [(partition, new) for partition, (old, new) in enumerate(zip(self.sets, sets, strict=True)) if old != new]
-        moves = tuple((partition, new) for partition, new in changed if set(self.sets[partition]) != set(new))
+        moves = {
+            partition: new for partition, (old, new) in enumerate(zip(self.sets, sets, strict=True)) if old != new and set(old) != set(new)
+        }
         if not moves:
-            return msgspec.structs.replace(self, epoch=self.epoch + 1, sets=tuple(sets), is_due=False)
-        moving = {partition for partition, _ in moves}
-        reordered = tuple(old if partition in moving else new for partition, (old, new) in enumerate(zip(self.sets, sets, strict=True)))
-        return msgspec.structs.replace(self, epoch=self.epoch + 1, sets=reordered, stage=COPY, moves=moves, is_due=False)
+            return self._next(sets=tuple(sets), is_due=False)
+        reordered = tuple(self.sets[partition] if partition in moves else new for partition, new in enumerate(sets))
+        return self._next(sets=reordered, stage=COPY, moves=tuple(moves.items()), is_due=False)
 
     def at_stage(self, stage: int) -> Ring:
         """Return the next ring, with another stage of the present change. After the last one, the next replica sets are the only ones."""
         if stage <= BOTH:
-            return msgspec.structs.replace(self, epoch=self.epoch + 1, stage=stage)
-        sets = tuple(self.next_sets.get(partition, replicas) for partition, replicas in enumerate(self.sets))
-        return msgspec.structs.replace(self, epoch=self.epoch + 1, sets=sets, stage=0, moves=())
+            return self._next(stage=stage)
+        moves = dict(self.moves)
+        return self._next(sets=tuple(moves.get(partition, replicas) for partition, replicas in enumerate(self.sets)), stage=0, moves=())
 
     def without(self, lost: Collection[NodeId]) -> Ring:
         """Return the ring after a recovery: nodes that are lost for ever hold nothing. The partitions are to be divided anew."""
@@ -319,10 +307,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return msgspec.structs.replace(
             self,
             epoch=self.epoch + RECOVERY_LEAP,
-            members=tuple(
-                msgspec.structs.replace(member, weight=max(member.weight, 1) if place in left else 0)
-                for place, member in enumerate(self.members)
-            ),
+            members=self._members_keeping(left),
             # All copies of some partitions may be lost. Then these begin anew, empty.
             sets=tuple(replicas or (left[partition % len(left)],) for partition, replicas in enumerate(sets)),
             stage=0,
@@ -332,12 +317,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     def unmoved(self) -> Ring:
         """Return the next ring, without the present change. Members that hold nothing leave, and those that were to leave stay."""
-        holders = {place for replicas in self.sets for place in replicas}
-        members = [
-            msgspec.structs.replace(member, weight=max(member.weight, 1) if place in holders else 0)
-            for place, member in enumerate(self.members)
-        ]
-        return msgspec.structs.replace(self, epoch=self.epoch + 1, members=tuple(members), stage=0, moves=(), is_due=False)
+        return self._next(members=self._members_keeping(set().union(*self.different_sets)), stage=0, moves=(), is_due=False)
 
 
 class _Packed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):

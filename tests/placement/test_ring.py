@@ -27,7 +27,7 @@ def test_only_equal_rings_have_the_same_digest() -> None:
         msgspec.structs.replace(ring, epoch=2),
         msgspec.structs.replace(ring, sets=ring.sets[::-1]),
     ]
-    assert len({other.digest() for other in (ring, *others)}) == 6
+    assert len({other.encoded for other in (ring, *others)}) == 6
 
 
 def test_the_log_says_what_is_different_in_a_new_ring() -> None:
