@@ -100,6 +100,8 @@ class Founding:
         if away := ", ".join(host_and_port(address.host, address.port) for address in others if address.place not in found):
             advice = "Start it. If it is lost for ever, begin without it: respkv found"
             raise NotYetError(f"{away} cannot be reached, and may hold data. {advice}")
+        if len(self._listed) > self._cluster.ring.size:
+            raise NotYetError(f"ring-size {self._cluster.ring.size} is smaller than the number of nodes in cluster-nodes")
         members = [Member(me.node, me.zone)]
         for address in others:
             node, answer = found[address.place]

@@ -17,6 +17,7 @@ from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.node import turns
 from respkv.node.addresses import ADDRESSES_FILE, GUEST_S, decode_addresses
+from respkv.node.founding import Application, NotYetError
 from respkv.node.joining import PATIENCE_S
 from respkv.node.node import Node
 from respkv.node.startup import Startup
@@ -226,3 +227,15 @@ def test_a_node_that_was_forgotten_says_how_to_use_it_again() -> None:
     node.turn(10.0, 10_000, [])
     node.turn(20.0, 20_000, [])
     assert node.joining.problem().endswith("it has left one. To use it again, empty its directory")
+
+
+def test_a_node_says_that_there_are_more_founders_than_partitions() -> None:
+    """It logged an internal error twice a second."""
+    settings = Settings()
+    settings.update({"ring-size": "16"})
+    others = [address_at(port=8000 + number) for number in range(16)]
+    startup = Startup(dataclasses.replace(ME, node="0" * 40), settings=settings, files={})
+    founding = build(startup, startup.new_files, listed=[ME, *others]).founding
+    answers = {each.node: Application(each.host, each.port, each.cluster_port, "", True, founding.digest()) for each in others}
+    with pytest.raises(NotYetError, match="ring-size 16 is smaller"):
+        founding.found_with(answers)
