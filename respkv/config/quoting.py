@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import re
 
-# Like Redis, skip all of these between words, but let only the first four end a word that is not quoted.
-_BLANKS = b" \t\r\n\v\f"
-_WORD_ENDS = b" \t\r\n"
-_QUOTES = b"\"'"
 _NAMED = {b"\n": b"n", b"\r": b"r", b"\t": b"t", b"\b": b"b", b"\a": b"a", b'"': b'"', b"\\": b"\\"}
-_BY_LETTER = {letter[0]: byte for byte, letter in _NAMED.items()}
+_BY_LETTER = {letter: byte for byte, letter in _NAMED.items()}
 
 _needs_care = re.compile(rb"[\"'\v\f]").search
-_hex_byte = re.compile(rb"x([0-9a-fA-F]{2})").match
+_WORD = re.compile(
+    rb"""
+    (?P<plain> [^ \t\r\n"']* )  # As in Redis, a vertical tab or a form feed does not end this part.
+    (?: " (?P<double> (?: [^"\\] | \\. )* ) "
+      | ' (?P<single> (?: [^'\\] | \\' | \\(?!') )* ) '
+    )?
+    (?P<end> \s+ | \Z )?
+    """,
+    re.VERBOSE | re.DOTALL,
+)
+"""Everything is optional, and each byte can match in one way only. Otherwise refusing a long line would take quadratic time."""
+_unescape_all = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL).sub
 _escape_all = re.compile(rb"[^ !#-\[\]-~]").sub
 
 
@@ -25,58 +32,18 @@ def split_words(line: bytes) -> list[bytes] | None:
     if not _needs_care(line):
         return line.split()
     words: list[bytes] = []
-    position, end = 0, len(line)
-    while True:
-        while position < end and line[position] in _BLANKS:
-            position += 1
-        if position == end:
-            return words
-        word = bytearray()
-        found = _read_word(line, position, word)
-        if found is None:
+    for word in _WORD.finditer(line.lstrip()):
+        if word["end"] is None:
             return None
-        position = found
-        words.append(bytes(word))
+        if word[0]:
+            double, single = word["double"] or b"", word["single"] or b""
+            words.append(word["plain"] + _unescape_all(_unescaped, double) + single.replace(b"\\'", b"'"))
+    return words
 
 
-def _read_word(line: bytes, position: int, word: bytearray) -> int | None:
-    """Append one word to `word`. Returns the position after it, or None if a quote is not closed."""
-    while position < len(line):
-        byte = line[position]
-        if byte in _WORD_ENDS:
-            return position
-        if byte in _QUOTES:
-            return _read_quoted(line, position + 1, word, quote=byte)
-        word.append(byte)
-        position += 1
-    return position
-
-
-def _read_quoted(line: bytes, position: int, word: bytearray, *, quote: int) -> int | None:
-    """Append the text up to the closing quote. Returns the position after it, or None if it is missing or a word follows at once."""
-    while position < len(line):
-        byte = line[position]
-        position += 1
-        if byte == quote:
-            return position if position == len(line) or line[position] in _BLANKS else None
-        if byte == ord("\\") and position < len(line):
-            if quote == ord('"'):
-                position += _read_escape(line, position, word)
-                continue
-            if line[position] == quote:
-                byte = quote
-                position += 1
-        word.append(byte)
-    return None
-
-
-def _read_escape(line: bytes, position: int, word: bytearray) -> int:
-    """Append the byte of the escape at `position`, after its backslash. Returns the length of the escape."""
-    if hexadecimal := _hex_byte(line, position):
-        word.append(int(hexadecimal[1], 16))
-        return 3
-    word += _BY_LETTER.get(line[position], line[position : position + 1])
-    return 1
+def _unescaped(match: re.Match[bytes]) -> bytes:
+    hexadecimal, letter = match.groups()
+    return bytes((int(hexadecimal, 16),)) if hexadecimal else _BY_LETTER.get(letter, letter)
 
 
 def in_quotes(word: bytes) -> bytes:
