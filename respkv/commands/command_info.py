@@ -63,7 +63,7 @@ def command_list(request: Request) -> bytes:
             raise SyntaxProblemError
         kind, wanted = words[1].upper(), words[2]
         if kind == b"PATTERN":
-            found = [entry for entry in found if matches(wanted, entry.shown_name.encode(), ignore_case=True)]
+            found = [entry for entry in found if matches(wanted.lower(), entry.shown_name.lower().encode())]
         else:
             category = wanted.decode("latin-1").lower() if kind == b"ACLCAT" else ""
             found = [entry for entry in found if category in categories_of(entry)]

@@ -29,7 +29,7 @@ container("CONFIG", since="2.0.0")
 @command("CONFIG|GET parameter ...", flags=_ADMIN, since="2.0.0", complexity="O(N)")
 def config_get(request: Request) -> bytes:
     """Returns the effective values of configuration parameters."""
-    found = request.context.settings.matching(request.args[2:], matches=lambda pattern, name: matches(pattern, name, ignore_case=True))
+    found = request.context.settings.matching(request.args[2:], matches=matches)
     return mapping([(bulk(name), bulk(value)) for name, value in found], request.resp)
 
 

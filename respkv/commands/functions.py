@@ -125,7 +125,7 @@ def function_list(request: Request) -> Steps:
         else:
             raise ClientError(f"Unknown argument {as_text(option)}")
     libraries = yield from _libraries(request)
-    found = [library for name, library in libraries.items() if matches(pattern, name.encode(), ignore_case=True)]
+    found = [library for name, library in libraries.items() if matches(pattern.lower(), name.lower().encode())]
     return encode([_described(request, library, has_code=has_code) for library in found], request.resp)
 
 

@@ -62,7 +62,7 @@ class _Classes:
 Segment = bytes | _Classes
 
 
-def matches(pattern: bytes, text: bytes, *, ignore_case: bool = False) -> bool:
+def matches(pattern: bytes, text: bytes) -> bool:
     """Return whether the pattern matches the whole text. Raises ClientError if the pattern is too long."""
     if pattern == b"*":
         return True
@@ -71,9 +71,7 @@ def matches(pattern: bytes, text: bytes, *, ignore_case: bool = False) -> bool:
     if not text:
         # Like in Redis, `*` matches the empty string, but `**` does not.
         return not pattern
-    segments = _segments(pattern, ignore_case=ignore_case)
-    if ignore_case:
-        text = text.lower()
+    segments = _segments(pattern)
     first, last = segments[0], segments[-1]
     if len(segments) == 1:
         return len(text) == len(first) and _fits(first, text, 0)
@@ -94,7 +92,7 @@ def _fits(segment: Segment, text: bytes, position: int) -> bool:
 
 
 @lru_cache(maxsize=PATTERNS_KEPT)
-def _segments(pattern: bytes, *, ignore_case: bool) -> tuple[Segment, ...]:
+def _segments(pattern: bytes) -> tuple[Segment, ...]:
     """Split the pattern at its stars. The result has one segment more than there are stars."""
     segments: list[Segment] = []
     places: list[frozenset[int]] = []
@@ -107,12 +105,12 @@ def _segments(pattern: bytes, *, ignore_case: bool) -> tuple[Segment, ...]:
         elif byte == ord("?"):
             places.append(_ANY)
         elif byte == ord("["):
-            allowed, position = _read_class(pattern, position + 1, ignore_case=ignore_case)
+            allowed, position = _read_class(pattern, position + 1)
             places.append(allowed)
         else:
             if byte == ord("\\") and position + 1 < len(pattern):
                 position += 1
-            places.append(_SINGLE[_folded(pattern[position], ignore_case=ignore_case)])
+            places.append(_SINGLE[pattern[position]])
         position += 1
     segments.append(_segment(places))
     return tuple(segments)
@@ -125,7 +123,7 @@ def _segment(places: list[frozenset[int]]) -> Segment:
     return _Classes(places)
 
 
-def _read_class(pattern: bytes, position: int, *, ignore_case: bool) -> tuple[frozenset[int], int]:
+def _read_class(pattern: bytes, position: int) -> tuple[frozenset[int], int]:
     """Return the bytes that a class allows, and the position of its `]`, which may be missing at the end of the pattern.
 
     Like in Redis, `[]` allows nothing, `[^]` allows everything, and `[z-a]` is `[a-z]`.
@@ -142,12 +140,6 @@ def _read_class(pattern: bytes, position: int, *, ignore_case: bool) -> tuple[fr
         elif position + 2 < len(pattern) and pattern[position + 1] == ord("-"):
             position += 2
             right = pattern[position]
-        # Redis sorts the ends before it ignores their case.
-        low, high = (_folded(end, ignore_case=ignore_case) for end in sorted((left, right)))
-        allowed.update(range(low, high + 1))
+        allowed.update(range(min(left, right), max(left, right) + 1))
         position += 1
     return _ANY - allowed if inverted else frozenset(allowed), position
-
-
-def _folded(byte: int, *, ignore_case: bool) -> int:
-    return byte + 32 if ignore_case and ord("A") <= byte <= ord("Z") else byte

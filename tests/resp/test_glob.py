@@ -86,13 +86,6 @@ def test_pattern(pattern: bytes, text: bytes, *, expected: bool) -> None:
     assert matches(pattern, text) is expected
 
 
-def test_case_may_be_ignored() -> None:
-    assert matches(b"MAXmem*", b"maxMEMory", ignore_case=True)
-    assert matches(b"[A-M]?x*", b"MAXmemory", ignore_case=True)
-    assert not matches(b"[^M]*", b"maxmemory", ignore_case=True)
-    assert not matches(b"MAXmem*", b"maxMEMory")
-
-
 @given(st.text(alphabet="**?[]^-\\abc", max_size=10).map(str.encode), st.text(alphabet="abc-]^\\", min_size=1, max_size=7).map(str.encode))
 @example(b"*[ab]*[bc]", b"cacb")
 def test_equal_to_the_reference(pattern: bytes, text: bytes) -> None:
