@@ -26,11 +26,6 @@ class InvalidArgumentError(Exception):
     """An argument that its directive does not take. The message says why, in Redis's words."""
 
 
-def anything(text: str) -> str:
-    del text
-    return ""
-
-
 @dataclass(eq=False)
 class Directive(Generic[T]):
     """A directive, declared as an attribute of its group. Its name is the attribute's name with dashes."""
@@ -50,7 +45,7 @@ class Directive(Generic[T]):
     """Its value must not appear in a log or in SLOWLOG."""
     hidden: bool = False
     """CONFIG GET does not show its value."""
-    check: Callable[[str], str] = anything
+    check: Callable[[str], str] = lambda _text: ""
     """Returns what is wrong with an argument, or an empty string."""
     name: str = field(init=False, default="")
 

@@ -20,7 +20,6 @@ from respkv.config.directive import (
     YesNo,
 )
 from respkv.config.founders import founder_problem, zone_problem
-from respkv.config.tls_directives import Tls
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
@@ -74,6 +73,39 @@ class Network:
     maxclients = Integer("10000", minimum=1, maximum=2**32 - 1, unit="connections")
     """How many clients may be connected at once. At the start it is lowered to what the limit on open files allows. Raise it together
     with that limit.
+    """
+
+
+class Tls:
+    """TLS.
+
+    CONFIG SET of any of the files, even to the same path, reads all of them again, for new connections. Set a certificate and its
+    key in one command. conf/README.md shows how to make certificates.
+    """
+
+    tls_port = Integer("0", maximum=65535, at_start=True)
+    """The port for clients that connect with TLS. 0: none. With `port 0` it is the only port for clients."""
+    tls_cert_file = Text("")
+    """The certificate of this node, in PEM format, followed by those that connect it to the CA, if there are any. With tls-cluster it must
+    be valid for servers and for clients.
+    """
+    tls_key_file = Text("")
+    """The private key of the certificate, in PEM format."""
+    tls_key_file_pass = Text("", sensitive=True, hidden=True)
+    """The passphrase of the private key, if it has one. Write it into this file and not on the command line, which other users of the
+    machine can see. CONFIG GET does not show it.
+    """
+    tls_ca_cert_file = Text("")
+    """The certificates of the CAs that sign those of clients and nodes, in PEM format."""
+    tls_ca_cert_dir = Text("")
+    """A directory with such certificates, prepared by `openssl rehash`. It can be used in addition to tls-ca-cert-file."""
+    tls_auth_clients = Choice("yes", choices=("yes", "no", "optional"))
+    """Whether clients have to show a certificate of one of these CAs. `optional`: they may come without one, but not with a wrong one. It
+    does not replace requirepass.
+    """
+    tls_cluster = YesNo("no", at_start=True)
+    """Whether nodes talk to each other with TLS. Both sides show their certificate, whatever tls-auth-clients says. It must be the same on
+    all nodes, so restart all of them together to change it.
     """
 
 
@@ -408,8 +440,6 @@ class Compatibility:
     """Always 1, as in Redis Cluster."""
     daemonize = Choice("no", choices=("no",), at_start=True)
     """Always no: a node runs in the foreground, under a supervisor of your choice."""
-    enable_protected_configs = Choice("no", choices=("no",), at_start=True)
-    """Always no: `dir` cannot be changed while a node runs."""
 
 
 class AllGroups(

@@ -5,6 +5,7 @@ Numbers are in the directive's unit. Quorums stay words ('quorum', '3'), because
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -32,10 +33,7 @@ class Settings(AllGroups):  # The groups tell the type checker which attributes 
     __hash__ = None  # type: ignore[assignment]
 
     def copy(self) -> Settings:
-        twin = Settings()
-        for attribute in self.__slots__:
-            setattr(twin, attribute, getattr(self, attribute))
-        return twin
+        return copy.copy(self)
 
     def value(self, directive: AnyDirective) -> Any:
         return getattr(self, directive.attribute)
