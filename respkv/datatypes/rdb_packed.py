@@ -5,6 +5,7 @@
     intset      sets of integers: size of an integer (4), count (4), integers
 
 Numbers are little-endian unless stated otherwise. Elements that look like integers are stored as such.
+Damaged data may also raise KeyError or IndexError, which `dumps.read_value` turns into MalformedDumpError.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ def listpack_elements(data: bytes) -> list[bytes]:
             size = 5 + int.from_bytes(data[position + 1 : position + 5], "little")
             element = data[position + 5 : position + size]
         else:
-            size = 1 + _size_of(first, _LISTPACK_INTEGERS)
+            size = 1 + _LISTPACK_INTEGERS[first]
             element = _integer(data[position + 1 : position + size])
         found.append(element)
         position += size + _size_bytes(size)
@@ -117,7 +118,7 @@ def ziplist_elements(data: bytes) -> list[bytes]:
         elif 0xF1 <= first <= 0xFD:
             size, element = 0, _SMALL[first - 0xF1]
         else:
-            size = _size_of(first, _ZIPLIST_INTEGERS)
+            size = _ZIPLIST_INTEGERS[first]
             element = _integer(data[position : position + size])
         found.append(element)
         position += size
@@ -141,12 +142,6 @@ def _check_end(data: bytes, position: int) -> None:
     """Raise an error if the last element does not end where the list does."""
     if position != len(data) - 1 or data[position] != _END:
         raise MalformedDumpError
-
-
-def _size_of(first: int, sizes: dict[int, int]) -> int:
-    if first not in sizes:
-        raise MalformedDumpError
-    return sizes[first]
 
 
 def _integer(data: bytes) -> bytes:
