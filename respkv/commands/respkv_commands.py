@@ -24,7 +24,7 @@ from respkv.commands.members import (
 from respkv.commands.options import options_in
 from respkv.commands.reports import Cluster, Node, Replica, Status, Whereabouts
 from respkv.commands.table import command, container, key_command
-from respkv.config.checks import quorum_problem
+from respkv.config.checks import quorum_problems
 from respkv.config.cluster_value import mark_of
 from respkv.config.directive import QUORUM_WORDS
 from respkv.config.quorums import Quorums, resolve_quorum
@@ -212,9 +212,8 @@ def _parse_quorums(quorum: Quorums, words: list[bytes]) -> Quorums:
         if changed[name] < lowest:
             raise ClientError(f"{name.upper()} must be at least {lowest}")
     quorum = quorum._replace(**changed)
-    problem = quorum_problem(quorum)
-    if problem:
-        raise ClientError(problem.reason)
+    if problems := quorum_problems(quorum):
+        raise ClientError(problems[0])
     return quorum
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from respkv.config.checks import combination_problem
+from respkv.config.checks import combination_problems, culprit
 from respkv.config.directive import AnyDirective, InvalidArgumentError
 from respkv.config.directives import lookup
 from respkv.config.settings import Settings
@@ -41,13 +41,12 @@ def stage(settings: Settings, pairs: Sequence[tuple[bytes, bytes]], *, members: 
             trial.assign(directive, [text])
         except InvalidArgumentError as error:
             raise refusal(name, str(error)) from None
-    problem = combination_problem(trial, members=members)
-    if problem:
-        given = [directive.name for directive, _, _ in chosen]
-        culprits = [name for name in problem.names if name in given]
-        # Unrelated changes stay possible if the combination was impossible before.
-        if culprits or combination_problem(settings, members=members) is None:
-            raise refusal((culprits or given)[0], problem.reason)
+    given = [directive.name for directive, _, _ in chosen]
+    # A ring that has shrunk can make quorums impossible. Unrelated changes stay possible then.
+    earlier = set(combination_problems(settings, members=members))
+    for problem in combination_problems(trial, members=members):
+        if problem not in earlier or culprit(problem, given):
+            raise refusal(culprit(problem, given) or given[0], problem)
     staged = Staged(cluster={}, node={})
     for directive, _, _ in chosen:
         (staged.cluster if directive.is_shared else staged.node)[directive.name] = trial.show(directive.name)

@@ -1,8 +1,12 @@
-"""Combinations of directives that are impossible."""
+"""Combinations of directives that are impossible.
+
+Rule: The text of a problem names the directives that cause it, as separate words. An error blames the first that the operator has given.
+"""
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Container, Iterator
+from itertools import combinations
 
 from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX
 from respkv.config.quorums import Quorums, configured_quorums
@@ -12,87 +16,59 @@ _LOOPBACK_NAMES = frozenset({"localhost", "::1"})
 _WILDCARDS = frozenset({"*", "::*", "0.0.0.0", "::"})
 
 
-class Problem(NamedTuple):
-    """What is wrong, and the directives that cause it. The error names the first of them that the operator has given."""
-
-    names: tuple[str, ...]
-    reason: str
+def culprit(problem: str, given: Container[str]) -> str:
+    """Return the first of the given directives that a problem names, or an empty string."""
+    return next((word for word in problem.split() if word in given), "")
 
 
-def combination_problem(settings: Settings, *, members: int | None = None) -> Problem | None:
-    """Return the first impossible combination, or None. `members` is the number of nodes in the ring, if it is known."""
+def combination_problems(settings: Settings, *, members: int | None = None) -> Iterator[str]:
+    """Yield the impossible combinations. `members` is the number of nodes in the ring, if it is known."""
     quorums = configured_quorums(settings, members=members)
-    problem = quorum_problem(quorums)
-    if problem:
-        few = f" (the ring has {members} members)" if quorums.n < settings.replication_factor else ""
-        return problem._replace(reason=problem.reason + few)
+    few = f" (the ring has {members} members)" if quorums.n < settings.replication_factor else ""
+    yield from (problem + few for problem in quorum_problems(quorums))
     if settings.peer_queue_limit < settings.proto_max_bulk_len:
-        return Problem(
-            ("peer-queue-limit", "proto-max-bulk-len"),
+        yield (
             f"peer-queue-limit {settings.peer_queue_limit} is below proto-max-bulk-len {settings.proto_max_bulk_len}: "
-            "the longest value could not reach a replica",
+            "the longest value could not reach a replica"
         )
     if settings.handoff_rate_min > settings.handoff_rate_max:
-        return Problem(
-            ("handoff-rate-min", "handoff-rate-max"),
-            f"handoff-rate-min {settings.handoff_rate_min} is above handoff-rate-max {settings.handoff_rate_max}",
-        )
-    return _tls_problem(settings)
+        yield f"handoff-rate-min {settings.handoff_rate_min} is above handoff-rate-max {settings.handoff_rate_max}"
+    if settings.tls_port or settings.tls_cluster:
+        if not settings.tls_cert_file or not settings.tls_key_file:
+            yield f"{'tls-port' if settings.tls_port else 'tls-cluster'} needs tls-cert-file and tls-key-file"
+        if not settings.tls_ca_cert_file and not settings.tls_ca_cert_dir and (settings.tls_cluster or settings.tls_auth_clients != "no"):
+            wanted_by = "tls-cluster yes" if settings.tls_cluster else f"tls-auth-clients {settings.tls_auth_clients}"
+            yield f"{wanted_by} needs tls-ca-cert-file or tls-ca-cert-dir"
 
 
-def _tls_problem(settings: Settings) -> Problem | None:
-    if not settings.tls_port and not settings.tls_cluster:
-        return None
-    wanted_by = "tls-port" if settings.tls_port else "tls-cluster"
-    if not settings.tls_cert_file or not settings.tls_key_file:
-        return Problem(("tls-cert-file", "tls-key-file", wanted_by), f"{wanted_by} needs tls-cert-file and tls-key-file")
-    if not settings.tls_ca_cert_file and not settings.tls_ca_cert_dir and (settings.tls_cluster or settings.tls_auth_clients != "no"):
-        wanted_by = "tls-cluster yes" if settings.tls_cluster else f"tls-auth-clients {settings.tls_auth_clients}"
-        names = ("tls-ca-cert-file", "tls-ca-cert-dir", "tls-auth-clients", "tls-cluster", "tls-port")
-        return Problem(names, f"{wanted_by} needs tls-ca-cert-file or tls-ca-cert-dir")
-    return None
-
-
-def quorum_problem(quorums: Quorums) -> Problem | None:
+def quorum_problems(quorums: Quorums) -> list[str]:
     n, r, w, pr, pw = quorums
-    for name, count, limit_name, limit in (
+    limits = (
         ("read-quorum", r, "replication-factor", n),
         ("write-quorum", w, "replication-factor", n),
         ("primary-read-quorum", pr, "read-quorum", r),
         ("primary-write-quorum", pw, "write-quorum", w),
-    ):
-        if count > limit:
-            names = (name, limit_name) if limit_name == "replication-factor" else (name, limit_name, "replication-factor")
-            return Problem(names, f"{name} {count} is more than {limit_name} {limit}")
-    return None
+    )
+    return [f"{name} {count} is more than {limit_name} {limit}" for name, count, limit_name, limit in limits if count > limit]
 
 
-def start_problem(settings: Settings) -> Problem | None:
+def start_problems(settings: Settings) -> Iterator[str]:
     # Without a list the ring may be on disk, and its size is not known here.
-    problem = combination_problem(settings, members=len(settings.cluster_nodes) or None)
-    if problem:
-        return problem
+    yield from combination_problems(settings, members=len(settings.cluster_nodes) or None)
     if not settings.cluster_port and settings.client_port > PORT_MAX - CLUSTER_PORT_OFFSET:
-        return Problem(
-            ("cluster-port", "port", "tls-port"),
-            f"port {settings.client_port} is too high to add {CLUSTER_PORT_OFFSET} for the cluster port: set cluster-port",
-        )
-    ports: dict[int, str] = {}
-    for name, port in (("port", settings.port), ("tls-port", settings.tls_port), ("cluster-port", settings.cluster_port)):
-        if port and port in ports:
-            return Problem((name, ports[port]), f"{ports[port]} and {name} are both {port}")
-        ports[port] = name
-    if not settings.cluster_secret:
-        beyond = [address for address in settings.bind if not is_loopback(address)]
-        if beyond:
-            return Problem(
-                ("cluster-secret", "bind"),
-                f"bind {beyond[0]} is open to other machines, and without a cluster-secret anybody who reaches the cluster port "
-                "could read and change everything: set the same cluster-secret on all nodes, or bind 127.0.0.1",
+        yield f"port {settings.client_port} is too high to add {CLUSTER_PORT_OFFSET} for the cluster port: set cluster-port"
+    ports = {"port": settings.port, "tls-port": settings.tls_port, "cluster-port": settings.cluster_port}
+    for one, other in combinations(ports, 2):
+        if ports[one] == ports[other] != 0:
+            yield f"{one} and {other} are both {ports[one]}"
+    for address in settings.bind:
+        if not settings.cluster_secret and not is_loopback(address):
+            yield (
+                f"bind {address} is open to other machines, and without a cluster-secret anybody who reaches the cluster port "
+                "could read and change everything: set the same cluster-secret on all nodes, or bind 127.0.0.1"
             )
     if settings.cluster_nodes and not settings.cluster_announce_ip and is_wildcard(settings.bind[0]):
-        return Problem(("bind", "cluster-announce-ip"), f"other nodes cannot reach this one at {settings.bind[0]}: set cluster-announce-ip")
-    return None
+        yield f"bind {settings.bind[0]} is no address at which other nodes can reach this one: set cluster-announce-ip"
 
 
 def is_loopback(address: str) -> bool:

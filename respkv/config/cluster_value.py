@@ -12,7 +12,7 @@ from collections.abc import Mapping
 import msgspec
 import xxhash
 
-from respkv.config.checks import combination_problem
+from respkv.config.checks import combination_problems
 from respkv.config.directive import InvalidArgumentError
 from respkv.config.directives import BY_NAME, SHARED
 from respkv.config.quorums import Quorums, resolve_quorum
@@ -268,5 +268,4 @@ def _settings_problem(settings: Mapping[str, str]) -> str:
             return f"{name}: {error}"
         if trial.show(name) != text:
             return f"{name}: not in the form that nodes write"
-    problem = combination_problem(trial)
-    return problem.reason if problem else ""
+    return next(combination_problems(trial), "")

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 
-from respkv.config.checks import start_problem
+from respkv.config.checks import culprit, start_problems
 from respkv.config.directive import AnyDirective, InvalidArgumentError
 from respkv.config.directives import DIRECTIVES, lookup
 from respkv.config.quoting import in_quotes, split_words
@@ -123,12 +123,9 @@ def configure(arguments: list[str], *, read: Reader) -> Start:
         _load_files(start, STANDARD_INPUT, read=read, depth=0)
     for line in option_lines(rest):
         _load_line(start, line, read=read, depth=0)
-    problem = start_problem(start.settings)
-    if problem:
-        for name in problem.names:
-            if name in start.given:
-                raise start.given[name].fault(problem.reason)
-        raise ConfigurationError(problem.reason)
+    if problem := next(start_problems(start.settings), ""):
+        blamed = start.given.get(culprit(problem, start.given))
+        raise blamed.fault(problem) if blamed else ConfigurationError(problem)
     return start
 
 

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.config.changes import Staged, stage
-from respkv.config.checks import combination_problem, start_problem
+from respkv.config.checks import combination_problems, start_problems
 from respkv.config.directive import AnyDirective
 from respkv.config.directives import DIRECTIVES
 from respkv.config.quorums import Quorums, configured_quorums, resolve_quorum
@@ -150,6 +150,13 @@ def test_an_impossible_combination_does_not_block_unrelated_changes() -> None:
     assert "read-quorum" in refused("write-quorum", "3", "read-quorum", "3", settings=settings, members=2)
 
 
+def test_an_impossible_combination_does_not_hide_a_new_one() -> None:
+    """Only the first problem was looked at. So the node made a shared value that all nodes refuse to read."""
+    settings = Settings()
+    settings.update({"read-quorum": "3"})
+    assert "is below proto-max-bulk-len" in refused("proto-max-bulk-len", "512mb", settings=settings, members=2)
+
+
 def test_names_with_invalid_bytes_are_unknown() -> None:
     with pytest.raises(ClientError, match="Unknown option") as caught:
         stage(Settings(), [(b"\xff\r\n+OK", b"1")])
@@ -159,7 +166,7 @@ def test_names_with_invalid_bytes_are_unknown() -> None:
 @given(changed_settings(), st.lists(with_argument(CHANGEABLE), max_size=4))
 def test_a_change_is_possible_and_repeatable_or_refused(settings: Settings, chosen: list[tuple[AnyDirective, str]]) -> None:
     before = settings.copy()
-    was_possible = combination_problem(settings) is None
+    was_possible = not any(combination_problems(settings))
     try:
         staged = stage(settings, [(directive.name.encode(), text.encode()) for directive, text in chosen])
     except ClientError:
@@ -168,7 +175,7 @@ def test_a_change_is_possible_and_repeatable_or_refused(settings: Settings, chos
     assert settings == before
     changed = staged.cluster | staged.node
     settings.update(changed)
-    assert not was_possible or combination_problem(settings) is None
+    assert not was_possible or not any(combination_problems(settings))
     again = stage(settings, [(name.encode(), text.encode()) for name, text in changed.items()])
     assert again.cluster | again.node == changed
 
@@ -179,8 +186,7 @@ SECRET = "0123456789abcdef"
 def problem_of(**directives: str) -> str:
     settings = Settings()
     settings.update({name.replace("_", "-"): text for name, text in directives.items()})
-    problem = start_problem(settings)
-    return problem.reason if problem else ""
+    return next(start_problems(settings), "")
 
 
 @pytest.mark.parametrize("address", ["127.0.0.1", "127.8.9.1", "-::1", "::1", "localhost"])

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.config.checks import combination_problem
+from respkv.config.checks import combination_problems
 from respkv.config.cluster_value import (
     ENCODED_BYTES_MAX,
     RULES_MAX,
@@ -51,7 +51,7 @@ def values(draw: st.DrawFn) -> ClusterValue:
     for directive, text in draw(st.lists(with_argument(SHARED), max_size=3)):
         trial = settings.copy()
         trial.assign(directive, [text])
-        if combination_problem(trial) is None:
+        if not any(combination_problems(trial)):
             settings = trial
     value = founding_value(settings, {})
     versions = st.dictionaries(st.sampled_from("ab"), st.tuples(st.integers(0, 3), st.sampled_from([b"", b"on", b"off"])))

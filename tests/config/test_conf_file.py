@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.config.checks import start_problem
+from respkv.config.checks import start_problems
 from respkv.config.conf_file import (
     GENERATED,
     INCLUDE_DEPTH_MAX,
@@ -280,7 +280,7 @@ def test_the_new_file_gives_the_same_settings_and_keeps_its_comments(before: Set
     written = rewrite(text, settings)
     assert rewrite(written, settings) == written
     assert comments_in(written) == comments_in(text)
-    if start_problem(settings) is None:
+    if not any(start_problems(settings)):
         assert configure(["a.conf"], read=lambda path: [(path, written)]).settings == settings
 
 
