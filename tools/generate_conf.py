@@ -107,7 +107,7 @@ def _entry(directive: AnyDirective, text: str) -> str:
         "Scope": f"{'cluster' if directive.is_shared else 'node'}{', at start' if directive.at_start else ''}",
     }
     summary = ". ".join(f"{name}: {fact}" for name, fact in facts.items() if fact) + "."
-    return "\n".join([_comment("\n\n".join([text, summary])), line_for(directive, Settings().value(directive))])
+    return "\n".join([_comment("\n\n".join([text, summary])), line_for(directive.name, directive.words(Settings().value(directive)))])
 
 
 def _heading(text: str) -> str:

@@ -17,7 +17,6 @@
 `output`        prints lines and tables
 
 `up` runs a local cluster. Its parts:
-`directives`    finds the directives among its arguments
 `local_cluster` manages the folder with the files of all nodes
 `processes`     starts and stops nodes
 `readiness`     checks whether all nodes agree

@@ -16,6 +16,7 @@ from redis.retry import Retry
 from respkv.cli.output import refuse
 from respkv.config.founders import host_and_port
 
+LOOPBACK = "127.0.0.1"
 EXIT_UNREACHABLE = 2
 CONNECT_TIMEOUT_S = 3.0
 REPLY_TIMEOUT_S = 10.0

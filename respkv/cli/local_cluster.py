@@ -1,7 +1,6 @@
 """The folder of a local cluster.
 
 DIR/cluster.json        the number of nodes, how many of them founded the cluster, and the first port
-DIR/cluster-secret      created once, readable only by its owner
 DIR/n1/respkv.conf      the configuration of a node; `respkv up` changes only its own lines
 DIR/n1/respkv.log       the output of a node
 DIR/n1/start            asks `respkv up` to start a node again; `respkv console` creates it
@@ -20,13 +19,12 @@ from pathlib import Path
 
 import msgspec
 
-from respkv.cli.connection import Address
-from respkv.cli.directives import LOOPBACK, with_directives
+from respkv.cli.connection import LOOPBACK, Address
 from respkv.cluster.state import NODE_FILE, RING_FILE
-from respkv.config.conf_file import configure
-from respkv.config.directives import CLUSTER_SECRET_LENGTH_MIN
+from respkv.config.conf_file import configure, option_lines, with_directives
+from respkv.config.directives import lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, MemberAddress
-from respkv.errors import DamageError, RespkvError
+from respkv.errors import ConfigurationError, DamageError, RespkvError
 from respkv.placement.ring import Ring, decode_ring
 from respkv.server.config_file import read_files
 from respkv.storage.files import LOCK_NAME, read_checked, replace_file
@@ -35,6 +33,25 @@ NODE_COUNT = 5
 FIRST_PORT = 7001
 SECRET_BYTES = 32
 ABOUT_NAME = "cluster.json"
+CONF_HEADING = (
+    "# A node of a local cluster. `respkv up` keeps the lines below up to date; lines that you add stay.\n"
+    "# conf/respkv.conf explains every directive.\n"
+)
+OWNED = frozenset(
+    {
+        "port",
+        "cluster-port",
+        "dir",
+        "cluster-nodes",
+        "cluster-secret",
+        "cluster-announce-ip",
+        "cluster-announce-port",
+        "cluster-announce-bus-port",
+        "logfile",
+        "daemonize",
+    }
+)
+"""`respkv up` sets these directives itself, because they differ between nodes or hold the cluster together."""
 
 
 class UnfitFolderError(RespkvError):
@@ -83,53 +100,30 @@ class LocalCluster:
     new_nodes: tuple[LocalNode, ...] = ()
     """The nodes that join now."""
 
-    @property
-    def about_path(self) -> Path:
-        return self.folder / ABOUT_NAME
-
-    @property
-    def secret_path(self) -> Path:
-        return self.folder / "cluster-secret"
-
     def write(self) -> None:
         """Update all files. Raise `ConfigurationError` before writing anything if a node would refuse its configuration."""
-        secret = read_text(self.secret_path).strip() or secrets.token_hex(SECRET_BYTES)
-        if len(secret) < CLUSTER_SECRET_LENGTH_MIN:
-            raise UnfitFolderError(f"{self.secret_path} is damaged: it holds no secret; delete it, and a new one is made")
-        confs = {node: self.conf_of(node, secret) for node in self.nodes}
+        held = {node: read_text(node.conf_path) for node in self.nodes}
+        # A new node begins with the file of another one, so it gets the secret, and directives such as a password.
+        model = next(filter(None, held.values()), f"{CONF_HEADING}cluster-secret {secrets.token_hex(SECRET_BYTES)}\n")
+        confs = {node: with_directives(text or model, self._directives_for(node)) for node, text in held.items()}
         for node, text in confs.items():
             check_conf(str(node.conf_path), text)
         about = About(nodes=len(self.nodes), founders=self.founders_count, port=self.nodes[0].port)
-        replace_file(self.about_path, msgspec.json.encode(about) + b"\n")
-        replace_file(self.secret_path, f"{secret}\n".encode("utf-8", "surrogateescape"))
+        replace_file(self.folder / ABOUT_NAME, msgspec.json.encode(about) + b"\n")
         for node, text in confs.items():
             node.folder.mkdir(exist_ok=True)
             replace_file(node.conf_path, text.encode("utf-8", "surrogateescape"))
 
-    def conf_of(self, node: LocalNode, secret: str) -> str:
-        """Return the text of a node's respkv.conf with updated directives."""
-        ours = {
+    def _directives_for(self, node: LocalNode) -> dict[str, Sequence[str]]:
+        founders = self.nodes[: self.founders_count]
+        return {
             "port": [str(node.port)],
             "cluster-port": [str(node.cluster_port)],
             "cluster-announce-ip": [LOOPBACK],
             "dir": [str(node.folder.resolve())],
-            "cluster-nodes": [
-                str(MemberAddress(host=LOOPBACK, port=each.port, cluster_port=each.cluster_port))
-                for each in self.nodes[: self.founders_count]
-            ],
-            "cluster-secret": [secret],
+            "cluster-nodes": [str(MemberAddress(host=LOOPBACK, port=each.port, cluster_port=each.cluster_port)) for each in founders],
+            **self.directives,
         }
-        # A new node gets the directives that the others were given earlier, such as a password.
-        first = self.nodes[0]
-        before = (
-            read_text(node.conf_path)
-            or read_text(first.conf_path).replace(f"Node {first.name} ", f"Node {node.name} ", 1)
-            or (
-                f"# Node {node.name} of a local cluster. `respkv up` keeps the lines below up to date; lines that you add stay.\n"
-                "# conf/respkv.conf explains every directive.\n"
-            )
-        )
-        return with_directives(before, ours | dict(self.directives))
 
     def removed_nodes(self) -> list[LocalNode]:
         """Return the nodes that were removed from the ring. Their folders are of no use to the cluster any more."""
@@ -140,6 +134,24 @@ class LocalCluster:
     def address_of(self, node: LocalNode) -> Address:
         settings = configure([str(node.conf_path)], read=read_files).settings
         return Address(LOOPBACK, node.port, settings.requirepass or None)
+
+
+def directives_of(arguments: Sequence[str]) -> dict[str, list[str]]:
+    """Return the arguments of each `--directive value ...` by its full name. The last one counts."""
+    found: dict[str, list[str]] = {}
+    for line in option_lines(list(arguments)):
+        directive = lookup(line.name)
+        if directive is None:
+            raise ConfigurationError(f"--{line.name} is no directive; conf/respkv.conf explains all there are.")
+        if directive.name in OWNED:
+            raise ConfigurationError(f"--{line.name} is what `respkv up` sets for each node; --nodes, --port and --dir are yours.")
+        if directive.name == "bind" and line.arguments != [LOOPBACK]:
+            raise ConfigurationError(
+                f"--{line.name}: the nodes of `respkv up` can only be reached from this machine ({LOOPBACK}). "
+                "Start others one by one with `respkv server`."
+            )
+        found[directive.name] = line.arguments
+    return found
 
 
 def open_cluster(folder: Path, *, node_count: int | None, first_port: int | None, directives: Mapping[str, Sequence[str]]) -> LocalCluster:
@@ -176,7 +188,10 @@ def held_by_this_process(cluster: LocalCluster) -> Iterator[None]:
     cluster.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     lock = os.open(cluster.folder, os.O_RDONLY)
     try:
-        lock_or_refuse(lock, cluster.folder)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise UnfitFolderError(f"another `respkv up` runs on {cluster.folder}") from None
         running = [node for node in cluster.nodes if node.is_running()]
         if running:
             raise UnfitFolderError(
@@ -198,14 +213,6 @@ def held_by_this_process(cluster: LocalCluster) -> Iterator[None]:
 def how_to_stop(nodes: Sequence[LocalNode]) -> str:
     """Return a command for each node that this process cannot stop."""
     return "\n".join(f"  {node.name}  redis-cli -p {node.port} SHUTDOWN" for node in nodes)
-
-
-def lock_or_refuse(descriptor: int, folder: Path) -> None:
-    """Lock the folder itself, which leaves no lock file behind."""
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        raise UnfitFolderError(f"another `respkv up` runs on {folder}") from None
 
 
 def is_locked(path: Path) -> bool:

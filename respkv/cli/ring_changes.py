@@ -15,8 +15,7 @@ import redis
 from rich.console import RenderableType
 from rich.text import Text
 
-from respkv.cli.connection import Address, connect, explained
-from respkv.cli.directives import LOOPBACK
+from respkv.cli.connection import LOOPBACK, Address, connect, explained
 from respkv.cli.output import EXIT_OK, new_table, own_command, print_parts, refuse, warning
 from respkv.cli.status import progress
 from respkv.cli.units import show_bytes, show_share

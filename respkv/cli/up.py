@@ -11,8 +11,7 @@ from pathlib import Path
 
 from respkv.cli import processes
 from respkv.cli.compilation import compile_in_background
-from respkv.cli.directives import directives_of
-from respkv.cli.local_cluster import LocalCluster, LocalNode, held_by_this_process, how_to_stop, open_cluster
+from respkv.cli.local_cluster import LocalCluster, LocalNode, directives_of, held_by_this_process, how_to_stop, open_cluster
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, own_command, refuse
 from respkv.cli.readiness import problem_among
 from respkv.cli.units import show_nodes

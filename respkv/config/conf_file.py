@@ -8,8 +8,9 @@ The command line is `[CONF_FILE] [-] [--directive value ...]`, as redis-server t
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from respkv.config.checks import culprit, start_problems
@@ -93,8 +94,8 @@ def quoted(text: str) -> str:
     return text if is_plain and text and not text.startswith("#") else shown(text)
 
 
-def line_for(directive: AnyDirective, value: object) -> str:
-    return " ".join([directive.name, *map(quoted, directive.words(value))])
+def line_for(name: str, arguments: Iterable[str]) -> str:
+    return " ".join([name, *map(quoted, arguments)])
 
 
 @dataclass(slots=True)
@@ -190,55 +191,52 @@ def rewrite(text: str, settings: Settings, *, overridden: AbstractSet[str] = fro
 
     Lines that are still right stay as they are; others are replaced. Directives that are not in the file are appended if they are
     not at their default, or if they are in `overridden`, the names that CONFIG SET has changed since the start: otherwise an
-    included file or the default of a later release could undo the change.
+    included file could undo the change.
     """
+    lines = [_parse(raw) for raw in text.split("\n")]
+    outdated: dict[str, list[str]] = {}
+    for directive in DIRECTIVES:
+        its_lines = [arguments for name, arguments in lines if name == directive.name]
+        if not _sets(directive, its_lines, settings) or (directive.name in overridden and not its_lines):
+            outdated[directive.name] = directive.words(settings.value(directive))
+    return with_directives(text, outdated, heading=GENERATED)
+
+
+def with_directives(text: str, directives: Mapping[str, Sequence[str]], *, heading: str = "") -> str:
+    """Set directives in the text of a file: in place of their old lines, or at the end below a heading."""
     raw_lines = text.split("\n")
     while raw_lines and not raw_lines[-1].strip():
         raw_lines.pop()
-    lines = [_parse(raw) for raw in raw_lines]
-    last_include = max((at for at, line in enumerate(lines) if line and line.name == "include"), default=-1)
-    places_of: dict[str, list[int]] = {}
-    for at, line in enumerate(lines):
-        if line and (known := lookup(line.name)):
-            places_of.setdefault(known.name, []).append(at)
-    defaults = Settings()
-    replaced: dict[int, str | None] = {}
-    appended: list[str] = []
-    for directive in DIRECTIVES:
-        places = places_of.get(directive.name, [])
-        wanted = line_for(directive, settings.value(directive))
-        if not places:
-            if directive.name in overridden or settings.value(directive) != defaults.value(directive):
-                appended.append(wanted)
-        elif not _sets(directive, [line for at in places if (line := lines[at])], settings):
-            replaced.update(dict.fromkeys(places))
-            if places[0] > last_include:
-                replaced[places[0]] = wanted
-            else:
-                # An included file may set the directive too. The new line has to come after it.
-                appended.append(wanted)
-    result = [raw for at, original in enumerate(raw_lines) if (raw := replaced.get(at, original)) is not None]
-    if appended:
-        if GENERATED not in result:
-            result += ["", GENERATED] if result else [GENERATED]
-        result += appended
+    names = [_parse(raw)[0] for raw in raw_lines]
+    missing = dict(directives)
+    result = []
+    for at, name in enumerate(names):
+        if name not in directives:
+            result.append(raw_lines[at])
+        # An included file may set the directive too. The new line has to come after it.
+        elif name in missing and "include" not in names[at:]:
+            result.append(line_for(name, missing.pop(name)))
+    if missing and heading and heading not in result:
+        result += ["", heading] if result else [heading]
+    result += [line_for(name, arguments) for name, arguments in missing.items()]
     return "".join(f"{raw}\n" for raw in result)
 
 
-def _parse(raw: str) -> Line | None:
-    try:
-        return parse_line(raw, source="", number=0)
-    except ConfigurationError:
-        # Somebody has edited the file since the start. Leave the broken line to them.
-        return None
+def _parse(raw: str) -> tuple[str, list[str]]:
+    """Return the name in a line, never an alias, and its arguments. Comments and broken lines have no name, so they stay as they are."""
+    with suppress(ConfigurationError):
+        if line := parse_line(raw, source="", number=0):
+            directive = lookup(line.name)
+            return directive.name if directive else line.name, line.arguments
+    return "", []
 
 
-def _sets(directive: AnyDirective, lines: list[Line], settings: Settings) -> bool:
-    """Return whether these lines together set the value that is in force."""
+def _sets(directive: AnyDirective, lines: list[list[str]], settings: Settings) -> bool:
+    """Return whether the arguments of these lines together set the value that is in force."""
     trial = Settings()
     try:
-        for line in lines:
-            trial.assign(directive, line.arguments)
+        for arguments in lines:
+            trial.assign(directive, arguments)
     except InvalidArgumentError:
         return False
     return bool(trial.value(directive) == settings.value(directive))

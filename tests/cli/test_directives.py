@@ -2,7 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.cli.directives import OWNED, directives_of, with_directives
+from respkv.cli.local_cluster import OWNED, directives_of
+from respkv.config.conf_file import with_directives
 from respkv.config.directives import lookup
 from respkv.errors import ConfigurationError
 

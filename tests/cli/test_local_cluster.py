@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from respkv.cli.directives import LOOPBACK
+from respkv.cli.connection import LOOPBACK
 from respkv.cli.local_cluster import LocalCluster, UnfitFolderError, held_by_this_process, open_cluster
 from respkv.config.conf_file import configure
 from respkv.config.settings import Settings
@@ -46,11 +46,12 @@ def test_nodes_have_consecutive_ports_and_know_each_other(folder: Path) -> None:
 def test_all_nodes_share_a_private_secret(folder: Path) -> None:
     cluster = open_new(folder)
     cluster.write()
+    secret = settings_of(cluster.nodes[0].conf_path).cluster_secret
+    assert len(secret) == 64
     cluster.write()
-    secrets = {settings_of(node.conf_path).cluster_secret for node in cluster.nodes}
-    assert secrets == {cluster.secret_path.read_text().strip()}
-    for path in [cluster.secret_path, *(node.conf_path for node in cluster.nodes)]:
-        assert stat.S_IMODE(path.stat().st_mode) == 0o600
+    for node in cluster.nodes:
+        assert settings_of(node.conf_path).cluster_secret == secret
+        assert stat.S_IMODE(node.conf_path.stat().st_mode) == 0o600
 
 
 def test_the_folder_knows_its_nodes(folder: Path) -> None:
@@ -75,7 +76,6 @@ def test_more_nodes_join_the_founders(folder: Path) -> None:
     for node in again.nodes:
         settings = settings_of(node.conf_path)
         assert ([founder.port for founder in settings.founders()], settings.requirepass) == ([7101, 7102, 7103], "a b")
-        assert f"Node {node.name} of a local cluster" in node.conf_path.read_text()
 
 
 def test_a_node_that_was_removed_from_the_ring_is_left_out(folder: Path) -> None:
@@ -104,6 +104,16 @@ def test_directives_and_lines_of_the_user_are_kept(folder: Path) -> None:
     settings = settings_of(conf)
     assert (settings.maxmemory, settings.loglevel, settings.requirepass) == (100 * 2**20, "debug", "a b")
     assert open_new(folder).address_of(cluster.nodes[0]).password == "a b"
+
+
+def test_a_deleted_first_node_gets_the_directives_of_the_others(folder: Path) -> None:
+    """New nodes copied the file of the first one. So that one came back without the password."""
+    cluster = open_new(folder, requirepass="a b")
+    cluster.write()
+    cluster.nodes[0].conf_path.unlink()
+    open_new(folder).write()
+    first, second = (settings_of(node.conf_path) for node in cluster.nodes[:2])
+    assert (first.port, first.requirepass, first.cluster_secret) == (7101, "a b", second.cluster_secret)
 
 
 def test_a_folder_can_be_moved(folder: Path) -> None:
@@ -180,11 +190,4 @@ def test_a_damaged_configuration_is_refused(folder: Path) -> None:
     open_new(folder).write()
     open_new(folder).nodes[0].conf_path.write_bytes(bytes(range(128, 256)) * 3)
     with pytest.raises(ConfigurationError, match=r"n1/respkv\.conf, at line 1"):
-        open_new(folder).write()
-
-
-def test_a_damaged_secret_is_refused(folder: Path) -> None:
-    open_new(folder).write()
-    open_new(folder).secret_path.write_text("x\n")
-    with pytest.raises(UnfitFolderError, match="cluster-secret is damaged"):
         open_new(folder).write()

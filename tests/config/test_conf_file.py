@@ -75,7 +75,7 @@ def test_comments_and_blank_lines_are_skipped() -> None:
 def test_lines_are_written_as_an_operator_would(name: str, arguments: list[str], line: str) -> None:
     settings = Settings()
     settings.assign(BY_NAME[name], arguments)
-    assert line_for(BY_NAME[name], settings.value(BY_NAME[name])) == line
+    assert line_for(name, BY_NAME[name].words(settings.value(BY_NAME[name]))) == line
 
 
 def folder(**files: str) -> Reader:
@@ -275,7 +275,7 @@ def comments_in(text: str) -> list[str]:
 
 @given(changed_settings(), changed_settings(), st.booleans())
 def test_the_new_file_gives_the_same_settings_and_keeps_its_comments(before: Settings, settings: Settings, from_reference: bool) -> None:  # noqa: FBT001
-    lines = [line_for(directive, before.value(directive)) for directive in DIRECTIVES]
+    lines = [line_for(directive.name, directive.words(before.value(directive))) for directive in DIRECTIVES]
     text = CONF.read_text() if from_reference else "# mine\n" + "\n".join(lines)
     written = rewrite(text, settings)
     assert rewrite(written, settings) == written

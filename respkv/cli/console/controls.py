@@ -15,8 +15,8 @@ from typing import Any
 
 import redis
 
+from respkv.cli.connection import LOOPBACK
 from respkv.cli.console.history import Reading
-from respkv.cli.directives import LOOPBACK
 from respkv.cli.local_cluster import ABOUT_NAME, LocalNode, is_locked, open_cluster
 from respkv.commands.reports import Node
 from respkv.errors import RespkvError

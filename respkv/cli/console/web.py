@@ -27,12 +27,11 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
-from respkv.cli.connection import Address, ask, explained
+from respkv.cli.connection import LOOPBACK, Address, ask, explained
 from respkv.cli.console.controls import ControlError, Controls
 from respkv.cli.console.exposition import exposition
 from respkv.cli.console.history import separated
 from respkv.cli.console.sampler import FAILURES, Sampler
-from respkv.cli.directives import LOOPBACK
 from respkv.cli.local_cluster import is_taken
 from respkv.cli.output import EXIT_OK, refuse
 from respkv.cli.status import warnings
