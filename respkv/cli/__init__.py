@@ -1,9 +1,8 @@
 """The command line. `respkv --help` lists the commands.
 
-`entry`         the start of every process: runs a node for `server`, and `app` for everything else
-`app`           the commands, their options and help texts
+`entry`         the start of every process: hides passwords from `ps`, runs a node for `server`, and `app` for everything else
+`app`           the table of commands, and the options for reaching a node
 `connection`    connects to one node and explains failures
-`process_list`  hides passwords from `ps`
 `status`        shows the state of the cluster
 `console/`      serves a page that shows the cluster, and metrics for Prometheus
 `key`           shows where a key is stored and what each replica holds
@@ -11,7 +10,7 @@
 `repair`        compares replicas and shows the progress
 `importing`     copies the keys of a running Redis into the cluster
 `backups`       writes all keys into a file, and reads it again
-`redis_source`  reads keys from servers, and sends keys to them
+`redis_source`  reads keys from servers, sends keys to them, and counts them
 `compilation`   compiles the hot files
 `units`         formats bytes, counts, shares and durations
 `output`        prints lines and tables

@@ -7,211 +7,125 @@ and a node that comes back with old data cannot undo them.
 from __future__ import annotations
 
 import mmap
-import os
 import struct
-import time
-from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
 from pathlib import Path
-from typing import Any, BinaryIO, Final, cast
+from typing import Annotated, cast
 
-from rich.text import Text
+import typer
 
 from respkv.cli.connection import Address
-from respkv.cli.importing import exceptions
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, print_parts, progress_bar, refuse
-from respkv.cli.redis_source import GROUP_BYTES_MAX, PIECE_BYTES, PIECE_ELEMENTS_MAX, Command, RedisNode, Writer
-from respkv.cli.units import show_bytes, show_duration
-from respkv.datatypes import rdb, rdb_files
-from respkv.datatypes.dumps import dumped_elements, restored
+from respkv.cli.output import RefusedError, progress_bar
+from respkv.cli.redis_source import GROUP_BYTES_MAX, Item, Large, RedisNode, Tally, Writer, grouped
+from respkv.cli.units import show_bytes
+from respkv.datatypes import rdb_files
+from respkv.datatypes.dumps import dumped_elements
 from respkv.datatypes.parts import pack_score
-from respkv.errors import ClientError, StorageError
-from respkv.storage.files import sync_directory
+from respkv.errors import ClientError
+from respkv.storage.files import replace_file
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
 
-GROUP_KEYS_MAX: Final = 500
 
+def run_backup(
+    address: Address, path: Annotated[Path, typer.Argument(metavar="FILE", help="It is replaced once the new one is complete.")]
+) -> int:
+    """Write all keys of the running cluster, with their expiry, and its functions into a file. Redis and its tools can read it, too.
 
-class Output:
-    """A file that appears under its name only once it is complete."""
+    Each key is read with the quorum of the cluster. Keys that change meanwhile are in the file as they were at some moment during the
+    backup. Settings and the members of the cluster are not saved.
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._part = path.with_name(path.name + ".part")
-        self._file: BinaryIO = os.fdopen(os.open(self._part, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb")
-        self._checksum = 0
-        self.size = 0
-
-    def write(self, data: bytes) -> None:
-        self._file.write(data)
-        self._checksum = rdb.checksum(data, self._checksum)
-        self.size += len(data)
-
-    def finish(self) -> None:
-        """End the file, and give it its name once it is on the disk."""
-        self.write(rdb_files.packed_end(self._checksum))
-        self._file.flush()
-        os.fsync(self._file.fileno())
-        self._part.replace(self._path)
-        sync_directory(self._path.parent)
-
-    def close(self) -> None:
-        """Delete the file unless it is complete."""
-        # On a full disk this fails again, because it writes the rest of the buffer. `finish` has synced a complete file.
-        with suppress(OSError):
-            self._file.close()
-        self._part.unlink(missing_ok=True)
-
-
-def run_backup(address: Address, path: Path) -> int:
-    """Write the keys into a file, show the progress, and return the exit code."""
-    started = time.monotonic()
+    Exit code 0: everything was saved; 1: something was not, and the reason was shown; 2: the node did not answer.
+    """
     if path.exists() and not path.is_file():
-        return refuse(f"cannot write {path}: it exists, and is not a regular file")
-    node = RedisNode(address)
-    count, failed = 0, defaultdict[str, list[bytes]](list)
-    try:
-        output = Output(path.resolve())
-    except OSError as error:
-        return refuse(f"cannot write {path}: {error.strerror}")
-    try:
-        with progress_bar() as progress:
-            task = progress.add_task("saving", total=node.count(), said="")
-            output.write(rdb_files.HEADER + rdb_files.packed_libraries(node.demand(b"FUNCTION", b"DUMP")))
-            for keys in node.scan(None):
-                for key, expire_at_ms, payload in _values(node, keys):
-                    if isinstance(payload, Exception):
-                        failed[f"the cluster answered: {payload}"].append(key)
-                    elif payload is not None:
-                        output.write(rdb_files.packed_entry(key, expire_at_ms, payload))
-                        count += 1
-                progress.update(task, advance=len(keys), said=f"{count} keys")
-        output.finish()
-    except OSError as error:
-        return refuse(f"cannot write {path}: {error.strerror}")
-    except StorageError as error:
-        return refuse(error)
-    finally:
-        output.close()
-    lines = [f"{count} keys ({show_bytes(output.size)}) saved in {path} in {show_duration(time.monotonic() - started)}"]
-    print_parts(*map(Text, [*lines, *exceptions("saved", failed)]))
-    return EXIT_PROBLEM if failed else EXIT_OK
+        raise RefusedError(f"cannot write {path}: it exists, and is not a regular file")
+    node, tally = RedisNode(address), Tally("saved")
+    with progress_bar("saving", total=node.count()) as show:
+
+        def records() -> Iterator[bytes]:
+            yield rdb_files.packed_libraries(node.demand(b"FUNCTION", b"DUMP"))
+            for items in node.read(None, tally, expiry=b"PEXPIRETIME"):
+                for key, expire_at_ms, value in items:
+                    if payload := _payload_of(value):
+                        yield rdb_files.packed_entry(key, expire_at_ms, payload)
+                        tally.count += 1
+                show(advance=len(items), said=f"{tally.count} keys")
+
+        try:
+            replace_file(path.resolve(), rdb_files.packed_file(records()))
+        except OSError as error:
+            raise RefusedError(f"cannot write {path}: {error.strerror}") from None
+    return tally.report(f"in {path} ({show_bytes(path.stat().st_size)})")
 
 
-def _values(node: RedisNode, keys: list[bytes]) -> Iterator[tuple[bytes, int, Any]]:
-    """Return each key with its expiry, and its payload or an error. The payload is None if the key is gone."""
-    for group, pieces in node.groups(keys):
-        if pieces is None:
-            for key, (expire_at_ms, payload) in zip(group, node.dumps(group, expiry=b"PEXPIRETIME"), strict=True):
-                yield key, expire_at_ms, payload
-        else:
-            yield group[0], node.expiry(group[0], b"PEXPIRETIME"), _joined(pieces)
+def _payload_of(value: bytes | Large) -> bytes | None:
+    """Return what DUMP would return: None for a collection that is gone."""
+    if isinstance(value, bytes):
+        return value
+    elements: list[bytes] | dict[bytes, bytes]
+    if value.kind == LIST:
+        elements = [word for (word,) in value.elements]
+    elif value.kind == SET:
+        elements = {name: b"" for (name,) in value.elements}
+    else:
+        elements = {name: pack_score(float(text)) if value.kind == SORTED_SET else text for name, text in value.elements}
+    return dumped_elements(value.kind, elements) if elements else None
 
 
-def _joined(pieces: Iterable[Command]) -> bytes | None:
-    """Return the payload of a collection, of which these commands write a part each."""
-    verb, words = b"", list[bytes]()
-    for verb, *elements in cast("Iterable[list[bytes]]", pieces):  # noqa: B007
-        words += elements
-    if not words:
-        return None
-    if verb == b"RPUSH":
-        return dumped_elements(LIST, words)
-    if verb == b"SADD":
-        # SSCAN may return a member twice.
-        return dumped_elements(SET, dict.fromkeys(words, b""))
-    pairs = zip(words[::2], words[1::2], strict=True)
-    if verb == b"HSET":
-        return dumped_elements(HASH, dict(pairs))
-    return dumped_elements(SORTED_SET, {name: pack_score(float(score)) for score, name in pairs})
+def run_restore(
+    address: Address,
+    path: Annotated[Path, typer.Argument(metavar="FILE", help="A file of `respkv backup`, or a dump.rdb of Redis.")],
+    *,
+    may_replace: Annotated[
+        bool, typer.Option("--replace", help="Allow it in a cluster that holds keys. Those in the file replace them.")
+    ] = False,
+) -> int:
+    """Write the keys of a file into the running cluster. It has to be empty, because deleted keys would return.
 
+    Restored keys are new writes: nodes that were away, and return with older data, do not undo them. The command can be run again.
 
-def run_restore(address: Address, path: Path, *, may_replace: bool) -> int:
-    """Write the keys of a file into the cluster, show the progress, and return the exit code."""
-    started = time.monotonic()
-    cluster = RedisNode(address)
+    Exit code 0: everything was restored; 1: something was not, and the reason was shown; 2: the node did not answer.
+    """
+    cluster, tally = RedisNode(address), Tally("restored")
     held_count = cluster.count()
     if held_count and not may_replace:
-        return refuse(
+        raise RefusedError(
             f"the cluster holds {held_count} keys. Keys that were deleted since the backup would return, and others would become "
             "older. `--replace` accepts that; FLUSHALL deletes everything first."
         )
-    writer = Writer(cluster)
-    with progress_bar() as progress:
-        try:
-            if not path.stat().st_size:
-                return refuse(f"{path}: the file is empty")
-            with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
-                task = progress.add_task("restoring", total=len(data), said="")
-                file = rdb_files.File(cast("bytes", data))
-                for group in _groups(file.entries()):
-                    _restore(writer, group)
-                    progress.update(task, completed=file.position, said=f"{writer.count} keys")
-                for library in file.libraries:
-                    (reply,) = cluster.ask([b"FUNCTION", b"RESTORE", library, b"REPLACE"])
-                    if isinstance(reply, Exception):
-                        writer.failed[f"the cluster answered: {reply}"].append(b"a library of functions")
-        except OSError as error:
-            return refuse(f"cannot read {path}: {error.strerror}")
-        except (ClientError, ValueError) as error:
-            return refuse(f"{path}: {error}; {writer.count} keys were restored")
-    lines = [f"{writer.count} keys restored from {path} in {show_duration(time.monotonic() - started)}"]
-    print_parts(*map(Text, [*lines, *exceptions("restored", writer.failed)]))
-    return EXIT_PROBLEM if writer.failed else EXIT_OK
+    writer = Writer(cluster, tally, is_expiry_absolute=True)
+    try:
+        if not path.stat().st_size:
+            raise RefusedError(f"{path}: the file is empty")
+        with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
+            file = rdb_files.File(cast("bytes", data))
+            with progress_bar("restoring", total=len(data)) as show:
+                for entries in grouped(file.entries(), lambda entry: len(entry.payload), GROUP_BYTES_MAX):
+                    writer.write(_items(entries, tally))
+                    show(completed=file.position, said=f"{tally.count} keys")
+    except OSError as error:
+        raise RefusedError(f"cannot read {path}: {error.strerror}") from None
+    except (ClientError, ValueError) as error:
+        raise RefusedError(f"{path}: {error}; {tally.count} keys were restored") from None
+    for reply in cluster.ask(*[[b"FUNCTION", b"RESTORE", library, b"REPLACE"] for library in file.libraries]):
+        if isinstance(reply, Exception):
+            tally.failed[f"the cluster answered: {reply}"].append(b"a library of functions")
+    return tally.report(f"from {path}")
 
 
-def _groups(entries: Iterable[rdb_files.Entry]) -> Iterator[list[rdb_files.Entry]]:
-    """Divide keys into groups that are written in one round trip."""
-    group: list[rdb_files.Entry] = []
-    group_bytes = 0
+def _items(entries: Iterable[rdb_files.Entry], tally: Tally) -> Iterator[Item]:
     for entry in entries:
-        group.append(entry)
-        group_bytes += len(entry.payload)
-        if group_bytes > GROUP_BYTES_MAX or len(group) >= GROUP_KEYS_MAX:
-            yield group
-            group, group_bytes = [], 0
-    yield group
-
-
-def _restore(writer: Writer, group: list[rdb_files.Entry]) -> None:
-    values = []
-    for entry in group:
         if entry.database:
-            writer.failed[f"it is in database {entry.database}, and respkv has only one"].append(entry.key)
-        elif len(entry.payload) > GROUP_BYTES_MAX and (steps := _steps(entry)):
-            writer.write_in_steps(entry.key, steps)
+            tally.failed[f"it is in database {entry.database}, and respkv has only one"].append(entry.key)
         else:
-            values.append((entry.key, entry.expire_at_ms, entry.payload))
-    writer.write(values, b"ABSTTL")
+            yield Item(entry.key, entry.expire_at_ms, _value_of(entry))
 
 
-def _steps(entry: rdb_files.Entry) -> Iterator[Command] | None:
-    """Return the commands that write a large collection in pieces, or None for other types."""
-    kind, elements = restored(entry.payload)
-    if kind == LIST and isinstance(elements, list):
-        return _commands(entry, b"RPUSH", ([value] for value in elements))
-    if not isinstance(elements, dict):
-        return None
-    if kind == SET:
-        return _commands(entry, b"SADD", ([name] for name in elements))
-    if kind == HASH:
-        return _commands(entry, b"HSET", ([name, value] for name, value in elements.items()))
-    assert kind == SORTED_SET
-    return _commands(entry, b"ZADD", ([b"%r" % struct.unpack(">d", score), name] for name, score in elements.items()))
-
-
-def _commands(entry: rdb_files.Entry, verb: bytes, elements: Iterable[list[bytes]]) -> Iterator[Command]:
-    yield [b"DEL", entry.key]
-    words: list[bytes] = []
-    size = 0
-    for each in elements:
-        words += each
-        size += sum(map(len, each))
-        if size > PIECE_BYTES or len(words) >= PIECE_ELEMENTS_MAX:
-            yield [verb, entry.key, *words]
-            words, size = [], 0
-    if words:
-        yield [verb, entry.key, *words]
-    if entry.expire_at_ms:
-        yield [b"PEXPIREAT", entry.key, entry.expire_at_ms]
+def _value_of(entry: rdb_files.Entry) -> bytes | Large:
+    kind, elements = entry.value
+    if len(entry.payload) > GROUP_BYTES_MAX:
+        if kind in {LIST, SET} and isinstance(elements, list | dict):
+            return Large(kind, zip(elements))
+        if isinstance(elements, dict):
+            pairs = elements.items()
+            return Large(kind, pairs if kind == HASH else ((name, b"%r" % struct.unpack(">d", score)) for name, score in pairs))
+    return entry.payload

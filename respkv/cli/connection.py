@@ -5,98 +5,81 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
-from typing import Any, NamedTuple
+from dataclasses import dataclass, field
+from typing import Any, TypeVar
 
 import msgspec
 import redis
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from respkv.cli.output import refuse
 from respkv.config.founders import host_and_port
+from respkv.errors import RespkvError
 
 LOOPBACK = "127.0.0.1"
-EXIT_UNREACHABLE = 2
 CONNECT_TIMEOUT_S = 3.0
 REPLY_TIMEOUT_S = 10.0
-PASSWORD_ADVICE = "Give it with -a, or in REDISCLI_AUTH."
+
+T = TypeVar("T")
 
 
-class Tls(NamedTuple):
-    """The files for a TLS connection. Without a CA, those of the system are trusted."""
-
-    ca_file: str | None
-    cert_file: str | None
-    key_file: str | None
+class UnreachableError(RespkvError):
+    """A server gave no answer that can be used."""
 
 
 @dataclass(frozen=True, slots=True)
 class Address:
-    """The address of a node, with its password and the files for TLS."""
+    """A server, and how to log in there."""
 
     host: str
     port: int
     password: str | None = None
-    tls: Tls | None = None
+    options: Mapping[str, Any] = field(default_factory=dict, compare=False)
+    """Further options for a connection of redis-py: those for TLS, or those in a URL."""
+    password_advice: str = "Give it with -a, or in REDISCLI_AUTH."
 
     def __str__(self) -> str:
-        """Format the address like the prompt of redis-cli."""
         return host_and_port(self.host, self.port)
 
 
-def connect(address: Address, *, timeout_s: float = CONNECT_TIMEOUT_S, reply_timeout_s: float = REPLY_TIMEOUT_S) -> redis.Redis:
-    """Return a client that reports failures at once instead of retrying. RESPKV_USER in the environment names the user."""
-    tls: dict[str, Any] = {}
-    if address.tls:
-        ca_file, cert_file, key_file = address.tls
-        # Like redis-cli, check who signed the certificate, but not the name in it.
-        tls = {"ssl": True, "ssl_ca_certs": ca_file, "ssl_certfile": cert_file, "ssl_keyfile": key_file, "ssl_check_hostname": False}
-    return redis.Redis(
-        host=address.host,
-        port=address.port,
-        username=os.environ.get("RESPKV_USER"),
-        password=address.password,
-        socket_connect_timeout=timeout_s,
-        socket_timeout=reply_timeout_s,
-        retry=Retry(NoBackoff(), 0),
-        protocol=2,
-        **tls,
-    )
+def connect(address: Address, *, timeout_s: float = REPLY_TIMEOUT_S) -> Any:
+    """Return a redis-py client that never retries, and leaves replies as they are. RESPKV_USER in the environment names the user."""
+    usual: dict[str, Any] = {
+        "username": os.environ.get("RESPKV_USER"),
+        "password": address.password,
+        "socket_connect_timeout": min(timeout_s, CONNECT_TIMEOUT_S),
+        "socket_timeout": timeout_s,
+        "retry": Retry(NoBackoff(), 0),
+    }
+    options = {**usual, **address.options, "host": address.host, "port": address.port, "protocol": 2}
+    client = redis.Redis.from_pool(redis.ConnectionPool(**options))
+    client.response_callbacks.clear()
+    return client
 
 
 @contextmanager
-def explained(address: Address, *, advice: str = PASSWORD_ADVICE) -> Iterator[None]:
-    """Explain any exception of redis-py in one sentence, and exit with code 2. `advice` says where the password belongs."""
+def explained(address: Address) -> Iterator[None]:
+    """Turn any exception of redis-py into an UnreachableError of one sentence."""
     try:
         yield
     except redis.AuthenticationError as error:
-        _give_up(f"{address} refused the password: {str(error).rstrip('.')}. {advice}")
+        raise UnreachableError(f"{address} refused the password: {str(error).rstrip('.')}. {address.password_advice}") from None
     except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
-        _give_up(f"no answer from {address}: {error}")
+        raise UnreachableError(f"no answer from {address}: {error}") from None
     except redis.ResponseError as error:
-        _give_up(f"{address} answered: {error}")
+        raise UnreachableError(f"{address} answered: {error}") from None
     except msgspec.DecodeError as error:
-        _give_up(f"{address} sent a reply of another form ({error}): is it respkv, and of this version?")
+        raise UnreachableError(f"{address} sent a reply of another form ({error}): is it respkv, and of this version?") from None
 
 
-def ask(address: Address, *command: str | bytes) -> bytes:
-    """Run a command that returns a bulk string."""
-    with connect(address) as client:
-        reply: Any = client.execute_command(*command)
+def report_of(client: Any, form: type[T], *words: str | bytes) -> T:
+    """Run a subcommand of RESPKV whose reply is JSON."""
+    reply = client.execute_command("RESPKV", *words)
     if not isinstance(reply, bytes):
         raise msgspec.DecodeError(f"{type(reply).__name__} instead of a bulk string")
-    return reply
+    return msgspec.json.decode(reply, type=form)
 
 
-def pairs_of(reply: object) -> dict[str, str]:
-    """Return the fields of an INFO reply. Some versions of redis-py have parsed it already."""
-    if isinstance(reply, Mapping):
-        return {str(name): str(value) for name, value in reply.items()}
-    text = reply.decode("utf-8", "replace") if isinstance(reply, bytes) else str(reply)
-    return dict(line.split(":", 1) for line in text.splitlines() if ":" in line)
-
-
-def _give_up(sentence: str) -> None:
-    refuse(sentence)
-    raise SystemExit(EXIT_UNREACHABLE)
+def pairs_of(reply: bytes) -> dict[str, str]:
+    """Return the fields of an INFO reply."""
+    return dict(line.split(":", 1) for line in reply.decode("utf-8", "replace").splitlines() if ":" in line)

@@ -6,12 +6,21 @@ Rule 1: a node imports no command-line library, because five nodes that start to
 
 from __future__ import annotations
 
+import ctypes
+import re
 import sys
-
-from respkv.cli.process_list import hide_passwords
+from pathlib import Path
+from typing import Final
 
 HELP_WORDS = frozenset({"--help", "-h"})
 EXIT_REFUSED = 1
+
+_BEFORE_PASSWORDS: Final = rb"(?<=\0)(?:-a|--pass|--requirepass|--cluster-secret|--tls-key-file-pass)[\0= ]?"
+_BEFORE_USER_PASSWORDS: Final = rb"(?<=[\0 ])>"
+_BEFORE_LOGINS: Final = rb"(?<=\0)rediss?://(?=[^\0]*@)"
+_PASSWORDS: Final = re.compile(b"(%b|%b|%b)([^\0]+)" % (_BEFORE_PASSWORDS, _BEFORE_USER_PASSWORDS, _BEFORE_LOGINS))
+_ARGUMENTS_AT: Final = 45
+"""The place of `arg_start` among the fields of /proc/PID/stat that follow the name of the command. See proc(5)."""
 
 
 def main() -> int:
@@ -37,3 +46,12 @@ def main() -> int:
 def wants_server(arguments: list[str]) -> bool:
     """Return whether to run a node, rather than to show its help."""
     return arguments[:1] == ["server"] and not (len(arguments) > 1 and arguments[1] in HELP_WORDS)
+
+
+def hide_passwords() -> None:
+    """Overwrite the passwords in the command line that `ps` shows. Others can still see them while Python starts."""
+    fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
+    start, end = int(fields[_ARGUMENTS_AT]), int(fields[_ARGUMENTS_AT + 1])
+    shown = ctypes.string_at(start, end - start)
+    hidden = _PASSWORDS.sub(lambda found: found[1] + b"*" * len(found[2]), shown)
+    ctypes.memmove(start, hidden, len(shown))

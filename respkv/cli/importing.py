@@ -1,86 +1,49 @@
-"""`respkv import`: copies the keys of a running Redis into the cluster.
-
-Values travel in groups, with DUMP and RESTORE. Large collections travel in pieces, because such long commands would hold up both sides.
-Every key is replaced as a whole, so the import can be run again.
-"""
+"""`respkv import`: copies the keys of a running Redis into the cluster."""
 
 from __future__ import annotations
 
-import time
-from collections.abc import Iterable, Iterator
+from typing import Annotated
 
 import redis
-from rich.text import Text
+import typer
 
 from respkv.cli.connection import Address
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, print_parts, progress_bar
-from respkv.cli.redis_source import Command, RedisNode, Writer, nodes_of
-from respkv.cli.units import show_duration
-
-KEYS_SHOWN_MAX = 3
+from respkv.cli.output import progress_bar
+from respkv.cli.redis_source import RedisNode, Tally, Writer, nodes_of
 
 
-def run_import(address: Address, url: str, *, match: str | None, prefix: str) -> int:
-    """Copy the keys, show the progress, and return the exit code."""
-    started = time.monotonic()
-    nodes = nodes_of(url)
-    target = RedisNode(address)
-    writer = Writer(target)
-    with progress_bar() as progress:
-        task = progress.add_task("copying", total=None if match else sum(node.count() for node in nodes), said="")
+def run_import(
+    address: Address,
+    url: Annotated[str, typer.Argument(metavar="URL", help="redis://[user:password@]HOST:PORT[/DATABASE], or rediss:// for TLS.")],
+    *,
+    match: Annotated[str | None, typer.Option(help="Only keys that match this pattern, as in SCAN.", show_default="all")] = None,
+    prefix: Annotated[str, typer.Option(help="Text to put before each name.", show_default="none")] = "",
+) -> int:
+    """Copy the keys of a running Redis, with their expiry, into the cluster. Of a Redis Cluster, name any node.
+
+    Keys in the cluster that have the same names are replaced. What is written to Redis meanwhile may be missing: run the command again, or
+    stop the writers first. Keys that were deleted since the last run stay.
+
+    Exit code 0: everything was copied; 1: something was not, and the reason was shown; 2: a server did not answer.
+    """
+    nodes, target, tally = nodes_of(url), RedisNode(address), Tally("copied")
+    writer = Writer(target, tally, is_expiry_absolute=False)
+    with progress_bar("copying", total=None if match else sum(node.count() for node in nodes)) as show:
         for node in nodes:
-            for keys in node.scan(match):
-                _copy(node, keys, writer, prefix=prefix.encode())
-                progress.update(task, advance=len(keys), said=f"{writer.count} keys")
-    source = ", ".join(str(node.address) for node in nodes)
-    lines = [f"{writer.count} keys copied from {source} in {show_duration(time.monotonic() - started)}"]
-    if not match and (count := _copy_functions(nodes[0], writer, target)):
-        lines.append(f"{count} function {'library' if count == 1 else 'libraries'} copied")
-    print_parts(*map(Text, [*lines, *exceptions("copied", writer.failed)]))
-    return EXIT_PROBLEM if writer.failed else EXIT_OK
+            for items in node.read(match, tally, expiry=b"PTTL"):
+                writer.write(item._replace(key=prefix.encode() + item.key) for item in items)
+                show(advance=len(items), said=f"{tally.count} keys")
+    count = 0 if match else _copy_functions(nodes[0], target, tally)
+    notes = [f"{count} function {'library' if count == 1 else 'libraries'} copied"] if count else []
+    return tally.report(f"from {', '.join(str(node.address) for node in nodes)}", *notes)
 
 
-def _copy_functions(node: RedisNode, writer: Writer, target: RedisNode) -> int:
+def _copy_functions(node: RedisNode, target: RedisNode, tally: Tally) -> int:
     """Copy the function libraries, which Redis has had since 7.0. Returns how many there are."""
     libraries, payload = node.ask([b"FUNCTION", b"LIST"], [b"FUNCTION", b"DUMP"])
     if isinstance(libraries, redis.exceptions.NoPermissionError):
-        writer.failed[f"the source answered: {libraries}"].append(b"function libraries")
+        tally.failed[f"the source answered: {libraries}"].append(b"function libraries")
     if isinstance(libraries, Exception) or not libraries:
         return 0
     target.demand(b"FUNCTION", b"RESTORE", payload, b"REPLACE")
     return len(libraries)
-
-
-def _copy(node: RedisNode, keys: list[bytes], writer: Writer, *, prefix: bytes) -> None:
-    for group, pieces in node.groups(keys):
-        if pieces is not None:
-            name = prefix + group[0]
-            writer.write_in_steps(name, _steps(node, group[0], pieces, name=name))
-            continue
-        values = []
-        for key, (ttl_ms, payload) in zip(group, node.dumps(group), strict=True):
-            if isinstance(payload, Exception):
-                writer.failed[f"the source answered: {payload}"].append(key)
-            elif payload is not None:
-                values.append((prefix + key, ttl_ms, payload))
-        writer.write(values)
-
-
-def _steps(node: RedisNode, key: bytes, pieces: Iterable[Command], *, name: bytes) -> Iterator[Command]:
-    """Return the commands that write a collection under this name."""
-    yield [b"DEL", name]
-    for write, *elements in pieces:
-        yield [write, name, *elements]
-    ttl_ms = node.expiry(key)
-    if ttl_ms:
-        yield [b"PEXPIRE", name, ttl_ms]
-
-
-def exceptions(done: str, failed: dict[str, list[bytes]]) -> list[str]:
-    """Describe the keys for which something was not done, by the reason."""
-    lines: list[str] = []
-    for reason, keys in failed.items():
-        shown = ", ".join(key.decode("utf-8", "backslashreplace") for key in keys[:KEYS_SHOWN_MAX])
-        more = f" and {len(keys) - KEYS_SHOWN_MAX} more" if len(keys) > KEYS_SHOWN_MAX else ""
-        lines.append(f"not {done}: {shown}{more}: {reason}")
-    return lines

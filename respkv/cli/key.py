@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import os
 from datetime import UTC, datetime
+from typing import Annotated
 
-import msgspec
+import typer
 from rich.console import RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from respkv.cli.connection import Address, ask, explained
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, new_table, print_parts
+from respkv.cli.connection import Address, connect, explained, report_of
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, new_table, print_json, print_parts
 from respkv.cli.units import show_bytes, show_duration
 from respkv.commands.reports import Replica, Whereabouts
 
@@ -19,13 +20,20 @@ ID_DIGITS_SHOWN = 8
 STYLES = {"in step": "green", "stale": "yellow", "missing": "yellow", "unreachable": "bold red"}
 
 
-def show_key(address: Address, key: str, *, as_json: bool) -> int:
-    """Query a node, print the result and return the exit code."""
-    with explained(address):
-        reply = ask(address, "RESPKV", "KEY", os.fsencode(key))
-        whereabouts = msgspec.json.decode(reply, type=Whereabouts)
+def show_key(
+    address: Address,
+    key: Annotated[str, typer.Argument(metavar="KEY", help="The key, as you would give it to redis-cli.")],
+    *,
+    as_json: JsonOption = False,
+) -> int:
+    """Show where a key is stored, and the version, type, size and time to live on each replica.
+
+    Exit code 0: all replicas are in step; 1: some are not; 2: the node did not answer.
+    """
+    with explained(address), connect(address) as client:
+        whereabouts = report_of(client, Whereabouts, "KEY", os.fsencode(key))
     if as_json:
-        print(msgspec.json.format(reply, indent=2).decode())
+        print_json(whereabouts)
     else:
         parts = [headline(whereabouts), table(whereabouts), *absence(whereabouts), *gaps(whereabouts)]
         if any(len(replica.vector) > 1 for replica in whereabouts.replicas):

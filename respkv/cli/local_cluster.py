@@ -20,11 +20,12 @@ from pathlib import Path
 import msgspec
 
 from respkv.cli.connection import LOOPBACK, Address
+from respkv.cli.output import RefusedError
 from respkv.cluster.state import NODE_FILE, RING_FILE
 from respkv.config.conf_file import configure, option_lines, with_directives
 from respkv.config.directives import lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, MemberAddress
-from respkv.errors import ConfigurationError, DamageError, RespkvError
+from respkv.errors import ConfigurationError, DamageError
 from respkv.placement.ring import Ring, decode_ring
 from respkv.server.config_file import read_files
 from respkv.storage.files import LOCK_NAME, read_checked, replace_file
@@ -52,10 +53,6 @@ OWNED = frozenset(
     }
 )
 """`respkv up` sets these directives itself, because they differ between nodes or hold the cluster together."""
-
-
-class UnfitFolderError(RespkvError):
-    """The cluster cannot start in this folder or on these ports."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,14 +156,14 @@ def open_cluster(folder: Path, *, node_count: int | None, first_port: int | None
     held = read_about(folder / ABOUT_NAME)
     count, port = node_count or held.nodes or NODE_COUNT, first_port or held.port or FIRST_PORT
     if held.nodes and port != held.port:
-        raise UnfitFolderError(f"{folder} holds a cluster from port {held.port} on; leave out --port, or choose another --dir")
+        raise RefusedError(f"{folder} holds a cluster from port {held.port} on; leave out --port, or choose another --dir")
     if count < held.nodes:
-        raise UnfitFolderError(
+        raise RefusedError(
             f"{folder} holds a cluster of {held.nodes} nodes, and each may have the only copy of something. "
             "Start all of them, and move data away from some with `respkv leave`"
         )
     if port + count - 1 + CLUSTER_PORT_OFFSET > PORT_MAX:
-        raise UnfitFolderError(f"port {port} is too high: nodes reach each other on their port + {CLUSTER_PORT_OFFSET}")
+        raise RefusedError(f"port {port} is too high: nodes reach each other on their port + {CLUSTER_PORT_OFFSET}")
     nodes = tuple(LocalNode(f"n{index + 1}", port + index, folder / f"n{index + 1}") for index in range(count))
     return LocalCluster(folder, nodes, directives, held.founders or count, nodes[held.nodes :] if held.nodes else ())
 
@@ -191,16 +188,14 @@ def held_by_this_process(cluster: LocalCluster) -> Iterator[None]:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            raise UnfitFolderError(f"another `respkv up` runs on {cluster.folder}") from None
+            raise RefusedError(f"another `respkv up` runs on {cluster.folder}") from None
         running = [node for node in cluster.nodes if node.is_running()]
         if running:
-            raise UnfitFolderError(
-                f"nodes of {cluster.folder} run already, started by themselves; stop them first:\n{how_to_stop(running)}"
-            )
+            raise RefusedError(f"nodes of {cluster.folder} run already, started by themselves; stop them first:\n{how_to_stop(running)}")
         for node in cluster.nodes:
             for port in (node.port, node.cluster_port):
                 if is_taken(port):
-                    raise UnfitFolderError(f"port {port} is in use; stop what listens there, or choose another --port and --dir")
+                    raise RefusedError(f"port {port} is in use; stop what listens there, or choose another --port and --dir")
         yield
     finally:
         os.close(lock)
@@ -259,7 +254,7 @@ def read_about(path: Path) -> About:
     try:
         return msgspec.json.decode(text, type=About) if text else About(nodes=0, founders=0, port=0)
     except (msgspec.DecodeError, UnicodeError):
-        raise UnfitFolderError(f'{path} is damaged; it should read like {{"nodes": 5, "founders": 5, "port": 7001}}') from None
+        raise RefusedError(f'{path} is damaged; it should read like {{"nodes": 5, "founders": 5, "port": 7001}}') from None
 
 
 def read_text(path: Path) -> str:

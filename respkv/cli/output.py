@@ -4,19 +4,33 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
+from typing import Annotated
 
+import msgspec
+import typer
 from rich.console import Console, RenderableType
 from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 from rich.text import Text
+
+from respkv.errors import RespkvError
 
 # Wider than any table here. A pipe must not cut lines.
 PIPE_WIDTH = 250
 EXIT_OK = 0
 EXIT_PROBLEM = 1
 """Something was refused, was not done completely, or is not as it should be. The help of each command says what this means."""
+EXIT_UNREACHABLE = 2
+
+JsonOption = Annotated[bool, typer.Option("--json", help="Print the node's reply as JSON.")]
+
+
+class RefusedError(RespkvError):
+    """A command does not go on. The text tells the user why."""
 
 
 def own_command() -> str:
@@ -25,10 +39,12 @@ def own_command() -> str:
     return os.environ.get("RESPKV_COMMAND") or ("respkv" if installed else f"{sys.executable} -m respkv")
 
 
-def refuse(reason: object) -> int:
-    """Print why a command does not go on, and return its exit code."""
-    print(f"respkv: {reason}", file=sys.stderr)
-    return EXIT_PROBLEM
+def complain(text: object) -> None:
+    print(f"respkv: {text}", file=sys.stderr, flush=True)
+
+
+def print_json(report: msgspec.Struct) -> None:
+    print(msgspec.json.format(msgspec.json.encode(report), indent=2).decode())
 
 
 def print_parts(*parts: RenderableType) -> None:
@@ -54,8 +70,10 @@ def new_table(left: Iterable[str], right: Iterable[str]) -> Table:
     return table
 
 
-def progress_bar() -> Progress:
-    """Return a bar on standard error, if that is a terminal. The field `said` of a task stands behind it."""
-    columns = (TextColumn("{task.description}"), BarColumn(), TextColumn("{task.fields[said]}"), TimeElapsedColumn())
+@contextmanager
+def progress_bar(title: str, *, total: int | None = None) -> Iterator[Callable[..., None]]:
+    """Show a bar on standard error, if that is a terminal. The function takes `completed`, `total`, and the text `said` behind the bar."""
+    columns = (TextColumn(title), BarColumn(), TextColumn("{task.fields[said]}"), TimeElapsedColumn())
     console = Console(stderr=True)
-    return Progress(*columns, console=console, transient=True, disable=not console.is_terminal)
+    with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
+        yield partial(progress.update, progress.add_task(title, total=total, said=""))

@@ -22,8 +22,7 @@ class View(NamedTuple):
 
 
 def view_of(address: Address) -> View:
-    with connect(address, timeout_s=PROBE_TIMEOUT_S, reply_timeout_s=PROBE_TIMEOUT_S) as client:
-        client.ping()
+    with connect(address, timeout_s=PROBE_TIMEOUT_S) as client:
         cluster_info = pairs_of(client.execute_command("CLUSTER", "INFO"))
         respkv_info = pairs_of(client.execute_command("INFO", "respkv"))
     return View(

@@ -1,18 +1,23 @@
-"""Reads keys from a running Redis or a cluster of respkv, and writes keys into a cluster. Of a Redis Cluster it reads all masters."""
+"""Reads keys from a running Redis or a cluster of respkv, and writes keys into a cluster. Of a Redis Cluster it reads all masters.
+
+Values travel in groups, with DUMP and RESTORE. Large collections travel in pieces, because such long commands would hold up both sides.
+"""
 
 from __future__ import annotations
 
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, NamedTuple
+from dataclasses import replace
+from typing import Any, Final, NamedTuple, TypeVar
 
 import redis
-from redis.backoff import NoBackoff
-from redis.retry import Retry
+from rich.text import Text
 
-from respkv.cli.connection import CONNECT_TIMEOUT_S, PASSWORD_ADVICE, Address, connect, explained, pairs_of
-from respkv.cli.output import refuse
+from respkv.cli.connection import Address, connect, explained, pairs_of
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, print_parts
+from respkv.cli.units import show_duration
+from respkv.versions.records import HASH, LIST, SET, SORTED_SET
 
 REPLY_TIMEOUT_S: Final = 60.0
 PORT_DEFAULT: Final = 6379
@@ -21,31 +26,79 @@ SCAN_COUNT: Final = 500
 UNKNOWN_BYTES: Final = 256 << 10
 """The assumed size of a value if the server has no MEMORY USAGE."""
 PIECE_BYTES: Final = 1 << 20
-PIECE_ELEMENTS_MAX: Final = 1000
+COUNT_MAX: Final = 1000
+"""The most elements in a piece, and the most keys in a group."""
 GROUP_BYTES_MAX: Final = 4 << 20
 """A group ends when its values take this much memory. A collection that takes more travels in pieces."""
 REPEATS_MAX: Final = 20
 REPEAT_DELAY_MAX_S: Final = 2.0
 REPEATED: Final = ("BUSY", "NOQUORUM", "TIMEOUT")
 """What a cluster answers while it is overloaded or nodes are down."""
+KEYS_SHOWN_MAX: Final = 3
+COLLECTIONS: Final = {
+    b"list": (LIST, b"LLEN", b"LRANGE"),
+    b"set": (SET, b"SCARD", b"SSCAN"),
+    b"hash": (HASH, b"HLEN", b"HSCAN"),
+    b"zset": (SORTED_SET, b"ZCARD", b"ZSCAN"),
+}
+"""By the reply to TYPE: the kind, and the commands that measure it and read it in pieces."""
+WRITES: Final = {LIST: b"RPUSH", SET: b"SADD", HASH: b"HSET", SORTED_SET: b"ZADD"}
 
 Command = Sequence[bytes | int]
+T = TypeVar("T")
 
 
-class Verbs(NamedTuple):
-    """How a collection is measured, read in pieces, and written."""
+class Large(NamedTuple):
+    """A collection that travels in pieces."""
 
-    length: bytes
-    scan: bytes
-    write: bytes
+    kind: int
+    elements: Iterable[tuple[bytes, ...]]
+    """Each is a single word, a field with its value, or a member with the text of its score. A scan may return one twice."""
 
 
-COLLECTIONS: Final = {
-    b"list": Verbs(b"LLEN", b"LRANGE", b"RPUSH"),
-    b"set": Verbs(b"SCARD", b"SSCAN", b"SADD"),
-    b"hash": Verbs(b"HLEN", b"HSCAN", b"HSET"),
-    b"zset": Verbs(b"ZCARD", b"ZSCAN", b"ZADD"),
-}
+class Item(NamedTuple):
+    """A key on its way."""
+
+    key: bytes
+    expiry: int
+    """In milliseconds, as RESTORE takes it: 0 if the key does not expire."""
+    value: bytes | Large
+    """Bytes are what DUMP returns."""
+
+
+class Tally:
+    """Which keys were copied, and which were not."""
+
+    def __init__(self, verb: str) -> None:
+        self._verb = verb
+        self._started = time.monotonic()
+        self.count = 0
+        self.failed: defaultdict[str, list[bytes]] = defaultdict(list)
+        """By the reason."""
+
+    def report(self, place: str, *notes: str) -> int:
+        """Print the result, and return the exit code."""
+        lines = [f"{self.count} keys {self._verb} {place} in {show_duration(time.monotonic() - self._started)}", *notes]
+        for reason, keys in self.failed.items():
+            shown = ", ".join(key.decode("utf-8", "backslashreplace") for key in keys[:KEYS_SHOWN_MAX])
+            more = f" and {len(keys) - KEYS_SHOWN_MAX} more" if len(keys) > KEYS_SHOWN_MAX else ""
+            lines.append(f"not {self._verb}: {shown}{more}: {reason}")
+        print_parts(*map(Text, lines))
+        return EXIT_PROBLEM if self.failed else EXIT_OK
+
+
+def grouped(things: Iterable[T], size_of: Callable[[T], int], bytes_max: int) -> Iterator[list[T]]:
+    """Divide keys or elements into groups for one round trip each."""
+    group: list[T] = []
+    group_bytes = 0
+    for thing in things:
+        group.append(thing)
+        group_bytes += size_of(thing)
+        if group_bytes > bytes_max or len(group) >= COUNT_MAX:
+            yield group
+            group, group_bytes = [], 0
+    if group:
+        yield group
 
 
 def _may_repeat(command: Command, reply: Any) -> bool:
@@ -57,13 +110,9 @@ def _may_repeat(command: Command, reply: Any) -> bool:
 class RedisNode:
     """A server from which keys are read, or to which they are written."""
 
-    def __init__(self, address: Address, options: dict[str, Any] | None = None) -> None:
-        """`options` are those of a connection of redis-py, for a server that was named by a URL."""
+    def __init__(self, address: Address) -> None:
         self.address = address
-        self._advice = URL_ADVICE if options else PASSWORD_ADVICE
-        self._client: Any = _connect_with(options) if options else connect(address, reply_timeout_s=REPLY_TIMEOUT_S)
-        # Replies stay as the server sends them.
-        self._client.response_callbacks.clear()
+        self._client = connect(address, timeout_s=REPLY_TIMEOUT_S)
 
     def ask(self, *commands: Command) -> list[Any]:
         """Run commands in one round trip, and repeat those that a cluster has refused for the moment. Returns replies and errors."""
@@ -78,7 +127,7 @@ class RedisNode:
         return replies
 
     def _send(self, commands: Sequence[Command]) -> list[Any]:
-        with explained(self.address, advice=self._advice):
+        with explained(self.address):
             pipeline = self._client.pipeline(transaction=False)
             for command in commands:
                 pipeline.execute_command(*command)
@@ -88,7 +137,7 @@ class RedisNode:
     def demand(self, *command: bytes | int) -> Any:
         """Run a command without which the copying cannot go on."""
         (reply,) = self.ask(command)
-        with explained(self.address, advice=self._advice):
+        with explained(self.address):
             if isinstance(reply, Exception):
                 raise reply
         return reply
@@ -96,116 +145,90 @@ class RedisNode:
     def count(self) -> int:
         return int(self.demand(b"DBSIZE"))
 
-    def scan(self, match: str | None) -> Iterator[list[bytes]]:
-        """Return all keys in groups."""
-        options = [b"MATCH", match.encode()] if match else []
+    def read(self, match: str | None, tally: Tally, *, expiry: bytes) -> Iterator[list[Item]]:
+        """Yield all keys in groups that fit into memory. `expiry` is PTTL, or PEXPIRETIME, which old servers lack."""
+        for keys in self._scan([b"SCAN"], *([b"MATCH", match.encode()] if match else []), b"COUNT", SCAN_COUNT):
+            sizes: dict[bytes, int] = {}
+            for key, usage in zip(keys, self.ask(*[[b"MEMORY", b"USAGE", key] for key in keys]), strict=True):
+                size = UNKNOWN_BYTES if isinstance(usage, Exception) else usage or 0
+                if size > GROUP_BYTES_MAX and (verbs := COLLECTIONS.get(self.demand(b"TYPE", key))):
+                    kind, measure, scan = verbs
+                    count = min(max(PIECE_BYTES * self.demand(measure, key) // size, 1), COUNT_MAX)
+                    # The expiry is read first. After the last piece the key may be gone, and the pieces would stay for ever.
+                    yield [Item(key, _expiry(self.demand(expiry, key)), Large(kind, self._elements(scan, key, count)))]
+                else:
+                    sizes[key] = size
+            for group in grouped(sizes, sizes.__getitem__, GROUP_BYTES_MAX):
+                yield list(self._dumps(group, tally, expiry))
+
+    def _dumps(self, keys: list[bytes], tally: Tally, expiry: bytes) -> Iterator[Item]:
+        replies = self.ask(*[[verb, key] for key in keys for verb in (expiry, b"DUMP")])
+        for key, expires, payload in zip(keys, replies[::2], replies[1::2], strict=True):
+            if isinstance(payload, Exception):
+                tally.failed[f"{self.address} answered: {payload}"].append(key)
+            elif payload is not None:
+                yield Item(key, _expiry(expires), payload)
+
+    def _elements(self, scan: bytes, key: bytes, count: int) -> Iterator[tuple[bytes, ...]]:
+        if scan == b"LRANGE":
+            start = 0
+            while words := self.demand(scan, key, start, start + count - 1):
+                yield from zip(words)
+                start += count
+        else:
+            for words in self._scan([scan, key], b"COUNT", count):
+                yield from zip(words) if scan == b"SSCAN" else zip(words[::2], words[1::2], strict=True)
+
+    def _scan(self, command: Command, *options: bytes | int) -> Iterator[list[bytes]]:
         cursor: bytes | int = 0
         while cursor != b"0":
-            cursor, keys = self.demand(b"SCAN", cursor, *options, b"COUNT", SCAN_COUNT)
-            yield keys
-
-    def groups(self, keys: list[bytes]) -> Iterator[tuple[list[bytes], Iterator[Command] | None]]:
-        """Divide keys into groups that fit into memory. A large collection comes alone, with the commands that write it in pieces."""
-        group: list[bytes] = []
-        group_bytes = 0
-        for key, size in zip(keys, self.sizes(keys), strict=True):
-            if size > GROUP_BYTES_MAX and (pieces := self.pieces(key, size)) is not None:
-                yield [key], pieces
-                continue
-            group.append(key)
-            group_bytes += size
-            if group_bytes > GROUP_BYTES_MAX:
-                yield group, None
-                group, group_bytes = [], 0
-        yield group, None
-
-    def sizes(self, keys: list[bytes]) -> list[int]:
-        """Return about how much memory the keys take."""
-        sizes = self.ask(*[[b"MEMORY", b"USAGE", key] for key in keys])
-        return [UNKNOWN_BYTES if isinstance(size, Exception) else size or 0 for size in sizes]
-
-    def dumps(self, keys: list[bytes], *, expiry: bytes = b"PTTL") -> list[tuple[int, Any]]:
-        """Return for each key its expiry, and its value or an error. The value is None if the key is gone.
-
-        `expiry` is the command for it: PTTL, or PEXPIRETIME, which old servers lack.
-        """
-        replies = self.ask(*[command for key in keys for command in ([expiry, key], [b"DUMP", key])])
-        return list(zip(map(_expiry, replies[::2]), replies[1::2], strict=True))
-
-    def expiry(self, key: bytes, command: bytes = b"PTTL") -> int:
-        """Return when a key expires, as in `dumps`, or 0 if it does not."""
-        return _expiry(self.demand(command, key))
-
-    def pieces(self, key: bytes, size: int) -> Iterator[Command] | None:
-        """Return the commands that write a collection of this size, without the key, or None for other types."""
-        verbs = COLLECTIONS.get(self.demand(b"TYPE", key))
-        if verbs is None:
-            return None
-        length = int(self.demand(verbs.length, key))
-        count = min(max(PIECE_BYTES * length // size, 1), PIECE_ELEMENTS_MAX)
-        return self._list_pieces(key, verbs, count) if verbs.scan == b"LRANGE" else self._scanned_pieces(key, verbs, count)
-
-    def _list_pieces(self, key: bytes, verbs: Verbs, count: int) -> Iterator[Command]:
-        start = 0
-        while elements := self.demand(verbs.scan, key, start, start + count - 1):
-            yield [verbs.write, *elements]
-            start += count
-
-    def _scanned_pieces(self, key: bytes, verbs: Verbs, count: int) -> Iterator[Command]:
-        cursor: bytes | int = 0
-        while cursor != b"0":
-            cursor, elements = self.demand(verbs.scan, key, cursor, b"COUNT", count)
-            if elements:
-                # ZSCAN returns members before their scores, and ZADD wants them behind.
-                yield [verbs.write, *(reversed(elements) if verbs.scan == b"ZSCAN" else elements)]
+            cursor, words = self.demand(*command, cursor, *options)
+            yield words
 
 
 class Writer:
-    """Writes keys into a cluster, and counts them."""
+    """Writes keys into a cluster. Every key is replaced as a whole, so it can be written again."""
 
-    def __init__(self, cluster: RedisNode) -> None:
+    def __init__(self, cluster: RedisNode, tally: Tally, *, is_expiry_absolute: bool) -> None:
         self._cluster = cluster
+        self._tally = tally
+        self._is_expiry_absolute = is_expiry_absolute
         self._payload_bytes_max = int(cluster.demand(b"CONFIG", b"GET", b"proto-max-bulk-len")[1])
-        self.count = 0
-        self.failed: defaultdict[str, list[bytes]] = defaultdict(list)
-        """The keys that were not written, by the reason."""
 
-    def write(self, values: Iterable[tuple[bytes, int, bytes]], *options: bytes) -> None:
-        """Write keys with their expiry and payload in one round trip. `options` are those of RESTORE."""
+    def write(self, items: Iterable[Item]) -> None:
+        """Write a group of keys. All but large collections take one round trip together."""
         commands: dict[bytes, Command] = {}
-        for key, expiry, payload in values:
-            if len(payload) > self._payload_bytes_max:
-                self.failed["the value is longer than proto-max-bulk-len of the cluster"].append(key)
+        for key, expiry, value in items:
+            if isinstance(value, Large):
+                replies = (self._cluster.ask(command)[0] for command in self._steps(key, expiry, value))
+                self._count(key, next((reply for reply in replies if isinstance(reply, Exception)), b"OK"))
+            elif len(value) > self._payload_bytes_max:
+                self._tally.failed["the value is longer than proto-max-bulk-len of the cluster"].append(key)
             else:
-                commands[key] = [b"RESTORE", key, expiry, payload, b"REPLACE", *options]
-        for key, reply in zip(commands, self._cluster.ask(*commands.values()) if commands else [], strict=True):
+                commands[key] = [b"RESTORE", key, expiry, value, b"REPLACE", *([b"ABSTTL"] if self._is_expiry_absolute else [])]
+        for key, reply in zip(commands, self._cluster.ask(*commands.values()), strict=True):
             self._count(key, reply)
 
-    def write_in_steps(self, key: bytes, commands: Iterable[Command]) -> None:
-        """Write a key with several commands, up to the first that fails."""
-        replies = (self._cluster.ask(command)[0] for command in commands)
-        self._count(key, next((reply for reply in replies if isinstance(reply, Exception)), b"OK"))
+    def _steps(self, key: bytes, expiry: int, value: Large) -> Iterator[Command]:
+        yield [b"DEL", key]
+        for piece in grouped(value.elements, lambda element: sum(map(len, element)), PIECE_BYTES):
+            words = [word for element in piece for word in element]
+            # ZADD wants each score before its member.
+            yield [WRITES[value.kind], key, *(reversed(words) if value.kind == SORTED_SET else words)]
+        if expiry:
+            yield [b"PEXPIREAT" if self._is_expiry_absolute else b"PEXPIRE", key, expiry]
 
     def _count(self, key: bytes, reply: Any) -> None:
         if isinstance(reply, Exception):
             is_strange = str(reply) == "Bad data format"
-            self.failed["respkv cannot hold values of this type" if is_strange else f"the cluster answered: {reply}"].append(key)
+            self._tally.failed["respkv cannot hold values of this type" if is_strange else f"the cluster answered: {reply}"].append(key)
         else:
-            self.count += 1
+            self._tally.count += 1
 
 
 def _expiry(reply: Any) -> int:
     """Return what RESTORE expects: 0 for a key that does not expire, and at least 1 for others."""
     return max(reply, 1) if isinstance(reply, int) and reply >= 0 else 0
-
-
-def _connect_with(options: dict[str, Any]) -> redis.Redis:
-    timeouts: dict[str, Any] = {
-        "socket_connect_timeout": CONNECT_TIMEOUT_S,
-        "socket_timeout": REPLY_TIMEOUT_S,
-        "retry": Retry(NoBackoff(), 0),
-    }
-    return redis.Redis(connection_pool=redis.ConnectionPool(**(timeouts | options), protocol=2))
 
 
 def nodes_of(url: str) -> list[RedisNode]:
@@ -216,22 +239,23 @@ def nodes_of(url: str) -> list[RedisNode]:
     except ValueError:
         # Neither the URL nor the error is shown, because both may have the password.
         text = "this is not the URL of a Redis, such as redis://user:password@10.0.0.1:6379/0. Write / in a password as %2F, and @ as %40."
-        raise SystemExit(refuse(text)) from None
-    address = Address(options.setdefault("host", "localhost"), options.setdefault("port", PORT_DEFAULT))
-    first = RedisNode(address, options)
+        raise RefusedError(text) from None
+    host, port = options.get("host", "localhost"), options.get("port", PORT_DEFAULT)
+    # RESPKV_USER names a user of the cluster, not of the source.
+    address = Address(host, port, options={"username": None, **options}, password_advice=URL_ADVICE)
+    first = RedisNode(address)
     fields = pairs_of(first.demand(b"INFO"))
     # Every node of respkv has all keys, unless its `scan-scope` says otherwise.
     has_all = first.ask([b"CONFIG", b"GET", b"scan-scope"]) == [[b"scan-scope", b"cluster"]]
     if fields.get("cluster_enabled") == "1" and not has_all:
         masters = {(master[0].decode() or address.host, master[1]) for _, _, master, *_ in first.demand(b"CLUSTER", b"SLOTS")}
-        return [RedisNode(Address(host, port), options | {"host": host, "port": port}) for host, port in sorted(masters)]
+        return [RedisNode(replace(address, host=host, port=port)) for host, port in sorted(masters)]
     databases = {int(name[2:]): text for name, text in fields.items() if name[:2] == "db" and name[2:].isdigit()}
     if "db" not in options and databases.keys() - {0}:
         held = ", ".join(f"{number} ({text.partition(',')[0].partition('=')[2]} keys)" for number, text in databases.items())
-        text = (
+        raise RefusedError(
             f"{address} has keys in these databases: {held}. respkv has only one, so name the one to copy: "
             f"redis://{address}/{min(databases)}. "
             "Copy others with --prefix, such as db1:, if their keys may have the same names."
         )
-        raise SystemExit(refuse(text))
     return [first]

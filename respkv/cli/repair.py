@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import time
+from typing import Annotated
 
 import msgspec
+import typer
 from rich.text import Text
 
-from respkv.cli.connection import Address, connect, explained
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, print_parts, progress_bar
+from respkv.cli.connection import Address, connect, explained, report_of
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, print_json, print_parts, progress_bar
 from respkv.cli.units import show_bytes
 from respkv.repair.anti_entropy import Progress
 
@@ -23,25 +25,31 @@ class Told(msgspec.Struct, frozen=True):
     unreached: list[str]
 
 
-def run_repair(address: Address, *, partition: int | None, node: str | None, as_json: bool) -> int:
-    """Start a repair, wait until all nodes are done, and return the exit code."""
+def run_repair(
+    address: Address,
+    *,
+    partition: Annotated[int | None, typer.Option(min=0, help="Only this partition.", show_default="all")] = None,
+    node: Annotated[str | None, typer.Option(help="Only the pairs of this node: its id, or HOST:PORT.", show_default="all")] = None,
+    as_json: JsonOption = False,
+) -> int:
+    """Compare the replicas of all keys, and send each replica what it lacks.
+
+    Nodes do this on their own every anti-entropy-interval. This command does it now and waits until it is done.
+
+    Exit code 0: everything was compared; 1: something was not; 2: the node did not answer.
+    """
     words = ["PARTITION", str(partition)] if partition is not None else []
     words += ["NODE", node] if node is not None else []
-    with explained(address), connect(address) as client:
-        reply = client.execute_command("RESPKV", "REPAIR", *words)
-        told = msgspec.json.decode(reply, type=Told)
-        with progress_bar() as progress:
-            task = progress.add_task("comparing", total=None, said="")
-            away = told.unreached
-            while not told.is_done:
-                done, total = shown(told)
-                progress.update(task, completed=done, total=total, said=sentence(told))
-                time.sleep(POLL_S)
-                reply = client.execute_command("RESPKV", "REPAIR", "STATUS")
-                told = msgspec.json.decode(reply, type=Told)
-    told = msgspec.structs.replace(told, unreached=sorted({*away, *told.unreached}))
+    with explained(address), connect(address) as client, progress_bar("comparing") as show:
+        first = told = report_of(client, Told, "REPAIR", *words)
+        while not told.is_done:
+            done, total = shown(told)
+            show(completed=done, total=total, said=sentence(told))
+            time.sleep(POLL_S)
+            told = report_of(client, Told, "REPAIR", "STATUS")
+    told = msgspec.structs.replace(told, unreached=sorted({*first.unreached, *told.unreached}))
     if as_json:
-        print(msgspec.json.format(msgspec.json.encode(told), indent=2).decode())
+        print_json(told)
     else:
         print_parts(*map(Text, summary(told)))
     return EXIT_PROBLEM if told.unreached or told.total.failures else EXIT_OK

@@ -8,20 +8,22 @@ from __future__ import annotations
 import socket
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
-import msgspec
 import redis
+import typer
 from rich.console import RenderableType
 from rich.text import Text
 
-from respkv.cli.connection import LOOPBACK, Address, connect, explained
-from respkv.cli.output import EXIT_OK, new_table, own_command, print_parts, refuse, warning
+from respkv.cli.connection import LOOPBACK, Address, connect, explained, report_of
+from respkv.cli.output import EXIT_OK, RefusedError, new_table, own_command, print_parts, warning
 from respkv.cli.status import progress
 from respkv.cli.units import show_bytes, show_share
 from respkv.commands.reports import Node, Plan, Status
 from respkv.config.founders import parse_founder
-from respkv.errors import RespkvError
+
+EXIT_CODES = "Exit code 0: started, or only shown; 1: nothing was changed; 2: the node did not answer."
+NODE_HELP = "A node is named by its id, the beginning of it, or HOST:PORT."
 
 
 class Proposal(NamedTuple):
@@ -34,23 +36,25 @@ class Proposal(NamedTuple):
     done: str
 
 
-class RefusedError(RespkvError):
-    """Nothing was changed, for the reason in the text."""
-
-
-def run_change(address: Address, propose: Callable[..., Proposal], *arguments: object, only_plan: bool, is_sure: bool) -> int:
-    """Show what `propose(client, *arguments)` returns, ask unless the user `is_sure`, make the change, and return the exit code."""
+def run_change(
+    propose: Callable[..., Proposal],
+    *,
+    address: Address,
+    only_plan: Annotated[bool, typer.Option("--plan", help="Only show what would change.")] = False,
+    is_sure: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask.")] = False,
+) -> int:
+    """Show what a command proposes, ask the user, and make the change."""
     with explained(address), connect(address) as client:
         try:
-            proposal = propose(client, *arguments)
+            proposal = propose(client=client)
             print_parts(*proposal.shown)
             if only_plan or not proposal.command:
                 return EXIT_OK
             if not is_sure and not is_confirmed(proposal.question):
                 raise RefusedError("nothing was changed")
             client.execute_command("RESPKV", *proposal.command)
-        except (RefusedError, redis.ResponseError) as error:
-            return refuse(error)
+        except redis.ResponseError as error:
+            raise RefusedError(error) from None
     host = "" if address.host == LOOPBACK else f" -h {address.host}"
     print(proposal.done.format(status=f"{own_command()} status{host} -p {address.port}"))
     return EXIT_OK
@@ -65,13 +69,17 @@ def is_confirmed(question: str) -> bool:
         return False
 
 
-# --- The proposals.
+# --- The commands. `run_change` supplies their client.
 
 
-def leave(client: Any, nodes: Sequence[str]) -> Proposal:
+def leave(client: Any, nodes: Annotated[list[str], typer.Argument(metavar="NODE...", help=NODE_HELP)]) -> Proposal:
+    """Move all data of some nodes to the others, so that they can be stopped. Clients notice nothing.
+
+    Nodes that are down can leave, too: the other replicas have their data.
+    """
     members = status_of(client).nodes
     wanted = [find(members, name).id for name in nodes]
-    plan = plan_of(client, "LEAVE", *wanted)
+    plan = report_of(client, Plan, "LEAVE", *wanted, "PLAN")
     shown = plan_table(plan)
     if earlier := [node.name for node in members if node.standing == "leaving" and node.id not in wanted]:
         shown.append(Text(f"{', '.join(earlier)} was told to leave before. The data of all of them moves together.", style="yellow"))
@@ -80,8 +88,16 @@ def leave(client: Any, nodes: Sequence[str]) -> Proposal:
     return Proposal(shown, f"Let {names} leave?", ["LEAVE", *wanted, "EPOCH", str(plan.epoch)], done)
 
 
-def replace(client: Any, old: str, new: str) -> Proposal:
-    """Let a node leave after another one has joined."""
+def replace(
+    client: Any,
+    old: Annotated[str, typer.Argument(metavar="OLD", help=f"The node that leaves. {NODE_HELP}")],
+    new: Annotated[str, typer.Argument(metavar="NEW", help="The node that takes its place.")],
+) -> Proposal:
+    """Let a node leave, after making sure that another one has joined.
+
+    Start the new node first, with the address of a member in `cluster-nodes`. If the old node is down, the new one gets its data in one
+    step.
+    """
     nodes = status_of(client).nodes
     leaver = find(nodes, old)
     if not matching(nodes, new):
@@ -103,13 +119,21 @@ def replace(client: Any, old: str, new: str) -> Proposal:
 
 
 def rebalance(client: Any) -> Proposal:
-    plan = plan_of(client, "REBALANCE")
+    """Move data from nodes that hold more than their share to those that hold less.
+
+    Nodes that join and leave need no such command.
+    """
+    plan = report_of(client, Plan, "REBALANCE", "PLAN")
     if not plan.copies:
         return Proposal([Text("All nodes hold their share already.")], "", [], "")
     return Proposal(plan_table(plan), "Move this data?", ["REBALANCE", "EPOCH", str(plan.epoch)], "Data moves now. To watch it: {status}")
 
 
 def cancel(client: Any) -> Proposal:
+    """Take back the present change: nodes that were joining stay out, and those that were leaving stay.
+
+    This is possible until reads use the new copies.
+    """
     status = status_of(client)
     change = status.cluster.change
     if change is None and not status.cluster.waits:
@@ -123,18 +147,29 @@ def cancel(client: Any) -> Proposal:
     return Proposal([Text(f"The present change: {shown}.")], "Take it back?", ["CANCEL"], done)
 
 
-def forget(client: Any, name: str) -> Proposal:
+def forget(client: Any, name: Annotated[str, typer.Argument(metavar="NODE", help=NODE_HELP)]) -> Proposal:
     """Remove a node that has left from the list of members."""
     node = find(status_of(client).nodes, name)
     shown = f"{node.name} ({Address(node.host, node.port)}) {'has left' if node.has_left else 'holds data'}."
     return Proposal([Text(shown)], "Remove it from the list of members?", ["FORGET", node.id], f"{node.name} is no member any more.")
 
 
-def recover(client: Any, names: Sequence[str]) -> Proposal:
-    """Go on without nodes that are lost for ever."""
+def recover(
+    client: Any,
+    names: Annotated[list[str], typer.Argument(metavar="NODE...", help=f"All lost nodes. {NODE_HELP}")],
+    *,
+    is_without: Annotated[bool, typer.Option("--without", help="Says that these nodes are the lost ones, not those that remain.")] = False,
+) -> Proposal:
+    """Go on without nodes that are lost for ever, if the others are no majority, with `respkv recover --without NODE...`.
+
+    Data of which only the lost nodes had replicas is gone. Make sure that they do not run behind a network cut.
+    """
+    if not is_without:
+        raise typer.BadParameter("say --without before the nodes that are lost")
     members = status_of(client).nodes
     lost = [find(members, name) for name in names]
-    plan = plan_of(client, "RECOVER", "WITHOUT", *(node.id for node in lost))
+    command = ["RECOVER", "WITHOUT", *(node.id for node in lost)]
+    plan = report_of(client, Plan, *command, "PLAN")
     parts: list[RenderableType] = [Text(f"{node.name} ({Address(node.host, node.port)}) is {node.state}.") for node in lost]
     if plan.lost:
         gone = f"{show_share(plan.lost / plan.partitions)} of the data had all its replicas there, and is lost."
@@ -143,11 +178,15 @@ def recover(client: Any, names: Sequence[str]) -> Proposal:
     parts.append(Text(gone, style="yellow"))
     done = "The cluster goes on without them, and new nodes can join: {status}"
     question = "Are they lost for ever, and not just out of reach?"
-    return Proposal(parts, question, ["RECOVER", "WITHOUT", *(node.id for node in lost)], done)
+    return Proposal(parts, question, command, done)
 
 
 def found(client: Any) -> Proposal:
-    """Begin a cluster with the node that was asked."""
+    """Begin a new cluster with an empty node. Others that know its address join it.
+
+    Nodes that can reach each other do this by themselves. It is needed for a first node that knows no others, and if a node in
+    `cluster-nodes` is lost for ever.
+    """
     status = status_of(client)
     if status.cluster.epoch:
         raise RefusedError("this node belongs to a cluster already")
@@ -156,8 +195,13 @@ def found(client: Any) -> Proposal:
     return Proposal([shown], "Begin a new, empty cluster with this node?", ["FOUND"], done)
 
 
-def join(client: Any, member: str) -> Proposal:
-    """Let the node that was asked join the cluster of another one."""
+def join(
+    client: Any, member: Annotated[str, typer.Argument(metavar="MEMBER", help="Any node of the cluster: HOST:PORT[@CLUSTER-PORT].")]
+) -> Proposal:
+    """Let the node at --host and --port join the cluster of another one. It must hold no keys.
+
+    Nodes that have a member in their `cluster-nodes` join by themselves.
+    """
     try:
         address = parse_founder(member)
     except ValueError as error:
@@ -200,11 +244,7 @@ def find(nodes: Sequence[Node], name: str) -> Node:
 
 
 def status_of(client: Any) -> Status:
-    return msgspec.json.decode(client.execute_command("RESPKV", "STATUS"), type=Status)
-
-
-def plan_of(client: Any, *words: str) -> Plan:
-    return msgspec.json.decode(client.execute_command("RESPKV", *words, "PLAN"), type=Plan)
+    return report_of(client, Status, "STATUS")
 
 
 def plan_table(plan: Plan) -> list[RenderableType]:

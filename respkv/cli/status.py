@@ -5,26 +5,27 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 
-import msgspec
 from rich.console import RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from respkv.cli.connection import Address, ask, explained
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, new_table, own_command, print_parts, warning
+from respkv.cli.connection import Address, connect, explained, report_of
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, new_table, own_command, print_json, print_parts, warning
 from respkv.cli.units import UNKNOWN, show_bytes, show_count, show_duration, show_nodes, show_share
 from respkv.commands.reports import Change, Node, Status
 
 STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
 
 
-def show_status(address: Address, *, as_json: bool) -> int:
-    """Query a node, print the result and return the exit code."""
-    with explained(address):
-        reply = ask(address, "RESPKV", "STATUS")
-        status = msgspec.json.decode(reply, type=Status)
+def show_status(address: Address, *, as_json: JsonOption = False) -> int:
+    """Show each node: state, share of the ring, keys, bytes, hints stored for it, phi and uptime.
+
+    Exit code 0: all nodes are up; 1: some are not; 2: the node did not answer.
+    """
+    with explained(address), connect(address) as client:
+        status = report_of(client, Status, "STATUS")
     if as_json:
-        print(msgspec.json.format(reply, indent=2).decode())
+        print_json(status)
     else:
         print_parts(headline(status), table(status), *warnings(status))
     return exit_code(status)

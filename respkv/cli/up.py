@@ -6,16 +6,17 @@ import shlex
 import signal
 import subprocess
 import time
-from collections.abc import Sequence
 from pathlib import Path
+from typing import Annotated
+
+import typer
 
 from respkv.cli import processes
 from respkv.cli.compilation import compile_in_background
 from respkv.cli.local_cluster import LocalCluster, LocalNode, directives_of, held_by_this_process, how_to_stop, open_cluster
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, own_command, refuse
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, own_command
 from respkv.cli.readiness import problem_among
 from respkv.cli.units import show_nodes
-from respkv.errors import RespkvError
 
 TICK_S = 0.1
 PATIENCE_S = 10.0
@@ -23,17 +24,34 @@ LOG_LINES_SHOWN = 5
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def run_cluster(folder: Path, *, nodes: int | None, first_port: int | None, arguments: Sequence[str]) -> int:
-    """Run until a signal arrives, and return the exit code."""
+def run_cluster(
+    arguments: Annotated[list[str] | None, typer.Argument(metavar="[--directive value ...]")] = None,
+    *,
+    nodes: Annotated[int | None, typer.Option(min=1, max=100, help="How many nodes.", show_default="5, or what the folder holds")] = None,
+    port: Annotated[
+        int | None,
+        typer.Option(min=1, max=65535, help="The first node's port; the others follow.", show_default="7001, or what the folder holds"),
+    ] = None,
+    folder: Annotated[Path, typer.Option("--dir", help="Where the data is kept.")] = Path("respkv-data"),
+) -> int:
+    """Run a local cluster until Ctrl-C: one process per node, on consecutive ports.
+
+    Each node has its own folder and respkv.conf under DIR. A cluster that is started again with the same DIR has its old data. Directives
+    (--directive value ...) are written into each node's respkv.conf and stay there: `respkv up --write-quorum all --maxmemory 100mb`.
+    CONFIG SET changes a running cluster, and takes precedence over the files.
+
+    A node that dies stays down, so that you can watch the others continue. The output shows the command that starts it again. Ctrl-C does
+    not stop nodes that you started yourself, but shows how to stop them.
+
+    Exit code 0: stopped as requested; 1: the cluster could not start, or all nodes have ended.
+    """
     try:
-        cluster = open_cluster(folder, node_count=nodes, first_port=first_port, directives=directives_of(arguments))
+        cluster = open_cluster(folder, node_count=nodes, first_port=port, directives=directives_of(arguments or []))
         with held_by_this_process(cluster):
             cluster.write()
             return Supervisor(cluster).run()
-    except RespkvError as error:
-        return refuse(error)
     except OSError as error:
-        return refuse(f"cannot work in {folder}: {error.filename or folder}: {error.strerror or error}")
+        raise RefusedError(f"cannot work in {folder}: {error.filename or folder}: {error.strerror or error}") from None
 
 
 def server_line(node: LocalNode) -> str:
@@ -62,7 +80,8 @@ class Supervisor:
 
     def run(self) -> int:
         """Start all nodes, and stop them when a signal arrives."""
-        before = {number: signal.signal(number, self._count_signal) for number in STOP_SIGNALS}
+        for number in STOP_SIGNALS:
+            signal.signal(number, self._count_signal)
         try:
             for node in self._cluster.nodes:
                 if node in self._nodes:
@@ -74,11 +93,8 @@ class Supervisor:
             self._stop()
             if self._compiler is not None:
                 processes.end_group(self._compiler)
-            for number, handler in before.items():
-                signal.signal(number, handler)
 
-    def _count_signal(self, number: int, frame: object) -> None:
-        del number, frame
+    def _count_signal(self, *_: object) -> None:
         self._signals_received += 1
 
     def _watch(self) -> int:

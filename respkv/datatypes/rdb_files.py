@@ -7,11 +7,12 @@ and a checksum of everything before, which is 0 if there is none.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Final, NamedTuple
 
 from respkv.datatypes import rdb
-from respkv.datatypes.dumps import read_value
+from respkv.datatypes.dumps import Value, read_value
 from respkv.errors import ClientError, MalformedDumpError
 
 HEADER: Final = b"REDIS%04d" % rdb.VERSION
@@ -41,6 +42,7 @@ class Entry(NamedTuple):
     """0 if it never expires."""
     payload: bytes
     """Its value, as DUMP returns it."""
+    value: Value
     database: int
 
 
@@ -55,10 +57,13 @@ def packed_libraries(payload: bytes) -> bytes:
     return payload[: -rdb.FOOTER_BYTES]
 
 
-def packed_end(checksum: int) -> bytes:
-    """Return the end of a file. `checksum` is that of everything before it."""
-    end = bytes((_END,))
-    return end + rdb.checksum(end, checksum).to_bytes(_CHECKSUM_BYTES, "little")
+def packed_file(records: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield a file with these records, piece by piece."""
+    checksum = 0
+    for piece in chain([HEADER], records, [bytes((_END,))]):
+        checksum = rdb.checksum(piece, checksum)
+        yield piece
+    yield checksum.to_bytes(_CHECKSUM_BYTES, "little")
 
 
 class File:
@@ -100,11 +105,11 @@ class File:
             else:
                 key, start = reader.string(), reader.position
                 try:
-                    read_value(kind, reader)
+                    value = read_value(kind, reader)
                 except MalformedDumpError:
                     name = key.decode("utf-8", "backslashreplace")
                     raise ClientError(f"respkv cannot read the value of {name}, which has the type {kind} of Redis") from None
-                yield Entry(key, expire_at_ms, rdb.sealed(bytes((kind,)) + self._data[start : reader.position]), database)
+                yield Entry(key, expire_at_ms, rdb.sealed(bytes((kind,)) + self._data[start : reader.position]), value, database)
                 expire_at_ms = 0
             self.position = reader.position
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -48,20 +49,21 @@ def write_atomic(path: Path, content: bytes) -> None:
         raise StorageError(f"cannot write {path}: {error}") from error
 
 
-def replace_file(path: Path, content: bytes, *, mode: int = 0o600) -> None:
-    """Replace a file. After a crash it has either the old or the new content, and after an OSError the old one."""
+def replace_file(path: Path, content: bytes | Iterable[bytes], *, mode: int = 0o600) -> None:
+    """Replace a file. After a crash it has either the old or the new content, and after an exception the old one."""
     temporary = path.with_name(path.name + ".tmp")
     try:
         temporary.unlink(missing_ok=True)
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
             os.fchmod(descriptor, mode)
-            write_all(descriptor, content)
+            for piece in [content] if isinstance(content, bytes) else content:
+                write_all(descriptor, piece)
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
         temporary.replace(path)
-    except OSError:
+    except BaseException:
         temporary.unlink(missing_ok=True)
         raise
     sync_directory(path.parent)

@@ -3,43 +3,33 @@ from __future__ import annotations
 import socket
 
 import pytest
-from typer.testing import CliRunner
 
 from respkv import __version__
-from respkv.cli.app import app, run_app
+from respkv.cli.app import COMMANDS
+from tests.cli.running import respkv
 
 
-@pytest.fixture
-def runner() -> CliRunner:
-    return CliRunner()
+def test_help_names_every_command(capsys: pytest.CaptureFixture[str]) -> None:
+    assert respkv("--help") == 0
+    assert set(COMMANDS) <= set(capsys.readouterr().out.split())
 
 
-def test_help_names_every_command(runner: CliRunner) -> None:
-    shown = runner.invoke(app, ["--help"]).output
-    for name in ("server", "up", "status", "key", "leave", "replace", "rebalance", "cancel", "forget", "version"):
-        assert name in shown
-
-
-@pytest.mark.parametrize("name", ["server", "up", "status", "key", "leave", "cancel"])
-def test_help_explains_the_exit_codes(runner: CliRunner, name: str) -> None:
-    done = runner.invoke(app, [name, "--help"])
-    assert done.exit_code == 0
-    assert "Exit code 0" in " ".join(done.output.split())
+@pytest.mark.parametrize("name", [name for name in COMMANDS if name != "version"])
+def test_help_explains_the_exit_codes(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert respkv(name, "--help") == 0
+    assert "Exit code 0" in " ".join(capsys.readouterr().out.split())
 
 
 @pytest.mark.parametrize("argument", ["version", "--version"])
 def test_version(argument: str, capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as ended:
-        run_app([argument])
-    assert ended.value.code == 0
+    assert respkv(argument) == 0
     assert capsys.readouterr().out.startswith(f"respkv {__version__} ")
 
 
-@pytest.mark.parametrize("arguments", [["status"], ["key", "k"]])
-def test_an_unreachable_node_means_exit_code_2(runner: CliRunner, arguments: list[str]) -> None:
+@pytest.mark.parametrize("line", ["status", "key k", "leave a b --plan", "recover --without a -y", "console --listen 0"])
+def test_an_unreachable_node_means_exit_code_2(line: str, capsys: pytest.CaptureFixture[str]) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))
         port = unused.getsockname()[1]
-        done = runner.invoke(app, [*arguments, "-p", str(port)])
-    assert done.exit_code == 2
-    assert f"no answer from 127.0.0.1:{port}" in done.stderr
+        assert respkv(*line.split(), "-p", port) == 2
+    assert f"no answer from 127.0.0.1:{port}" in capsys.readouterr().err

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from respkv import compilation
-from respkv.cli.compilation import run_compile
+from tests.cli.running import respkv
 
 HOT = compilation.HOT
 SLOTS = "respkv.placement.slots"
@@ -25,9 +25,9 @@ def environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_compiled_module_is_loaded_until_its_source_changes(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    assert run_compile() == 0
+    assert respkv("compile") == 0
     assert "compiled in" in capsys.readouterr().err
-    assert run_compile() == 0
+    assert respkv("compile") == 0
     assert "already compiled" in capsys.readouterr().err
     program = f"""
 import sys
@@ -48,7 +48,7 @@ print(compilation.describe(), key_slot(b"foo"))
 
 def test_what_cannot_be_compiled_is_no_failure_of_a_node(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "")
-    assert run_compile() == 1
+    assert respkv("compile") == 1
     assert "not compiled" in capsys.readouterr().err
 
 

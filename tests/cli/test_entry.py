@@ -5,10 +5,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from typer.testing import CliRunner
 
-from respkv.cli.app import app
 from respkv.cli.entry import HELP_WORDS, wants_server
+from tests.cli.running import respkv
 
 ROOT = Path(__file__).parent.parent.parent
 
@@ -19,10 +18,9 @@ def test_server_runs_a_node_unless_it_is_asked_for_help() -> None:
 
 
 @pytest.mark.parametrize("word", sorted(HELP_WORDS))
-def test_every_word_for_help_shows_the_help_of_the_server(word: str) -> None:
-    done = CliRunner().invoke(app, ["server", word])
-    assert done.exit_code == 0
-    assert "Run one node." in done.output
+def test_every_word_for_help_shows_the_help_of_the_server(word: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert respkv("server", word) == 0
+    assert "Run one node." in capsys.readouterr().out
 
 
 def test_a_node_starts_without_the_command_line_libraries() -> None:
@@ -49,7 +47,7 @@ def test_it_refuses_to_run_without_assertions() -> None:
 )
 def test_the_process_list_shows_no_password(arguments: list[str]) -> None:
     program = (
-        "import sys, pathlib; from respkv.cli.process_list import hide_passwords; hide_passwords(); "
+        "import sys, pathlib; from respkv.cli.entry import hide_passwords; hide_passwords(); "
         "print(pathlib.Path('/proc/self/cmdline').read_text().split(chr(0), 3)[3].replace(chr(0), ' '), 'hush' in ''.join(sys.argv))"
     )
     shown = subprocess.run([sys.executable, "-c", program, *arguments], cwd=ROOT, capture_output=True, text=True, check=True).stdout

@@ -14,6 +14,7 @@ from respkv.cli import redis_source
 from respkv.cli.backups import run_backup, run_restore
 from respkv.cli.connection import Address
 from respkv.cli.importing import run_import
+from tests.cli.running import respkv
 from tests.commands.stock import stock_server
 from tests.processes.harness import free_ports, wait_until
 from tests.processes.test_backups import EXPIRY_MS, fill
@@ -70,15 +71,34 @@ def test_everything_is_copied(
     assert {round(target.pexpiretime(key) / 1000) for key in target.keys("hash:*")} == {round(EXPIRY_MS / 1000)}
 
 
+def test_a_collection_that_expires_while_it_is_copied_keeps_its_expiry(
+    servers: list[Any], target: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The expiry was read after the last piece. By then the key had none, and the first pieces stayed for ever."""
+    monkeypatch.setattr(redis_source, "GROUP_BYTES_MAX", 5000)
+    servers[0].flushall()
+    servers[0].rpush("list", *range(5000))
+    servers[0].expire("list", 1000)
+    demand = redis_source.RedisNode.demand
+
+    def expiring(node: redis_source.RedisNode, *command: bytes | int) -> Any:
+        reply = demand(node, *command)
+        if command[0] == b"LRANGE":
+            servers[0].pexpireat("list", 1)
+        return reply
+
+    monkeypatch.setattr(redis_source.RedisNode, "demand", expiring)
+    assert run_import(address_of(target), f"redis://{address_of(servers[0])}", match=None, prefix="") == 0
+    assert target.ttl("list") > 0
+
+
 def test_databases_are_copied_one_at_a_time(servers: list[Any], target: Any, capsys: pytest.CaptureFixture[str]) -> None:
     servers[0].flushall()
     source = address_of(servers[0])
     servers[0].set("a", 1)
     with redis.Redis(port=source.port, db=3) as other:
         other.mset({"a": 2, "b": 3, "c": 4})
-    with pytest.raises(SystemExit) as refused:
-        run_import(address_of(target), f"redis://{source}", match=None, prefix="")
-    assert refused.value.code == 1
+    assert respkv("import", f"redis://{source}", "-p", address_of(target).port) == 1
     assert "these databases: 0 (1 keys), 3 (3 keys)" in capsys.readouterr().err
     assert run_import(address_of(target), f"redis://{source}/0", match=None, prefix="") == 0
     assert run_import(address_of(target), f"redis://{source}/3", match="[ab]", prefix="three:") == 0
@@ -105,8 +125,7 @@ def test_what_cannot_be_copied_is_named(servers: list[Any], target: Any, tmp_pat
 
 @pytest.mark.parametrize("url", ["hush@127.0.0.1", "redis://:hush/@127.0.0.1", "redis://:hush@127.0.0.1:port"])
 def test_a_wrong_url_is_not_shown_because_of_its_password(url: str, capsys: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit):
-        run_import(Address(HOST, 1), url, match=None, prefix="")
+    assert respkv("import", url, "-p", 1) == 1
     said = capsys.readouterr().err
     assert "this is not the URL of a Redis" in said
     assert "hush" not in said

@@ -8,7 +8,8 @@ import msgspec
 import pytest
 
 from respkv.cli.connection import LOOPBACK
-from respkv.cli.local_cluster import LocalCluster, UnfitFolderError, held_by_this_process, open_cluster
+from respkv.cli.local_cluster import LocalCluster, held_by_this_process, open_cluster
+from respkv.cli.output import RefusedError
 from respkv.config.conf_file import configure
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
@@ -59,9 +60,9 @@ def test_the_folder_knows_its_nodes(folder: Path) -> None:
     again = open_cluster(folder, node_count=None, first_port=None, directives={})
     assert ([node.port for node in again.nodes], again.new_nodes) == ([7101, 7102, 7103], ())
 
-    with pytest.raises(UnfitFolderError, match="holds a cluster from port 7101 on"):
+    with pytest.raises(RefusedError, match="holds a cluster from port 7101 on"):
         open_cluster(folder, node_count=None, first_port=7001, directives={})
-    with pytest.raises(UnfitFolderError, match="`respkv leave`"):
+    with pytest.raises(RefusedError, match="`respkv leave`"):
         open_cluster(folder, node_count=2, first_port=None, directives={})
 
 
@@ -133,13 +134,13 @@ def test_wrong_settings_are_refused_before_anything_is_written(folder: Path) -> 
 
 
 def test_cluster_ports_must_be_valid_too(folder: Path) -> None:
-    with pytest.raises(UnfitFolderError, match="too high"):
+    with pytest.raises(RefusedError, match="too high"):
         open_cluster(folder, node_count=5, first_port=55532, directives={})
 
 
 def test_a_folder_has_one_supervisor_at_a_time(folder: Path) -> None:
     cluster = LocalCluster(folder, (), {}, 0)
-    with held_by_this_process(cluster), pytest.raises(UnfitFolderError, match="another"), held_by_this_process(cluster):
+    with held_by_this_process(cluster), pytest.raises(RefusedError, match="another"), held_by_this_process(cluster):
         pass
     with held_by_this_process(cluster):
         pass
@@ -160,7 +161,7 @@ def test_a_node_that_already_runs_is_named(folder: Path) -> None:
     lock = DirectoryLock(node.folder)
     try:
         assert node.is_running()
-        with pytest.raises(UnfitFolderError, match=f"n2  redis-cli -p {node.port} SHUTDOWN"), held_by_this_process(cluster):
+        with pytest.raises(RefusedError, match=f"n2  redis-cli -p {node.port} SHUTDOWN"), held_by_this_process(cluster):
             pass
     finally:
         lock.close()
@@ -174,7 +175,7 @@ def test_a_port_in_use_is_named(folder: Path) -> None:
         port = listener.getsockname()[1]
         node = open_new(folder).nodes[0]
         cluster = LocalCluster(folder, (type(node)("n1", port, node.folder),), {}, 1)
-        with pytest.raises(UnfitFolderError, match=f"port {port} is in use"), held_by_this_process(cluster):
+        with pytest.raises(RefusedError, match=f"port {port} is in use"), held_by_this_process(cluster):
             pass
 
 

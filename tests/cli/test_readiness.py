@@ -29,9 +29,8 @@ def test_members_that_run_elsewhere_hold_nobody_up() -> None:
     assert disagreement(View(3, 3, "ok"), [View(3, 3, "ok")] * 2) == ""
 
 
-def test_info_may_be_parsed_already() -> None:
+def test_the_fields_of_info() -> None:
     assert pairs_of(b"# respkv\r\nrespkv_nodes_counting:5\r\n") == {"respkv_nodes_counting": "5"}
-    assert pairs_of({"respkv_nodes_counting": 5}) == {"respkv_nodes_counting": "5"}
 
 
 def test_a_node_that_does_not_run_is_not_ready() -> None:

@@ -6,10 +6,9 @@ import io
 
 import pytest
 
-from respkv.cli.output import print_parts
+from respkv.cli.output import RefusedError, print_parts
 from respkv.cli.ring_changes import (
     Proposal,
-    RefusedError,
     cancel,
     forget,
     found,
@@ -167,7 +166,7 @@ def test_the_cluster_goes_on_without_lost_nodes(capsys: pytest.CaptureFixture[st
     for index in (1, 2, 3):
         world.crash(index)
     world.run(8.0)
-    proposal = recover(client, ["127.0.0.1:7002", "127.0.0.1:7003", names[2]])
+    proposal = recover(client, ["127.0.0.1:7002", "127.0.0.1:7003", names[2]], is_without=True)
     assert proposal.command == ["RECOVER", "WITHOUT", *names]
     assert "of the data had all its replicas there, and is lost" in " ".join(shown(proposal, capsys)[-1])
     assert client.execute_command("RESPKV", *proposal.command) == b"OK"

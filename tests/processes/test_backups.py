@@ -11,10 +11,9 @@ import pytest
 import redis
 
 from respkv.cli import backups, redis_source
-from respkv.cli.backups import run_backup, run_restore
-from respkv.cli.connection import Address
+from tests.cli.running import respkv
 from tests.commands.stock import stock_server
-from tests.processes.harness import HOST, Cluster, free_ports
+from tests.processes.harness import Cluster, free_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.stock("redis-server")]
 
@@ -54,8 +53,8 @@ def test_backups_go_to_redis_and_back(
 ) -> None:
     for module in (redis_source, backups):
         monkeypatch.setattr(module, "GROUP_BYTES_MAX", 5000)
-        monkeypatch.setattr(module, "PIECE_BYTES", 5000)
-    address = Address(HOST, cluster[0].port)
+    monkeypatch.setattr(redis_source, "PIECE_BYTES", 5000)
+    restore = ("restore", tmp_path / "dump.rdb", "-p", cluster[0].port)
     ours: Any
     theirs: Any
     with cluster[1].client() as ours:
@@ -64,10 +63,10 @@ def test_backups_go_to_redis_and_back(
         ours.function_load(LIBRARY, replace=True)
         written = contents(ours)
         (tmp_path / "link").symlink_to("dump.rdb")
-        assert run_backup(address, tmp_path / "link") == 0
+        assert respkv("backup", tmp_path / "link", "-p", cluster[0].port) == 0
         assert (tmp_path / "link").is_symlink()
         assert (tmp_path / "dump.rdb").stat().st_mode & 0o777 == 0o600
-        assert run_restore(address, tmp_path / "dump.rdb", may_replace=False) == 1
+        assert respkv(*restore) == 1
         assert "the cluster holds 18 keys" in capsys.readouterr().err
 
         # What Redis has read and saved again has other forms of the same values.
@@ -79,7 +78,7 @@ def test_backups_go_to_redis_and_back(
             theirs.save()
         ours.flushall()
         ours.function_flush()
-        assert run_restore(address, tmp_path / "dump.rdb", may_replace=False) == 0
+        assert respkv(*restore) == 0
         assert capsys.readouterr().out.startswith("18 keys restored")
         assert contents(ours) == written
         assert ours.fcall("hello", 0) == b"hi"
@@ -89,7 +88,7 @@ def test_backups_go_to_redis_and_back(
         damaged[len(damaged) // 2] ^= 1
         for content, problem in ((damaged, "damaged or incomplete; 0 keys"), (b"", "the file is empty")):
             (tmp_path / "dump.rdb").write_bytes(content)
-            assert run_restore(address, tmp_path / "dump.rdb", may_replace=False) == 1
+            assert respkv(*restore) == 1
             assert problem in capsys.readouterr().err
 
 
@@ -98,13 +97,13 @@ def test_a_backup_logs_in_as_the_user_in_the_environment(tmp_path: Path, monkeyp
     (port,) = free_ports(1)
     rules = ["--user", "saver", "on", ">s3cret", "~*", "&*", "+@all", "--user", "default", "off"]
     with stock_server(tmp_path, "--port", str(port), *rules):
-        assert run_backup(Address(HOST, port, "s3cret"), tmp_path / "dump.rdb") == 0
+        assert respkv("backup", tmp_path / "dump.rdb", "-p", port, "-a", "s3cret") == 0
 
 
 def test_a_backup_replaces_only_regular_files(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """As root, a backup to /dev/full or /dev/null would otherwise take the place of the device."""
     os.mkfifo(tmp_path / "pipe")
-    assert run_backup(Address(HOST, 1), tmp_path / "pipe") == 1
+    assert respkv("backup", tmp_path / "pipe", "-p", 1) == 1
     assert "is not a regular file" in capsys.readouterr().err
     assert (tmp_path / "pipe").is_fifo()
     assert list(tmp_path.iterdir()) == [tmp_path / "pipe"]

@@ -19,7 +19,7 @@ import pytest
 
 from respkv.cli.output import EXIT_PROBLEM
 from respkv.cli.processes import dying_with
-from respkv.cli.up import run_cluster
+from tests.cli import running
 from tests.processes.harness import HOST, PATIENCE_S, PORTS, ROOT, wait_until
 from tests.processes.wire import wire_to
 
@@ -200,7 +200,7 @@ def test_a_cluster_is_started_again_with_its_data_and_one_more_node(tmp_path: Pa
 
 def test_wrong_arguments_are_refused_before_anything_is_written(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     def refusal(folder: Path, *arguments: str, first_port: int = 7001) -> str:
-        assert run_cluster(folder, nodes=3, first_port=first_port, arguments=arguments) == EXIT_PROBLEM
+        assert running.respkv("up", "--dir", folder, "--nodes", 3, *arguments, "--port", first_port) == EXIT_PROBLEM
         assert not folder.exists()
         return capsys.readouterr().err
 

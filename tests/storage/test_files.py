@@ -6,16 +6,15 @@ import os
 import stat
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
 
-from respkv.cli.backups import Output
 from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.server.config_file import ConfigFile
 from respkv.server.main import _usable
-from respkv.storage.files import DirectoryLock, free_disk_bytes, make_directory, read_checked, write_atomic
+from respkv.storage.files import DirectoryLock, free_disk_bytes, make_directory, read_checked, replace_file, write_atomic
 
 
 def test_a_file_has_the_last_complete_content_even_after_a_crash(tmp_path: Path) -> None:
@@ -29,9 +28,7 @@ def test_a_file_has_the_last_complete_content_even_after_a_crash(tmp_path: Path)
 
 
 def back_up(path: Path) -> None:
-    output = Output(path)
-    output.finish()
-    output.close()
+    replace_file(path, [b"in", b"pieces"])
 
 
 def configure(path: Path) -> None:
@@ -59,14 +56,16 @@ def test_a_new_file_keeps_its_name_after_a_power_cut(
     assert ["file"] in synced
 
 
-def test_a_backup_on_a_full_disk_leaves_nothing_behind(tmp_path: Path) -> None:
-    """No other test lets a write fail. Closing the file fails too, because it tries to write its buffer again."""
-    (tmp_path / "dump.rdb.part").symlink_to("/dev/full")
-    output = Output(tmp_path / "dump.rdb")
-    with pytest.raises(OSError, match="No space left"):
-        output.finish()
-    output.close()
-    assert list(tmp_path.iterdir()) == []
+@pytest.mark.parametrize("error", [OSError, KeyboardInterrupt])
+def test_a_backup_that_fails_leaves_only_the_old_one(tmp_path: Path, error: type[BaseException]) -> None:
+    def pieces() -> Iterator[bytes]:
+        yield b"half"
+        raise error
+
+    (tmp_path / "dump.rdb").write_bytes(b"old")
+    with pytest.raises(error):
+        replace_file(tmp_path / "dump.rdb", pieces())
+    assert [path.read_bytes() for path in tmp_path.iterdir()] == [b"old"]
 
 
 def test_every_flipped_or_missing_byte_is_damage(tmp_path: Path) -> None:

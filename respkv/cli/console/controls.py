@@ -18,12 +18,9 @@ import redis
 from respkv.cli.connection import LOOPBACK
 from respkv.cli.console.history import Reading
 from respkv.cli.local_cluster import ABOUT_NAME, LocalNode, is_locked, open_cluster
+from respkv.cli.output import RefusedError
 from respkv.commands.reports import Node
 from respkv.errors import RespkvError
-
-
-class ControlError(RespkvError):
-    """Nothing was done, for the reason in the text."""
 
 
 class Controls:
@@ -59,7 +56,7 @@ class Controls:
         command = Path(f"/proc/{pid}/cmdline")
         # The process may have ended, and its number may have been used again.
         if not command.exists() or f"{local.name}/{local.conf_path.name}".encode() not in command.read_bytes():
-            raise ControlError("its process was not found")
+            raise RefusedError("its process was not found")
         os.kill(pid, signal.SIGKILL)
 
     def start(self, node: Node) -> None:
@@ -67,12 +64,12 @@ class Controls:
         local = self._found(node)
         # `respkv up` holds the lock of the folder.
         if self._folder is None or not is_locked(self._folder):
-            raise ControlError("the `respkv up` that started this cluster has ended")
+            raise RefusedError("the `respkv up` that started this cluster has ended")
         if not local.is_running():
             local.start_path.touch(mode=0o600)
 
     def _found(self, node: Node) -> LocalNode:
         local = self.find(node)
         if local is None:
-            raise ControlError("this node was not started by `respkv up` on this machine")
+            raise RefusedError("this node was not started by `respkv up` on this machine")
         return local

@@ -13,7 +13,7 @@ import msgspec
 import redis
 import trio
 
-from respkv.cli.connection import Address, connect, pairs_of
+from respkv.cli.connection import Address, connect, pairs_of, report_of
 from respkv.cli.console.history import History, Reading, quantile_ms
 from respkv.cli.console.staleness import Cost, Delays, predict
 from respkv.cli.console.traffic import Traffic
@@ -51,13 +51,11 @@ class Sampler:
         self._rng = random.Random()
 
     def client_of(self, host: str, port: int) -> Any:
-        """Return the redis-py client for a node. Threads can share it. Its types differ between versions."""
+        """Return the redis-py client for a node. Threads can share it."""
         client = self._clients.get((host, port))
         if client is None:
             address = replace(self.address, host=host, port=port)
-            client = self._clients[host, port] = connect(address, timeout_s=TIMEOUT_S, reply_timeout_s=TIMEOUT_S)
-            # Otherwise redis-py takes fields apart that contain commas.
-            client.set_response_callback("INFO", bytes)
+            client = self._clients[host, port] = connect(address, timeout_s=TIMEOUT_S)
         return client
 
     def ask(self, *words: str | bytes) -> Any:
@@ -139,8 +137,8 @@ class Sampler:
         if seen != self._holders_of:
             ranges: Any = client.execute_command("CLUSTER", "SLOTS")
             self.holders = [(first, last, [entry[2].decode() for entry in nodes]) for first, last, *nodes in ranges]
-            _, allowed = client.execute_command("CONFIG GET", "enable-debug-command").popitem()
-            self.can_cut = allowed != "no"
+            _, allowed = client.execute_command("CONFIG", "GET", "enable-debug-command")
+            self.can_cut = allowed != b"no"
             self._holders_of = seen
         return status
 
@@ -148,7 +146,7 @@ class Sampler:
         def read() -> Reading:
             client = self.client_of(node.host, node.port)
             info = pairs_of(client.execute_command("INFO", *SECTIONS))
-            return Reading(info, msgspec.json.decode(client.execute_command("RESPKV", "LATENCY"), type=dict[str, list[tuple[int, int]]]))
+            return Reading(info, report_of(client, dict[str, list[tuple[int, int]]], "LATENCY"))
 
         try:
             readings[node.id] = await trio.to_thread.run_sync(read)

@@ -27,15 +27,15 @@ from starlette.requests import Request
 from starlette.responses import FileResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
-from respkv.cli.connection import LOOPBACK, Address, ask, explained
-from respkv.cli.console.controls import ControlError, Controls
+from respkv.cli.connection import LOOPBACK, Address, connect, explained, report_of
+from respkv.cli.console.controls import Controls
 from respkv.cli.console.exposition import exposition
 from respkv.cli.console.history import separated
 from respkv.cli.console.sampler import FAILURES, Sampler
 from respkv.cli.local_cluster import is_taken
-from respkv.cli.output import EXIT_OK, refuse
+from respkv.cli.output import EXIT_OK, RefusedError
 from respkv.cli.status import warnings
-from respkv.commands.reports import Node
+from respkv.commands.reports import Node, Status
 
 PAGE: Final = Path(__file__).parent / "page"
 FILES: Final = {"/": "index.html"} | {f"/{path.name}": path.name for path in PAGE.iterdir()}
@@ -86,7 +86,7 @@ class Console:
             return PlainTextResponse("Open the address that `respkv console` has printed.", 403, HEADERS)
         try:
             found = await answer(request)
-        except (ControlError, *FAILURES) as error:
+        except (RefusedError, *FAILURES) as error:
             return PlainTextResponse(str(error), 409, HEADERS)
         return Response(msgspec.json.encode(found), media_type="application/json", headers=HEADERS)
 
@@ -130,7 +130,7 @@ class Console:
         """Change N, R, W, or whether other nodes stand in."""
         wanted = msgspec.json.decode(await request.body(), type=dict[str, str])
         if not wanted or not wanted.keys() <= DIRECTIVES:
-            raise ControlError("only the quorums can be changed here")
+            raise RefusedError("only the quorums can be changed here")
         words = [word for pair in wanted.items() for word in pair]
         await trio.to_thread.run_sync(self._sampler.ask, "CONFIG", "SET", *words)
         await self._sampler.refresh_status()
@@ -148,7 +148,7 @@ class Console:
             case "start":
                 self._controls.start(node)
             case _:
-                raise ControlError("a node can be stopped, killed or started")
+                raise RefusedError("a node can be stopped, killed or started")
 
     async def cut(self, request: Request) -> None:
         """Cut the network between two nodes for a while: let each ignore the other one."""
@@ -165,7 +165,7 @@ class Console:
         for node in self._sampler.nodes:
             if node.id == name:
                 return node
-        raise ControlError("there is no such node")
+        raise RefusedError("there is no such node")
 
 
 async def _send_file(name: str, request: Request) -> Response:
@@ -175,9 +175,9 @@ async def _send_file(name: str, request: Request) -> Response:
 def run_console(address: Address, *, port: int) -> int:
     """Serve until a signal arrives, and return the exit code."""
     if port and is_taken(port):
-        return refuse(f"port {port} is in use; choose another one with --listen")
-    with explained(address):
-        ask(address, "RESPKV", "STATUS")
+        raise RefusedError(f"port {port} is in use; choose another one with --listen")
+    with explained(address), connect(address) as client:
+        report_of(client, Status, "STATUS")
     trio.run(_serve, address, port)
     return EXIT_OK
 
