@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 UNKNOWN = "?"
-SECONDS_PER_MINUTE = 60
-SECONDS_PER_HOUR = 3600
-SECONDS_PER_DAY = 86400
 
 
 def show_nodes(count: int) -> str:
@@ -36,14 +33,14 @@ def show_duration(seconds: float | None) -> str:
     """Format a duration with its two greatest units: `58s`, `2m11s`, `3h05m`, `3d04h`."""
     if seconds is None:
         return UNKNOWN
-    whole = int(seconds)
-    if whole < SECONDS_PER_MINUTE:
-        return f"{whole}s"
-    if whole < SECONDS_PER_HOUR:
-        return f"{whole // SECONDS_PER_MINUTE}m{whole % SECONDS_PER_MINUTE:02}s"
-    if whole < SECONDS_PER_DAY:
-        return f"{whole // SECONDS_PER_HOUR}h{whole % SECONDS_PER_HOUR // SECONDS_PER_MINUTE:02}m"
-    return f"{whole // SECONDS_PER_DAY}d{whole % SECONDS_PER_DAY // SECONDS_PER_HOUR:02}h"
+    minutes, seconds = divmod(int(seconds), 60)
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    if days:
+        return f"{days}d{hours:02}h"
+    if hours:
+        return f"{hours}h{minutes:02}m"
+    return f"{minutes}m{seconds:02}s" if minutes else f"{seconds}s"
 
 
 def _scaled(count: int, *, step: int, units: tuple[str, ...], gap: str) -> str:

@@ -27,7 +27,6 @@ class Controls:
     """The nodes that this process may control."""
 
     def __init__(self) -> None:
-        self._folder: Path | None = None
         self._nodes: dict[int, LocalNode] = {}
         """By their ports."""
         self._pids: dict[str, int] = {}
@@ -37,10 +36,10 @@ class Controls:
         for node, reading in readings.items():
             self._pids[node] = int(reading.info.get("process_id") or 0)
             folder = Path(reading.info.get("config_file") or "/").parent.parent
-            if self._folder is None and (folder / ABOUT_NAME).is_file():
+            if not self._nodes and (folder / ABOUT_NAME).is_file():
                 with contextlib.suppress(RespkvError, OSError):
                     nodes = open_cluster(folder, node_count=None, first_port=None, directives={}).nodes
-                    self._folder, self._nodes = folder, {each.port: each for each in nodes}
+                    self._nodes = {each.port: each for each in nodes}
 
     def find(self, node: Node) -> LocalNode | None:
         """Return the files of a node, or None if it cannot be controlled."""
@@ -63,7 +62,7 @@ class Controls:
         """Ask `respkv up` to start a node again."""
         local = self._found(node)
         # `respkv up` holds the lock of the folder.
-        if self._folder is None or not is_locked(self._folder):
+        if not is_locked(local.folder.parent):
             raise RefusedError("the `respkv up` that started this cluster has ended")
         if not local.is_running():
             local.start_path.touch(mode=0o600)

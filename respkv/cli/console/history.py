@@ -66,9 +66,15 @@ class History:
 
     def latencies(self, name: str, *, since: float) -> list[tuple[int, int]]:
         """Return one histogram of all nodes together, of what has happened since a time, or in all of the history."""
-        older = [readings for at, readings in self._readings if at <= since]
-        before = older[-1] if older else self._readings[0][1] if self._readings else {}
-        return sorted(_counted(name, before, self.latest).items())
+        return _counted(name, self._at(since), self.latest)
+
+    def percentiles(self, *, since: float) -> dict[str, float | None]:
+        return _percentiles(self._at(since), self.latest)
+
+    def _at(self, time: float) -> Readings:
+        """Return the last readings up to a time, or else the oldest ones."""
+        older = [readings for at, readings in self._readings if at <= time]
+        return older[-1] if older else self._readings[0][1] if self._readings else {}
 
 
 def figures(before: Readings, now: Readings, *, elapsed_s: float) -> dict[str, float | None]:
@@ -78,11 +84,12 @@ def figures(before: Readings, now: Readings, *, elapsed_s: float) -> dict[str, f
         found[name] = sum(_growth(before.get(node), reading, fields) for node, reading in now.items()) / elapsed_s
     for name, fields in LEVELS.items():
         found[name] = sum(reading.total(fields) for reading in now.values())
-    for kind in ("reads", "writes"):
-        histogram = sorted(_counted(kind, before, now).items())
-        for label, ratio in PERCENTILES:
-            found[f"{kind}_{label}_ms"] = quantile_ms(histogram, ratio)
-    return found
+    return found | _percentiles(before, now)
+
+
+def _percentiles(before: Readings, now: Readings) -> dict[str, float | None]:
+    histograms = {kind: _counted(kind, before, now) for kind in ("reads", "writes")}
+    return {f"{kind}_{label}_ms": _quantile_ms(histograms[kind], ratio) for kind in histograms for label, ratio in PERCENTILES}
 
 
 def separated(readings: Readings) -> list[tuple[str, str]]:
@@ -97,7 +104,7 @@ def separated(readings: Readings) -> list[tuple[str, str]]:
     return sorted(found)
 
 
-def quantile_ms(histogram: list[tuple[int, int]], ratio: float) -> float | None:
+def _quantile_ms(histogram: list[tuple[int, int]], ratio: float) -> float | None:
     wanted = sum(count for _, count in histogram) * ratio
     seen = 0
     for bound_us, count in histogram:
@@ -118,7 +125,7 @@ def _growth(before: Reading | None, now: Reading, fields: Iterable[str]) -> floa
     return max(now.total(fields) - (0 if _has_restarted(before, now) else before.total(fields)), 0)
 
 
-def _counted(name: str, before: Readings, now: Readings) -> Counter[int]:
+def _counted(name: str, before: Readings, now: Readings) -> list[tuple[int, int]]:
     total: Counter[int] = Counter()
     for node, reading in now.items():
         earlier = before.get(node)
@@ -126,4 +133,4 @@ def _counted(name: str, before: Readings, now: Readings) -> Counter[int]:
             # The difference of two Counters leaves out what is not positive.
             counted = Counter(dict(reading.latency[name]))
             total += counted if _has_restarted(earlier, reading) else counted - Counter(dict(earlier.latency[name]))
-    return total
+    return sorted(total.items())

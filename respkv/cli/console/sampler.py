@@ -14,7 +14,7 @@ import redis
 import trio
 
 from respkv.cli.connection import Address, connect, pairs_of, report_of
-from respkv.cli.console.history import History, Reading, quantile_ms
+from respkv.cli.console.history import History, Reading
 from respkv.cli.console.staleness import Cost, Delays, predict
 from respkv.cli.console.traffic import Traffic
 from respkv.commands.reports import Node, Status
@@ -60,7 +60,14 @@ class Sampler:
 
     def ask(self, *words: str | bytes) -> Any:
         """Run a command on the first node that answers. Raises one of `FAILURES` if none does."""
-        return self._ask_any(words)[1]
+        known = [(node.host, node.port) for node in self.nodes if node.state != "down" and not node.has_left]
+        problems: list[Exception] = []
+        for place in dict.fromkeys([(self.address.host, self.address.port), *known]):
+            try:
+                return self.client_of(*place).execute_command(*words)
+            except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
+                problems.append(error)
+        raise problems[0]
 
     async def run(self) -> None:
         while True:
@@ -97,12 +104,7 @@ class Sampler:
 
     def measured(self) -> Mapping[str, float | None]:
         """Return what reads and writes have cost with the present quorums."""
-        since = max(self._quorums_since, time.time_ns() / 1e9 - MEASURED_S)
-        found: dict[str, float | None] = {}
-        for kind in ("reads", "writes"):
-            histogram = self.history.latencies(kind, since=since)
-            found[f"{kind}_p50_ms"], found[f"{kind}_p99_ms"] = quantile_ms(histogram, 0.5), quantile_ms(histogram, 0.99)
-        return found
+        return self.history.percentiles(since=max(self._quorums_since, time.time_ns() / 1e9 - MEASURED_S))
 
     def _predict(self, status: Status) -> list[Cost]:
         reads, writes, network = (self.history.latencies(name, since=0) for name in ("replica_reads", "replica_writes", "network"))
@@ -118,26 +120,13 @@ class Sampler:
             self._quorums, self._quorums_since = quorums, now
             self.traffic.forget()
 
-    def _ask_any(self, words: Sequence[str | bytes]) -> tuple[Any, Any]:
-        known = [(node.host, node.port) for node in self.nodes if node.state != "down" and not node.has_left]
-        problem: Exception | None = None
-        for place in dict.fromkeys([(self.address.host, self.address.port), *known]):
-            client = self.client_of(*place)
-            try:
-                return client, client.execute_command(*words)
-            except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
-                problem = problem or error
-        assert problem is not None
-        raise problem
-
     def _read_status(self) -> Status:
-        client, reply = self._ask_any(["RESPKV", "STATUS"])
-        status = msgspec.json.decode(reply, type=Status)
+        status = msgspec.json.decode(self.ask("RESPKV", "STATUS"), type=Status)
         seen = (status.cluster.epoch, status.cluster.n, [node.state for node in status.nodes])
         if seen != self._holders_of:
-            ranges: Any = client.execute_command("CLUSTER", "SLOTS")
+            ranges = self.ask("CLUSTER", "SLOTS")
             self.holders = [(first, last, [entry[2].decode() for entry in nodes]) for first, last, *nodes in ranges]
-            _, allowed = client.execute_command("CONFIG", "GET", "enable-debug-command")
+            _, allowed = self.ask("CONFIG", "GET", "enable-debug-command")
             self.can_cut = allowed != b"no"
             self._holders_of = seen
         return status
