@@ -178,7 +178,7 @@ def _change(request: Request, changed: Mapping[str, User | None]) -> Steps:
     return (yield from context.cluster.change_users(rules))
 
 
-@command("ACL|SETUSER username [rule ...]", flags=_ADMIN, since="6.0.0", complexity="O(N)")
+@command("ACL|SETUSER username [rule ...]", flags=_ADMIN, since="6.0.0")
 def acl_setuser(request: Request) -> Steps:
     """Creates and modifies an ACL user and its rules."""
     name, *rules = request.args[2:]
@@ -198,7 +198,7 @@ def acl_deluser(request: Request) -> Steps:
     return integer(len(found)) if reply == OK else reply
 
 
-@command("ACL|GETUSER username", flags=_ADMIN, since="6.0.0", complexity="O(N)")
+@command("ACL|GETUSER username", flags=_ADMIN, since="6.0.0")
 def acl_getuser(request: Request) -> bytes:
     """Lists the ACL rules of a user."""
     user = request.context.users.get(request.args[2])
@@ -217,7 +217,7 @@ def _described(selector: Selector) -> dict[str, object]:
     }
 
 
-@command("ACL|LIST", flags=_ADMIN, since="6.0.0", complexity="O(N)")
+@command("ACL|LIST", flags=_ADMIN, since="6.0.0")
 def acl_list(request: Request) -> bytes:
     """Dumps the effective rules in ACL file format."""
     return bulks(_lines(request.context))
@@ -227,7 +227,7 @@ def _lines(context: Context) -> list[bytes]:
     return [b"user %b %b" % (user.name, user.rules()) for user in context.users.all()]
 
 
-@command("ACL|USERS", flags=_ADMIN, since="6.0.0", complexity="O(N)")
+@command("ACL|USERS", flags=_ADMIN, since="6.0.0")
 def acl_users(request: Request) -> bytes:
     """Lists all ACL users."""
     return bulks([user.name for user in request.context.users.all()])
@@ -282,7 +282,7 @@ def acl_dryrun(request: Request) -> bytes:
     return OK if denial is None else bulk(_long_text(user, denial).encode("utf-8", "surrogateescape"))
 
 
-@command("ACL|LOG [count:integer | RESET]", flags=_ADMIN, since="6.0.0", complexity="O(N)")
+@command("ACL|LOG [count:integer | RESET]", flags=_ADMIN, since="6.0.0")
 def acl_log(request: Request) -> bytes:
     """Lists recent security events of this node."""
     context, count = request.context, LOG_SHOWN
@@ -323,7 +323,7 @@ def _file(request: Request) -> Any:
     return file
 
 
-@command("ACL|LOAD", flags=_ADMIN, since="6.0.0", complexity="O(N)")
+@command("ACL|LOAD", flags=_ADMIN, since="6.0.0")
 def acl_load(request: Request) -> Steps:
     """Replaces the users of the cluster by those in the ACL file of this node."""
     file, context = _file(request), request.context
@@ -338,7 +338,7 @@ def acl_load(request: Request) -> Steps:
     return (yield from _change(request, {**former, DEFAULT.decode(): DEFAULT_USER, **users}))
 
 
-@command("ACL|SAVE", flags=_ADMIN, since="6.0.0", complexity="O(N)")
+@command("ACL|SAVE", flags=_ADMIN, since="6.0.0")
 def acl_save(request: Request) -> bytes:
     """Saves the users of the cluster in the ACL file of this node."""
     file, context = _file(request), request.context

@@ -69,7 +69,7 @@ def _span(start: int, end: int, size: int) -> tuple[int, int]:
     return first, min(last, size - 1)
 
 
-@key_command("BITCOUNT key [start:integer end:integer [BYTE | BIT]]", flags="readonly", group="bitmap", since="2.6.0", complexity="O(N)")
+@key_command("BITCOUNT key [start:integer end:integer [BYTE | BIT]]", flags="readonly", group="bitmap", since="2.6.0")
 def bitcount(keys: Keyspace, words: list[bytes]) -> bytes:
     """Counts the number of set bits (population counting) in a string."""
     value = keys.string_read(words[1])
@@ -89,9 +89,7 @@ def bitcount(keys: Keyspace, words: list[bytes]) -> bytes:
     return integer(bits_between(value, first * unit, last * unit + unit - 1).bit_count()) if first <= last else ZERO
 
 
-@key_command(
-    "BITPOS key bit:integer [start:integer [end:integer [BYTE | BIT]]]", flags="readonly", group="bitmap", since="2.8.7", complexity="O(N)"
-)
+@key_command("BITPOS key bit:integer [start:integer [end:integer [BYTE | BIT]]]", flags="readonly", group="bitmap", since="2.8.7")
 def bitpos(keys: Keyspace, words: list[bytes]) -> bytes:
     """Finds the first set (1) or clear (0) bit in a string."""
     bit = parse_integer(words[2])
@@ -115,7 +113,7 @@ def bitpos(keys: Keyspace, words: list[bytes]) -> bytes:
     return integer(found)
 
 
-@key_command("BITOP <AND | OR | XOR | NOT> destkey:key key ...", flags="write denyoom", group="bitmap", since="2.6.0", complexity="O(N)")
+@key_command("BITOP <AND | OR | XOR | NOT> destkey:key key ...", flags="write denyoom", group="bitmap", since="2.6.0")
 def bitop(keys: Keyspace, words: list[bytes]) -> bytes:
     """Performs bitwise operations on multiple strings, and stores the result."""
     operation, key = words[1].upper(), words[2]

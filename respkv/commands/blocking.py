@@ -11,11 +11,13 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from respkv.commands.across import check_words, finish_move, new_token, release, reserving
+from respkv.commands.context import Request
+from respkv.commands.entry import Command
 from respkv.coordinator.calls import TIMED_OUT
 from respkv.coordinator.waits import AGAIN, MOVE, NOTHING, RELEASE, WAIT_MAX_S, Wait
 from respkv.errors import ClientError, SyntaxProblemError
@@ -24,10 +26,6 @@ from respkv.resp.replies import blobs_in
 from respkv.resp.writer import null_array
 from respkv.transport.steps import Lead, Result, Step, Steps
 from respkv.versions.records import LIST, SORTED_SET
-
-if TYPE_CHECKING:
-    from respkv.commands.context import Request
-    from respkv.commands.entry import Command
 
 Commands = dict[bytes, list[bytes]]
 """A command for each key."""

@@ -39,7 +39,7 @@ def client_info(request: Request) -> bytes:
     return verbatim(describe(request.connection, now=request.context.turn.now) + "\n", request.resp)
 
 
-@command(f"CLIENT|LIST [TYPE {_KINDS}] [ID (client-id:integer) ...]", flags=_ADMIN, since="2.4.0", complexity="O(N)")
+@command(f"CLIENT|LIST [TYPE {_KINDS}] [ID (client-id:integer) ...]", flags=_ADMIN, since="2.4.0")
 def client_list(request: Request) -> bytes:
     """Lists open connections."""
     clients: Iterable[Client] = request.context.clients.values()
@@ -105,7 +105,7 @@ def client_reply(request: Request) -> bytes | None:
     return None
 
 
-@command("CLIENT|UNBLOCK client-id:integer [<TIMEOUT | ERROR>]", flags=_ADMIN, since="5.0.0", complexity="O(log N)")
+@command("CLIENT|UNBLOCK client-id:integer [<TIMEOUT | ERROR>]", flags=_ADMIN, since="5.0.0")
 def client_unblock(request: Request) -> bytes:
     """Unblocks a client blocked by a blocking command from a different connection."""
     reply = b""
@@ -135,7 +135,7 @@ def client_pause(request: Request) -> bytes:
     return OK
 
 
-@command("CLIENT|UNPAUSE", flags=_ADMIN, since="6.2.0", complexity="O(N)")
+@command("CLIENT|UNPAUSE", flags=_ADMIN, since="6.2.0")
 def client_unpause(request: Request) -> bytes:
     """Resumes processing commands from paused clients."""
     request.context.pause.shorten(request.context.turn.now)
@@ -175,7 +175,7 @@ class KillFilter(NamedTuple):
         )
 
 
-@command("CLIENT|KILL <old-format | (filter value) ...>", flags=_ADMIN, since="2.4.0", complexity="O(N)")
+@command("CLIENT|KILL <old-format | (filter value) ...>", flags=_ADMIN, since="2.4.0")
 def client_kill(request: Request) -> bytes:
     """Terminates open connections."""
     caller = request.connection

@@ -74,7 +74,7 @@ def cluster_myshardid(request: Request) -> bytes:
     return cluster_myid(request)
 
 
-@command("CLUSTER|LINKS", flags="stale", since="7.0.0", complexity="O(N)")
+@command("CLUSTER|LINKS", flags="stale", since="7.0.0")
 def cluster_links(request: Request) -> bytes:
     """Returns a list of all links to other nodes. The time at which a link was opened is not known."""
     queued = request.context.facts.get("peer_queue_bytes", {})
@@ -92,7 +92,7 @@ def cluster_links(request: Request) -> bytes:
     return encode(links, request.resp)
 
 
-@command("CLUSTER|NODES", flags="stale", since="3.0.0", complexity="O(N)")
+@command("CLUSTER|NODES", flags="stale", since="3.0.0")
 def cluster_nodes(request: Request) -> bytes:
     """Returns the cluster configuration for a node."""
     context = request.context
@@ -110,7 +110,7 @@ def cluster_nodes(request: Request) -> bytes:
     return verbatim("".join(lines), request.resp)
 
 
-@command("CLUSTER|SHARDS", flags="loading stale", since="7.0.0", complexity="O(N)")
+@command("CLUSTER|SHARDS", flags="loading stale", since="7.0.0")
 def cluster_shards(request: Request) -> bytes:
     """Returns the mapping of cluster slots to shards."""
     shards = []
@@ -130,7 +130,7 @@ def cluster_shards(request: Request) -> bytes:
     return encode(shards, request.resp)
 
 
-@command("CLUSTER|SLOTS", flags="loading stale", since="3.0.0", complexity="O(N)")
+@command("CLUSTER|SLOTS", flags="loading stale", since="3.0.0")
 def cluster_slots(request: Request) -> bytes:
     """Returns the mapping of cluster slots to nodes."""
     context, resp = request.context, request.resp
@@ -182,7 +182,7 @@ def _join(partitions: Sequence[Nodes]) -> list[tuple[int, int, Nodes]]:
     return joined
 
 
-@command("CLUSTER|KEYSLOT key:string", flags="stale", since="3.0.0", complexity="O(N)")
+@command("CLUSTER|KEYSLOT key:string", flags="stale", since="3.0.0")
 def cluster_keyslot(request: Request) -> bytes:
     """Returns the hash slot for a key."""
     return integer(key_slot(request.args[2]))

@@ -33,7 +33,7 @@ WHOLE_CLUSTER = frozenset(("DBSIZE", "KEYS", "SCAN", "RANDOMKEY", "FLUSHALL", "F
 keys several times."""
 
 
-@command("COMMAND", arity=-1, flags=_FLAGS, group="server", since="2.8.13", complexity="O(N)")
+@command("COMMAND", arity=-1, flags=_FLAGS, group="server", since="2.8.13")
 def command_(request: Request) -> bytes:
     """Returns detailed information about all commands."""
     scope = request.context.settings.scan_scope
@@ -49,12 +49,7 @@ def command_count(_: Request) -> bytes:
     return integer(len(COMMANDS))
 
 
-@command(
-    "COMMAND|LIST [FILTERBY <MODULE module-name | ACLCAT category | PATTERN pattern:pattern>]",
-    flags=_FLAGS,
-    since="7.0.0",
-    complexity="O(N)",
-)
+@command("COMMAND|LIST [FILTERBY <MODULE module-name | ACLCAT category | PATTERN pattern:pattern>]", flags=_FLAGS, since="7.0.0")
 def command_list(request: Request) -> bytes:
     """Returns a list of command names."""
     found, words = list(all_entries()), request.args[2:]
@@ -70,7 +65,7 @@ def command_list(request: Request) -> bytes:
     return bulks([entry.shown_name.encode() for entry in found])
 
 
-@command("COMMAND|INFO [command-name ...]", flags=_FLAGS, since="2.8.13", complexity="O(N)")
+@command("COMMAND|INFO [command-name ...]", flags=_FLAGS, since="2.8.13")
 def command_info(request: Request) -> bytes:
     """Returns information about one, multiple or all commands."""
     if len(request.args) == 2:
@@ -79,7 +74,7 @@ def command_info(request: Request) -> bytes:
     return encode([None if entry is None else _describe(entry, request) for entry in found], request.resp)
 
 
-@command("COMMAND|DOCS [command-name ...]", flags=_FLAGS, since="7.0.0", complexity="O(N)")
+@command("COMMAND|DOCS [command-name ...]", flags=_FLAGS, since="7.0.0")
 def command_docs(request: Request) -> bytes:
     """Returns documentary information about one, multiple or all commands."""
     found = [find_shown(word) for word in request.args[2:]] if len(request.args) > 2 else list(COMMANDS.values())
@@ -89,13 +84,13 @@ def command_docs(request: Request) -> bytes:
     return mapping(pairs, request.resp)
 
 
-@command("COMMAND|GETKEYS command [arg ...]", flags=_FLAGS, since="2.8.13", complexity="O(N)")
+@command("COMMAND|GETKEYS command [arg ...]", flags=_FLAGS, since="2.8.13")
 def command_getkeys(request: Request) -> bytes:
     """Extracts the key names from an arbitrary command."""
     return bulks(_keys_in(request.args[2:])[1])
 
 
-@command("COMMAND|GETKEYSANDFLAGS command [arg ...]", flags=_FLAGS, since="7.0.0", complexity="O(N)")
+@command("COMMAND|GETKEYSANDFLAGS command [arg ...]", flags=_FLAGS, since="7.0.0")
 def command_getkeysandflags(request: Request) -> bytes:
     """Extracts the key names and access flags for an arbitrary command."""
     line = request.args[2:]
@@ -149,12 +144,7 @@ def tips(name: str, *, scan_scope: str) -> list[str]:
 
 def _document(entry: Command, resp: int) -> dict[str, object]:
     """Return a command's part of the reply of COMMAND DOCS."""
-    fields: dict[str, object] = {
-        "summary": text_of(entry).partition("\n")[0],
-        "since": entry.since,
-        "group": entry.group,
-        "complexity": entry.complexity,
-    }
+    fields: dict[str, object] = {"summary": text_of(entry).partition("\n")[0], "since": entry.since, "group": entry.group}
     if entry.syntax:
         fields["arguments"] = [_document_argument(each, resp) for each in arguments_of(entry.syntax)]
     if entry.subcommands:

@@ -98,7 +98,7 @@ def _parse_protocol(word: bytes) -> int:
     return protocol
 
 
-@command("AUTH [username] password", flags=_OPENING, group="connection", complexity="O(N)")
+@command("AUTH [username] password", flags=_OPENING, group="connection")
 def auth(request: Request) -> bytes:
     """Authenticates the connection."""
     match request.args[1:]:

@@ -10,13 +10,7 @@ from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, ONE, ZERO
 
 
-@key_command(
-    "COPY source:key destination:key [DB destination-db:integer] [REPLACE]",
-    flags="write denyoom",
-    group="generic",
-    since="6.2.0",
-    complexity="O(N)",
-)
+@key_command("COPY source:key destination:key [DB destination-db:integer] [REPLACE]", flags="write denyoom", group="generic", since="6.2.0")
 def copy(keys: Keyspace, words: list[bytes]) -> bytes:
     """Copies the value of a key to a new key."""
     replaces = False

@@ -29,7 +29,7 @@ HELP: Final = (
 )
 
 
-@command("DEBUG subcommand [arg ...]", flags="admin noscript loading stale", group="server", complexity="Depends on subcommand.")
+@command("DEBUG subcommand [arg ...]", flags="admin noscript loading stale", group="server")
 def debug(request: Request) -> Steps:
     """A container for debugging commands."""
     words = request.args[1:]

@@ -105,7 +105,6 @@ class Command:
     where: Where | WhereOf
     syntax: str = ""
     since: str = ""
-    complexity: str = ""
     immediate: bool = False
     """Whether it runs at once inside MULTI instead of being queued."""
     waits: bool = False

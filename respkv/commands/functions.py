@@ -100,7 +100,7 @@ def function_delete(request: Request) -> Steps:
     return (yield from _spread(request, {name: b""}))
 
 
-@command("FUNCTION|FLUSH [ASYNC | SYNC]", flags="noscript write", since="7.0.0", complexity="O(N)")
+@command("FUNCTION|FLUSH [ASYNC | SYNC]", flags="noscript write", since="7.0.0")
 def function_flush(request: Request) -> Steps:
     """Deletes all libraries and functions."""
     if len(request.args) > 3 or not {b"ASYNC", b"SYNC"}.issuperset(word.upper() for word in request.args[2:]):
@@ -109,7 +109,7 @@ def function_flush(request: Request) -> Steps:
     return (yield from _spread(request, dict.fromkeys(names, b"")))
 
 
-@command("FUNCTION|LIST [LIBRARYNAME library-name-pattern] [WITHCODE]", flags="noscript", since="7.0.0", complexity="O(N)")
+@command("FUNCTION|LIST [LIBRARYNAME library-name-pattern] [WITHCODE]", flags="noscript", since="7.0.0")
 def function_list(request: Request) -> Steps:
     """Returns information about all libraries."""
     pattern, has_code = b"*", False
@@ -163,14 +163,14 @@ def function_kill(request: Request) -> Steps:
     return scripts_of(request).kill_everywhere(request.context.me, functions=True)
 
 
-@command("FUNCTION|DUMP", flags="noscript", since="7.0.0", complexity="O(N)")
+@command("FUNCTION|DUMP", flags="noscript", since="7.0.0")
 def function_dump(request: Request) -> Steps:
     """Dumps all libraries into a serialized binary payload."""
     libraries = yield from _libraries(request)
     return bulk(rdb.sealed(b"".join([LIBRARY + rdb.string(scripts_of(request).source_of(name)) for name in libraries])))
 
 
-@command("FUNCTION|RESTORE serialized-value [FLUSH | APPEND | REPLACE]", flags=_FLAGS, since="7.0.0", complexity="O(N)")
+@command("FUNCTION|RESTORE serialized-value [FLUSH | APPEND | REPLACE]", flags=_FLAGS, since="7.0.0")
 def function_restore(request: Request) -> Steps:
     """Restores all libraries from a payload."""
     _, _, payload, *options = request.args

@@ -49,13 +49,7 @@ def encode_place(place: Place, resp: int) -> bytes:
     return array([b",%b\r\n" % text if resp == 3 else bulk(text) for text in texts])
 
 
-@key_command(
-    "GEOADD key [NX | XX] [CH] (longitude:double latitude:double member) ...",
-    flags="write denyoom",
-    group="geo",
-    since="3.2.0",
-    complexity="O(log(N))",
-)
+@key_command("GEOADD key [NX | XX] [CH] (longitude:double latitude:double member) ...", flags="write denyoom", group="geo", since="3.2.0")
 def geoadd(keys: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a geospatial index. The key is created if it doesn't exist."""
     start = 2
@@ -71,7 +65,7 @@ def geoadd(keys: Keyspace, words: list[bytes]) -> bytes:
     return zadd(keys, [b"ZADD", words[1], *options, *scored])
 
 
-@key_command("GEOPOS key [member ...]", flags="readonly", group="geo", since="3.2.0", complexity="O(1)")
+@key_command("GEOPOS key [member ...]", flags="readonly", group="geo", since="3.2.0")
 def geopos(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the longitude and latitude of members from a geospatial index."""
     members = keys.read_sorted_set(words[1])
@@ -79,7 +73,7 @@ def geopos(keys: Keyspace, words: list[bytes]) -> bytes:
     return array([null_array(keys.resp) if place is None else encode_place(place, keys.resp) for place in places])
 
 
-@key_command("GEOHASH key [member ...]", flags="readonly", group="geo", since="3.2.0", complexity="O(1)")
+@key_command("GEOHASH key [member ...]", flags="readonly", group="geo", since="3.2.0")
 def geohash_(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns members from a geospatial index as geohash strings."""
     members = keys.read_sorted_set(words[1])
@@ -87,7 +81,7 @@ def geohash_(keys: Keyspace, words: list[bytes]) -> bytes:
     return array([keys.nil if place is None else bulk(geohash(place).encode()) for place in places])
 
 
-@key_command("GEODIST key member1 member2 [M | KM | FT | MI]", flags="readonly", group="geo", since="3.2.0", complexity="O(1)")
+@key_command("GEODIST key member1 member2 [M | KM | FT | MI]", flags="readonly", group="geo", since="3.2.0")
 def geodist(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the distance between two members of a geospatial index."""
     if len(words) > 5:

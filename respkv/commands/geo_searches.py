@@ -201,7 +201,7 @@ def _encode(member: _Found, search: _Search, resp: int) -> bytes:
     return array(parts)
 
 
-@key_command(f"GEOSEARCH key {_CENTER} {_AREA} {_NEAREST} {_WITH}", flags="readonly", group="geo", since="6.2.0", complexity="O(N+log(M))")
+@key_command(f"GEOSEARCH key {_CENTER} {_AREA} {_NEAREST} {_WITH}", flags="readonly", group="geo", since="6.2.0")
 def geosearch(keys: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle."""
     search = _Search(keys.read_sorted_set(words[1]))
@@ -211,11 +211,7 @@ def geosearch(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command(
-    f"GEOSEARCHSTORE destination:key source:key {_CENTER} {_AREA} {_NEAREST} [STOREDIST]",
-    flags="write denyoom",
-    group="geo",
-    since="6.2.0",
-    complexity="O(N+log(M))",
+    f"GEOSEARCHSTORE destination:key source:key {_CENTER} {_AREA} {_NEAREST} [STOREDIST]", flags="write denyoom", group="geo", since="6.2.0"
 )
 def geosearchstore(keys: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle, and stores the result."""
@@ -241,15 +237,7 @@ def _destination(words: list[bytes]) -> list[bytes]:
     return found
 
 
-_storing = partial(
-    key_command,
-    flags="write denyoom movablekeys",
-    keys=KeyPositions(1, 1, 1, find=_destination),
-    group="geo",
-    since="3.2.0",
-    complexity="O(N+log(M))",
-)
-_reading = partial(key_command, flags="readonly", group="geo", since="3.2.10", complexity="O(N+log(M))")
+_storing = partial(key_command, flags="write denyoom", keys=KeyPositions(1, 1, 1, find=_destination), group="geo", since="3.2.0")
 
 
 @_storing(f"GEORADIUSBYMEMBER key member {_RADIUS} {_STORE}")
@@ -269,8 +257,8 @@ def georadius(keys: Keyspace, words: list[bytes]) -> bytes:
     return _reply(keys, search)
 
 
-@_reading(f"GEORADIUSBYMEMBER_RO key member {_RADIUS}")
-@_reading(f"GEORADIUS_RO key longitude:double latitude:double {_RADIUS}")
+@key_command(f"GEORADIUSBYMEMBER_RO key member {_RADIUS}", flags="readonly", group="geo", since="3.2.10")
+@key_command(f"GEORADIUS_RO key longitude:double latitude:double {_RADIUS}", flags="readonly", group="geo", since="3.2.10")
 def georadius_ro(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns members from a geospatial index that are within a distance from a coordinate or a member."""
     return georadius(keys, words)

@@ -24,7 +24,7 @@ def hset(keys: Keyspace, words: list[bytes]) -> bytes:
     return integer(sum(added))
 
 
-@key_command("HMSET key (field value) ...", flags="write denyoom fast", group="hash", since="2.0.0", complexity="O(N)")
+@key_command("HMSET key (field value) ...", flags="write denyoom fast", group="hash", since="2.0.0")
 def hmset(keys: Keyspace, words: list[bytes]) -> bytes:
     """Sets the values of multiple fields."""
     hset(keys, words)
@@ -48,14 +48,14 @@ def hget(keys: Keyspace, words: list[bytes]) -> bytes:
     return keys.nil if fields is None else bulk(fields.get(words[2]), keys.resp)
 
 
-@key_command("HMGET key field ...", flags="readonly fast", group="hash", since="2.0.0", complexity="O(N)")
+@key_command("HMGET key field ...", flags="readonly fast", group="hash", since="2.0.0")
 def hmget(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the values of all fields in a hash."""
     fields = keys.read(words[1], HASH)
     return bulks([None if fields is None else fields.get(name) for name in words[2:]], keys.resp)
 
 
-@key_command("HGETALL key", flags="readonly", group="hash", since="2.0.0", complexity="O(N)")
+@key_command("HGETALL key", flags="readonly", group="hash", since="2.0.0")
 def hgetall(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns all fields and values in a hash."""
     fields = keys.read(words[1], HASH)
@@ -64,14 +64,14 @@ def hgetall(keys: Keyspace, words: list[bytes]) -> bytes:
     return mapping([(bulk(name), bulk(fields.get(name))) for name in fields.cells], keys.resp)
 
 
-@key_command("HKEYS key", flags="readonly", group="hash", since="2.0.0", complexity="O(N)")
+@key_command("HKEYS key", flags="readonly", group="hash", since="2.0.0")
 def hkeys(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns all fields in a hash."""
     fields = keys.read(words[1], HASH)
     return EMPTY_ARRAY if fields is None else bulks(list(fields.cells))
 
 
-@key_command("HVALS key", flags="readonly", group="hash", since="2.0.0", complexity="O(N)")
+@key_command("HVALS key", flags="readonly", group="hash", since="2.0.0")
 def hvals(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns all values in a hash."""
     fields = keys.read(words[1], HASH)
@@ -99,7 +99,7 @@ def hstrlen(keys: Keyspace, words: list[bytes]) -> bytes:
     return integer(len((None if fields is None else fields.get(words[2])) or b""))
 
 
-@key_command("HDEL key field ...", flags="write fast", group="hash", since="2.0.0", complexity="O(N)")
+@key_command("HDEL key field ...", flags="write fast", group="hash", since="2.0.0")
 def hdel(keys: Keyspace, words: list[bytes]) -> bytes:
     """Deletes one or more fields and their values from a hash. Deletes the hash if no fields remain."""
     fields = keys.read(words[1], HASH)
@@ -144,7 +144,7 @@ def hincrbyfloat(keys: Keyspace, words: list[bytes]) -> bytes:
     return bulk(total)
 
 
-@key_command("HRANDFIELD key [count:integer [WITHVALUES]]", flags="readonly", group="hash", since="6.2.0", complexity="O(N)")
+@key_command("HRANDFIELD key [count:integer [WITHVALUES]]", flags="readonly", group="hash", since="6.2.0")
 def hrandfield(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random fields from a hash."""
     if len(words) == 2:

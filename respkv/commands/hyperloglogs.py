@@ -48,7 +48,7 @@ def pfcount(keys: Keyspace, words: list[bytes]) -> bytes:
     return integer(estimate(reduce(united, (_registers(keys.string_read(key)) for key in words[1:]))))
 
 
-@key_command("PFMERGE destkey:key [sourcekey:key ...]", flags="write denyoom", group="hyperloglog", since="2.8.9", complexity="O(N)")
+@key_command("PFMERGE destkey:key [sourcekey:key ...]", flags="write denyoom", group="hyperloglog", since="2.8.9")
 def pfmerge(keys: Keyspace, words: list[bytes]) -> bytes:
     """Merges one or more HyperLogLog values into a single key."""
     merged, dense = EMPTY, False

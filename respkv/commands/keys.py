@@ -17,14 +17,14 @@ NO_EXPIRY = -1
 
 
 @key_command("UNLINK key ...", flags="write fast", group="generic", since="4.0.0")
-@key_command("DEL key ...", flags="write", group="generic", complexity="O(N)")
+@key_command("DEL key ...", flags="write", group="generic")
 def del_(keys: Keyspace, words: list[bytes]) -> bytes:
     """Deletes one or more keys."""
     return integer(sum(map(keys.delete, dict.fromkeys(words[1:]))))
 
 
-@read_command("TOUCH key ...", flags="readonly fast", group="generic", since="3.2.1", complexity="O(N)")
-@read_command("EXISTS key ...", flags="readonly fast", group="generic", complexity="O(N)")
+@read_command("TOUCH key ...", flags="readonly fast", group="generic", since="3.2.1")
+@read_command("EXISTS key ...", flags="readonly fast", group="generic")
 def exists(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns how many of the keys exist."""
     return integer(sum(map(keys.exists, words[1:])))

@@ -26,7 +26,7 @@ RANDOM_TRIES = 16
 FLUSHED_PER_WRITE = 500
 
 
-@command("KEYS pattern:pattern", flags="readonly", group="generic", complexity="O(N)")
+@command("KEYS pattern:pattern", flags="readonly", group="generic")
 def keys(request: Request) -> Steps:
     """Returns all key names that match a pattern."""
     walk = Walk(request.context, pattern=parse_pattern(request.args[1]))
@@ -95,14 +95,14 @@ def scan(request: Request) -> Steps:
     return array([bulk(b"%d" % cursor), b"*%d\r\n" % count + b"".join(parts)])
 
 
-@command("DBSIZE", flags="readonly fast", group="server", waits=True, complexity="O(N)")
+@command("DBSIZE", flags="readonly fast", group="server", waits=True)
 def dbsize(request: Request) -> Steps:
     """Returns the number of keys in the database."""
     counted = yield from Walk(request.context).counts(partitions_in_scope(request.context))
     return integer(sum(count for count, _ in counted.values()))
 
 
-@command("RANDOMKEY", flags="readonly", group="generic", complexity="O(N)")
+@command("RANDOMKEY", flags="readonly", group="generic")
 def randomkey(request: Request) -> Steps:
     """Returns a random key name from the database."""
     context = request.context

@@ -61,7 +61,7 @@ def latency_reset(request: Request) -> bytes:
     return integer(sum(events.pop(name, None) is not None for name in names))
 
 
-@command("LATENCY|HISTOGRAM [command ...]", flags=_LATENCY, since="7.0.0", complexity="O(N)")
+@command("LATENCY|HISTOGRAM [command ...]", flags=_LATENCY, since="7.0.0")
 def latency_histogram(request: Request) -> bytes:
     """Returns the cumulative distribution of latencies of a subset or all commands."""
     names = {entry.name for word in request.args[2:] if (entry := find(word)) is not None}
@@ -120,7 +120,7 @@ def without_secrets(arguments: list[bytes]) -> list[bytes]:
     return [*arguments[:first], *[HIDDEN] * len(arguments[first:last]), *arguments[last:]]
 
 
-@command("SLOWLOG|GET [count:integer]", flags=_SLOWLOG, since="2.2.12", complexity="O(N)")
+@command("SLOWLOG|GET [count:integer]", flags=_SLOWLOG, since="2.2.12")
 def slowlog_get(request: Request) -> bytes:
     """Returns the slow log's entries.
 
@@ -141,7 +141,7 @@ def slowlog_len(request: Request) -> bytes:
     return integer(len(request.context.slowlog))
 
 
-@command("SLOWLOG|RESET", flags=_SLOWLOG, since="2.2.12", complexity="O(N)")
+@command("SLOWLOG|RESET", flags=_SLOWLOG, since="2.2.12")
 def slowlog_reset(request: Request) -> bytes:
     """Clears all entries from the slow log."""
     request.context.slowlog.clear()

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from respkv.commands.across import LIST_END, check_words, move_across
 from respkv.commands.blocking import block_on_move, parse_pop, parse_timeout, pop_across
+from respkv.commands.context import Request
 from respkv.commands.entry import Command
 from respkv.commands.options import options_in
 from respkv.commands.table import key_command
@@ -17,9 +18,6 @@ from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_signed
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array
 from respkv.transport.steps import Steps
-
-if TYPE_CHECKING:
-    from respkv.commands.context import Request
 
 _END: Final = "<LEFT | RIGHT>"
 
@@ -43,8 +41,8 @@ def pushx(keys: Keyspace, words: list[bytes]) -> bytes:
     return ZERO if keys.read_list(words[1]) is None else push(keys, words)
 
 
-@key_command("LPOP key [count:integer]", flags="write fast", group="list", complexity="O(N)")
-@key_command("RPOP key [count:integer]", flags="write fast", group="list", complexity="O(N)")
+@key_command("LPOP key [count:integer]", flags="write fast", group="list")
+@key_command("RPOP key [count:integer]", flags="write fast", group="list")
 def pop(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns elements from the left or the right end of a list after removing them. Deletes the list if it is empty then."""
     left = words[0][:1] in b"Ll"
@@ -65,11 +63,8 @@ def _pop_many(keys: Keyspace, key: bytes, count: int, *, left: bool) -> list[byt
     return [elements.pop(left=left) for _ in range(min(count, len(elements.cells)))]
 
 
-_blocking = partial(key_command, flags="write blocking", group="list", since="2.0.0", complexity="O(N)", across=pop_across)
-
-
-@_blocking("BRPOP key ... timeout:double")
-@_blocking("BLPOP key ... timeout:double")
+@key_command("BRPOP key ... timeout:double", flags="write blocking", group="list", since="2.0.0", across=pop_across)
+@key_command("BLPOP key ... timeout:double", flags="write blocking", group="list", since="2.0.0", across=pop_across)
 def blpop(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes and returns the first or the last element of one of several lists. Blocks until there is one."""
     parse_timeout(words[-1])
@@ -82,20 +77,12 @@ def blpop(keys: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command(
     f"BLMPOP timeout:double numkeys:integer key ... {_END} [COUNT count:integer]",
-    flags="write blocking movablekeys",
+    flags="write blocking",
     group="list",
     since="7.0.0",
-    complexity="O(N+M)",
     across=pop_across,
 )
-@key_command(
-    f"LMPOP numkeys:integer key ... {_END} [COUNT count:integer]",
-    flags="write movablekeys",
-    group="list",
-    since="7.0.0",
-    complexity="O(N+M)",
-    across=pop_across,
-)
+@key_command(f"LMPOP numkeys:integer key ... {_END} [COUNT count:integer]", flags="write", group="list", since="7.0.0", across=pop_across)
 def lmpop(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns multiple elements from one of several lists after removing them. Deletes the list if the last element was popped."""
     names, is_last, count = parse_pop(words, b"LEFT", b"RIGHT")
@@ -161,7 +148,7 @@ def llen(keys: Keyspace, words: list[bytes]) -> bytes:
     return ZERO if elements is None else integer(len(elements.cells))
 
 
-@key_command("LRANGE key start:integer stop:integer", flags="readonly", group="list", complexity="O(S+N)")
+@key_command("LRANGE key start:integer stop:integer", flags="readonly", group="list")
 def lrange(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns a range of elements from a list."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
@@ -180,7 +167,7 @@ def _bounds(elements: List, first: int, last: int) -> tuple[int, int]:
     return (start, stop) if start < stop else (0, 0)
 
 
-@key_command("LINDEX key index:integer", flags="readonly", group="list", complexity="O(N)")
+@key_command("LINDEX key index:integer", flags="readonly", group="list")
 def lindex(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns an element from a list by its index."""
     elements = keys.read_list(words[1])
@@ -191,7 +178,7 @@ def lindex(keys: Keyspace, words: list[bytes]) -> bytes:
     return bulk(elements.get(elements.place(index))) if -size <= index < size else keys.nil
 
 
-@key_command("LSET key index:integer element", flags="write denyoom", group="list", complexity="O(N)")
+@key_command("LSET key index:integer element", flags="write denyoom", group="list")
 def lset(keys: Keyspace, words: list[bytes]) -> bytes:
     """Sets the value of an element in a list by its index."""
     elements = keys.read_list(words[1])
@@ -204,7 +191,7 @@ def lset(keys: Keyspace, words: list[bytes]) -> bytes:
     return OK
 
 
-@key_command("LTRIM key start:integer stop:integer", flags="write", group="list", complexity="O(N)")
+@key_command("LTRIM key start:integer stop:integer", flags="write", group="list")
 def ltrim(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from both ends a list. Deletes the list if all elements were trimmed."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
@@ -228,11 +215,7 @@ def ltrim(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command(
-    "LPOS key element [RANK rank:integer] [COUNT num-matches:integer] [MAXLEN len:integer]",
-    flags="readonly",
-    group="list",
-    since="6.0.6",
-    complexity="O(N)",
+    "LPOS key element [RANK rank:integer] [COUNT num-matches:integer] [MAXLEN len:integer]", flags="readonly", group="list", since="6.0.6"
 )
 def lpos(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the index of matching elements in a list."""
@@ -260,7 +243,7 @@ def lpos(keys: Keyspace, words: list[bytes]) -> bytes:
     return array([integer(index) for index, _ in found])
 
 
-@key_command("LINSERT key <BEFORE | AFTER> pivot element", flags="write denyoom", group="list", since="2.2.0", complexity="O(N)")
+@key_command("LINSERT key <BEFORE | AFTER> pivot element", flags="write denyoom", group="list", since="2.2.0")
 def linsert(keys: Keyspace, words: list[bytes]) -> bytes:
     """Inserts an element before or after another element in a list."""
     side = words[2].upper()
@@ -276,7 +259,7 @@ def linsert(keys: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(elements.cells))
 
 
-@key_command("LREM key count:integer element", flags="write", group="list", complexity="O(N+M)")
+@key_command("LREM key count:integer element", flags="write", group="list")
 def lrem(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from a list. Deletes the list if the last element was removed."""
     count = parse_integer(words[2])

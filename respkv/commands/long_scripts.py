@@ -13,11 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 
 from respkv.commands.across import PUT, REMOVE, lead_or_raise, new_keyspace, raise_error, release
+from respkv.commands.context import Request
+from respkv.commands.entry import Command
 from respkv.commands.nested import RESERVED_S
 from respkv.commands.scripting import scripts_of, with_rights
 from respkv.commands.transactions import EXECUTE
@@ -32,10 +34,6 @@ from respkv.transport.steps import Lead, Step, Steps
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 from respkv.versions.records import ABSENT, identity, is_visible
-
-if TYPE_CHECKING:
-    from respkv.commands.context import Request
-    from respkv.commands.entry import Command
 
 BESIDE_MAX: Final = 4
 """How many scripts may run beside a node. Each may take as much memory as all short ones together."""

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from respkv.commands.across import lead_or_raise, new_keyspace
+from respkv.commands.context import Request
 from respkv.commands.entry import Command, Where
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
@@ -13,9 +14,6 @@ from respkv.resp.replies import blobs_in
 from respkv.storage.store import Store
 from respkv.transport.steps import Read, Steps
 from respkv.versions.records import ABSENT, STRING, is_collection_of, is_visible, string
-
-if TYPE_CHECKING:
-    from respkv.commands.context import Request
 
 SHOWING_VALUES: Final = frozenset(("GET", "MGET", "GETRANGE", "SUBSTR"))
 """After these commands, a client has read the siblings of a key. Its next SET replaces them."""

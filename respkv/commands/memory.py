@@ -14,7 +14,7 @@ from respkv.resp.writer import OK, encode, integer, verbatim
 container("MEMORY", since="4.0.0")
 
 
-@key_command("MEMORY|USAGE key [SAMPLES count:integer]", flags="readonly", since="4.0.0", complexity="O(N)")
+@key_command("MEMORY|USAGE key [SAMPLES count:integer]", flags="readonly", since="4.0.0")
 def memory_usage(keys: Keyspace, words: list[bytes]) -> bytes:
     """Estimates the memory usage of a key."""
     for _, (count,) in options_in(words[3:], {b"SAMPLES": 1}):
@@ -51,7 +51,7 @@ def memory_doctor(request: Request) -> bytes:
     return verbatim("There is no diagnosis here. See INFO memory and MEMORY STATS.", request.resp)
 
 
-@command("MEMORY|PURGE", since="4.0.0", complexity="Depends on how much memory could be reclaimed")
+@command("MEMORY|PURGE", since="4.0.0")
 def memory_purge(_: Request) -> bytes:
     """Asks the allocator to release memory, which it does by itself here."""
     return OK

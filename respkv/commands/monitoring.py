@@ -17,7 +17,7 @@ WORD_BYTES_MAX: Final = 16 << 10
 """Longer words are cut. Quoting them would take too long."""
 
 
-@command("MONITOR", flags="admin noscript loading stale", group="server", complexity="")
+@command("MONITOR", flags="admin noscript loading stale", group="server")
 def monitor(request: Request) -> bytes:
     """Listens for all requests received by this node in real-time."""
     if not request.may_wait:

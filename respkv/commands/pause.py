@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from respkv.commands.entry import Command, Queued
+from respkv.commands.entry import Command, Queued
 
 
 class ClientPause:

@@ -24,9 +24,9 @@ _KINDS = {
 # --- subscribing
 
 
-@command("SSUBSCRIBE shardchannel ...", flags=_FLAGS, keys=ALL, group="pubsub", since="7.0.0", complexity="O(N)", waits=True)
-@command("PSUBSCRIBE pattern:pattern ...", flags=_FLAGS, group="pubsub", since="2.0.0", complexity="O(N)", waits=True)
-@command("SUBSCRIBE channel ...", flags=_FLAGS, group="pubsub", since="2.0.0", complexity="O(N)", waits=True)
+@command("SSUBSCRIBE shardchannel ...", flags=_FLAGS, keys=ALL, group="pubsub", since="7.0.0", waits=True)
+@command("PSUBSCRIBE pattern:pattern ...", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True)
+@command("SUBSCRIBE channel ...", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True)
 def subscribe(request: Request) -> bytes:
     """Listens for messages published to channels, or to those that match a pattern."""
     kind = _KINDS[request.args[0].upper()]
@@ -42,9 +42,9 @@ def subscribe(request: Request) -> bytes:
     return b"".join(confirmations)
 
 
-@command("SUNSUBSCRIBE [shardchannel ...]", flags=_FLAGS, keys=ALL, group="pubsub", since="7.0.0", complexity="O(N)", waits=True)
-@command("PUNSUBSCRIBE [pattern:pattern ...]", flags=_FLAGS, group="pubsub", since="2.0.0", complexity="O(N)", waits=True)
-@command("UNSUBSCRIBE [channel ...]", flags=_FLAGS, group="pubsub", since="2.0.0", complexity="O(N)", waits=True)
+@command("SUNSUBSCRIBE [shardchannel ...]", flags=_FLAGS, keys=ALL, group="pubsub", since="7.0.0", waits=True)
+@command("PUNSUBSCRIBE [pattern:pattern ...]", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True)
+@command("UNSUBSCRIBE [channel ...]", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True)
 def unsubscribe(request: Request) -> bytes:
     """Stops listening to messages published to channels, or to those that match a pattern."""
     kind = _KINDS[request.args[0].upper()]
@@ -70,8 +70,8 @@ def _confirmation(request: Request, kind: int, name: bytes | None) -> bytes:
 # --- publishing
 
 
-@command("SPUBLISH shardchannel message", flags=_PUBLISHING, keys=FIRST, group="pubsub", since="7.0.0", complexity="O(N)", waits=True)
-@command("PUBLISH channel message", flags=_PUBLISHING, group="pubsub", since="2.0.0", complexity="O(N+M)", waits=True)
+@command("SPUBLISH shardchannel message", flags=_PUBLISHING, keys=FIRST, group="pubsub", since="7.0.0", waits=True)
+@command("PUBLISH channel message", flags=_PUBLISHING, group="pubsub", since="2.0.0", waits=True)
 def publish(request: Request) -> bytes:
     """Posts a message to a channel or a shard channel."""
     name, channel, message = request.args
@@ -93,8 +93,8 @@ def publish_led(keys: Keyspace, words: list[bytes]) -> bytes:
 container("PUBSUB", group="pubsub", since="2.8.0")
 
 
-@command("PUBSUB|SHARDCHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="7.0.0", complexity="O(N)")
-@command("PUBSUB|CHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="2.8.0", complexity="O(N)")
+@command("PUBSUB|SHARDCHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="7.0.0")
+@command("PUBSUB|CHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="2.8.0")
 def pubsub_channels(request: Request) -> bytes:
     """Returns the active channels."""
     subcommand, *patterns = request.args[1:]
@@ -104,8 +104,8 @@ def pubsub_channels(request: Request) -> bytes:
     return bulks([name for name in names if not patterns or matches(patterns[0], name)])
 
 
-@command("PUBSUB|SHARDNUMSUB [shardchannel ...]", flags=_INTROSPECTION, since="7.0.0", complexity="O(N)")
-@command("PUBSUB|NUMSUB [channel ...]", flags=_INTROSPECTION, since="2.8.0", complexity="O(N)")
+@command("PUBSUB|SHARDNUMSUB [shardchannel ...]", flags=_INTROSPECTION, since="7.0.0")
+@command("PUBSUB|NUMSUB [channel ...]", flags=_INTROSPECTION, since="2.8.0")
 def pubsub_numsub(request: Request) -> bytes:
     """Returns how many subscribers each of the channels has."""
     kind = _KINDS[request.args[1].upper()]

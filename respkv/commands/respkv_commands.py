@@ -70,7 +70,7 @@ class KeyState(msgspec.Struct, array_like=True):
 _decode_key_state = border.reader(KeyState)
 
 
-@command("RESPKV|KEY key", flags="readonly", complexity="O(N)")
+@command("RESPKV|KEY key", flags="readonly")
 def respkv_key(request: Request) -> Steps:
     """Returns as JSON where a key is stored and what each of its replicas has."""
     context, key = request.context, request.args[2]
@@ -158,7 +158,7 @@ def _describe_seen(seen: Seen) -> list[str]:
 # --- siblings: concurrent values of a key
 
 
-@command("RESPKV|SIBLINGS key", flags="readonly", complexity="O(N)")
+@command("RESPKV|SIBLINGS key", flags="readonly")
 def respkv_siblings(request: Request) -> Steps:
     """Returns a context for RESPKV RESOLVE and all values of a key, the newest first. GET returns the newest one."""
     key = request.args[2]
@@ -259,7 +259,7 @@ def _describe_batch(batch: ReadBatch | WriteBatch) -> dict[str, Any]:
 # --- the cluster
 
 
-@command("RESPKV|STATUS", flags=_FLAGS, complexity="O(N)")
+@command("RESPKV|STATUS", flags=_FLAGS)
 def respkv_status(request: Request) -> bytes:
     """Returns as JSON the state of the cluster as this node sees it."""
     context = request.context
@@ -331,7 +331,7 @@ def respkv_latency(request: Request) -> bytes:
 _decode_progress = border.reader(Progress)
 
 
-@command("RESPKV|REPAIR [STATUS | [PARTITION partition:integer] [NODE id]]", flags=_ADMIN, complexity="O(N)")
+@command("RESPKV|REPAIR [STATUS | [PARTITION partition:integer] [NODE id]]", flags=_ADMIN)
 def respkv_repair(request: Request) -> Steps:
     """Starts to compare and repair the replicas of all partitions, of one partition or of one node.
 
@@ -357,7 +357,7 @@ def respkv_repair(request: Request) -> Steps:
     return bulk(msgspec.json.encode(report))
 
 
-@command("RESPKV|REBUILD id", flags=_ADMIN, complexity="O(N)")
+@command("RESPKV|REBUILD id", flags=_ADMIN)
 def respkv_rebuild(request: Request) -> Steps:
     """Makes a node set its data aside, restart, and copy everything from the other replicas, now or when it returns.
 

@@ -29,7 +29,7 @@ _PLAN = "[PLAN | EPOCH epoch:integer]"
 _ADMIN = "admin loading stale"
 
 
-@command(f"RESPKV|LEAVE id ... {_PLAN}", flags=_ADMIN, complexity="O(N)")
+@command(f"RESPKV|LEAVE id ... {_PLAN}", flags=_ADMIN)
 def respkv_leave(request: Request) -> Steps:
     """Moves all data of nodes to the others. Afterwards the nodes can be stopped."""
     nodes, options = _split(request.args[2:])
@@ -38,7 +38,7 @@ def respkv_leave(request: Request) -> Steps:
     return _change(request.context, {find_node(request.context, word): 0 for word in nodes}, options)
 
 
-@command(f"RESPKV|WEIGHT id weight:integer {_PLAN}", flags=_ADMIN, complexity="O(N)")
+@command(f"RESPKV|WEIGHT id weight:integer {_PLAN}", flags=_ADMIN)
 def respkv_weight(request: Request) -> Steps:
     """Sets how much data a node holds compared with others. The default is 1."""
     (name, number), options = request.args[2:4], request.args[4:]
@@ -48,7 +48,7 @@ def respkv_weight(request: Request) -> Steps:
     return _change(request.context, {node: weight}, options)
 
 
-@command(f"RESPKV|REBALANCE {_PLAN}", flags=_ADMIN, complexity="O(N)")
+@command(f"RESPKV|REBALANCE {_PLAN}", flags=_ADMIN)
 def respkv_rebalance(request: Request) -> Steps:
     """Divides the data among the nodes anew, where they hold more or less than their share."""
     return _change(request.context, {}, request.args[2:])
@@ -87,7 +87,7 @@ def respkv_found(request: Request) -> bytes:
     return OK
 
 
-@command("RESPKV|RECOVER WITHOUT id ... [PLAN]", flags=_ADMIN, complexity="O(N)")
+@command("RESPKV|RECOVER WITHOUT id ... [PLAN]", flags=_ADMIN)
 def respkv_recover(request: Request) -> Steps:
     """Goes on without nodes that are lost for ever, if the others are no majority. What only the lost nodes had is lost, too."""
     context, words = request.context, request.args[2:]
@@ -213,7 +213,7 @@ def cluster_forget(request: Request) -> bytes | Steps:
     return respkv_forget(request)
 
 
-@command("CLUSTER|RESET [HARD | SOFT]", flags="admin noscript stale", since="3.0.0", complexity="O(N)")
+@command("CLUSTER|RESET [HARD | SOFT]", flags="admin noscript stale", since="3.0.0")
 def cluster_reset(request: Request) -> bytes:
     """Lets this node forget its cluster. It must have left the ring before."""
     request.context.leave_cluster()

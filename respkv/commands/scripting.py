@@ -28,16 +28,15 @@ AT_KEY: Final = b"@at"
 AS_WRITER, AS_READER = b"@as", b"@as-reader"
 """See `commands.internal`."""
 SHA1_DIGITS: Final = 40
-_DEPENDS: Final = "Depends on the script that is executed."
 
 
 def script_command(syntax: str, *, since: str) -> Callable[[AnyRun], AnyRun]:
     """Add a command that runs a script. Those whose names end with _RO may not write."""
     name = syntax.partition(" ")[0]
-    flags = "noscript stale skip_monitor no_mandatory_keys movablekeys" + " readonly" * name.endswith("RO")
+    flags = "noscript stale skip_monitor no_mandatory_keys" + " readonly" * name.endswith("RO")
 
     def add(run: AnyRun) -> AnyRun:
-        key_command(syntax, flags=flags, group="scripting", since=since, complexity=_DEPENDS, across=_without_leader)(run)
+        key_command(syntax, flags=flags, group="scripting", since=since, across=_without_leader)(run)
         COMMANDS[name].quick = run
         return run
 
@@ -143,7 +142,7 @@ def evalsha(keys: Keyspace, words: list[bytes]) -> bytes:
 container("SCRIPT", group="scripting", since="2.6.0")
 
 
-@command("SCRIPT|LOAD script", flags="noscript stale", since="2.6.0", complexity="O(N)")
+@command("SCRIPT|LOAD script", flags="noscript stale", since="2.6.0")
 def script_load(request: Request) -> Steps:
     """Loads a server-side Lua script to the script cache."""
     source = request.args[2]
@@ -152,7 +151,7 @@ def script_load(request: Request) -> Steps:
     return bulk(sha1_of(source))
 
 
-@command("SCRIPT|EXISTS sha1 ...", flags="noscript", since="2.6.0", complexity="O(N)")
+@command("SCRIPT|EXISTS sha1 ...", flags="noscript", since="2.6.0")
 def script_exists(request: Request) -> Steps:
     """Determines whether server-side Lua scripts exist in the script cache."""
     wanted, scripts = [word.lower() for word in request.args[2:]], scripts_of(request)
@@ -160,7 +159,7 @@ def script_exists(request: Request) -> Steps:
     return array([integer(scripts.knows(sha1)) for sha1 in wanted])
 
 
-@command("SCRIPT|FLUSH [ASYNC | SYNC]", flags="noscript", since="2.6.0", complexity="O(N)")
+@command("SCRIPT|FLUSH [ASYNC | SYNC]", flags="noscript", since="2.6.0")
 def script_flush(request: Request) -> Steps:
     """Removes all server-side Lua scripts from the script cache."""
     if len(request.args) > 3 or not {b"ASYNC", b"SYNC"}.issuperset(word.upper() for word in request.args[2:]):

@@ -40,12 +40,7 @@ def lastsave(request: Request) -> bytes:
     return integer(request.context.started_wall_ms // 1000)
 
 
-@command(
-    "SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
-    flags="admin noscript loading stale no_multi allow_busy",
-    group="server",
-    complexity="O(N)",
-)
+@command("SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]", flags="admin noscript loading stale no_multi allow_busy", group="server")
 def shutdown(request: Request) -> None:
     """Synchronously saves the database(s) to disk and shuts down the server."""
     words = [word.upper() for word in request.args[1:]]
@@ -64,9 +59,7 @@ def wait(request: Request) -> Steps:
     return integer((yield from _wait_for_copies(request, wanted, _parse_deadline(request, request.args[2]))))
 
 
-@command(
-    "WAITAOF numlocal:integer numreplicas:integer timeout:integer", flags="noscript", group="generic", since="7.2.0", complexity="O(1)"
-)
+@command("WAITAOF numlocal:integer numreplicas:integer timeout:integer", flags="noscript", group="generic", since="7.2.0")
 def wait_aof(request: Request) -> Steps:
     """Blocks until the last write of the connection is synced to the disks of enough nodes, or until the timeout.
 
@@ -107,7 +100,7 @@ def _count_copies(request: Request, last: Any) -> int:
     return (request.quorum or request.context.coordinator.quorum).w - 1
 
 
-@command("MODULE|LIST", flags="admin noscript", since="4.0.0", complexity="O(N)")
+@command("MODULE|LIST", flags="admin noscript", since="4.0.0")
 def module_list(_: Request) -> bytes:
     """Returns all loaded modules. There are none."""
     return EMPTY_ARRAY

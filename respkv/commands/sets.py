@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from itertools import chain
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from respkv.commands.across import MEMBER, move_across
+from respkv.commands.context import Request
 from respkv.commands.entry import Command
 from respkv.commands.objects import in_order_of_redis
 from respkv.commands.options import options_in
@@ -22,9 +23,6 @@ from respkv.resp.writer import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulks, integ
 from respkv.transport.steps import Lead, Steps
 from respkv.versions.records import SET
 
-if TYPE_CHECKING:
-    from respkv.commands.context import Request
-
 
 @key_command("SADD key member ...", flags="write denyoom fast", group="set")
 def sadd(keys: Keyspace, words: list[bytes]) -> bytes:
@@ -35,7 +33,7 @@ def sadd(keys: Keyspace, words: list[bytes]) -> bytes:
     return integer(sum(members.put(member, b"") for member in words[2:]))
 
 
-@key_command("SREM key member ...", flags="write fast", group="set", complexity="O(N)")
+@key_command("SREM key member ...", flags="write fast", group="set")
 def srem(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a set. Deletes the set if the last member was removed."""
     members = keys.read(words[1], SET)
@@ -58,14 +56,14 @@ def sismember(keys: Keyspace, words: list[bytes]) -> bytes:
     return ONE if members is not None and words[2] in members.cells else ZERO
 
 
-@key_command("SMISMEMBER key member ...", flags="readonly fast", group="set", since="6.2.0", complexity="O(N)")
+@key_command("SMISMEMBER key member ...", flags="readonly fast", group="set", since="6.2.0")
 def smismember(keys: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether multiple members belong to a set."""
     members = keys.read(words[1], SET)
     return array([ONE if members is not None and member in members.cells else ZERO for member in words[2:]])
 
 
-@key_command("SMEMBERS key", flags="readonly", group="set", complexity="O(N)")
+@key_command("SMEMBERS key", flags="readonly", group="set")
 def smembers(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns all members of a set."""
     members = keys.read(words[1], SET)
@@ -182,17 +180,17 @@ def _difference(sets: list[Part]) -> list[bytes]:
 _COMBINE: Final[dict[bytes, Callable[[list[Part]], list[bytes]]]] = {b"SUNION": _union, b"SINTER": _intersection, b"SDIFF": _difference}
 
 
-@key_command("SDIFF key ...", flags="readonly", group="set", complexity="O(N)")
-@key_command("SINTER key ...", flags="readonly", group="set", complexity="O(N*M)")
-@key_command("SUNION key ...", flags="readonly", group="set", complexity="O(N)")
+@key_command("SDIFF key ...", flags="readonly", group="set")
+@key_command("SINTER key ...", flags="readonly", group="set")
+@key_command("SUNION key ...", flags="readonly", group="set")
 def sunion(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the union, the intersection or the difference of sets."""
     return _reply(keys, _COMBINE[words[0].upper()](_sets(keys, words[1:])))
 
 
-@key_command("SDIFFSTORE destination:key key ...", flags="write denyoom", group="set", complexity="O(N)")
-@key_command("SINTERSTORE destination:key key ...", flags="write denyoom", group="set", complexity="O(N*M)")
-@key_command("SUNIONSTORE destination:key key ...", flags="write denyoom", group="set", complexity="O(N)")
+@key_command("SDIFFSTORE destination:key key ...", flags="write denyoom", group="set")
+@key_command("SINTERSTORE destination:key key ...", flags="write denyoom", group="set")
+@key_command("SUNIONSTORE destination:key key ...", flags="write denyoom", group="set")
 def sunionstore(keys: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sets in a key."""
     members = _COMBINE[words[0].upper().removesuffix(b"STORE")](_sets(keys, words[2:]))
@@ -205,13 +203,7 @@ def sunionstore(keys: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(members))
 
 
-@key_command(
-    "SINTERCARD numkeys:integer key ... [LIMIT limit:integer]",
-    flags="readonly movablekeys",
-    group="set",
-    since="7.0.0",
-    complexity="O(N*M)",
-)
+@key_command("SINTERCARD numkeys:integer key ... [LIMIT limit:integer]", flags="readonly", group="set", since="7.0.0")
 def sintercard(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members of the intersect of multiple sets."""
     count = parse_at_least(1, words[1], NUMKEYS_TEXT)

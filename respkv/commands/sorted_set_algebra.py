@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 from respkv.commands.options import options_in
@@ -104,8 +103,6 @@ def _ranked(found: Scores) -> list[Scored]:
 
 
 _COMBINE: Final = {b"ZUNION": _union, b"ZINTER": _intersection, b"ZDIFF": _difference}
-_reading = partial(key_command, flags="readonly movablekeys", group="sorted-set")
-_storing = partial(key_command, flags="write denyoom movablekeys", group="sorted-set")
 
 
 def _combined(keys: Keyspace, words: list[bytes], *, start: int, options: frozenset[bytes]) -> tuple[list[Scored], bool]:
@@ -115,24 +112,24 @@ def _combined(keys: Keyspace, words: list[bytes], *, start: int, options: frozen
     return _ranked(_COMBINE[name](sources)), sources.is_scored
 
 
-@_reading("ZDIFF numkeys:integer key ... [WITHSCORES]", since="6.2.0", complexity="O(L + (N-K)log(N))")
-@_reading(f"ZINTER numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", since="6.2.0", complexity="O(N*K) + O(M*log(M))")
-@_reading(f"ZUNION numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", since="6.2.0", complexity="O(N) + O(M*log(M))")
+@key_command("ZDIFF numkeys:integer key ... [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
+@key_command(f"ZINTER numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
+@key_command(f"ZUNION numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
 def zunion(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the union, the intersection or the difference of sorted sets."""
     found, is_scored = _combined(keys, words, start=1, options=frozenset((b"WITHSCORES",)))
     return scored(found, keys.resp) if is_scored else bulks([name for _, name in found])
 
 
-@_storing("ZDIFFSTORE destination:key numkeys:integer key ...", since="6.2.0", complexity="O(L + (N-K)log(N))")
-@_storing(f"ZINTERSTORE destination:key numkeys:integer key ... {_WEIGHTS}", since="2.0.0", complexity="O(N*K) + O(M*log(M))")
-@_storing(f"ZUNIONSTORE destination:key numkeys:integer key ... {_WEIGHTS}", since="2.0.0", complexity="O(N) + O(M*log(M))")
+@key_command("ZDIFFSTORE destination:key numkeys:integer key ...", flags="write denyoom", group="sorted-set", since="6.2.0")
+@key_command(f"ZINTERSTORE destination:key numkeys:integer key ... {_WEIGHTS}", flags="write denyoom", group="sorted-set", since="2.0.0")
+@key_command(f"ZUNIONSTORE destination:key numkeys:integer key ... {_WEIGHTS}", flags="write denyoom", group="sorted-set", since="2.0.0")
 def zunionstore(keys: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sorted sets in a key."""
     return store(keys, words[1], _combined(keys, words, start=2, options=frozenset())[0])
 
 
-@_reading("ZINTERCARD numkeys:integer key ... [LIMIT limit:integer]", since="7.0.0", complexity="O(N*K)")
+@key_command("ZINTERCARD numkeys:integer key ... [LIMIT limit:integer]", flags="readonly", group="sorted-set", since="7.0.0")
 def zintercard(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members of the intersect of multiple sorted sets."""
     return integer(len(_intersection(_Sources(keys, words, start=1, options=frozenset((b"LIMIT",))))))

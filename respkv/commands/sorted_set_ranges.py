@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-from functools import partial
 from typing import Final
 
 from respkv.commands.options import options_in
@@ -138,15 +137,12 @@ def _rank_of(members: SortedSet, bound: Bound) -> int:
     return ranking.rank(bound)
 
 
-_reading = partial(key_command, flags="readonly", group="sorted-set", complexity="O(log(N)+M)")
-
-
-@_reading(f"ZREVRANGEBYLEX key max min {_LIMIT}", since="2.8.9")
-@_reading(f"ZRANGEBYLEX key min max {_LIMIT}", since="2.8.9")
-@_reading(f"ZREVRANGEBYSCORE key max:double min:double [WITHSCORES] {_LIMIT}", since="2.2.0")
-@_reading(f"ZRANGEBYSCORE key min:double max:double [WITHSCORES] {_LIMIT}", since="1.0.5")
-@_reading("ZREVRANGE key start:integer stop:integer [WITHSCORES]", since="1.2.0")
-@_reading(f"ZRANGE key start stop [BYSCORE | BYLEX] [REV] {_LIMIT} [WITHSCORES]", since="1.2.0")
+@key_command(f"ZREVRANGEBYLEX key max min {_LIMIT}", flags="readonly", group="sorted-set", since="2.8.9")
+@key_command(f"ZRANGEBYLEX key min max {_LIMIT}", flags="readonly", group="sorted-set", since="2.8.9")
+@key_command(f"ZREVRANGEBYSCORE key max:double min:double [WITHSCORES] {_LIMIT}", flags="readonly", group="sorted-set", since="2.2.0")
+@key_command(f"ZRANGEBYSCORE key min:double max:double [WITHSCORES] {_LIMIT}", flags="readonly", group="sorted-set", since="1.0.5")
+@key_command("ZREVRANGE key start:integer stop:integer [WITHSCORES]", flags="readonly", group="sorted-set", since="1.2.0")
+@key_command(f"ZRANGE key start stop [BYSCORE | BYLEX] [REV] {_LIMIT} [WITHSCORES]", flags="readonly", group="sorted-set", since="1.2.0")
 def zrange(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the members of a sorted set within a range of indexes, scores or names."""
     asked = Range(words[0], words[2:])
@@ -157,19 +153,15 @@ def zrange(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command(
-    f"ZRANGESTORE dst:key src:key min max [BYSCORE | BYLEX] [REV] {_LIMIT}",
-    flags="write denyoom",
-    group="sorted-set",
-    since="6.2.0",
-    complexity="O(log(N)+M)",
+    f"ZRANGESTORE dst:key src:key min max [BYSCORE | BYLEX] [REV] {_LIMIT}", flags="write denyoom", group="sorted-set", since="6.2.0"
 )
 def zrangestore(keys: Keyspace, words: list[bytes]) -> bytes:
     """Stores a range of members from a sorted set in a key."""
     return store(keys, words[1], Range(words[0], words[3:]).of(keys.read_sorted_set(words[2])))
 
 
-@key_command("ZLEXCOUNT key min max", flags="readonly fast", group="sorted-set", since="2.8.9", complexity="O(log(N))")
-@key_command("ZCOUNT key min:double max:double", flags="readonly fast", group="sorted-set", since="2.0.0", complexity="O(log(N))")
+@key_command("ZLEXCOUNT key min max", flags="readonly fast", group="sorted-set", since="2.8.9")
+@key_command("ZCOUNT key min:double max:double", flags="readonly fast", group="sorted-set", since="2.0.0")
 def zcount(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a sorted set within a range of scores or names."""
     asked = Range(words[0], words[2:])
@@ -180,12 +172,9 @@ def zcount(keys: Keyspace, words: list[bytes]) -> bytes:
     return integer(max(end - start, 0))
 
 
-_removing = partial(key_command, flags="write", group="sorted-set", complexity="O(log(N)+M)")
-
-
-@_removing("ZREMRANGEBYLEX key min max", since="2.8.9")
-@_removing("ZREMRANGEBYSCORE key min:double max:double", since="1.2.0")
-@_removing("ZREMRANGEBYRANK key start:integer stop:integer", since="2.0.0")
+@key_command("ZREMRANGEBYLEX key min max", flags="write", group="sorted-set", since="2.8.9")
+@key_command("ZREMRANGEBYSCORE key min:double max:double", flags="write", group="sorted-set", since="1.2.0")
+@key_command("ZREMRANGEBYRANK key start:integer stop:integer", flags="write", group="sorted-set", since="2.0.0")
 def zremrange(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes members in a sorted set within a range of indexes, scores or names. Deletes the sorted set if all members were removed."""
     asked = Range(words[0], words[2:])

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
 from typing import Final
 
 from respkv.commands.blocking import parse_pop, parse_timeout, pop_across
@@ -44,11 +43,7 @@ def store(keys: Keyspace, key: bytes, found: Sequence[Scored]) -> bytes:
 
 
 @key_command(
-    "ZADD key [NX | XX] [GT | LT] [CH] [INCR] (score:double member) ...",
-    flags="write denyoom fast",
-    group="sorted-set",
-    since="1.2.0",
-    complexity="O(log(N))",
+    "ZADD key [NX | XX] [GT | LT] [CH] [INCR] (score:double member) ...", flags="write denyoom fast", group="sorted-set", since="1.2.0"
 )
 def zadd(keys: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a sorted set, or updates their scores. Creates the key if it doesn't exist."""
@@ -101,7 +96,7 @@ def _may_change(options: frozenset[bytes], *, before: float | None, score: float
     return b"LT" not in options or score < before
 
 
-@key_command("ZINCRBY key increment:integer member", flags="write denyoom fast", group="sorted-set", since="1.2.0", complexity="O(log(N))")
+@key_command("ZINCRBY key increment:integer member", flags="write denyoom fast", group="sorted-set", since="1.2.0")
 def zincrby(keys: Keyspace, words: list[bytes]) -> bytes:
     """Increments the score of a member in a sorted set."""
     if words[2].upper() in _OPTIONS:
@@ -120,7 +115,7 @@ def _increase(keys: Keyspace, key: bytes, name: bytes, amount: float, options: f
     return double(keys.write_sorted_set(key).increase(name, amount), keys.resp)
 
 
-@key_command("ZREM key member ...", flags="write fast", group="sorted-set", since="1.2.0", complexity="O(M*log(N))")
+@key_command("ZREM key member ...", flags="write fast", group="sorted-set", since="1.2.0")
 def zrem(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a sorted set. Deletes the sorted set if all members were removed."""
     members = keys.read_sorted_set(words[1])
@@ -146,7 +141,7 @@ def zscore(keys: Keyspace, words: list[bytes]) -> bytes:
     return keys.nil if score is None else double(score, keys.resp)
 
 
-@key_command("ZMSCORE key member ...", flags="readonly fast", group="sorted-set", since="6.2.0", complexity="O(N)")
+@key_command("ZMSCORE key member ...", flags="readonly fast", group="sorted-set", since="6.2.0")
 def zmscore(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the score of one or more members in a sorted set."""
     members = keys.read_sorted_set(words[1])
@@ -161,8 +156,8 @@ def zcard(keys: Keyspace, words: list[bytes]) -> bytes:
     return ZERO if members is None else integer(len(members.cells))
 
 
-@key_command("ZREVRANK key member [WITHSCORE]", flags="readonly fast", group="sorted-set", since="2.0.0", complexity="O(log(N))")
-@key_command("ZRANK key member [WITHSCORE]", flags="readonly fast", group="sorted-set", since="2.0.0", complexity="O(log(N))")
+@key_command("ZREVRANK key member [WITHSCORE]", flags="readonly fast", group="sorted-set", since="2.0.0")
+@key_command("ZRANK key member [WITHSCORE]", flags="readonly fast", group="sorted-set", since="2.0.0")
 def zrank(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the index of a member in a sorted set, from the beginning or from the end."""
     if len(words) > 4:
@@ -181,8 +176,8 @@ def zrank(keys: Keyspace, words: list[bytes]) -> bytes:
 # --- removing the first or the last members
 
 
-@key_command("ZPOPMAX key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0", complexity="O(log(N)*M)")
-@key_command("ZPOPMIN key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0", complexity="O(log(N)*M)")
+@key_command("ZPOPMAX key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0")
+@key_command("ZPOPMIN key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0")
 def zpopmin(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from a sorted set after removing them. Deletes the sorted set if it is empty then."""
     if len(words) > 3:
@@ -195,11 +190,8 @@ def zpopmin(keys: Keyspace, words: list[bytes]) -> bytes:
     return EMPTY_ARRAY if members is None else scored(members.pop(count, is_last=is_last), keys.resp, is_nested=len(words) == 3)
 
 
-_blocking = partial(key_command, group="sorted-set", since="5.0.0", complexity="O(log(N))", across=pop_across)
-
-
-@_blocking("BZPOPMAX key ... timeout:double", flags="write blocking fast")
-@_blocking("BZPOPMIN key ... timeout:double", flags="write blocking fast")
+@key_command("BZPOPMAX key ... timeout:double", flags="write blocking fast", group="sorted-set", since="5.0.0", across=pop_across)
+@key_command("BZPOPMIN key ... timeout:double", flags="write blocking fast", group="sorted-set", since="5.0.0", across=pop_across)
 def bzpopmin(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes and returns the first or the last member of one of several sorted sets. Blocks until there is one."""
     parse_timeout(words[-1])
@@ -213,19 +205,13 @@ def bzpopmin(keys: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command(
     "BZMPOP timeout:double numkeys:integer key ... <MIN | MAX> [COUNT count:integer]",
-    flags="write blocking movablekeys",
+    flags="write blocking",
     group="sorted-set",
     since="7.0.0",
-    complexity="O(K) + O(M*log(N))",
     across=pop_across,
 )
 @key_command(
-    "ZMPOP numkeys:integer key ... <MIN | MAX> [COUNT count:integer]",
-    flags="write movablekeys",
-    group="sorted-set",
-    since="7.0.0",
-    complexity="O(K) + O(M*log(N))",
-    across=pop_across,
+    "ZMPOP numkeys:integer key ... <MIN | MAX> [COUNT count:integer]", flags="write", group="sorted-set", since="7.0.0", across=pop_across
 )
 def zmpop(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from one of several sorted sets after removing them."""
@@ -240,7 +226,7 @@ def zmpop(keys: Keyspace, words: list[bytes]) -> bytes:
 # --- random members, and all of them
 
 
-@key_command("ZRANDMEMBER key [count:integer [WITHSCORES]]", flags="readonly", group="sorted-set", since="6.2.0", complexity="O(N)")
+@key_command("ZRANDMEMBER key [count:integer [WITHSCORES]]", flags="readonly", group="sorted-set", since="6.2.0")
 def zrandmember(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random members from a sorted set."""
     if len(words) == 2:

@@ -68,10 +68,9 @@ def _where(words: list[bytes]) -> Where:
 @key_command(
     f"SORT {_SORT} [STORE destination:key]",
     where=_where,
-    flags="write denyoom movablekeys",
+    flags="write denyoom",
     keys=KeyPositions(1, 1, 1, find=_destination),
     group="generic",
-    complexity="O(N+M*log(M))",
 )
 def sort(keys: Keyspace, words: list[bytes]) -> bytes:
     """Sorts the elements in a list, a set, or a sorted set, optionally storing the result."""
@@ -88,7 +87,7 @@ def sort(keys: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(found))
 
 
-@key_command(f"SORT_RO {_SORT}", flags="readonly movablekeys", group="generic", since="7.0.0", complexity="O(N+M*log(M))", where=_where)
+@key_command(f"SORT_RO {_SORT}", flags="readonly movablekeys", group="generic", since="7.0.0", where=_where)
 def sort_ro(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the sorted elements of a list, a set, or a sorted set."""
     return bulks(_found(keys, words[1], _Options(words[2:], can_store=False)), keys.resp)

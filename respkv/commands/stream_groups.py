@@ -89,7 +89,7 @@ def setid(keys: Keyspace, words: list[bytes]) -> bytes:
     return OK
 
 
-@key_command("XGROUP|DESTROY key group", flags="write", since="5.0.0", complexity="O(N)")
+@key_command("XGROUP|DESTROY key group", flags="write", since="5.0.0")
 def destroy(keys: Keyspace, words: list[bytes]) -> bytes:
     """Destroys a consumer group."""
     if not Group(_existing(keys, words), words[3]).exists():
@@ -132,11 +132,7 @@ def xack(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command(
-    "XPENDING key group [[IDLE min-idle-time:integer] start end count:integer [consumer]]",
-    flags="readonly",
-    group="stream",
-    since="5.0.0",
-    complexity="O(N)",
+    "XPENDING key group [[IDLE min-idle-time:integer] start end count:integer [consumer]]", flags="readonly", group="stream", since="5.0.0"
 )
 def xpending(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the information and entries from a stream consumer group's pending entries list."""
@@ -186,7 +182,6 @@ def _parse_idle(word: bytes, command: str) -> int:
     flags="write fast",
     group="stream",
     since="5.0.0",
-    complexity="O(log N)",
 )
 def xclaim(keys: Keyspace, words: list[bytes]) -> bytes:
     """Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a consumer group member."""

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from respkv.commands.across import lead_or_raise, new_token, raise_error
 from respkv.commands.blocking import Blocked, shared_out, take_first
+from respkv.commands.context import Request
 from respkv.commands.entry import Command, KeyPositions
 from respkv.commands.options import options_in
 from respkv.commands.streams import encode_entries, parse_id, read_stream, write_stream
@@ -23,9 +24,6 @@ from respkv.resp.replies import blobs_in
 from respkv.resp.writer import array, bulk, mapping, null_array
 from respkv.transport.steps import Lead, Steps
 from respkv.versions.records import STREAM
-
-if TYPE_CHECKING:
-    from respkv.commands.context import Request
 
 _COUNT_AND_BLOCK = "[COUNT count:integer] [BLOCK milliseconds:integer]"
 _OPTIONS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
@@ -148,10 +146,10 @@ def _joined(replies: list[bytes]) -> bytes:
     return b"%b%d\r\n%b" % (found[0][:1], len(found), b"".join([reply[4:] for reply in found]))
 
 
-_reading = partial(key_command, keys=KeyPositions(find=_keys_of), group="stream", since="5.0.0", complexity="O(N)", across=read_streams)
+_reading = partial(key_command, keys=KeyPositions(find=_keys_of), group="stream", since="5.0.0", across=read_streams)
 
 
-@_reading(f"XREAD {_COUNT_AND_BLOCK} STREAMS (key ... id ...)", flags="readonly blocking movablekeys")
+@_reading(f"XREAD {_COUNT_AND_BLOCK} STREAMS (key ... id ...)", flags="readonly blocking")
 def xread(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns messages from multiple streams with IDs greater than the ones requested. Blocks until a message is available otherwise."""
     reading = parse_reading(words)
@@ -183,11 +181,7 @@ def encode_streams(found: list[tuple[bytes, bytes]], resp: int) -> bytes:
 # --- groups
 
 
-@_reading(
-    f"XREADGROUP GROUP (group consumer) {_COUNT_AND_BLOCK} [NOACK] STREAMS (key ... id ...)",
-    flags="write blocking movablekeys",
-    complexity="O(M)",
-)
+@_reading(f"XREADGROUP GROUP (group consumer) {_COUNT_AND_BLOCK} [NOACK] STREAMS (key ... id ...)", flags="write blocking")
 def xreadgroup(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns new or historical messages from a stream for a consumer in a group. Blocks until a message is available otherwise."""
     reading = parse_reading(words)

@@ -215,7 +215,7 @@ def _next_id(keys: Keyspace, key: bytes, last_id: bytes, milliseconds: int | Non
     return entry_id or new_id(last_id, last_milliseconds + 1, replica=replica)
 
 
-@key_command(f"XTRIM key ({_TRIM})", flags="write", group="stream", since="5.0.0", complexity="O(N)")
+@key_command(f"XTRIM key ({_TRIM})", flags="write", group="stream", since="5.0.0")
 def xtrim(keys: Keyspace, words: list[bytes]) -> bytes:
     """Deletes messages from the beginning of a stream."""
     trim, place = Trim(), 2
@@ -291,8 +291,8 @@ def xlen(keys: Keyspace, words: list[bytes]) -> bytes:
     return ZERO if entries is None else integer(entries.length())
 
 
-@key_command("XREVRANGE key end start [COUNT count:integer]", flags="readonly", group="stream", since="5.0.0", complexity="O(N)")
-@key_command("XRANGE key start end [COUNT count:integer]", flags="readonly", group="stream", since="5.0.0", complexity="O(N)")
+@key_command("XREVRANGE key end start [COUNT count:integer]", flags="readonly", group="stream", since="5.0.0")
+@key_command("XRANGE key start end [COUNT count:integer]", flags="readonly", group="stream", since="5.0.0")
 def xrange(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the messages from a stream within a range of IDs, from its beginning or from its end."""
     left = words[0].upper() == b"XRANGE"

@@ -135,13 +135,13 @@ def getex(keys: Keyspace, words: list[bytes]) -> bytes:
     return bulk(value)
 
 
-@read_command("MGET key ...", flags="readonly fast", group="string", complexity="O(N)")
+@read_command("MGET key ...", flags="readonly fast", group="string")
 def mget(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the string values of one or more keys."""
     return bulks([keys.string(key) if keys.kind(key) == STRING else None for key in words[1:]], keys.resp)
 
 
-@command("MSET (key value) ...", flags="write denyoom", group="string", since="1.0.1", complexity="O(N)")
+@command("MSET (key value) ...", flags="write denyoom", group="string", since="1.0.1")
 def mset(request: Request) -> Write:
     """Creates or modifies the string values of one or more keys."""
     check_pairs(request.args)
@@ -156,7 +156,7 @@ def mset_led(keys: Keyspace, words: list[bytes]) -> bytes:
     return OK
 
 
-@command("MSETNX (key value) ...", flags="write denyoom", group="string", since="1.0.1", complexity="O(N)", where=Where.LEADER)
+@command("MSETNX (key value) ...", flags="write denyoom", group="string", since="1.0.1", where=Where.LEADER)
 def msetnx(request: Request) -> Steps:
     """Modifies the string values of one or more keys only when all keys don't exist.
 
@@ -200,8 +200,8 @@ def strlen(keys: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(keys.string(words[1]) or b""))
 
 
-@read_command("SUBSTR key start:integer end:integer", flags="readonly", group="string", complexity="O(N)")
-@read_command("GETRANGE key start:integer end:integer", flags="readonly", group="string", since="2.4.0", complexity="O(N)")
+@read_command("SUBSTR key start:integer end:integer", flags="readonly", group="string")
+@read_command("GETRANGE key start:integer end:integer", flags="readonly", group="string", since="2.4.0")
 def getrange(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns a substring of the string stored at a key."""
     start, end = parse_integer(words[2]), parse_integer(words[3])

@@ -15,11 +15,7 @@ _CELL_BYTES = 4
 
 
 @key_command(
-    "LCS key1:key key2:key [LEN] [IDX] [MINMATCHLEN min-match-len:integer] [WITHMATCHLEN]",
-    flags="readonly",
-    group="string",
-    since="7.0.0",
-    complexity="O(N*M)",
+    "LCS key1:key key2:key [LEN] [IDX] [MINMATCHLEN min-match-len:integer] [WITHMATCHLEN]", flags="readonly", group="string", since="7.0.0"
 )
 def lcs(keys: Keyspace, words: list[bytes]) -> bytes:
     """Finds the longest common substring."""

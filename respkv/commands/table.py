@@ -47,7 +47,6 @@ def command(
     group: str = "",
     since: str = "1.0.0",
     where: Where | WhereOf = Where.HERE,
-    complexity: str = "O(1)",
     immediate: bool = False,
     waits: bool = False,
 ) -> Callable[[AnyHandler], AnyHandler]:
@@ -63,19 +62,20 @@ def command(
     least, is_open = words_count(parsed)
     names_count = 1 + len(bar)
     words = names_count + least
+    positions = keys or key_positions(parsed, names_count)
+    movable = ["movablekeys"] if positions.count_at or positions.find else []
 
     def add(handler: AnyHandler) -> AnyHandler:
         entry = Command(
             name=name,
             arity=arity or (-words if is_open else words),
-            flags=frozenset(flags.split()),
-            keys=keys or key_positions(parsed, names_count),
+            flags=frozenset(flags.split() + movable),
+            keys=positions,
             group=group or COMMANDS[container_name].group,
             handler=handler,
             where=where,
             syntax=arguments,
             since=since,
-            complexity=complexity,
             immediate=immediate,
             waits=waits,
         )
@@ -101,7 +101,6 @@ def key_command(
     keys: KeyPositions | None = None,
     group: str = "",
     since: str = "1.0.0",
-    complexity: str = "O(1)",
     where: Where | WhereOf = Where.LEADER,
     across: Across = run_across,
 ) -> Callable[[AnyRun], AnyRun]:
@@ -112,7 +111,7 @@ def key_command(
         def handler(request: Request) -> bytes | Steps:
             return across(request, COMMANDS[name])
 
-        add_handler = command(syntax, flags=flags, keys=keys, group=group, since=since, complexity=complexity, where=where)
+        add_handler = command(syntax, flags=flags, keys=keys, group=group, since=since, where=where)
         add_handler(functools.update_wrapper(handler, run))
         return at_leader(name)(run)
 
@@ -138,10 +137,10 @@ def at_leader(name: str) -> Callable[[AnyRun], AnyRun]:
     """Add what a command does on the leader of its keys. Its handler is for arguments that need no leader, or for several of them."""
 
     def add(run: AnyRun) -> AnyRun:
-        container_name, bar, subname = name.partition("|")
-        entry = COMMANDS[container_name].subcommands[subname.encode()] if bar else COMMANDS[name]
+        entry = find_shown(name.encode())
+        assert entry is not None
         entry.run = run
-        if entry.where is Where.LEADER and entry.keys == FIRST and not bar:
+        if entry.where is Where.LEADER and entry.keys == FIRST:
             entry.quick = run
         return run
 
@@ -155,7 +154,7 @@ def container(name: str, *, group: str = "server", since: str) -> None:
         raise AssertionError(request.args)
 
     unreachable.__doc__ = f"A container for {name} commands."
-    command(name, arity=-2, group=group, since=since, complexity="Depends on subcommand.")(unreachable)
+    command(name, arity=-2, group=group, since=since)(unreachable)
     help_subcommand(name)
 
 

@@ -56,14 +56,7 @@ def multi(request: Request) -> bytes:
     return OK
 
 
-@command(
-    "EXEC",
-    flags="noscript loading stale skip_slowlog",
-    group="transactions",
-    since="1.2.0",
-    complexity="Depends on commands in the transaction",
-    immediate=True,
-)
+@command("EXEC", flags="noscript loading stale skip_slowlog", group="transactions", since="1.2.0", immediate=True)
 def exec_(request: Request) -> bytes | Steps:
     """Executes all commands in a transaction."""
     client = request.connection
@@ -153,7 +146,7 @@ def _watched(record: bytes, request: Request) -> Watched:
     return max(identity(record), request.context.store.floor), is_visible(record, request.now_ms)
 
 
-@command("DISCARD", flags=_FLAGS, group="transactions", since="2.0.0", complexity="O(N)", immediate=True, waits=True)
+@command("DISCARD", flags=_FLAGS, group="transactions", since="2.0.0", immediate=True, waits=True)
 def discard(request: Request) -> bytes:
     """Discards a transaction."""
     client = request.connection

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from pathlib import Path
 from typing import Any
 
@@ -18,7 +17,6 @@ from tools.programs import redis_version
 
 # What redis-server 7.2 describes differently.
 EXCEPTIONS = {
-    "complexity": {b"dbsize", b"randomkey", b"flushall", b"flushdb", b"xread"},  # They ask the whole cluster, or only change a number.
     "arguments": {
         *(b"command|getkeysandflags", b"client|kill", b"debug", b"cluster|setslot", b"xgroup|setid"),
         *(b"sort", b"sort_ro", b"zadd", b"geoadd", b"bitfield_ro", b"client|tracking"),  # Only the names and flags of options.
@@ -39,7 +37,6 @@ CHANGED = {
         *(b"wait", b"cluster|shards", b"cluster|slots"),
     },
     "since": {b"client|pause"},
-    "complexity": {b"geodist", b"geohash", b"geopos", b"punsubscribe"},
     "arguments": {
         *(b"acl|cat", b"command|getkeys", b"client|list", b"config|get", b"zrank", b"zrevrank", b"xsetid", b"xclaim"),
         *(b"xgroup|create", b"xgroup|createconsumer", b"xgroup|delconsumer", b"xgroup|destroy"),
@@ -82,9 +79,8 @@ def descriptions(client: Connection | StockConnection) -> dict[bytes, dict[str, 
         name, flat, *docs = docs
         told = pairs(flat)
         docs += told.get("subcommands", [])
-        order = re.findall(rb"O\([^)]*\)", told.get("complexity", b""))[:1]
         arguments = [essence(each) for each in told.get("arguments", [])]
-        found[name] |= {"since": told["since"], "group": told["group"], "complexity": order, "arguments": arguments}
+        found[name] |= {"since": told["since"], "group": told["group"], "arguments": arguments}
     return found
 
 
