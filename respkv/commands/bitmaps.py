@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from respkv.commands.options import options_in
+from respkv.commands.options import options_in, parse_choice
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.bitmaps import COMBINE, FAIL, SAT, WRAP, IntegerType, bits_between, combined, find_bit, inverted, set_bits
@@ -58,9 +58,7 @@ def getbit(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _unit(word: bytes) -> int:
-    if word.upper() not in {b"BYTE", b"BIT"}:
-        raise SyntaxProblemError
-    return 8 if word.upper() == b"BYTE" else 1
+    return 8 if parse_choice(word, (b"BYTE", b"BIT")) == b"BYTE" else 1
 
 
 def _span(start: int, end: int, size: int) -> tuple[int, int]:
@@ -116,9 +114,7 @@ def bitpos(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command("BITOP <AND | OR | XOR | NOT> destkey:key key ...", flags="write denyoom", group="bitmap", since="2.6.0")
 def bitop(keys: Keyspace, words: list[bytes]) -> bytes:
     """Performs bitwise operations on multiple strings, and stores the result."""
-    operation, key = words[1].upper(), words[2]
-    if operation not in COMBINE and operation != b"NOT":
-        raise SyntaxProblemError
+    operation, key = parse_choice(words[1], (*COMBINE, b"NOT")), words[2]
     if operation == b"NOT" and len(words) != 4:
         raise ClientError("BITOP NOT must be called with a single source key.")
     values = [keys.string_read(source) or b"" for source in words[3:]]
@@ -156,9 +152,7 @@ def _operations(keys: Keyspace, words: list[bytes]) -> list[_Operation]:
     overflow = WRAP
     for name, arguments in options_in(words, {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}):
         if name == b"OVERFLOW":
-            overflow = arguments[0].upper()
-            if overflow not in {WRAP, SAT, FAIL}:
-                raise ClientError("Invalid OVERFLOW type specified")
+            overflow = parse_choice(arguments[0], (WRAP, SAT, FAIL), "Invalid OVERFLOW type specified")
         else:
             kind, start = _integer_type(arguments[0]), arguments[1]
             offset = _offset(keys, start[1:], size=kind.size) if start.startswith(b"#") else _offset(keys, start)

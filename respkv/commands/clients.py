@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import partial
 from itertools import islice
-from typing import Final, NamedTuple
+from typing import Final
 
 from respkv.commands.client import Client
 from respkv.commands.context import Request
-from respkv.commands.options import options_in
+from respkv.commands.options import Options, Parsers, parse_choice, parse_mode, parse_options
 from respkv.commands.table import command, container
 from respkv.commands.users import Users
 from respkv.errors import ClientError, SyntaxProblemError, as_text
@@ -19,7 +20,7 @@ _KINDS = "<NORMAL | MASTER | REPLICA | PUBSUB>"
 _FLAGS = "noscript loading stale"
 _ADMIN = "admin noscript loading stale"
 UNBLOCKED = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"
-TYPES = (b"normal", b"master", b"replica", b"slave", b"pubsub")
+TYPES = (b"NORMAL", b"MASTER", b"REPLICA", b"SLAVE", b"PUBSUB")
 """The types that CLIENT LIST and CLIENT KILL accept. The clients of respkv are normal ones and subscribers."""
 MEASURED_MAX: Final = 16
 """How many waiting commands are measured, to estimate the size of all. ACL LOG describes the client for each command that it refuses."""
@@ -46,9 +47,9 @@ def client_list(request: Request) -> bytes:
     match [word.upper() for word in request.args[2:]]:
         case []:
             pass
-        case [b"TYPE", kind]:
-            check_type(request.args[3])
-            clients = [client for client in clients if kind.lower() == type_of(client)]
+        case [b"TYPE", _]:
+            kind = _parse_type(request.args[3])
+            clients = [client for client in clients if kind == _type_of(client)]
         case [b"ID", first, *rest]:
             wanted = {parse_integer(word, "Invalid client ID") for word in (first, *rest)}
             clients = [client for client in clients if client.id in wanted]
@@ -76,11 +77,9 @@ def client_setname(request: Request) -> bytes:
 def client_setinfo(request: Request) -> bytes:
     """Sets information specific to the client or connection."""
     client, (option, text) = request.connection, request.args[2:]
-    if option.lower() not in {b"lib-name", b"lib-ver"}:
-        raise ClientError(f"Unrecognized option '{as_text(option)}'")
-    if not _is_printable(text):
-        raise ClientError(f"{as_text(option)} cannot contain spaces, newlines or special characters.")
-    if option.lower() == b"lib-name":
+    field = parse_choice(option, (b"LIB-NAME", b"LIB-VER"), f"Unrecognized option '{as_text(option)}'")
+    check_name(text, what=as_text(option))
+    if field == b"LIB-NAME":
         client.lib_name = text
     else:
         client.lib_version = text
@@ -90,48 +89,30 @@ def client_setinfo(request: Request) -> bytes:
 @command("CLIENT|REPLY <ON | OFF | SKIP>", flags=_FLAGS, since="3.2.0")
 def client_reply(request: Request) -> bytes | None:
     """Instructs the server whether to reply to commands."""
-    client = request.connection
-    match request.args[2].upper():
-        case b"ON":
-            client.set_reply_mode("on")
-            return OK
-        case b"OFF":
-            client.set_reply_mode("off")
-        case b"SKIP":
-            if client.reply_mode != "off":
-                client.set_reply_mode("skip")
-        case _:
-            raise SyntaxProblemError
-    return None
+    client, mode = request.connection, parse_choice(request.args[2], (b"ON", b"OFF", b"SKIP")).decode().lower()
+    if mode != "skip" or client.reply_mode != "off":
+        client.set_reply_mode(mode)
+    return OK if mode == "on" else None
 
 
 @command("CLIENT|UNBLOCK client-id:integer [<TIMEOUT | ERROR>]", flags=_ADMIN, since="5.0.0")
 def client_unblock(request: Request) -> bytes:
     """Unblocks a client blocked by a blocking command from a different connection."""
-    reply = b""
-    match [word.upper() for word in request.args[3:]]:
-        case [] | [b"TIMEOUT"]:
-            pass
-        case [b"ERROR"]:
-            reply = UNBLOCKED
-        case _:
-            raise ClientError("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+    reason = parse_mode(request.args[3:], (b"TIMEOUT", b"ERROR"), "CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
     client = request.context.clients.get(parse_integer(request.args[2]))
     if client is None or client.unblock is None:
         return ZERO
-    client.unblock(reply or null_array(client.resp))
+    client.unblock(UNBLOCKED if reason == b"ERROR" else null_array(client.resp))
     return ONE
 
 
 @command("CLIENT|PAUSE timeout:integer [WRITE | ALL]", flags=_ADMIN, since="3.0.0")
 def client_pause(request: Request) -> bytes:
     """Suspends commands processing for the clients of this node."""
-    modes = [word.upper() for word in request.args[3:]]
-    if modes not in ([], [b"ALL"], [b"WRITE"]):
-        raise ClientError("CLIENT PAUSE mode must be WRITE or ALL")
+    mode = parse_mode(request.args[3:], (b"ALL", b"WRITE"), "CLIENT PAUSE mode must be WRITE or ALL")
     pause_s = parse_milliseconds(request.args[2])
     context = request.context
-    context.pause.begin(context.turn.now + pause_s, is_for_all=modes != [b"WRITE"])
+    context.pause.begin(context.turn.now + pause_s, is_for_all=mode == b"ALL")
     return OK
 
 
@@ -146,44 +127,21 @@ def client_unpause(request: Request) -> bytes:
 @command("CLIENT|NO-TOUCH <ON | OFF>", flags=_FLAGS, since="7.2.0")
 def client_no_touch(request: Request) -> bytes:
     """Does nothing, because reads do not change the age of keys, and clients are not evicted."""
-    if request.args[2].upper() not in {b"ON", b"OFF"}:
-        raise SyntaxProblemError
+    parse_choice(request.args[2], (b"ON", b"OFF"))
     return OK
 
 
 # --- CLIENT KILL
 
 
-class KillFilter(NamedTuple):
-    """The clients to disconnect: those that match every field that is set."""
-
-    number: int | None = None
-    address: bytes | None = None
-    local_address: bytes | None = None
-    kind: bytes | None = None
-    user: bytes | None = None
-    spares_caller: bool = True
-
-    def matches(self, client: Client, caller: Client) -> bool:
-        return (
-            self.number in {None, client.id}
-            and self.address in {None, client.address.encode()}
-            and self.local_address in {None, client.local_address.encode()}
-            and self.kind in {None, type_of(client)}
-            and self.user in {None, client.user.name}
-            and not (self.spares_caller and client is caller)
-        )
-
-
 @command("CLIENT|KILL <old-format | (filter value) ...>", flags=_ADMIN, since="2.4.0")
 def client_kill(request: Request) -> bytes:
     """Terminates open connections."""
-    caller = request.connection
-    is_old_form = len(request.args) == 3
-    chosen = (
-        KillFilter(address=request.args[2], spares_caller=False) if is_old_form else _parse_filter(request.args[2:], request.context.users)
-    )
-    victims = [client for client in request.context.clients.values() if chosen.matches(client, caller)]
+    caller, words = request.connection, request.args[2:]
+    is_old_form = len(words) == 1
+    wanted = {b"ADDR": words[0], b"SKIPME": b"NO"} if is_old_form else _parse_filters(words, request.context.users)
+    spared = caller if wanted.pop(b"SKIPME", b"YES") == b"YES" else None
+    victims = [client for client in request.context.clients.values() if client is not spared and wanted.items() <= _traits(client).items()]
     for victim in victims:
         if victim is caller:
             # The caller still gets its reply.
@@ -197,28 +155,27 @@ def client_kill(request: Request) -> bytes:
     return OK
 
 
-def _parse_filter(words: list[bytes], users: Users) -> KillFilter:
-    chosen = KillFilter()
-    for option, (value,) in options_in(words, dict.fromkeys((b"ID", b"ADDR", b"LADDR", b"TYPE", b"USER", b"SKIPME"), 1)):
-        match option, value.lower():
-            case b"ID", _:
-                chosen = chosen._replace(number=parse_at_least(1, value, "client-id should be greater than 0"))
-            case b"ADDR", _:
-                chosen = chosen._replace(address=value)
-            case b"LADDR", _:
-                chosen = chosen._replace(local_address=value)
-            case b"TYPE", kind:
-                check_type(value)
-                chosen = chosen._replace(kind=kind)
-            case b"USER", _:
-                if users.get(value) is None:
-                    raise ClientError(f"No such user '{as_text(value)}'")
-                chosen = chosen._replace(user=value)
-            case b"SKIPME", (b"yes" | b"no") as answer:
-                chosen = chosen._replace(spares_caller=answer == b"yes")
-            case _:
-                raise SyntaxProblemError
-    return chosen
+def _parse_filters(words: list[bytes], users: Users) -> Options:
+    def parse_user(name: bytes) -> bytes:
+        if users.get(name) is None:
+            raise ClientError(f"No such user '{as_text(name)}'")
+        return name
+
+    parsers: Parsers = {
+        b"ID": partial(parse_at_least, 1, text="client-id should be greater than 0"),
+        b"ADDR": bytes,
+        b"LADDR": bytes,
+        b"TYPE": _parse_type,
+        b"USER": parse_user,
+        b"SKIPME": partial(parse_choice, choices=(b"YES", b"NO")),
+    }
+    return parse_options(words, parsers)
+
+
+def _traits(client: Client) -> Options:
+    """Return the filters that match a client."""
+    address, local_address = client.address.encode(), client.local_address.encode()
+    return {b"ID": client.id, b"ADDR": address, b"LADDR": local_address, b"TYPE": _type_of(client), b"USER": client.user.name}
 
 
 # --- shared by these commands
@@ -260,8 +217,8 @@ def describe(client: Client, *, now: float) -> str:
     return " ".join(f"{name}={value}" for name, value in fields.items())
 
 
-def type_of(client: Client) -> bytes:
-    return b"pubsub" if client.topics else b"normal"
+def _type_of(client: Client) -> bytes:
+    return b"PUBSUB" if client.topics else b"NORMAL"
 
 
 def _flags_of(client: Client) -> str:
@@ -277,16 +234,11 @@ def _flags_of(client: Client) -> str:
     return "".join(letter for letter, is_set in letters.items() if is_set) or "N"
 
 
-def check_name(name: bytes) -> None:
+def check_name(name: bytes, *, what: str = "Client names") -> None:
     """Raise ClientError for a name that would break the format of CLIENT LIST."""
-    if not _is_printable(name):
-        raise ClientError("Client names cannot contain spaces, newlines or special characters.")
+    if not all(ord("!") <= byte <= ord("~") for byte in name):
+        raise ClientError(f"{what} cannot contain spaces, newlines or special characters.")
 
 
-def _is_printable(text: bytes) -> bool:
-    return all(ord("!") <= byte <= ord("~") for byte in text)
-
-
-def check_type(kind: bytes) -> None:
-    if kind.lower() not in TYPES:
-        raise ClientError(f"Unknown client type '{as_text(kind)}'")
+def _parse_type(word: bytes) -> bytes:
+    return parse_choice(word, TYPES, f"Unknown client type '{as_text(word)}'")

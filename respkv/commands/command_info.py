@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from respkv.commands.context import Request
 from respkv.commands.entry import Command
+from respkv.commands.options import parse_choice
 from respkv.commands.syntax import Argument, arguments_of
 from respkv.commands.table import COMMANDS, all_entries, command, find_shown, find_with_subcommand, help_subcommand, text_of
 from respkv.commands.users import BOTH, EITHER, READ, WRITE, access_of, categories_of
@@ -54,9 +55,9 @@ def command_list(request: Request) -> bytes:
     """Returns a list of command names."""
     found, words = list(all_entries()), request.args[2:]
     if words:
-        if len(words) != 3 or words[0].upper() != b"FILTERBY" or words[1].upper() not in {b"MODULE", b"ACLCAT", b"PATTERN"}:
+        if len(words) != 3 or words[0].upper() != b"FILTERBY":
             raise SyntaxProblemError
-        kind, wanted = words[1].upper(), words[2]
+        kind, wanted = parse_choice(words[1], (b"MODULE", b"ACLCAT", b"PATTERN")), words[2]
         if kind == b"PATTERN":
             found = [entry for entry in found if matches(wanted.lower(), entry.shown_name.lower().encode())]
         else:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
+from respkv.commands.options import Options, Parsers, parse_options
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, parse_integer
 
@@ -25,7 +26,11 @@ MILLISECONDS: Final = Unit(1, is_relative=True)
 UNIX_SECONDS: Final = Unit(1000, is_relative=False)
 UNIX_MILLISECONDS: Final = Unit(1, is_relative=False)
 UNITS: Final[Mapping[bytes, Unit]] = {b"EX": SECONDS, b"PX": MILLISECONDS, b"EXAT": UNIX_SECONDS, b"PXAT": UNIX_MILLISECONDS}
-"""The options of SET and GETEX."""
+"""The options of SET and GETEX that take a time."""
+SET_OPTIONS: Final[Parsers] = {**dict.fromkeys(UNITS, bytes), b"KEEPTTL": None, b"NX": None, b"XX": None, b"GET": None}
+GETEX_OPTIONS: Final[Parsers] = {**dict.fromkeys(UNITS, bytes), b"PERSIST": None}
+_EXCLUSIVE: Final = frozenset((*UNITS, b"KEEPTTL", b"PERSIST"))
+_CONDITIONS: Final[Parsers] = dict.fromkeys((b"NX", b"XX", b"GT", b"LT"))
 
 
 def moment(text: bytes, unit: Unit, *, command: bytes, now_ms: int) -> int:
@@ -37,31 +42,21 @@ def moment(text: bytes, unit: Unit, *, command: bytes, now_ms: int) -> int:
     return when
 
 
-def positive_moment(text: bytes, unit: Unit, *, command: bytes, now_ms: int) -> int:
-    """Return the time for SET, SETEX and GETEX, which accept only numbers above zero."""
-    if parse_integer(text) <= 0:
-        raise _invalid(command)
-    return moment(text, unit, command=command, now_ms=now_ms)
-
-
 def _invalid(command: bytes) -> ClientError:
     return ClientError(f"invalid expire time in '{as_text(command).lower()}' command")
 
 
-def check_conditions(words: list[bytes]) -> frozenset[bytes]:
+def check_conditions(words: list[bytes]) -> Options:
     """Return the conditions of EXPIRE and similar commands, in capitals."""
-    found = frozenset(word.upper() for word in words)
-    for word in words:
-        if word.upper() not in {b"NX", b"XX", b"GT", b"LT"}:
-            raise ClientError(f"Unsupported option {as_text(word)}")
+    found = parse_options(words, _CONDITIONS, error=lambda word: ClientError(f"Unsupported option {as_text(word)}"))
     if b"NX" in found and len(found) > 1:
         raise ClientError("NX and XX, GT or LT options at the same time are not compatible")
-    if found >= {b"GT", b"LT"}:
+    if b"GT" in found and b"LT" in found:
         raise ClientError("GT and LT options at the same time are not compatible")
     return found
 
 
-def are_met(conditions: frozenset[bytes], *, when: int, current: int | None) -> bool:
+def are_met(conditions: Options, *, when: int, current: int | None) -> bool:
     """Return whether the expiry may change from `current` to `when`. Without an expiry (None), a key expires later than any other."""
     if b"NX" in conditions and current is not None:
         return False
@@ -72,38 +67,19 @@ def are_met(conditions: frozenset[bytes], *, when: int, current: int | None) -> 
     return not (b"LT" in conditions and current is not None and when >= current)
 
 
-class Options(NamedTuple):
-    """The options of SET or GETEX."""
-
-    expiry: bytes
-    """EX, PX, EXAT, PXAT, the option that takes no number (KEEPTTL or PERSIST), or b""."""
-    text: bytes
-    flags: frozenset[bytes]
-
-    def moment(self, *, command: bytes, now_ms: int) -> int | None:
-        """Return when the key shall expire, or None if no time was given."""
-        unit = UNITS.get(self.expiry)
-        return None if unit is None else positive_moment(self.text, unit, command=command, now_ms=now_ms)
-
-
-def parse_options(words: list[bytes], *, bare: bytes, flags: frozenset[bytes] = frozenset()) -> Options:
-    """Read options in any case and order. Only one of them may concern expiry; `bare` is the one without a number."""
-    expiry = text = b""
-    found: set[bytes] = set()
-    rest = iter(words)
-    for word in rest:
-        option = word.upper()
-        if option in flags:
-            found.add(option)
-        elif expiry not in {b"", option} or option not in {bare, *UNITS}:
-            raise SyntaxProblemError
-        else:
-            expiry = option
-            if option != bare:
-                number = next(rest, None)
-                if number is None:
-                    raise SyntaxProblemError
-                text = number
-    if found >= {b"NX", b"XX"}:
+def parse_expiring(words: list[bytes], parsers: Parsers) -> Options:
+    """Parse the options of SET or GETEX. Only one of them may concern expiry. Its time is checked later, by `moment_in`."""
+    options = parse_options(words, parsers)
+    if len(options) > 1 and (len(_EXCLUSIVE.intersection(options)) > 1 or (b"NX" in options and b"XX" in options)):
         raise SyntaxProblemError
-    return Options(expiry, text, frozenset(found))
+    return options
+
+
+def moment_in(options: Options, *, command: bytes, now_ms: int) -> int | None:
+    """Return the time among these options, or None if there is none. Unlike with EXPIRE, its number must be above zero."""
+    for name, text in options.items():
+        if name in UNITS:
+            if parse_integer(text) <= 0:
+                raise _invalid(command)
+            return moment(text, UNITS[name], command=command, now_ms=now_ms)
+    return None

@@ -12,6 +12,7 @@ from collections.abc import Generator, Mapping
 from typing import Any, Final
 
 from respkv.commands.context import Request
+from respkv.commands.options import parse_mode, parse_options
 from respkv.commands.scripting import keys_count, run_script, script_command, scripts_of
 from respkv.commands.table import command, container
 from respkv.config.cluster_value import libraries_in
@@ -83,9 +84,7 @@ def _spread(request: Request, changed: Mapping[str, bytes]) -> Steps:
 def function_load(request: Request) -> Steps:
     """Creates a library."""
     *options, source = request.args[2:]
-    for option in options:
-        if option.upper() != b"REPLACE":
-            raise ClientError(f"Unknown option given: {as_text(option)}")
+    parse_options(options, {b"REPLACE": None}, error=lambda word: ClientError(f"Unknown option given: {as_text(word)}"))
     held = yield from _libraries(request)
     reply = yield from _change(request, [source], held=held, may_replace=bool(options))
     return bulk(library_name(source)[0].encode()) if reply == OK else reply
@@ -103,8 +102,7 @@ def function_delete(request: Request) -> Steps:
 @command("FUNCTION|FLUSH [ASYNC | SYNC]", flags="noscript write", since="7.0.0")
 def function_flush(request: Request) -> Steps:
     """Deletes all libraries and functions."""
-    if len(request.args) > 3 or not {b"ASYNC", b"SYNC"}.issuperset(word.upper() for word in request.args[2:]):
-        raise ClientError("FUNCTION FLUSH only supports SYNC|ASYNC option")
+    parse_mode(request.args[2:], (b"SYNC", b"ASYNC"), "FUNCTION FLUSH only supports SYNC|ASYNC option")
     names = libraries_in(request.context.cluster.value)
     return (yield from _spread(request, dict.fromkeys(names, b"")))
 
@@ -173,11 +171,9 @@ def function_dump(request: Request) -> Steps:
 @command("FUNCTION|RESTORE serialized-value [FLUSH | APPEND | REPLACE]", flags=_FLAGS, since="7.0.0")
 def function_restore(request: Request) -> Steps:
     """Restores all libraries from a payload."""
-    _, _, payload, *options = request.args
-    policy = options[0].upper() if options else b"APPEND"
-    if len(options) > 1 or policy not in {b"APPEND", b"REPLACE", b"FLUSH"}:
-        raise ClientError("Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE.")
-    sources = _sources_in(rdb.opened(payload))
+    error = "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
+    policy = parse_mode(request.args[3:], (b"APPEND", b"REPLACE", b"FLUSH"), error)
+    sources = _sources_in(rdb.opened(request.args[2]))
     held = yield from _libraries(request)
     return (yield from _change(request, sources, held={} if policy == b"FLUSH" else held, may_replace=policy == b"REPLACE"))
 

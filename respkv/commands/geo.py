@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from respkv.commands.options import leading_flags
 from respkv.commands.sorted_sets import zadd
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
@@ -52,11 +53,9 @@ def encode_place(place: Place, resp: int) -> bytes:
 @key_command("GEOADD key [NX | XX] [CH] (longitude:double latitude:double member) ...", flags="write denyoom", group="geo", since="3.2.0")
 def geoadd(keys: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a geospatial index. The key is created if it doesn't exist."""
-    start = 2
-    while start < len(words) and words[start].upper() in _OPTIONS:
-        start += 1
-    options = words[2:start]
-    if (len(words) - start) % 3 or {option.upper() for option in options} >= {b"NX", b"XX"}:
+    options = leading_flags(words[2:], _OPTIONS)
+    start = 2 + len(options)
+    if (len(words) - start) % 3 or (b"NX" in options and b"XX" in options):
         raise SyntaxProblemError
     scored: list[bytes] = []
     for number in range(start, len(words), 3):

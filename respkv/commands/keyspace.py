@@ -7,11 +7,11 @@ from itertools import islice
 from typing import Any
 
 from respkv.commands.context import Request
+from respkv.commands.options import parse_mode
 from respkv.commands.partition_walk import Piece, Walk, partitions_in_scope
-from respkv.commands.scan_options import SCAN_OPTIONS, ScanOptions, parse_pattern
+from respkv.commands.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan
 from respkv.commands.table import command
 from respkv.datatypes.names import CURSOR_BITS
-from respkv.errors import SyntaxProblemError
 from respkv.resp.numbers import INTEGER_MAX, parse_cursor
 from respkv.resp.writer import OK, array, bulk, integer
 from respkv.transport.steps import Step, Steps, Write
@@ -59,20 +59,20 @@ def scan(request: Request) -> Steps:
     """
     context = request.context
     cursor = parse_cursor(request.args[1])
-    options = ScanOptions(request.args[2:], of_keys=True)
+    pattern, wanted_count, kind = parse_scan(request.args[2:], of_keys=True)
     hash_bits = CURSOR_BITS - (context.cluster.ring.size.bit_length() - 1)
     first, prefix = cursor >> hash_bits, cursor & (1 << hash_bits) - 1
-    walk = Walk(context, pattern=options.pattern, kind=options.kind)
+    walk = Walk(context, pattern=pattern, kind=kind)
     left = {number: 0 for number in partitions_in_scope(context) if number >= first}
     if first in left:
         left[first] = prefix << 64 - hash_bits
     parts: list[bytes] = []
     count = looked_at = found_bytes = 0
     window = WINDOW_MIN
-    while left and looked_at < min(options.count, SCAN_KEYS_MAX) and found_bytes < SCAN_BYTES_MAX:
+    while left and looked_at < min(wanted_count, SCAN_KEYS_MAX) and found_bytes < SCAN_BYTES_MAX:
         asked = dict(islice(left.items(), window))
         window = min(2 * window, WINDOW_MAX)
-        pieces = {piece.partition: piece for piece in (yield from walk.round(asked, limit=options.count - looked_at))}
+        pieces = {piece.partition: piece for piece in (yield from walk.round(asked, limit=wanted_count - looked_at))}
         # The cursor can only stand at one place. So take the pieces in order, up to the first partition that is not complete.
         for number in asked:
             piece = pieces.get(number)
@@ -86,7 +86,7 @@ def scan(request: Request) -> Steps:
                 left[number] = piece.next_hash
                 break
             del left[number]
-            if looked_at >= options.count:
+            if looked_at >= wanted_count:
                 break
     cursor = 0
     if left:
@@ -123,9 +123,7 @@ def randomkey(request: Request) -> Steps:
 @command("FLUSHALL [ASYNC | SYNC]", flags="write", group="server")
 def flushall(request: Request) -> Steps:
     """Removes all keys. There is only one database."""
-    words = [word.upper() for word in request.args[1:]]
-    if words not in ([], [b"ASYNC"], [b"SYNC"]):
-        raise SyntaxProblemError
+    parse_mode(request.args[1:], (b"SYNC", b"ASYNC"))
     context = request.context
     pending = dict.fromkeys(partitions_in_scope(context), 0)
     if len(pending) == context.cluster.ring.size:

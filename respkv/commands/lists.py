@@ -10,11 +10,11 @@ from respkv.commands.across import LIST_END, check_words, move_across
 from respkv.commands.blocking import block_on_move, parse_pop, parse_timeout, pop_across
 from respkv.commands.context import Request
 from respkv.commands.entry import Command
-from respkv.commands.options import options_in
+from respkv.commands.options import options_in, parse_choice
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.parts import List
-from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError
+from respkv.errors import ArgumentCountError, ClientError
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_signed
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array
 from respkv.transport.steps import Steps
@@ -93,10 +93,7 @@ def lmpop(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _is_left(word: bytes) -> bool:
-    end = word.upper()
-    if end not in {b"LEFT", b"RIGHT"}:
-        raise SyntaxProblemError
-    return end == b"LEFT"
+    return parse_choice(word, (b"LEFT", b"RIGHT")) == b"LEFT"
 
 
 def _ends(words: list[bytes]) -> tuple[bool, bool]:
@@ -246,9 +243,7 @@ def lpos(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command("LINSERT key <BEFORE | AFTER> pivot element", flags="write denyoom", group="list", since="2.2.0")
 def linsert(keys: Keyspace, words: list[bytes]) -> bytes:
     """Inserts an element before or after another element in a list."""
-    side = words[2].upper()
-    if side not in {b"BEFORE", b"AFTER"}:
-        raise SyntaxProblemError
+    side = parse_choice(words[2], (b"BEFORE", b"AFTER"))
     elements = keys.read_list(words[1])
     if elements is None:
         return ZERO

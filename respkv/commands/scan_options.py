@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from respkv.commands.options import options_in
+from respkv.commands.options import Parsers, parse_options
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.names import scan
 from respkv.errors import SyntaxProblemError
@@ -22,24 +22,20 @@ NO_KIND: Final = -1
 _KINDS: Final = {name.encode(): kind for kind, name in TYPE_NAMES.items()}
 
 
-class ScanOptions:
-    """The words after the cursor."""
+def parse_scan(words: list[bytes], *, of_keys: bool = False) -> tuple[bytes | None, int, int]:
+    """Return the pattern, the count and the type after the cursor. Only SCAN (`of_keys`) takes a type, and 0 stands for all of them."""
+    parsers: Parsers = {b"MATCH": parse_pattern, b"COUNT": _parse_count}
+    if of_keys:
+        parsers[b"TYPE"] = lambda word: _KINDS.get(word.lower(), NO_KIND)
+    options = parse_options(words, parsers)
+    return options.get(b"MATCH"), options.get(b"COUNT", COUNT_DEFAULT), options.get(b"TYPE", 0)
 
-    def __init__(self, words: list[bytes], *, of_keys: bool = False) -> None:
-        """Parse the options. TYPE is only allowed if `of_keys` says that the command looks for keys."""
-        self.pattern: bytes | None = None
-        self.count = COUNT_DEFAULT
-        self.kind = 0
-        """The type of the keys, or 0 for all types."""
-        for name, (argument,) in options_in(words, {b"MATCH": 1, b"COUNT": 1} | ({b"TYPE": 1} if of_keys else {})):
-            if name == b"MATCH":
-                self.pattern = parse_pattern(argument)
-            elif name == b"TYPE":
-                self.kind = _KINDS.get(argument.lower(), NO_KIND)
-            else:
-                self.count = parse_integer(argument)
-                if self.count < 1:
-                    raise SyntaxProblemError
+
+def _parse_count(word: bytes) -> int:
+    count = parse_integer(word)
+    if count < 1:
+        raise SyntaxProblemError
+    return count
 
 
 def parse_pattern(word: bytes) -> bytes | None:
@@ -54,12 +50,11 @@ def scan_names(keys: Keyspace, words: list[bytes], kind: int) -> tuple[int, list
     part = keys.read(words[1], kind)
     if part is None:
         return 0, []
-    options = ScanOptions(words[3:])
+    pattern, count, _ = parse_scan(words[3:])
     if len(part.cells) <= WHOLE_MAX:
         cursor, names = 0, list(part.cells)
     else:
-        cursor, names = scan(part.cells, cursor, options.count)
-    pattern = options.pattern
+        cursor, names = scan(part.cells, cursor, count)
     return cursor, names if pattern is None else [name for name in names if matches(pattern, name)]
 
 

@@ -14,6 +14,7 @@ from respkv.commands.client import Client
 from respkv.commands.context import Request
 from respkv.commands.entry import Command
 from respkv.commands.nested import TAKES_LONG, ScriptRun
+from respkv.commands.options import parse_choice, parse_mode
 from respkv.commands.table import COMMANDS, INTERNAL, AnyRun, command, container, key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.scripts import Scripts, sha1_of
@@ -162,8 +163,7 @@ def script_exists(request: Request) -> Steps:
 @command("SCRIPT|FLUSH [ASYNC | SYNC]", flags="noscript", since="2.6.0")
 def script_flush(request: Request) -> Steps:
     """Removes all server-side Lua scripts from the script cache."""
-    if len(request.args) > 3 or not {b"ASYNC", b"SYNC"}.issuperset(word.upper() for word in request.args[2:]):
-        raise ClientError("SCRIPT FLUSH only support SYNC|ASYNC option")
+    parse_mode(request.args[2:], (b"SYNC", b"ASYNC"), "SCRIPT FLUSH only support SYNC|ASYNC option")
     return scripts_of(request).forget_everywhere()
 
 
@@ -176,9 +176,6 @@ def script_kill(request: Request) -> Steps:
 @command("SCRIPT|DEBUG <YES | SYNC | NO>", flags="noscript", since="3.2.0")
 def script_debug(request: Request) -> bytes:
     """Sets the debug mode of server-side Lua scripts."""
-    mode = request.args[2].upper()
-    if mode not in {b"YES", b"SYNC", b"NO"}:
-        raise ClientError("Use SCRIPT DEBUG YES/SYNC/NO")
-    if mode != b"NO":
+    if parse_choice(request.args[2], (b"YES", b"SYNC", b"NO"), "Use SCRIPT DEBUG YES/SYNC/NO") != b"NO":
         raise ClientError("there is no debugger for scripts")
     return OK

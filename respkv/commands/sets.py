@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import chain
 from typing import Final
 
@@ -10,7 +11,7 @@ from respkv.commands.across import MEMBER, move_across
 from respkv.commands.context import Request
 from respkv.commands.entry import Command
 from respkv.commands.objects import in_order_of_redis
-from respkv.commands.options import options_in
+from respkv.commands.options import parse_options
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
@@ -209,7 +210,5 @@ def sintercard(keys: Keyspace, words: list[bytes]) -> bytes:
     count = parse_at_least(1, words[1], NUMKEYS_TEXT)
     if count > len(words) - 2:
         raise ClientError("Number of keys can't be greater than number of args")
-    limit = 0
-    for _, (argument,) in options_in(words[2 + count :], {b"LIMIT": 1}):
-        limit = parse_at_least(0, argument, "LIMIT can't be negative")
-    return integer(len(_intersection(_sets(keys, words[2 : 2 + count]), limit)))
+    options = parse_options(words[2 + count :], {b"LIMIT": partial(parse_at_least, 0, text="LIMIT can't be negative")})
+    return integer(len(_intersection(_sets(keys, words[2 : 2 + count]), options.get(b"LIMIT", 0))))

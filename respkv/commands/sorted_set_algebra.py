@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from respkv.commands.options import options_in
+from respkv.commands.options import options_in, parse_choice
 from respkv.commands.sorted_sets import Scored, scored, store
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
@@ -55,10 +55,8 @@ class _Sources:
                 self.is_scored = True
             elif option == b"LIMIT":
                 self.limit = parse_at_least(0, arguments[0], "LIMIT can't be negative")
-            elif arguments[0].upper() in _AGGREGATES:
-                self.aggregate = _AGGREGATES[arguments[0].upper()]
             else:
-                raise SyntaxProblemError
+                self.aggregate = _AGGREGATES[parse_choice(arguments[0], tuple(_AGGREGATES))]
         for number, weight in enumerate(weights):
             self.scores[number] = {name: score * weight for name, score in self.scores[number].items()}
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from respkv.commands.blocking import parse_pop, parse_timeout, pop_across
+from respkv.commands.options import leading_flags
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
@@ -58,10 +59,8 @@ def zadd(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _add(keys: Keyspace, words: list[bytes]) -> bytes:
-    start = 2
-    while start < len(words) and words[start].upper() in _OPTIONS:
-        start += 1
-    options = frozenset([word.upper() for word in words[2:start]])
+    flags = leading_flags(words[2:], _OPTIONS)
+    start, options = 2 + len(flags), frozenset(flags)
     if start == len(words) or (len(words) - start) % 2:
         raise SyntaxProblemError
     if options >= {b"NX", b"XX"}:

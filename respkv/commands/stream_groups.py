@@ -3,25 +3,33 @@
 from __future__ import annotations
 
 from collections import Counter
+from functools import partial
 from itertools import islice
 from typing import Final
 
-from respkv.commands.options import options_in
+from respkv.commands.options import Parsers, parse_options
 from respkv.commands.stream_reads import find_group, note_consumer
-from respkv.commands.streams import encode_entries, parse_end, parse_id, parse_start, read_stream, write_stream
+from respkv.commands.streams import encode_entries, existing_stream, parse_id, parse_range_id, read_stream, write_stream
 from respkv.commands.table import container, key_command, wrong_subcommand
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.entry_ids import NO_ID, format_id
 from respkv.datatypes.groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.parts import Stream
 from respkv.errors import ClientError, SyntaxProblemError, as_text
-from respkv.resp.numbers import INTEGER_MAX, parse_at_least, parse_integer
+from respkv.resp.numbers import INTEGER_MAX, parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer, null_array
 
 LOOKED_AT: Final = 10
 """XAUTOCLAIM looks at up to this many pending entries for each one that it may return."""
 COUNT_MAX: Final = INTEGER_MAX // 16
 """The highest COUNT of XAUTOCLAIM, as in Redis."""
+_CLAIM_OPTIONS: Final[Parsers] = {b"FORCE": None, b"JUSTID": None, b"LASTID": parse_id} | {
+    name.encode(): partial(parse_integer, text=f"Invalid {name} option argument for XCLAIM") for name in ("IDLE", "TIME", "RETRYCOUNT")
+}
+_NO_KEY: Final = (
+    "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an "
+    "empty stream automatically."
+)
 
 container("XGROUP", group="stream", since="5.0.0")
 
@@ -29,28 +37,12 @@ container("XGROUP", group="stream", since="5.0.0")
 # --- groups
 
 
-def _parse_options(words: list[bytes]) -> tuple[bool, int]:
-    """Return whether XGROUP CREATE creates the stream, and the number of entries that count as delivered."""
-    creates, read_count = False, UNKNOWN
-    counts = {b"ENTRIESREAD": 1, b"MKSTREAM": 0} if words[1].upper() == b"CREATE" else {b"ENTRIESREAD": 1}
-    for name, arguments in options_in(words[5:], counts, error=lambda _: wrong_subcommand(words)):
-        if name == b"MKSTREAM":
-            creates = True
-        else:
-            read_count = parse_integer(arguments[0])
-            if read_count < UNKNOWN:
-                raise ClientError("value for ENTRIESREAD must be positive or -1")
-    return creates, read_count
-
-
-def _existing(keys: Keyspace, words: list[bytes]) -> Stream:
-    entries = read_stream(keys, words[2])
-    if entries is None:
-        raise ClientError(
-            "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an "
-            "empty stream automatically."
-        )
-    return entries
+def _parse_read_count(word: bytes) -> int:
+    """Parse the number of entries that count as delivered."""
+    read_count = parse_integer(word)
+    if read_count < UNKNOWN:
+        raise ClientError("value for ENTRIESREAD must be positive or -1")
+    return read_count
 
 
 def group_of(entries: Stream, words: list[bytes]) -> Group:
@@ -64,8 +56,8 @@ def group_of(entries: Stream, words: list[bytes]) -> Group:
 @key_command("XGROUP|CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read:integer]", flags="write denyoom", since="5.0.0")
 def create(keys: Keyspace, words: list[bytes]) -> bytes:
     """Creates a consumer group."""
-    creates, read_count = _parse_options(words)
-    found = read_stream(keys, words[2]) if creates else _existing(keys, words)
+    options = parse_options(words[5:], {b"ENTRIESREAD": _parse_read_count, b"MKSTREAM": None}, error=lambda _: wrong_subcommand(words))
+    found = read_stream(keys, words[2]) if b"MKSTREAM" in options else existing_stream(keys, words[2], _NO_KEY)
     newest = NO_ID if found is None else found.last_id()
     last_id = newest if words[4] == b"$" else parse_id(words[4])
     if found is not None and Group(found, words[3]).exists():
@@ -74,25 +66,25 @@ def create(keys: Keyspace, words: list[bytes]) -> bytes:
     if found is None:
         # The stream stays when the group is destroyed.
         entries.set_state(entries.state())
-    Group(entries, words[3]).start(last_id, read_count)
+    Group(entries, words[3]).start(last_id, options.get(b"ENTRIESREAD", UNKNOWN))
     return OK
 
 
 @key_command("XGROUP|SETID key group <id | $> [ENTRIESREAD entries-read:integer]", flags="write", since="5.0.0")
 def setid(keys: Keyspace, words: list[bytes]) -> bytes:
     """Sets the last-delivered ID of a consumer group."""
-    _, read_count = _parse_options(words)
-    entries = _existing(keys, words)
+    options = parse_options(words[5:], {b"ENTRIESREAD": _parse_read_count}, error=lambda _: wrong_subcommand(words))
+    entries = existing_stream(keys, words[2], _NO_KEY)
     group_of(entries, words)
-    last_id = entries.last_id() if words[4] == b"$" else parse_start(words[4]) if words[4] in {b"-", b"+"} else parse_id(words[4])
-    Group(write_stream(keys, words[2]), words[3]).start(last_id, read_count)
+    last_id = entries.last_id() if words[4] == b"$" else parse_range_id(words[4]) if words[4] in {b"-", b"+"} else parse_id(words[4])
+    Group(write_stream(keys, words[2]), words[3]).start(last_id, options.get(b"ENTRIESREAD", UNKNOWN))
     return OK
 
 
 @key_command("XGROUP|DESTROY key group", flags="write", since="5.0.0")
 def destroy(keys: Keyspace, words: list[bytes]) -> bytes:
     """Destroys a consumer group."""
-    if not Group(_existing(keys, words), words[3]).exists():
+    if not Group(existing_stream(keys, words[2], _NO_KEY), words[3]).exists():
         return ZERO
     Group(write_stream(keys, words[2]), words[3]).destroy()
     return ONE
@@ -101,7 +93,7 @@ def destroy(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command("XGROUP|CREATECONSUMER key group consumer", flags="write denyoom", since="6.2.0")
 def createconsumer(keys: Keyspace, words: list[bytes]) -> bytes:
     """Creates a consumer in a consumer group."""
-    if group_of(_existing(keys, words), words).consumer(words[4]) is not None:
+    if group_of(existing_stream(keys, words[2], _NO_KEY), words).consumer(words[4]) is not None:
         return ZERO
     Group(write_stream(keys, words[2]), words[3]).put_consumer(Consumer(words[4], keys.now_ms, UNKNOWN))
     return ONE
@@ -110,7 +102,7 @@ def createconsumer(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command("XGROUP|DELCONSUMER key group consumer", flags="write", since="5.0.0")
 def delconsumer(keys: Keyspace, words: list[bytes]) -> bytes:
     """Deletes a consumer from a consumer group."""
-    if group_of(_existing(keys, words), words).consumer(words[4]) is None:
+    if group_of(existing_stream(keys, words[2], _NO_KEY), words).consumer(words[4]) is None:
         return ZERO
     return integer(Group(write_stream(keys, words[2]), words[3]).remove_consumer(words[4]))
 
@@ -146,7 +138,7 @@ def xpending(keys: Keyspace, words: list[bytes]) -> bytes:
         if len(words) < 8:
             raise SyntaxProblemError
     count = max(parse_integer(words[place + 2]), 0)
-    first, last = parse_start(words[place]), parse_end(words[place + 1])
+    first, last = parse_range_id(words[place]), parse_range_id(words[place + 1], is_end=True)
     group = find_group(keys, words[1], words[2])
     consumer = words[place + 3] if place + 3 < len(words) else None
     found = (
@@ -194,49 +186,35 @@ def xclaim(keys: Keyspace, words: list[bytes]) -> bytes:
         except ClientError:
             # The options begin here.
             break
-    options = _ClaimOptions(keys.now_ms, words[5 + len(ids) :])
+    options = parse_options(
+        words[5 + len(ids) :], _CLAIM_OPTIONS, error=lambda word: ClientError(f"Unrecognized XCLAIM option '{as_text(word)}'")
+    )
+    wants_ids, retries_count = b"JUSTID" in options, options.get(b"RETRYCOUNT", -1)
+    times = [keys.now_ms - number if name == b"IDLE" else number for name, number in options.items() if name in {b"IDLE", b"TIME"}]
+    delivered_ms = times[-1] if times and 0 <= times[-1] <= keys.now_ms else keys.now_ms
     group = Group(write_stream(keys, words[1]), words[2])
-    group.skip_to(options.last_id)
+    group.skip_to(options.get(b"LASTID", NO_ID))
     replies: list[bytes] = []
     for entry_id in ids:
         pending = group.find_pending(entry_id)
         entries = group.stream.entries(entry_id, entry_id)
         if not entries:
             group.acknowledge(entry_id)
-        elif pending is None and not options.is_forced:
+        elif pending is None and b"FORCE" not in options:
             continue
         elif pending is None or not idle_ms or keys.now_ms - pending.delivered_ms >= idle_ms:
-            count = (pending.deliveries_count if pending else 1) + (not options.wants_ids)
-            count = count if options.deliveries_count is None else options.deliveries_count
-            group.put_pending(Pending(entry_id, words[3], options.delivered_ms, count))
-            replies += [bulk(format_id(entry_id))] if options.wants_ids else encode_entries(entries)
+            count = (pending.deliveries_count if pending else 1) + (not wants_ids)
+            group.put_pending(Pending(entry_id, words[3], delivered_ms, count if retries_count < 0 else retries_count))
+            replies += [bulk(format_id(entry_id))] if wants_ids else encode_entries(entries)
     note_consumer(keys, words[1], group, words[3], is_active=bool(replies))
     return array(replies)
 
 
-class _ClaimOptions:
-    """The options of XCLAIM behind the IDs."""
-
-    def __init__(self, now_ms: int, words: list[bytes]) -> None:
-        self.delivered_ms = now_ms
-        self.deliveries_count: int | None = None
-        self.is_forced = self.wants_ids = False
-        self.last_id = NO_ID
-        counts = {b"FORCE": 0, b"JUSTID": 0, b"LASTID": 1, b"IDLE": 1, b"TIME": 1, b"RETRYCOUNT": 1}
-        for name, arguments in options_in(words, counts, error=lambda word: ClientError(f"Unrecognized XCLAIM option '{as_text(word)}'")):
-            if name == b"FORCE":
-                self.is_forced = True
-            elif name == b"JUSTID":
-                self.wants_ids = True
-            elif name == b"LASTID":
-                self.last_id = parse_id(arguments[0])
-            else:
-                number = parse_integer(arguments[0], f"Invalid {name.decode()} option argument for XCLAIM")
-                if name == b"RETRYCOUNT":
-                    self.deliveries_count = number if number >= 0 else None
-                else:
-                    delivered_ms = now_ms - number if name == b"IDLE" else number
-                    self.delivered_ms = delivered_ms if 0 <= delivered_ms <= now_ms else now_ms
+def _parse_count(word: bytes) -> int:
+    count = parse_integer(word, "COUNT must be > 0")
+    if not 0 < count <= COUNT_MAX:
+        raise ClientError("COUNT must be > 0")
+    return count
 
 
 @key_command(
@@ -244,15 +222,9 @@ class _ClaimOptions:
 )
 def xautoclaim(keys: Keyspace, words: list[bytes]) -> bytes:
     """Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to as consumer group member."""
-    idle_ms, start = _parse_idle(words[4], "XAUTOCLAIM"), parse_start(words[5])
-    count, wants_ids = 100, False
-    for name, arguments in options_in(words[6:], {b"COUNT": 1, b"JUSTID": 0}):
-        if name == b"COUNT":
-            count = parse_at_least(1, arguments[0], "COUNT must be > 0")
-            if count > COUNT_MAX:
-                raise ClientError("COUNT must be > 0")
-        else:
-            wants_ids = True
+    idle_ms, start = _parse_idle(words[4], "XAUTOCLAIM"), parse_range_id(words[5])
+    options = parse_options(words[6:], {b"COUNT": _parse_count, b"JUSTID": None})
+    count, wants_ids = options.get(b"COUNT", 100), b"JUSTID" in options
     find_group(keys, words[1], words[2])
     group = Group(write_stream(keys, words[1]), words[2])
     replies: list[bytes] = []

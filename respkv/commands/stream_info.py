@@ -6,27 +6,18 @@ from collections import Counter
 from itertools import islice
 
 from respkv.commands.stream_groups import group_of
-from respkv.commands.streams import encode_entries, read_stream
+from respkv.commands.streams import encode_entries, existing_stream
 from respkv.commands.table import container, key_command, wrong_subcommand
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
 from respkv.datatypes.groups import UNKNOWN, Consumer, Group, groups_of
-from respkv.datatypes.parts import Stream
 from respkv.datatypes.rdb_streams import NODE_ENTRIES
-from respkv.errors import ClientError
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import Encoded, array, encode
 
 ENTRIES_SHOWN = 10
 
 container("XINFO", group="stream", since="5.0.0")
-
-
-def _existing(keys: Keyspace, key: bytes) -> Stream:
-    entries = read_stream(keys, key)
-    if entries is None:
-        raise ClientError("no such key")
-    return entries
 
 
 def _positions(group: Group) -> dict[str, object]:
@@ -42,7 +33,7 @@ def _positions(group: Group) -> dict[str, object]:
 @key_command("XINFO|STREAM key [FULL [COUNT count:integer]]", flags="readonly", since="5.0.0")
 def stream(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns information about a stream."""
-    entries = _existing(keys, words[2])
+    entries = existing_stream(keys, words[2])
     options = [word.upper() for word in words[3:5]]
     if len(words) not in {3, 4, 6} or options not in [[], [b"FULL"], [b"FULL", b"COUNT"]]:
         raise wrong_subcommand(words)
@@ -98,7 +89,7 @@ def groups(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns a list of the consumer groups of a stream."""
     described = [
         {"name": group.name, "consumers": len(group.consumers()), "pending": group.pending_count(), **_positions(group)}
-        for group in groups_of(_existing(keys, words[2]))
+        for group in groups_of(existing_stream(keys, words[2]))
     ]
     return encode(described, keys.resp)
 
@@ -106,7 +97,7 @@ def groups(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command("XINFO|CONSUMERS key group", flags="readonly", since="5.0.0")
 def consumers(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns a list of the consumers in a consumer group."""
-    group = group_of(_existing(keys, words[2]), words)
+    group = group_of(existing_stream(keys, words[2]), words)
     counts = Counter(pending.consumer for pending in group.pending())
     described = [
         {

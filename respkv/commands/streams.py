@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final, cast
 
-from respkv.commands.options import options_in
+from respkv.commands.options import options_in, parse_options
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, PART_MAX, format_id, id_after, id_before, new_id, pack_id, unpack_id
 from respkv.datatypes.parts import Stream, StreamState
 from respkv.datatypes.rdb_streams import NODE_ENTRIES
-from respkv.errors import ClientError, SyntaxProblemError
+from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array
 from respkv.versions.records import STREAM
@@ -26,6 +26,14 @@ _INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
 def read_stream(keys: Keyspace, key: bytes) -> Stream | None:
     """Return a stream, or None if the key does not exist. Raises WrongTypeError."""
     return cast("Stream | None", keys.read(key, STREAM))
+
+
+def existing_stream(keys: Keyspace, key: bytes, text: str = "no such key") -> Stream:
+    """Return a stream that has to exist. `text` is the error otherwise."""
+    entries = read_stream(keys, key)
+    if entries is None:
+        raise ClientError(text)
+    return entries
 
 
 def write_stream(keys: Keyspace, key: bytes) -> Stream:
@@ -52,27 +60,16 @@ def _parse_part(word: bytes) -> int:
     return number
 
 
-def parse_start(word: bytes) -> bytes:
-    """Parse the ID at which a range begins. After a bracket it does not belong to the range."""
+def parse_range_id(word: bytes, *, is_end: bool = False) -> bytes:
+    """Parse the ID at which a range begins or ends. After a bracket it does not belong to the range."""
     if word in {b"-", b"+"}:
         return NO_ID if word == b"-" else LAST_ID
-    if word[:1] != b"(" or len(word) == 1:
-        return parse_id(word)
-    start = parse_id(word[1:])
-    if start == LAST_ID:
-        raise ClientError("invalid start ID for the interval")
-    return id_after(start)
-
-
-def parse_end(word: bytes) -> bytes:
-    if word in {b"-", b"+"}:
-        return NO_ID if word == b"-" else LAST_ID
-    if word[:1] != b"(" or len(word) == 1:
-        return parse_id(word, sequence=PART_MAX)
-    end = parse_id(word[1:], sequence=PART_MAX)
-    if end == NO_ID:
-        raise ClientError("invalid end ID for the interval")
-    return id_before(end)
+    entry_id = parse_id(word.removeprefix(b"("), sequence=PART_MAX if is_end else 0)
+    if not word.startswith(b"("):
+        return entry_id
+    if entry_id == (NO_ID if is_end else LAST_ID):
+        raise ClientError(f"invalid {'end' if is_end else 'start'} ID for the interval")
+    return id_before(entry_id) if is_end else id_after(entry_id)
 
 
 def encode_entries(entries: list[tuple[bytes, bytes]]) -> list[bytes]:
@@ -94,37 +91,19 @@ class Trim:
     creates: bool = True
     """Whether XADD creates the key."""
 
-    def parse(self, words: list[bytes], place: int) -> int:
-        """Parse the option at a place. Returns the place after it, or the same if there is none."""
-        name = words[place].upper()
-        has_argument = place + 1 < len(words)
-        if name in {b"MAXLEN", b"MINID"} and has_argument:
-            if self.length_max is not None or self.first_id is not None:
-                raise ClientError("syntax error, MAXLEN and MINID options at the same time are not compatible")
-            place += 1
-            self.is_exact = True
-            if words[place] in {b"~", b"="} and place + 1 < len(words):
-                self.is_exact = words[place] == b"="
-                place += 1
-            if name == b"MINID":
-                self.first_id = parse_id(words[place])
-            else:
-                self.length_max = _parse_positive(words[place], "MAXLEN")
-            return place + 1
-        if name == b"LIMIT" and has_argument:
-            self.limit = _parse_positive(words[place + 1], "LIMIT")
-            return place + 2
-        return place
+    @property
+    def has_threshold(self) -> bool:
+        return self.length_max is not None or self.first_id is not None
 
     def check(self) -> None:
         """Raise an error if the options contradict each other."""
-        if self.length_max is None and self.first_id is None and self.limit:
+        if not self.has_threshold and self.limit:
             raise ClientError("syntax error, LIMIT cannot be used without specifying a trimming strategy")
         if self.limit is not None and self.is_exact:
             raise ClientError("syntax error, LIMIT cannot be used without the special ~ option")
 
     def count(self, entries: Stream) -> int:
-        if self.length_max is None and self.first_id is None:
+        if not self.has_threshold:
             return 0
         length = entries.length()
         if self.first_id is not None:
@@ -141,7 +120,31 @@ class Trim:
         return count - count % NODE_ENTRIES
 
 
-_NO_TRIM: Final = Trim()
+def _parse_trim(words: list[bytes], *, is_add: bool) -> tuple[Trim, int]:
+    """Parse the options behind the key. Returns them, and the place of the first other word."""
+    trim, place = Trim(), 2
+    while place < len(words):
+        name, has_argument = words[place].upper(), place + 1 < len(words)
+        if name in {b"MAXLEN", b"MINID"} and has_argument:
+            if trim.has_threshold:
+                raise ClientError("syntax error, MAXLEN and MINID options at the same time are not compatible")
+            place += 1
+            if words[place] in {b"~", b"="} and place + 1 < len(words):
+                trim.is_exact = words[place] == b"="
+                place += 1
+            if name == b"MINID":
+                trim.first_id = parse_id(words[place])
+            else:
+                trim.length_max = _parse_positive(words[place], "MAXLEN")
+        elif name == b"LIMIT" and has_argument:
+            place += 1
+            trim.limit = _parse_positive(words[place], "LIMIT")
+        elif name == b"NOMKSTREAM" and is_add:
+            trim.creates = False
+        else:
+            break
+        place += 1
+    return trim, place
 
 
 def _parse_positive(word: bytes, name: str) -> int:
@@ -159,7 +162,7 @@ def _trim(entries: Stream, count: int) -> None:
 @key_command(f"XADD key [NOMKSTREAM] [{_TRIM}] <* | id> (field value) ...", flags="write denyoom fast", group="stream", since="5.0.0")
 def xadd(keys: Keyspace, words: list[bytes]) -> bytes:
     """Appends a new message to a stream. Creates the key if it doesn't exist."""
-    trim, place = (_NO_TRIM, 2) if words[2] == b"*" else _parse_before_id(words)
+    trim, place = _parse_trim(words, is_add=True)
     chosen = words[place] if place < len(words) else b"*"
     entry_id = milliseconds = None
     if chosen.endswith(b"-*"):
@@ -169,7 +172,7 @@ def xadd(keys: Keyspace, words: list[bytes]) -> bytes:
     trim.check()
     fields = words[place + 1 :]
     if not fields or len(fields) % 2:
-        raise ClientError("wrong number of arguments for 'xadd' command")
+        raise ArgumentCountError(words[0])
     if entry_id == NO_ID:
         raise ClientError("The ID specified in XADD must be greater than 0-0")
     found = read_stream(keys, words[1])
@@ -191,20 +194,6 @@ def xadd(keys: Keyspace, words: list[bytes]) -> bytes:
     return bulk(format_id(entry_id))
 
 
-def _parse_before_id(words: list[bytes]) -> tuple[Trim, int]:
-    trim, place = Trim(), 2
-    while place < len(words) and words[place] != b"*":
-        if words[place].upper() == b"NOMKSTREAM":
-            trim.creates = False
-            place += 1
-            continue
-        after = trim.parse(words, place)
-        if after == place:
-            break
-        place = after
-    return trim, place
-
-
 def _next_id(keys: Keyspace, key: bytes, last_id: bytes, milliseconds: int | None) -> bytes | None:
     """Return a new ID with these milliseconds, or with the current time. If the clock was set back, the time of the last ID is used."""
     replica = keys.replica(key)
@@ -218,13 +207,10 @@ def _next_id(keys: Keyspace, key: bytes, last_id: bytes, milliseconds: int | Non
 @key_command(f"XTRIM key ({_TRIM})", flags="write", group="stream", since="5.0.0")
 def xtrim(keys: Keyspace, words: list[bytes]) -> bytes:
     """Deletes messages from the beginning of a stream."""
-    trim, place = Trim(), 2
-    while place < len(words):
-        after = trim.parse(words, place)
-        if after == place:
-            raise SyntaxProblemError
-        place = after
-    if trim.length_max is None and trim.first_id is None and not trim.limit:
+    trim, place = _parse_trim(words, is_add=False)
+    if place < len(words):
+        raise SyntaxProblemError
+    if not trim.has_threshold and not trim.limit:
         raise ClientError("syntax error, XTRIM must be called with a trimming strategy")
     trim.check()
     entries = read_stream(keys, words[1])
@@ -264,9 +250,7 @@ def xsetid(keys: Keyspace, words: list[bytes]) -> bytes:
             deleted_id = parse_id(argument)
             if last_id < deleted_id:
                 raise ClientError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
-    entries = read_stream(keys, words[1])
-    if entries is None:
-        raise ClientError("no such key")
+    entries = existing_stream(keys, words[1])
     state, length = entries.state(), entries.length()
     if last_id < state.deleted_id:
         raise ClientError("The ID specified in XSETID is smaller than current max_deleted_entry_id")
@@ -297,12 +281,11 @@ def xrange(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the messages from a stream within a range of IDs, from its beginning or from its end."""
     left = words[0].upper() == b"XRANGE"
     start, end = words[2:4] if left else words[3:1:-1]
-    first, last, count = parse_start(start), parse_end(end), None
-    for _, (argument,) in options_in(words[4:], {b"COUNT": 1}):
-        count = max(parse_integer(argument), 0)
+    first, last = parse_range_id(start), parse_range_id(end, is_end=True)
+    count = parse_options(words[4:], {b"COUNT": parse_integer}).get(b"COUNT")
     entries = read_stream(keys, words[1])
     if entries is None:
         return EMPTY_ARRAY
-    if count == 0:
+    if count is not None and count <= 0:
         return null_array(keys.resp)
     return array(encode_entries(entries.entries(first, last, count=count or 0, left=left)))

@@ -9,7 +9,7 @@ from __future__ import annotations
 from respkv.commands.across import exclusively
 from respkv.commands.context import Request
 from respkv.commands.entry import Where
-from respkv.commands.expiry import parse_options
+from respkv.commands.expiry import GETEX_OPTIONS, SET_OPTIONS, moment_in, parse_expiring
 from respkv.commands.lookup import read_command
 from respkv.commands.table import at_leader, command, key_command
 from respkv.coordinator.keyspace import Keyspace
@@ -20,8 +20,7 @@ from respkv.transport.steps import Read, Steps, Write
 from respkv.versions.records import FOREVER, STRING, is_visible
 
 _EXPIRY = "EX seconds:integer | PX milliseconds:integer | EXAT unix-time-seconds:unix-time | PXAT unix-time-milliseconds:unix-time"
-SET_FLAGS = frozenset((b"NX", b"XX", b"GET"))
-_READING_OPTIONS = SET_FLAGS | {b"KEEPTTL"}
+_READING_OPTIONS = frozenset((b"NX", b"XX", b"GET", b"KEEPTTL"))
 
 
 @read_command("GET key", flags="readonly fast", group="string")
@@ -42,8 +41,7 @@ def set_(request: Request) -> Write:
 
 def _set(request: Request, words: list[bytes]) -> Write:
     name, key, value, *rest = words
-    options = parse_options(rest, bare=b"KEEPTTL", flags=SET_FLAGS)
-    expire_at_ms = options.moment(command=name, now_ms=request.now_ms)
+    expire_at_ms = moment_in(parse_expiring(rest, SET_OPTIONS), command=name, now_ms=request.now_ms)
     if expire_at_ms is not None and expire_at_ms <= request.now_ms:
         return Write([(key, request.tombstone())])
     return Write([(key, request.string(value, expire_at_ms))])
@@ -55,20 +53,20 @@ def set_led(keys: Keyspace, words: list[bytes]) -> bytes:
         keys.set_string(words[1], words[2])
         return OK
     name, key, value, *rest = words
-    options = parse_options(rest, bare=b"KEEPTTL", flags=SET_FLAGS)
-    flags, expire_at_ms = options.flags, options.moment(command=name, now_ms=keys.now_ms)
-    old = keys.string_read(key) if b"GET" in flags else None
+    options = parse_expiring(rest, SET_OPTIONS)
+    expire_at_ms = moment_in(options, command=name, now_ms=keys.now_ms)
+    old = keys.string_read(key) if b"GET" in options else None
     is_allowed = True
-    if b"NX" in flags or b"XX" in flags:
-        is_allowed = keys.exists(key) == (b"XX" in flags)
+    if b"NX" in options or b"XX" in options:
+        is_allowed = keys.exists(key) == (b"XX" in options)
     if is_allowed:
-        if options.expiry == b"KEEPTTL":
+        if b"KEEPTTL" in options:
             expire_at_ms = keys.expire_at_ms(key)
         if expire_at_ms is not None and expire_at_ms <= keys.now_ms:
             keys.delete(key)
         else:
             keys.set_string(key, value, expire_at_ms)
-    if b"GET" in flags:
+    if b"GET" in options:
         return bulk(old, keys.resp)
     return OK if is_allowed else keys.nil
 
@@ -122,12 +120,12 @@ def getdel(keys: Keyspace, words: list[bytes]) -> bytes:
 def getex(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the string value of a key after setting its expiration time."""
     key = words[1]
-    options = parse_options(words[2:], bare=b"PERSIST")
+    options = parse_expiring(words[2:], GETEX_OPTIONS)
     value = keys.string_read(key)
     if value is None:
         # Like Redis, do not check the time if the key does not exist.
         return keys.nil
-    when = FOREVER if options.expiry == b"PERSIST" else options.moment(command=b"getex", now_ms=keys.now_ms)
+    when = FOREVER if b"PERSIST" in options else moment_in(options, command=b"getex", now_ms=keys.now_ms)
     if when is not None and when <= keys.now_ms:
         keys.delete(key)
     elif when is not None and (when != FOREVER or keys.expire_at_ms(key) is not None):

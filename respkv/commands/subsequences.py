@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.commands.options import options_in
+from respkv.commands.options import parse_options
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.subsequences import Match, common_length, common_matches
@@ -23,22 +23,17 @@ def lcs(keys: Keyspace, words: list[bytes]) -> bytes:
         left, right = (keys.string_read(key) or b"" for key in words[1:3])
     except WrongTypeError:
         raise ClientError("The specified keys must contain string values") from None
-    flags: set[bytes] = set()
-    length_min = 0
-    for option, arguments in options_in(words[3:], {b"IDX": 0, b"LEN": 0, b"WITHMATCHLEN": 0, b"MINMATCHLEN": 1}):
-        flags.add(option)
-        if option == b"MINMATCHLEN":
-            length_min = parse_integer(arguments[0])
-    if flags >= {b"IDX", b"LEN"}:
+    options = parse_options(words[3:], {b"IDX": None, b"LEN": None, b"WITHMATCHLEN": None, b"MINMATCHLEN": parse_integer})
+    if options.keys() >= {b"IDX", b"LEN"}:
         raise ClientError("If you want both the length and indexes, please just use IDX.")
     if (len(left) + 1) * (len(right) + 1) * _CELL_BYTES > keys.bulk_bytes_max:
         raise ClientError("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")
-    if b"LEN" in flags:
+    if b"LEN" in options:
         return integer(common_length(left, right))
     matches = common_matches(left, right)
-    if b"IDX" not in flags:
+    if b"IDX" not in options:
         return bulk(b"".join([left[match.left : match.left + match.length] for match in reversed(matches)]))
-    shown = [_encode(match, has_length=b"WITHMATCHLEN" in flags) for match in matches if match.length >= length_min]
+    shown = [_encode(match, has_length=b"WITHMATCHLEN" in options) for match in matches if match.length >= options.get(b"MINMATCHLEN", 0)]
     total = sum(match.length for match in matches)
     return mapping([(bulk(b"matches"), array(shown)), (bulk(b"len"), integer(total))], keys.resp)
 

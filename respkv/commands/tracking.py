@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import respkv.commands.clients  # noqa: F401 - it has CLIENT, of which these are subcommands
 from respkv.commands.context import Request
-from respkv.commands.options import options_in
+from respkv.commands.options import options_in, parse_choice
 from respkv.commands.table import command
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.pubsub.tracking import Mode
@@ -27,14 +27,10 @@ def client_tracking(request: Request) -> bytes:
     """Controls server-assisted client-side caching for the connection."""
     client, old = request.connection, request.connection.tracking
     mode = _parse(request.args[3:], request)
-    match request.args[2].upper():
-        case b"OFF":
-            stop_tracking(request)
-            return OK
-        case b"ON":
-            _check(mode, old)
-        case _:
-            raise SyntaxProblemError
+    if parse_choice(request.args[2], (b"ON", b"OFF")) == b"OFF":
+        stop_tracking(request)
+        return OK
+    _check(mode, old)
     prefixes = {*(old.prefixes if old is not None else ()), *(mode.prefixes or [b""] * mode.is_broadcast)}
     client.tracking = mode._replace(prefixes=tuple(sorted(prefixes)))
     request.context.subscriptions.track(client, is_on=True)
@@ -96,15 +92,10 @@ def client_caching(request: Request) -> bytes:
     mode = request.connection.tracking
     if mode is None:
         raise ClientError("CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled")
-    match request.args[2].upper():
-        case b"YES":
-            if not mode.is_optin:
-                raise ClientError("CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.")
-        case b"NO":
-            if not mode.is_optout:
-                raise ClientError("CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.")
-        case _:
-            raise SyntaxProblemError
+    answer = parse_choice(request.args[2], (b"YES", b"NO")).decode()
+    needed, is_enabled = ("OPTIN", mode.is_optin) if answer == "YES" else ("OPTOUT", mode.is_optout)
+    if not is_enabled:
+        raise ClientError(f"CLIENT CACHING {answer} is only valid when tracking is enabled in {needed} mode.")
     request.connection.tracking = mode._replace(is_caching=True)
     return OK
 
