@@ -39,7 +39,8 @@ _HOT_BY_ROOM: Final = {
     "coordinator": "routes tallies batches accounts calls comparisons deadlines fallbacks replica reads writes succession scripts events "
     "undo keyspace jobs groups leading operations read_repairs coordinator",
     "pubsub": "subscriptions messages tracking",
-    "commands": "entry client context counters expiry hashes keys lists long_scripts nested options scripting sets sorted_sets strings",
+    "commands": "entry client context counters elements expiry hashes keys lists long_scripts nested options scripting sets "
+    "sorted_sets strings",
     "node": "turns expiry schedule resolution accounting session transaction forwarding dispatch call_server admission peers persistence "
     "topology pulse clock_watch parts node",
     "simulation": "schedule network process",

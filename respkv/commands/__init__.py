@@ -30,6 +30,6 @@ their nodes send to the leaders of the keys.
 `causality` remembers what a connection has read of keys that keep siblings.
 `partition_walk` asks the whole cluster for its keys. `scan_options` are those of SCAN and its like.
 `members` summarizes the state of the members. `reports` has the replies of RESPKV that are JSON.
-`options` parses the options of commands.
+`options` parses the options of commands. `elements` reads and removes the elements of collections.
 `syntax` reads how the arguments of a command are declared, for its arity, COMMAND DOCS and HELP.
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from respkv.commands.elements import elements_of
 from respkv.commands.options import options_in
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
@@ -22,9 +23,7 @@ def dump(keys: Keyspace, words: list[bytes]) -> bytes:
         return keys.nil
     if kind == STRING:
         return bulk(dumped_string(keys.string(words[1]) or b""))
-    part = keys.read(words[1], kind)
-    assert part is not None
-    return bulk(dumped(kind, part))
+    return bulk(dumped(kind, elements_of(keys, words[1], kind)))
 
 
 @key_command(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from respkv.commands.elements import sorted_set_of
 from respkv.commands.options import leading_flags
 from respkv.commands.sorted_sets import zadd
 from respkv.commands.table import key_command
@@ -33,8 +34,8 @@ def parse_unit(word: bytes) -> float:
     return metres
 
 
-def place_of(members: SortedSet | None, name: bytes) -> Place | None:
-    score = None if members is None else members.score(name)
+def place_of(members: SortedSet, name: bytes) -> Place | None:
+    score = members.score(name)
     return None if score is None else decode(score)
 
 
@@ -67,7 +68,7 @@ def geoadd(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command("GEOPOS key [member ...]", flags="readonly", group="geo", since="3.2.0")
 def geopos(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the longitude and latitude of members from a geospatial index."""
-    members = keys.read_sorted_set(words[1])
+    members = sorted_set_of(keys, words[1])
     places = [place_of(members, name) for name in words[2:]]
     return array([null_array(keys.resp) if place is None else encode_place(place, keys.resp) for place in places])
 
@@ -75,7 +76,7 @@ def geopos(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command("GEOHASH key [member ...]", flags="readonly", group="geo", since="3.2.0")
 def geohash_(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns members from a geospatial index as geohash strings."""
-    members = keys.read_sorted_set(words[1])
+    members = sorted_set_of(keys, words[1])
     places = [place_of(members, name) for name in words[2:]]
     return array([keys.nil if place is None else bulk(geohash(place).encode()) for place in places])
 
@@ -86,6 +87,6 @@ def geodist(keys: Keyspace, words: list[bytes]) -> bytes:
     if len(words) > 5:
         raise SyntaxProblemError
     unit_m = parse_unit(words[4]) if len(words) == 5 else 1.0
-    members = keys.read_sorted_set(words[1])
+    members = sorted_set_of(keys, words[1])
     one, other = place_of(members, words[2]), place_of(members, words[3])
     return keys.nil if one is None or other is None else encode_distance(distance(one, other) / unit_m)

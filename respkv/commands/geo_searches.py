@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
+from respkv.commands.elements import sorted_set_of
 from respkv.commands.entry import KeyPositions
 from respkv.commands.geo import encode_distance, encode_place, parse_place, parse_unit, place_of
 from respkv.commands.options import options_in
@@ -52,7 +53,7 @@ class _Found(NamedTuple):
 class _Search:
     """What a command asks for. It parses one option after the other, and fails at the first one that is wrong."""
 
-    def __init__(self, members: SortedSet | None) -> None:
+    def __init__(self, members: SortedSet) -> None:
         self._members = members
         self._center: Place | None = None
         self._source = b""
@@ -70,7 +71,7 @@ class _Search:
         """Take a member, or a longitude and a latitude."""
         if len(words) == 2:
             self._center = parse_place(*words)
-        elif self._members is not None:
+        elif self._members:
             self._center = place_of(self._members, words[0])
             if self._center is None:
                 raise ClientError("could not decode requested zset member")
@@ -127,7 +128,7 @@ class _Search:
             raise ClientError("the ANY argument requires COUNT argument")
 
     def found(self) -> list[_Found]:
-        if self._members is None:
+        if not self._members:
             return []
         area = Area(self._center or _NOWHERE, self._half_width_m, self._half_height_m, is_box=self._shape == b"BYBOX")
         if self._count and not self._is_any and self._order != b"DESC":
@@ -204,7 +205,7 @@ def _encode(member: _Found, search: _Search, resp: int) -> bytes:
 @key_command(f"GEOSEARCH key {_CENTER} {_AREA} {_NEAREST} {_WITH}", flags="readonly", group="geo", since="6.2.0")
 def geosearch(keys: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle."""
-    search = _Search(keys.read_sorted_set(words[1]))
+    search = _Search(sorted_set_of(keys, words[1]))
     search.set_options(words[2:], _SEARCH_OPTIONS)
     search.check(words[0], storing="")
     return _reply(keys, search)
@@ -215,7 +216,7 @@ def geosearch(keys: Keyspace, words: list[bytes]) -> bytes:
 )
 def geosearchstore(keys: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle, and stores the result."""
-    search = _Search(keys.read_sorted_set(words[2]))
+    search = _Search(sorted_set_of(keys, words[2]))
     search.destination = words[1]
     search.set_options(words[3:], _SEARCH_OPTIONS | {b"STOREDIST": 0})
     search.check(words[0], storing="GEOSEARCHSTORE")
@@ -244,12 +245,12 @@ _storing = partial(key_command, flags="write denyoom", keys=KeyPositions(1, 1, 1
 @_storing(f"GEORADIUS key longitude:double latitude:double {_RADIUS} {_STORE}")
 def georadius(keys: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members within a distance from a coordinate or a member."""
-    members, name = keys.read_sorted_set(words[1]), words[0].upper()
+    members, name = sorted_set_of(keys, words[1]), words[0].upper()
     search = _Search(members)
     has_member = b"BYMEMBER" in name
     start = 3 if has_member else 4
     search.set_center(words[2:start])
-    if members is not None or not has_member:
+    if members or not has_member:
         # Like Redis, do not check the radius around a member if the key does not exist.
         search.set_shape(words[start : start + 2])
     search.set_options(words[start + 2 :], _OPTIONS if name.endswith(b"_RO") else _OPTIONS | _TARGETS)

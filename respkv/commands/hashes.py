@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from respkv.commands.elements import elements_of, random_name, random_names, remove_named
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
-from respkv.datatypes.names import sample, short_enough
-from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError
-from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, add_floats, format_float, parse_float, parse_integer, parse_signed
-from respkv.resp.writer import EMPTY_ARRAY, OK, ONE, ZERO, array, bulk, bulks, integer, mapping
+from respkv.datatypes.names import short_enough
+from respkv.errors import ArgumentCountError, ClientError
+from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, add_floats, format_float, parse_float, parse_integer
+from respkv.resp.writer import OK, ONE, ZERO, array, bulk, bulks, integer, mapping
 from respkv.versions.records import HASH
 
 
@@ -34,8 +35,7 @@ def hmset(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command("HSETNX key field value", flags="write denyoom fast", group="hash", since="2.0.0")
 def hsetnx(keys: Keyspace, words: list[bytes]) -> bytes:
     """Sets the value of a field in a hash only when the field doesn't exist."""
-    fields = keys.read(words[1], HASH)
-    if fields is not None and words[2] in fields.cells:
+    if words[2] in elements_of(keys, words[1], HASH).cells:
         return ZERO
     keys.write(words[1], HASH).put(words[2], words[3])
     return ONE
@@ -44,83 +44,66 @@ def hsetnx(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command("HGET key field", flags="readonly fast", group="hash", since="2.0.0")
 def hget(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the value of a field in a hash."""
-    fields = keys.read(words[1], HASH)
-    return keys.nil if fields is None else bulk(fields.get(words[2]), keys.resp)
+    return bulk(elements_of(keys, words[1], HASH).get(words[2]), keys.resp)
 
 
 @key_command("HMGET key field ...", flags="readonly fast", group="hash", since="2.0.0")
 def hmget(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the values of all fields in a hash."""
-    fields = keys.read(words[1], HASH)
-    return bulks([None if fields is None else fields.get(name) for name in words[2:]], keys.resp)
+    fields = elements_of(keys, words[1], HASH)
+    return bulks([fields.get(name) for name in words[2:]], keys.resp)
 
 
 @key_command("HGETALL key", flags="readonly", group="hash", since="2.0.0")
 def hgetall(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns all fields and values in a hash."""
-    fields = keys.read(words[1], HASH)
-    if fields is None:
-        return mapping([], keys.resp)
+    fields = elements_of(keys, words[1], HASH)
     return mapping([(bulk(name), bulk(fields.get(name))) for name in fields.cells], keys.resp)
 
 
 @key_command("HKEYS key", flags="readonly", group="hash", since="2.0.0")
 def hkeys(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns all fields in a hash."""
-    fields = keys.read(words[1], HASH)
-    return EMPTY_ARRAY if fields is None else bulks(list(fields.cells))
+    return bulks(list(elements_of(keys, words[1], HASH).cells))
 
 
 @key_command("HVALS key", flags="readonly", group="hash", since="2.0.0")
 def hvals(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns all values in a hash."""
-    fields = keys.read(words[1], HASH)
-    return EMPTY_ARRAY if fields is None else bulks([fields.get(name) for name in fields.cells])
+    fields = elements_of(keys, words[1], HASH)
+    return bulks([fields.get(name) for name in fields.cells])
 
 
 @key_command("HLEN key", flags="readonly fast", group="hash", since="2.0.0")
 def hlen(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of fields in a hash."""
-    fields = keys.read(words[1], HASH)
-    return ZERO if fields is None else integer(len(fields.cells))
+    return integer(len(elements_of(keys, words[1], HASH).cells))
 
 
 @key_command("HEXISTS key field", flags="readonly fast", group="hash", since="2.0.0")
 def hexists(keys: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether a field exists in a hash."""
-    fields = keys.read(words[1], HASH)
-    return ONE if fields is not None and words[2] in fields.cells else ZERO
+    return ONE if words[2] in elements_of(keys, words[1], HASH).cells else ZERO
 
 
 @key_command("HSTRLEN key field", flags="readonly fast", group="hash", since="3.2.0")
 def hstrlen(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of the value of a field."""
-    fields = keys.read(words[1], HASH)
-    return integer(len((None if fields is None else fields.get(words[2])) or b""))
+    return integer(len(elements_of(keys, words[1], HASH).get(words[2]) or b""))
 
 
 @key_command("HDEL key field ...", flags="write fast", group="hash", since="2.0.0")
 def hdel(keys: Keyspace, words: list[bytes]) -> bytes:
     """Deletes one or more fields and their values from a hash. Deletes the hash if no fields remain."""
-    fields = keys.read(words[1], HASH)
-    found = [name for name in dict.fromkeys(words[2:]) if fields is not None and name in fields.cells]
-    if found:
-        fields = keys.write(words[1], HASH)
-        for name in found:
-            fields.remove(name)
-    return integer(len(found))
+    return remove_named(keys, words, HASH)
 
 
 @key_command("HINCRBY key field increment:integer", flags="write denyoom fast", group="hash", since="2.0.0")
 def hincrby(keys: Keyspace, words: list[bytes]) -> bytes:
     """Increments the integer value of a field in a hash by a number. Uses 0 as initial value if the field doesn't exist."""
     increment = parse_integer(words[3])
-    fields = keys.read(words[1], HASH)
-    value = None if fields is None else fields.get(words[2])
-    try:
-        number = increment + (0 if value is None else parse_integer(value))
-    except ClientError:
-        raise ClientError("hash value is not an integer") from None
+    value = elements_of(keys, words[1], HASH).get(words[2])
+    number = increment + (0 if value is None else parse_integer(value, "hash value is not an integer"))
     if not INTEGER_MIN <= number <= INTEGER_MAX:
         raise ClientError("increment or decrement would overflow")
     keys.write(words[1], HASH).add(words[2], b"%d" % increment, b"%d" % number)
@@ -133,8 +116,7 @@ def hincrbyfloat(keys: Keyspace, words: list[bytes]) -> bytes:
     increment = parse_float(words[3])
     if isinstance(increment, float):  # Only an infinite one is.
         raise ClientError("value is NaN or Infinity")
-    fields = keys.read(words[1], HASH)
-    value = None if fields is None else fields.get(words[2])
+    value = elements_of(keys, words[1], HASH).get(words[2])
     try:
         before = parse_float(b"0" if value is None else value)
     except ClientError:
@@ -148,21 +130,12 @@ def hincrbyfloat(keys: Keyspace, words: list[bytes]) -> bytes:
 def hrandfield(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random fields from a hash."""
     if len(words) == 2:
-        fields = keys.read(words[1], HASH)
-        return keys.nil if fields is None else bulk(fields.cells.choose(keys.rng))
-    count = parse_signed(words[2])
-    if len(words) > 4 or (len(words) == 4 and words[3].upper() != b"WITHVALUES"):
-        raise SyntaxProblemError
-    if len(words) == 4 and abs(count) > INTEGER_MAX // 2:
-        raise ClientError("value is out of range")
-    fields = keys.read(words[1], HASH)
-    if fields is None:
-        return EMPTY_ARRAY
-    names = sample(fields.cells, keys.rng, count)
+        return random_name(keys, words[1], HASH)
+    fields, names = random_names(keys, words, HASH, option=b"WITHVALUES")
     if len(words) == 3:
         return bulks(names)
     values = [fields.get(name) or b"" for name in names]
-    if count < 0:
+    if words[2].startswith(b"-"):
         short_enough(values)
     pairs = [(bulk(name), bulk(value)) for name, value in zip(names, values, strict=True)]
     return array([array(pair) for pair in pairs]) if keys.resp == 3 else mapping(pairs, 2)
@@ -171,6 +144,5 @@ def hrandfield(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command(f"HSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="hash", since="2.8.0")
 def hscan(keys: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over fields and values of a hash."""
-    cursor, names = scan_names(keys, words, HASH)
-    fields = keys.read(words[1], HASH)
-    return scan_reply(cursor, [] if fields is None else [bulk(part) for name in names for part in (name, fields.get(name))])
+    fields, cursor, names = scan_names(keys, words, HASH)
+    return scan_reply(cursor, [word for name in names for word in (name, fields.get(name) or b"")])

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from respkv.commands.across import FETCH, LIST_END, MEMBER, PUT, REMOVE, RESERVE, TAKE
+from respkv.commands.elements import elements_of, list_of
 from respkv.commands.entry import Command, KeyPositions, Where
 from respkv.commands.scripting import AS_READER, AS_WRITER, AT_KEY, SHA1_DIGITS
 from respkv.commands.stream_reads import LAST, UNREAD, find_group_to_read
@@ -79,9 +80,7 @@ def remove(keys: Keyspace, words: list[bytes]) -> bytes:
 @internal(LIST_END)
 def list_end(keys: Keyspace, words: list[bytes]) -> bytes:
     """Return the name, the version and the value of the first or the last element of a list."""
-    elements = keys.read_list(words[1])
-    if elements is None:
-        return keys.nil
+    elements = list_of(keys, words[1])
     # Other commands may be moving the first ones.
     moving = _moving(keys, words[1])
     for index in range(min(len(moving) + 1, len(elements))):
@@ -94,8 +93,8 @@ def list_end(keys: Keyspace, words: list[bytes]) -> bytes:
 @internal(MEMBER)
 def member(keys: Keyspace, words: list[bytes]) -> bytes:
     """Return the same for a member of a set, whose value is empty."""
-    members = keys.read(words[1], SET)
-    if members is None or words[2] not in members.cells or words[2] in _moving(keys, words[1]):
+    members = elements_of(keys, words[1], SET)
+    if words[2] not in members.cells or words[2] in _moving(keys, words[1]):
         return keys.nil
     return bulks([words[2], _version(members, words[2]), b""])
 

@@ -9,15 +9,16 @@ from typing import Final
 from respkv.commands.across import LIST_END, check_words, move_across
 from respkv.commands.blocking import block_on_move, parse_pop, parse_timeout, pop_across
 from respkv.commands.context import Request
+from respkv.commands.elements import index_range, list_of, remove
 from respkv.commands.entry import Command
 from respkv.commands.options import options_in, parse_choice
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
-from respkv.datatypes.parts import List
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_signed
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array
 from respkv.transport.steps import Steps
+from respkv.versions.records import LIST
 
 _END: Final = "<LEFT | RIGHT>"
 
@@ -141,27 +142,16 @@ def lmove(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command("LLEN key", flags="readonly fast", group="list")
 def llen(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of a list."""
-    elements = keys.read_list(words[1])
-    return ZERO if elements is None else integer(len(elements.cells))
+    return integer(len(list_of(keys, words[1]).cells))
 
 
 @key_command("LRANGE key start:integer stop:integer", flags="readonly", group="list")
 def lrange(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns a range of elements from a list."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
-    elements = keys.read_list(words[1])
-    if elements is None:
-        return EMPTY_ARRAY
-    start, stop = _bounds(elements, first, last)
+    elements = list_of(keys, words[1])
+    start, stop = index_range(first, last, len(elements.cells))
     return bulks(elements.slice(start, stop))
-
-
-def _bounds(elements: List, first: int, last: int) -> tuple[int, int]:
-    """Return the range that two indexes stand for, without the element at its end. Negative indexes count from the end of the list."""
-    size = len(elements.cells)
-    start = max(first + size, 0) if first < 0 else first
-    stop = min(last + size if last < 0 else last, size - 1) + 1
-    return (start, stop) if start < stop else (0, 0)
 
 
 @key_command("LINDEX key index:integer", flags="readonly", group="list")
@@ -192,15 +182,12 @@ def lset(keys: Keyspace, words: list[bytes]) -> bytes:
 def ltrim(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from both ends a list. Deletes the list if all elements were trimmed."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
-    elements = keys.read_list(words[1])
-    if elements is None:
-        return OK
-    start, stop = _bounds(elements, first, last)
-    size = len(elements.cells)
+    size = len(list_of(keys, words[1]).cells)
+    start, stop = index_range(first, last, size)
     if start == stop:
         keys.delete(words[1])
     elif stop - start < size:
-        keys.write_list(words[1])
+        elements = keys.write_list(words[1])
         for _ in range(start):
             elements.pop(left=True)
         for _ in range(size - stop):
@@ -229,12 +216,9 @@ def lpos(keys: Keyspace, words: list[bytes]) -> bytes:
             count = parse_at_least(0, argument, "COUNT can't be negative")
         else:
             elements_max = parse_at_least(0, argument, "MAXLEN can't be negative")
-    elements = keys.read_list(words[1])
-    if elements is None:
-        return keys.nil if count < 0 else EMPTY_ARRAY
     skipped = abs(rank) - 1
     matches_max = skipped + abs(count) if count else 0
-    found = elements.find(words[2], left=rank > 0, matches_max=matches_max, elements_max=elements_max)[skipped:]
+    found = list_of(keys, words[1]).find(words[2], left=rank > 0, matches_max=matches_max, elements_max=elements_max)[skipped:]
     if count < 0:
         return integer(found[0][0]) if found else keys.nil
     return array([integer(index) for index, _ in found])
@@ -258,12 +242,5 @@ def linsert(keys: Keyspace, words: list[bytes]) -> bytes:
 def lrem(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from a list. Deletes the list if the last element was removed."""
     count = parse_integer(words[2])
-    elements = keys.read_list(words[1])
-    if elements is None:
-        return ZERO
-    found = elements.find(words[3], left=count >= 0, matches_max=abs(count))
-    if found:
-        keys.write_list(words[1])
-        for _, place in found:
-            elements.remove(place)
-    return integer(len(found))
+    found = list_of(keys, words[1]).find(words[3], left=count >= 0, matches_max=abs(count))
+    return remove(keys, words[1], LIST, [place for _, place in found])

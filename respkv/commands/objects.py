@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from respkv.commands.elements import elements_of
 from respkv.commands.table import container, key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.parts import Part
@@ -35,9 +36,7 @@ def encoding(keys: Keyspace, words: list[bytes]) -> bytes:
         return keys.nil
     if kind == STRING:
         return bulk(encoding_of_string(keys.string(words[2]) or b""))
-    part = keys.read(words[2], kind)
-    assert part is not None
-    return bulk(_encoding_of(part, kind))
+    return bulk(_encoding_of(elements_of(keys, words[2], kind), kind))
 
 
 @key_command("OBJECT|REFCOUNT key", flags="readonly", since="2.2.3")

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
+from respkv.commands.elements import elements_of
 from respkv.commands.options import Parsers, parse_options
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.names import scan
+from respkv.datatypes.parts import Part
 from respkv.errors import SyntaxProblemError
 from respkv.resp.glob import matches
 from respkv.resp.numbers import parse_cursor, parse_integer
-from respkv.resp.writer import EMPTY_ARRAY, array, bulk
+from respkv.resp.writer import array, bulk, bulks
 from respkv.versions.records import TYPE_NAMES
 
 SCAN_OPTIONS: Final = "[MATCH pattern:pattern] [COUNT count:integer]"
@@ -44,19 +46,15 @@ def parse_pattern(word: bytes) -> bytes | None:
     return None if word == b"*" else word
 
 
-def scan_names(keys: Keyspace, words: list[bytes], kind: int) -> tuple[int, list[bytes]]:
-    """Return the next cursor and the names that HSCAN, SSCAN or ZSCAN found."""
+def scan_names(keys: Keyspace, words: list[bytes], kind: int) -> tuple[Part, int, list[bytes]]:
+    """Return the collection of HSCAN, SSCAN or ZSCAN, the next cursor, and the names that were found."""
     cursor = parse_cursor(words[2])
-    part = keys.read(words[1], kind)
-    if part is None:
-        return 0, []
-    pattern, count, _ = parse_scan(words[3:])
-    if len(part.cells) <= WHOLE_MAX:
-        cursor, names = 0, list(part.cells)
-    else:
-        cursor, names = scan(part.cells, cursor, count)
-    return cursor, names if pattern is None else [name for name in names if matches(pattern, name)]
+    part = elements_of(keys, words[1], kind)
+    # Like Redis, do not check the options if the key does not exist.
+    pattern, count, _ = parse_scan(words[3:] if part else [])
+    cursor, names = (0, list(part.cells)) if len(part) <= WHOLE_MAX else scan(part.cells, cursor, count)
+    return part, cursor, names if pattern is None else [name for name in names if matches(pattern, name)]
 
 
-def scan_reply(cursor: int, parts: list[bytes]) -> bytes:
-    return array([bulk(b"%d" % cursor), array(parts) if parts else EMPTY_ARRAY])
+def scan_reply(cursor: int, words: list[bytes]) -> bytes:
+    return array([bulk(b"%d" % cursor), bulks(words)])

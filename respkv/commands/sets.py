@@ -9,6 +9,7 @@ from typing import Final
 
 from respkv.commands.across import MEMBER, move_across
 from respkv.commands.context import Request
+from respkv.commands.elements import elements_of, random_name, random_names, remove, remove_named
 from respkv.commands.entry import Command
 from respkv.commands.objects import in_order_of_redis
 from respkv.commands.options import parse_options
@@ -17,10 +18,10 @@ from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.waits import NOTHING
 from respkv.datatypes.names import sample
-from respkv.datatypes.parts import Part, new_part
+from respkv.datatypes.sections import Cells
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least, parse_signed
-from respkv.resp.writer import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulks, integer, set_of
+from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least
+from respkv.resp.writer import ONE, ZERO, array, bulk, bulks, integer, set_of
 from respkv.transport.steps import Lead, Steps
 from respkv.versions.records import SET
 
@@ -37,38 +38,26 @@ def sadd(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command("SREM key member ...", flags="write fast", group="set")
 def srem(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a set. Deletes the set if the last member was removed."""
-    members = keys.read(words[1], SET)
-    found = [member for member in dict.fromkeys(words[2:]) if members is not None and member in members.cells]
-    _remove(keys, words[1], found)
-    return integer(len(found))
-
-
-def _remove(keys: Keyspace, key: bytes, found: list[bytes]) -> None:
-    if found:
-        members = keys.write(key, SET)
-        for member in found:
-            members.remove(member)
+    return remove_named(keys, words, SET)
 
 
 @key_command("SISMEMBER key member", flags="readonly fast", group="set")
 def sismember(keys: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether a member belongs to a set."""
-    members = keys.read(words[1], SET)
-    return ONE if members is not None and words[2] in members.cells else ZERO
+    return ONE if words[2] in elements_of(keys, words[1], SET).cells else ZERO
 
 
 @key_command("SMISMEMBER key member ...", flags="readonly fast", group="set", since="6.2.0")
 def smismember(keys: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether multiple members belong to a set."""
-    members = keys.read(words[1], SET)
-    return array([ONE if members is not None and member in members.cells else ZERO for member in words[2:]])
+    members = elements_of(keys, words[1], SET).cells
+    return array([ONE if member in members else ZERO for member in words[2:]])
 
 
 @key_command("SMEMBERS key", flags="readonly", group="set")
 def smembers(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns all members of a set."""
-    members = keys.read(words[1], SET)
-    return _reply(keys, [] if members is None else members.cells)
+    return _reply(keys, elements_of(keys, words[1], SET).cells)
 
 
 def _reply(keys: Keyspace, members: Iterable[bytes]) -> bytes:
@@ -78,8 +67,7 @@ def _reply(keys: Keyspace, members: Iterable[bytes]) -> bytes:
 @key_command("SCARD key", flags="readonly fast", group="set")
 def scard(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a set."""
-    members = keys.read(words[1], SET)
-    return ZERO if members is None else integer(len(members.cells))
+    return integer(len(elements_of(keys, words[1], SET).cells))
 
 
 @key_command("SPOP key [count:integer]", flags="write fast", group="set")
@@ -99,7 +87,7 @@ def spop(keys: Keyspace, words: list[bytes]) -> bytes:
     if members is not None and len(found) == len(members.cells):
         keys.delete(words[1])
     else:
-        _remove(keys, words[1], found)
+        remove(keys, words[1], SET, found)
     return _reply(keys, found)
 
 
@@ -108,11 +96,7 @@ def srandmember(keys: Keyspace, words: list[bytes]) -> bytes:
     """Get one or multiple random members from a set."""
     if len(words) > 3:
         raise SyntaxProblemError
-    count = parse_signed(words[2]) if len(words) == 3 else 1
-    members = keys.read(words[1], SET)
-    if len(words) == 2:
-        return keys.nil if members is None else bulk(members.cells.choose(keys.rng))
-    return EMPTY_ARRAY if members is None else bulks(sample(members.cells, keys.rng, count))
+    return random_name(keys, words[1], SET) if len(words) == 2 else bulks(random_names(keys, words, SET)[1])
 
 
 def _move_across(request: Request, _: Command) -> Steps:
@@ -143,22 +127,20 @@ def smove(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command(f"SSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="set", since="2.8.0")
 def sscan(keys: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members of a set."""
-    cursor, names = scan_names(keys, words, SET)
-    return scan_reply(cursor, [bulk(name) for name in in_order_of_redis(names)])
+    _, cursor, names = scan_names(keys, words, SET)
+    return scan_reply(cursor, in_order_of_redis(names))
 
 
 # --- several sets
 
 
-def _sets(keys: Keyspace, names: list[bytes]) -> list[Part]:
-    """Return the sets. Those that do not exist are empty."""
-    found = [keys.read(name, SET) for name in names]
-    return [new_part(SET) if part is None else part for part in found]
+def _sets(keys: Keyspace, names: list[bytes]) -> list[Cells]:
+    return [elements_of(keys, name, SET).cells for name in names]
 
 
-def _intersection(sets: list[Part], limit: int = 0) -> list[bytes]:
+def _intersection(sets: list[Cells], limit: int = 0) -> list[bytes]:
     """Return the members that all sets have, but no more than `limit` if it is given."""
-    smallest, *others = sorted([part.cells for part in sets], key=len)
+    smallest, *others = sorted(sets, key=len)
     found: list[bytes] = []
     for member in smallest:
         if all(member in other for other in others):
@@ -168,17 +150,17 @@ def _intersection(sets: list[Part], limit: int = 0) -> list[bytes]:
     return found
 
 
-def _union(sets: list[Part]) -> list[bytes]:
-    return list(dict.fromkeys(chain.from_iterable([part.cells for part in sets])))
+def _union(sets: list[Cells]) -> list[bytes]:
+    return list(dict.fromkeys(chain.from_iterable(sets)))
 
 
-def _difference(sets: list[Part]) -> list[bytes]:
+def _difference(sets: list[Cells]) -> list[bytes]:
     """Return the members of the first set that no other one has."""
-    others = [part.cells for part in sets[1:]]
-    return [member for member in sets[0].cells if not any(member in other for other in others)]
+    first, *others = sets
+    return [member for member in first if not any(member in other for other in others)]
 
 
-_COMBINE: Final[dict[bytes, Callable[[list[Part]], list[bytes]]]] = {b"SUNION": _union, b"SINTER": _intersection, b"SDIFF": _difference}
+_COMBINE: Final[dict[bytes, Callable[[list[Cells]], list[bytes]]]] = {b"SUNION": _union, b"SINTER": _intersection, b"SDIFF": _difference}
 
 
 @key_command("SDIFF key ...", flags="readonly", group="set")

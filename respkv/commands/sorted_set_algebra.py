@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from respkv.commands.elements import elements_of, sorted_set_of
 from respkv.commands.options import options_in, parse_choice
 from respkv.commands.sorted_sets import Scored, scored, store
 from respkv.commands.table import key_command
@@ -62,11 +63,7 @@ class _Sources:
 
 
 def _read(keys: Keyspace, key: bytes) -> Scores:
-    if keys.kind(key) == SET:
-        part = keys.read(key, SET)
-        return {} if part is None else dict.fromkeys(part.cells, 1.0)
-    members = keys.read_sorted_set(key)
-    return {} if members is None else members.scores()
+    return dict.fromkeys(elements_of(keys, key, SET).cells, 1.0) if keys.kind(key) == SET else sorted_set_of(keys, key).scores()
 
 
 def _union(sources: _Sources) -> Scores:
@@ -96,10 +93,6 @@ def _difference(sources: _Sources) -> Scores:
     return {name: score for name, score in first.items() if not any(name in other for other in others)}
 
 
-def _ranked(found: Scores) -> list[Scored]:
-    return sorted([(score, name) for name, score in found.items()])
-
-
 _COMBINE: Final = {b"ZUNION": _union, b"ZINTER": _intersection, b"ZDIFF": _difference}
 
 
@@ -107,7 +100,7 @@ def _combined(keys: Keyspace, words: list[bytes], *, start: int, options: frozen
     """Return the members that a command asks for, and whether it wants their scores."""
     name = words[0].upper().removesuffix(b"STORE")
     sources = _Sources(keys, words, start=start, options=options if name == b"ZDIFF" else options | _WEIGHTED)
-    return _ranked(_COMBINE[name](sources)), sources.is_scored
+    return sorted([(score, member) for member, score in _COMBINE[name](sources).items()]), sources.is_scored
 
 
 @key_command("ZDIFF numkeys:integer key ... [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")

@@ -5,14 +5,16 @@ from __future__ import annotations
 import math
 from typing import Final
 
+from respkv.commands.elements import index_range, remove, sorted_set_of
 from respkv.commands.options import options_in
-from respkv.commands.sorted_sets import Scored, remove, scored, store
+from respkv.commands.sorted_sets import Scored, scored, store
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.parts import SortedSet
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.resp.numbers import parse_bound, parse_integer
-from respkv.resp.writer import EMPTY_ARRAY, ZERO, bulks, integer
+from respkv.resp.writer import bulks, integer
+from respkv.versions.records import SORTED_SET
 
 _LIMIT = "[LIMIT (offset:integer count:integer)]"
 Bound = float | bytes | None
@@ -80,12 +82,11 @@ class Range:
         if self._by != _RANK:
             return _rank_of(members, self._start), _rank_of(members, self._end)
         size = len(members.cells)
-        start = max(self._first + size if self._first < 0 else self._first, 0)
-        end = min(self._last + size if self._last < 0 else self._last, size - 1) + 1
+        start, end = index_range(self._first, self._last, size)
         return (size - end, size - start) if self._is_reversed else (start, end)
 
-    def of(self, members: SortedSet | None) -> list[Scored]:
-        if members is None or self._offset < 0:
+    def of(self, members: SortedSet) -> list[Scored]:
+        if self._offset < 0:
             return []
         start, end = self.span(members)
         if self._is_reversed:
@@ -128,7 +129,7 @@ def _name_bound(word: bytes, *, is_end: bool) -> Bound:
 
 def _rank_of(members: SortedSet, bound: Bound) -> int:
     """Return how many members stand before a bound."""
-    if bound is None:
+    if bound is None or not members:
         return len(members.cells)
     ranking = members.ranking()
     if isinstance(bound, bytes):
@@ -146,9 +147,7 @@ def _rank_of(members: SortedSet, bound: Bound) -> int:
 def zrange(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the members of a sorted set within a range of indexes, scores or names."""
     asked = Range(words[0], words[2:])
-    found = asked.of(keys.read_sorted_set(words[1]))
-    if not found:
-        return EMPTY_ARRAY
+    found = asked.of(sorted_set_of(keys, words[1]))
     return scored(found, keys.resp) if asked.is_scored else bulks([name for _, name in found])
 
 
@@ -157,18 +156,14 @@ def zrange(keys: Keyspace, words: list[bytes]) -> bytes:
 )
 def zrangestore(keys: Keyspace, words: list[bytes]) -> bytes:
     """Stores a range of members from a sorted set in a key."""
-    return store(keys, words[1], Range(words[0], words[3:]).of(keys.read_sorted_set(words[2])))
+    return store(keys, words[1], Range(words[0], words[3:]).of(sorted_set_of(keys, words[2])))
 
 
 @key_command("ZLEXCOUNT key min max", flags="readonly fast", group="sorted-set", since="2.8.9")
 @key_command("ZCOUNT key min:double max:double", flags="readonly fast", group="sorted-set", since="2.0.0")
 def zcount(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a sorted set within a range of scores or names."""
-    asked = Range(words[0], words[2:])
-    members = keys.read_sorted_set(words[1])
-    if members is None:
-        return ZERO
-    start, end = asked.span(members)
+    start, end = Range(words[0], words[2:]).span(sorted_set_of(keys, words[1]))
     return integer(max(end - start, 0))
 
 
@@ -178,4 +173,4 @@ def zcount(keys: Keyspace, words: list[bytes]) -> bytes:
 def zremrange(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes members in a sorted set within a range of indexes, scores or names. Deletes the sorted set if all members were removed."""
     asked = Range(words[0], words[2:])
-    return remove(keys, words[1], [name for _, name in asked.of(keys.read_sorted_set(words[1]))])
+    return remove(keys, words[1], SORTED_SET, [name for _, name in asked.of(sorted_set_of(keys, words[1]))])

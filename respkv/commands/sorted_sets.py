@@ -6,13 +6,14 @@ from collections.abc import Sequence
 from typing import Final
 
 from respkv.commands.blocking import parse_pop, parse_timeout, pop_across
-from respkv.commands.options import leading_flags
+from respkv.commands.elements import random_name, random_names, remove_named, sorted_set_of
+from respkv.commands.options import leading_flags, parse_mode
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
-from respkv.datatypes.names import sample
+from respkv.datatypes.parts import score_of
 from respkv.errors import ArgumentCountError, ClientError, NotAFloatError, SyntaxProblemError
-from respkv.resp.numbers import INTEGER_MAX, format_double, parse_at_least, parse_double, parse_signed
+from respkv.resp.numbers import format_double, parse_at_least, parse_double
 from respkv.resp.writer import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulks, double, integer, null_array
 from respkv.versions.records import SORTED_SET
 
@@ -72,14 +73,14 @@ def _add(keys: Keyspace, words: list[bytes]) -> bytes:
             raise ClientError("INCR option supports a single increment-element pair")
         return _increase(keys, words[1], words[start + 1], parse_double(words[start]), options)
     scores = [parse_double(word) for word in words[start::2]]
-    members = keys.read_sorted_set(words[1])
+    members = sorted_set_of(keys, words[1])
     is_open = False
     added = changed = 0
     for score, name in zip(scores, words[start + 1 :: 2], strict=True):
-        before = None if members is None else members.score(name)
+        before = members.score(name)
         if not _may_change(options, before=before, score=score):
             continue
-        if members is None or not is_open:
+        if not is_open:
             members, is_open = keys.write_sorted_set(words[1]), True
         members.put_score(name, score)
         added += before is None
@@ -104,8 +105,7 @@ def zincrby(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _increase(keys: Keyspace, key: bytes, name: bytes, amount: float, options: frozenset[bytes]) -> bytes:  # noqa: PLR0917
-    members = keys.read_sorted_set(key)
-    before = None if members is None else members.score(name)
+    before = sorted_set_of(keys, key).score(name)
     score = amount if before is None else before + amount
     if score != score and b"NX" not in options:  # noqa: PLR0124 - this is how to find NaN
         raise ClientError("resulting score is not a number (NaN)")
@@ -117,16 +117,7 @@ def _increase(keys: Keyspace, key: bytes, name: bytes, amount: float, options: f
 @key_command("ZREM key member ...", flags="write fast", group="sorted-set", since="1.2.0")
 def zrem(keys: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a sorted set. Deletes the sorted set if all members were removed."""
-    members = keys.read_sorted_set(words[1])
-    return remove(keys, words[1], [name for name in dict.fromkeys(words[2:]) if members is not None and name in members.cells])
-
-
-def remove(keys: Keyspace, key: bytes, found: list[bytes]) -> bytes:
-    if found:
-        members = keys.write_sorted_set(key)
-        for name in found:
-            members.remove(name)
-    return integer(len(found))
+    return remove_named(keys, words, SORTED_SET)
 
 
 # --- reading scores and ranks
@@ -135,24 +126,22 @@ def remove(keys: Keyspace, key: bytes, found: list[bytes]) -> bytes:
 @key_command("ZSCORE key member", flags="readonly fast", group="sorted-set", since="1.2.0")
 def zscore(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the score of a member in a sorted set."""
-    members = keys.read_sorted_set(words[1])
-    score = None if members is None else members.score(words[2])
+    score = sorted_set_of(keys, words[1]).score(words[2])
     return keys.nil if score is None else double(score, keys.resp)
 
 
 @key_command("ZMSCORE key member ...", flags="readonly fast", group="sorted-set", since="6.2.0")
 def zmscore(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the score of one or more members in a sorted set."""
-    members = keys.read_sorted_set(words[1])
-    scores = [None if members is None else members.score(name) for name in words[2:]]
+    members = sorted_set_of(keys, words[1])
+    scores = [members.score(name) for name in words[2:]]
     return array([keys.nil if score is None else double(score, keys.resp) for score in scores])
 
 
 @key_command("ZCARD key", flags="readonly fast", group="sorted-set", since="1.2.0")
 def zcard(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a sorted set."""
-    members = keys.read_sorted_set(words[1])
-    return ZERO if members is None else integer(len(members.cells))
+    return integer(len(sorted_set_of(keys, words[1]).cells))
 
 
 @key_command("ZREVRANK key member [WITHSCORE]", flags="readonly fast", group="sorted-set", since="2.0.0")
@@ -161,11 +150,10 @@ def zrank(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the index of a member in a sorted set, from the beginning or from the end."""
     if len(words) > 4:
         raise ArgumentCountError(words[0])
-    if len(words) == 4 and words[3].upper() != b"WITHSCORE":
-        raise SyntaxProblemError
-    members = keys.read_sorted_set(words[1])
-    score = None if members is None else members.score(words[2])
-    if members is None or score is None:
+    parse_mode(words[3:], (b"WITHSCORE",))
+    members = sorted_set_of(keys, words[1])
+    score = members.score(words[2])
+    if score is None:
         return null_array(keys.resp) if len(words) == 4 else keys.nil
     rank = members.ranking().rank(score, words[2])
     reply = integer(len(members.cells) - 1 - rank if words[0].upper() == b"ZREVRANK" else rank)
@@ -229,27 +217,13 @@ def zmpop(keys: Keyspace, words: list[bytes]) -> bytes:
 def zrandmember(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random members from a sorted set."""
     if len(words) == 2:
-        members = keys.read_sorted_set(words[1])
-        return keys.nil if members is None else bulk(members.cells.choose(keys.rng))
-    count = parse_signed(words[2])
-    if len(words) > 4 or (len(words) == 4 and words[3].upper() != b"WITHSCORES"):
-        raise SyntaxProblemError
-    if len(words) == 4 and abs(count) > INTEGER_MAX // 2:
-        raise ClientError("value is out of range")
-    members = keys.read_sorted_set(words[1])
-    if members is None:
-        return EMPTY_ARRAY
-    names = sample(members.cells, keys.rng, count)
-    if len(words) == 3:
-        return bulks(names)
-    return scored([(members.score(name) or 0.0, name) for name in names], keys.resp)
+        return random_name(keys, words[1], SORTED_SET)
+    members, names = random_names(keys, words, SORTED_SET, option=b"WITHSCORES")
+    return bulks(names) if len(words) == 3 else scored([(score_of(members.cells[name]), name) for name in names], keys.resp)
 
 
 @key_command(f"ZSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="sorted-set", since="2.8.0")
 def zscan(keys: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members and scores of a sorted set."""
-    cursor, names = scan_names(keys, words, SORTED_SET)
-    members = keys.read_sorted_set(words[1])
-    if members is None:
-        return scan_reply(cursor, [])
-    return scan_reply(cursor, [bulk(part) for name in names for part in (name, format_double(members.score(name) or 0.0))])
+    members, cursor, names = scan_names(keys, words, SORTED_SET)
+    return scan_reply(cursor, [word for name in names for word in (name, format_double(score_of(members.cells[name])))])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from respkv.commands.elements import elements_of, list_of, sorted_set_of
 from respkv.commands.entry import KeyPositions, Where
 from respkv.commands.options import options_in
 from respkv.commands.table import key_command
@@ -113,13 +114,12 @@ def _found(keys: Keyspace, key: bytes, options: _Options) -> list[bytes | None]:
 def _elements(keys: Keyspace, key: bytes) -> list[bytes]:
     kind = keys.kind(key)
     if kind == LIST:
-        values = keys.read_list(key)
-        return [] if values is None else values.slice(0, len(values.cells))
+        values = list_of(keys, key)
+        return values.slice(0, len(values))
     if kind == SET:
-        members = keys.read(key, SET)
-        return [] if members is None else list(members.cells)
-    ranked = keys.read_sorted_set(key)
-    return [] if ranked is None else [name for _, name in ranked.ranking().slice(0, len(ranked.cells))]
+        return list(elements_of(keys, key, SET).cells)
+    ranked = sorted_set_of(keys, key)
+    return [name for _, name in ranked.ranking().slice(0, len(ranked))] if ranked else []
 
 
 def _sorted(keys: Keyspace, elements: list[bytes], options: _Options) -> list[bytes]:
@@ -148,5 +148,4 @@ def _look_up(keys: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
     key = before + element + (suffix if field else after)
     if not field:
         return keys.string(key) if keys.kind(key) == STRING else None
-    fields = keys.read(key, HASH) if keys.kind(key) == HASH else None
-    return None if fields is None else fields.get(field)
+    return elements_of(keys, key, HASH).get(field) if keys.kind(key) == HASH else None
