@@ -13,22 +13,24 @@ from typing import Any, Final
 
 from respkv.commands.context import Request
 from respkv.commands.options import parse_mode, parse_options
-from respkv.commands.scripting import keys_count, run_script, script_command, scripts_of
+from respkv.commands.scripting import keys_count, kill_everywhere, run_script, script_command, scripts_of
 from respkv.commands.table import command, container
 from respkv.config.cluster_value import libraries_in
 from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.scripts import sha1_of
+from respkv.coordinator.scripts import RUNNING
 from respkv.datatypes import rdb
 from respkv.errors import ClientError, as_text
 from respkv.resp.glob import matches
 from respkv.resp.writer import OK, bulk, encode, status_set
-from respkv.scripting.machine import Function, Library
+from respkv.scripting.machine import Function, Library, sha1_of
 from respkv.scripting.shebang import FLAGS, library_name
-from respkv.transport.steps import Step, Steps
+from respkv.transport import border
+from respkv.transport.steps import Ask, Step, Steps
 
 _FLAGS: Final = "noscript write denyoom"
 LIBRARY: Final = b"\xf5"
 """The byte before each library in what FUNCTION DUMP returns."""
+_decode_running: Final = border.reader(list[tuple[int, list[bytes]]])
 
 
 @script_command("FCALL_RO function numkeys:integer [key ...] [arg ...]", since="7.0.0")
@@ -45,8 +47,8 @@ container("FUNCTION", group="scripting", since="7.0.0")
 def _libraries(request: Request) -> Generator[Step, Any, dict[str, Library]]:
     """Return all libraries. If this node lacks the text of one, ask the others."""
     scripts, hashes = scripts_of(request), libraries_in(request.context.cluster.value)
-    yield from scripts.fetch([*hashes.values()])
-    lost = [name for name, sha1 in hashes.items() if not scripts.knows(sha1)]
+    yield from scripts.texts.fetch([*hashes.values()])
+    lost = [name for name, sha1 in hashes.items() if not scripts.texts.knows(sha1)]
     if lost:
         raise ClientError(f"no live node has the text of the libraries {', '.join(lost)}; load them again after FUNCTION DELETE")
     return scripts.libraries()
@@ -69,7 +71,7 @@ def _change(request: Request, sources: list[bytes], *, held: Mapping[str, Librar
         for function in library.functions:
             if functions.setdefault(function.script.name.lower(), function) is not function:
                 raise ClientError(f"Function {function.script.name} already exists")
-    yield from scripts.share(sources)
+    yield from scripts.texts.share(sources)
     return (yield from _spread(request, changed))
 
 
@@ -147,7 +149,8 @@ def function_stats(request: Request) -> Steps:
     """Returns the number of libraries and functions, and the function that has run for longest."""
     libraries = (yield from _libraries(request)).values()
     engine = {"libraries_count": len(libraries), "functions_count": sum(len(library.functions) for library in libraries)}
-    found = yield from scripts_of(request).running_functions(request.context.me)
+    answers = yield Ask(sorted({request.context.me, *request.context.live.usable()}), RUNNING, decode=_decode_running)
+    found = [run for answer in answers.values() if isinstance(answer, list) for run in answer]
     running: dict[str, object] | None = None
     if found:
         milliseconds, words = max(found)
@@ -158,7 +161,7 @@ def function_stats(request: Request) -> Steps:
 @command("FUNCTION|KILL", flags="noscript allow_busy", since="7.0.0")
 def function_kill(request: Request) -> Steps:
     """Terminates a function during execution."""
-    return scripts_of(request).kill_everywhere(request.context.me, functions=True)
+    return kill_everywhere(request, functions=True)
 
 
 @command("FUNCTION|DUMP", flags="noscript", since="7.0.0")

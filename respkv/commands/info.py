@@ -135,7 +135,7 @@ def memory_fields(context: Context) -> Fields:
         "used_memory_lua_human": human(lua),
         "used_memory_scripts": lua,
         "used_memory_scripts_human": human(lua),
-        "number_of_cached_scripts": scripts.count(),
+        "number_of_cached_scripts": scripts.texts.count(),
         "number_of_functions": sum(len(library.functions) for library in libraries),
         "number_of_libraries": len(libraries),
         "maxmemory": limit,

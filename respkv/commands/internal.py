@@ -5,6 +5,7 @@ Their names begin with @, and no client can use them. The second word is the key
 
 from __future__ import annotations
 
+import math
 from contextlib import suppress
 from typing import Final
 
@@ -140,12 +141,6 @@ def take(keys: Keyspace, words: list[bytes]) -> bytes:
 # --- scripts
 
 
-@internal(AT_KEY)
-def at_key(keys: Keyspace, words: list[bytes]) -> bytes:
-    """Run a script that has not declared any keys on the leader of the first one that it uses."""
-    return _run(keys, words[2:])
-
-
 def _keys_behind_caller(words: list[bytes]) -> list[bytes]:
     command = _find(words[2:]) if len(words) > 2 else None
     return command.keys.of(words[2:]) if command is not None else []
@@ -185,7 +180,7 @@ def execute(keys: Keyspace, words: list[bytes]) -> bytes:
             with suppress(ClientError):
                 scripts.function(line[1])
     replies = []
-    left = scripts.replies_bytes_max
+    left = scripts.host.settings.client_output_buffer_limit.normal.hard_bytes or math.inf
     scripts.may_restart = False
     try:
         for line in lines:
@@ -193,7 +188,7 @@ def execute(keys: Keyspace, words: list[bytes]) -> bytes:
             try:
                 command = find_with_subcommand(line)
                 if command is not None and command.run is not None:
-                    scripts.check_room(command.run, command.keys.of(line))
+                    scripts.host.check_room(command.run, command.keys.of(line))
                 reply = _run(keys, line)
             except ClientError as error:
                 reply = error.reply()
@@ -209,23 +204,17 @@ def execute(keys: Keyspace, words: list[bytes]) -> bytes:
 # --- reservations and waits
 
 
+@internal(MOVE)
 @internal(RESERVE)
 def reserve(keys: Keyspace, words: list[bytes]) -> bytes:
-    """Reserve a key, if the command behind it finds something. Without a command, return the key."""
-    _, key, token, milliseconds, *inner = words
+    """Reserve a key, if the command behind it finds something. Without a command, return the key.
+
+    MOVE reserves only the element that was found. Others may move further elements of the key meanwhile.
+    """
+    name, key, token, milliseconds, *inner = words
     reply = _run(keys, inner) if inner else bulk(key)
     if reply not in NOTHING:
-        keys.reserve(key, token, seconds=int(milliseconds) / 1000)
-    return reply
-
-
-@internal(MOVE)
-def move(keys: Keyspace, words: list[bytes]) -> bytes:
-    """Reserve the element that the command behind it finds. Others may move further elements of the key meanwhile."""
-    _, key, token, milliseconds, *inner = words
-    reply = _run(keys, inner)
-    if reply not in NOTHING:
-        keys.reserve(key, token, seconds=int(milliseconds) / 1000, moving=blobs_in(reply)[0])
+        keys.reserve(key, token, seconds=int(milliseconds) / 1000, moving=blobs_in(reply)[0] if name == MOVE else None)
     return reply
 
 
@@ -242,8 +231,9 @@ def isolate(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @internal(INSIDE, keys=KeyPositions(find=_keys_behind_caller))
+@internal(AT_KEY)
 def inside(keys: Keyspace, words: list[bytes]) -> bytes:
-    """Run a command although its key may be reserved."""
+    """Run the command behind a key on the leader of this key: with INSIDE although it is reserved, with AT_KEY a script without keys."""
     return _run(keys, words[2:])
 
 

@@ -26,7 +26,7 @@ from respkv.commands.transactions import EXECUTE
 from respkv.coordinator.jobs import RESTARTS_MAX
 from respkv.coordinator.scripts import Beside
 from respkv.coordinator.waits import BUSY, BUSY_FUNCTION, COPY, HOLD, INSIDE, ISOLATE
-from respkv.errors import BusyScriptError, ClientError, NoScriptError, NotReadyError
+from respkv.errors import BusyScriptError, ClientError, NotReadyError
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2
 from respkv.storage.store import Store
@@ -44,7 +44,6 @@ def run_beside(request: Request, command: Command, reply: bytes) -> Steps:
     """Run a script beside this node, and return its reply. `reply` is that of the leader of its keys, which has reserved them."""
     (token,) = blobs_in(reply)
     script = _LongScript(request, command, token)
-    fetched = b""
     for _ in range(RESTARTS_MAX):
         try:
             run = yield from script.run()
@@ -56,10 +55,7 @@ def run_beside(request: Request, command: Command, reply: bytes) -> Steps:
             return run.reply
         needed = run.needed or NotReadyError()
         if needed.script:
-            if needed.script == fetched:
-                raise NoScriptError
-            fetched = needed.script
-            yield from scripts_of(request).fetch([fetched])
+            yield from scripts_of(request).texts.require(needed.script)
         script.keys = run.used + needed.keys
     raise ClientError("each time the script ran, it used further keys, or others had changed its keys; nothing was done")
 
@@ -151,7 +147,6 @@ class _Run(Beside):
         clock = HybridClock(request.context.coordinator.clock.last)
         self.keyspace = new_keyspace(request, Store(ring_size=1), clock=clock, turn=self.turn)
         self.keyspace.scripts = scripts_of(request).beside(self.turn, self.clock)
-        self.keyspace.scripts.may_restart = False
         self.used = self.keyspace.asked = list(records)
         """The keys that the script has used so far."""
         for key, record in records.items():

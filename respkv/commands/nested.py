@@ -12,16 +12,18 @@ Rule 5: What a script publishes is sent once its changes have a quorum.
 from __future__ import annotations
 
 import sys
+from functools import partial
 from typing import Final
 
+from respkv.commands.acl import check_in_script
 from respkv.commands.context import Context, Request
 from respkv.commands.entry import FIRST, Command, Where
 from respkv.commands.monitoring import line_of
 from respkv.commands.stream_reads import parse_reading
-from respkv.commands.table import find_with_subcommand
+from respkv.commands.table import REDIS_VERSION, find_with_subcommand
 from respkv.coordinator.events import CALLED
 from respkv.coordinator.keyspace import Keyspace, Run
-from respkv.coordinator.scripts import FIXED_S_MAX, SCRIPT_S_MAX
+from respkv.coordinator.scripts import FIXED_S_MAX, SCRIPT_S_MAX, Host
 from respkv.coordinator.undo import Undo
 from respkv.errors import ClientError, CrossSlotError, NotReadyError, RespkvError, as_text
 from respkv.resp.numbers import parse_integer, parse_milliseconds
@@ -63,11 +65,26 @@ class _Allowed:
         self.has_one_key = command.keys == FIRST
 
 
+def host_of(context: Context) -> Host:
+    """Return what scripts use of this node."""
+    return Host(
+        redis_version=REDIS_VERSION,
+        settings=context.settings,
+        elements=context.store.elements,
+        monitors=context.monitors,
+        partition=context.store.partition,
+        receivers=context.subscriptions.receivers,
+        check_room=context.coordinator.leading.check_room,
+        check_caller=partial(check_in_script, context),
+        ask_node=partial(_answer, context),
+    )
+
+
 def _ask_node(keys: Keyspace, words: list[bytes]) -> bytes:
-    return keys.scripts.ask_node(words, keys.resp)
+    return keys.scripts.host.ask_node(words, keys.resp)
 
 
-def answer_script(context: Context, words: list[bytes], resp: int) -> bytes:
+def _answer(context: Context, words: list[bytes], resp: int) -> bytes:
     """Run a command that a script may ask about its node."""
     command = find_with_subcommand(words)
     assert command is not None
@@ -115,20 +132,6 @@ def _allow(words: list[bytes]) -> _Allowed:
 class ScriptRun(Caller):
     """One run of a script."""
 
-    __slots__ = (
-        "_is_cold",
-        "_is_read_only",
-        "_keys",
-        "_known",
-        "_may_restart",
-        "_needed",
-        "_ready",
-        "_scripts",
-        "_showable_bytes",
-        "_undo",
-        "_written_bytes",
-    )
-
     def __init__(self, keys: Keyspace, declared: list[bytes], *, is_read_only: bool) -> None:
         """Raises CrossSlotError if the declared keys are in several partitions."""
         scripts, asked = keys.scripts, keys.asked
@@ -137,7 +140,7 @@ class ScriptRun(Caller):
         self._scripts = scripts
         self._is_read_only = is_read_only
         self._may_restart = scripts.may_restart and not scripts.has_restarted
-        self._showable_bytes = SHOWN_BYTES_MAX if scripts.monitors else 0
+        self._showable_bytes = SHOWN_BYTES_MAX if scripts.host.monitors else 0
         self._undo: Undo | None = keys.new_undo() if self._showable_bytes else None
         """Knows what was written, and the events. Set before the first of them."""
         self._written_bytes = 0
@@ -206,7 +209,7 @@ class ScriptRun(Caller):
         if not allowed.words_min <= len(words) <= allowed.words_max:
             raise ClientError("Wrong number of args calling Redis command from script")
         if self._scripts.caller:
-            self._scripts.check_caller(self._scripts.caller, allowed.command, words)
+            self._scripts.host.check_caller(self._scripts.caller, allowed.command, words)
         keys, known = self._keys, self._known
         named = [words[1]] if allowed.has_one_key else allowed.command.keys.of(words)
         for key in named:
@@ -214,8 +217,8 @@ class ScriptRun(Caller):
                 self._admit(key)
         if allowed.is_write:
             self._begin_write(named)
-            if self._scripts.elements.is_full:
-                self._scripts.check_room(allowed.run, named)
+            if self._scripts.host.elements.is_full:
+                self._scripts.host.check_room(allowed.run, named)
             self._written_bytes += sum(len(word) for word in words)
             if self._written_bytes > WRITTEN_BYTES_MAX:
                 raise _EndedError(f"it has written more than {WRITTEN_BYTES_MAX >> 20} MiB")
@@ -244,7 +247,7 @@ class ScriptRun(Caller):
             # It has declared no keys. The first one decides where it runs.
             self._needed.append(key)
             raise NotReadyError
-        if self._scripts.partition(key) != self._scripts.partition(ready[0]):
+        if self._scripts.host.partition(key) != self._scripts.host.partition(ready[0]):
             raise CrossSlotError
         is_cold = not keys.has_loaded([key])
         if keys.asked is not None or is_cold:

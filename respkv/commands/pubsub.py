@@ -85,7 +85,7 @@ def publish_led(keys: Keyspace, words: list[bytes]) -> bytes:
     name, channel, message = words
     kind = _KINDS[name.upper()]
     keys.events.append((kind, channel, message))
-    return integer(keys.scripts.receivers(kind, channel))
+    return integer(keys.scripts.host.receivers(kind, channel))
 
 
 # --- PUBSUB

@@ -17,13 +17,13 @@ from respkv.commands.nested import TAKES_LONG, ScriptRun
 from respkv.commands.options import parse_choice, parse_mode
 from respkv.commands.table import COMMANDS, INTERNAL, AnyRun, command, container, key_command
 from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.scripts import Scripts, sha1_of
-from respkv.errors import ClientError, CrossSlotError, NoScriptError, NotReadyError
+from respkv.coordinator.scripts import KILL, OTHERS, Scripts
+from respkv.errors import BusyScriptError, ClientError, CrossSlotError, NoScriptError, NotBusyError, NotReadyError
 from respkv.resp.numbers import parse_integer
 from respkv.resp.replies import blobs_in
-from respkv.resp.writer import OK, array, bulk, integer
-from respkv.scripting.machine import Script
-from respkv.transport.steps import Lead, Pause, Steps
+from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer
+from respkv.scripting.machine import Script, sha1_of
+from respkv.transport.steps import Ask, Lead, Pause, Steps
 
 AT_KEY: Final = b"@at"
 AS_WRITER, AS_READER = b"@as", b"@as-reader"
@@ -70,7 +70,7 @@ def _without_leader(request: Request, command: Command) -> Steps:
         raise CrossSlotError
     command, words = with_rights(request.client, command, request.args)
     assert command.run is not None
-    keys, fetched = request.context.coordinator.leading.keyspace, b""
+    keys = request.context.coordinator.leading.keyspace
     while True:
         keys.asked, keys.usable, keys.resp = [], None, request.resp
         try:
@@ -88,13 +88,10 @@ def _without_leader(request: Request, command: Command) -> Steps:
                     return TAKES_LONG + bulk(new_token(request))
                 return bytes(reply)
             wanted = needed.script
-        if not wanted:
-            yield Pause(request.context.turn.now)
-        elif wanted == fetched:
-            raise NoScriptError
+        if wanted:
+            yield from keys.scripts.texts.require(wanted)
         else:
-            yield from scripts_of(request).fetch([wanted])
-            fetched = wanted
+            yield Pause(request.context.turn.now)
 
 
 def keys_count(words: list[bytes], text: str = "") -> int:
@@ -148,29 +145,37 @@ def script_load(request: Request) -> Steps:
     """Loads a server-side Lua script to the script cache."""
     source = request.args[2]
     scripts_of(request).compile(source)
-    yield from scripts_of(request).share([source])
+    yield from scripts_of(request).texts.share([source])
     return bulk(sha1_of(source))
 
 
 @command("SCRIPT|EXISTS sha1 ...", flags="noscript", since="2.6.0")
 def script_exists(request: Request) -> Steps:
     """Determines whether server-side Lua scripts exist in the script cache."""
-    wanted, scripts = [word.lower() for word in request.args[2:]], scripts_of(request)
-    yield from scripts.fetch(wanted)
-    return array([integer(scripts.knows(sha1)) for sha1 in wanted])
+    wanted, texts = [word.lower() for word in request.args[2:]], scripts_of(request).texts
+    yield from texts.fetch(wanted)
+    return array([integer(texts.knows(sha1)) for sha1 in wanted])
 
 
 @command("SCRIPT|FLUSH [ASYNC | SYNC]", flags="noscript", since="2.6.0")
 def script_flush(request: Request) -> Steps:
     """Removes all server-side Lua scripts from the script cache."""
     parse_mode(request.args[2:], (b"SYNC", b"ASYNC"), "SCRIPT FLUSH only support SYNC|ASYNC option")
-    return scripts_of(request).forget_everywhere()
+    return scripts_of(request).texts.forget_everywhere()
 
 
 @command("SCRIPT|KILL", flags="noscript allow_busy", since="2.6.0")
 def script_kill(request: Request) -> Steps:
     """Terminates a server-side Lua script during execution."""
-    return scripts_of(request).kill_everywhere(request.context.me, functions=False)
+    return kill_everywhere(request, functions=False)
+
+
+def kill_everywhere(request: Request, *, functions: bool) -> Steps:
+    """Kill the scripts or the functions that run beside any live node."""
+    answers = yield Ask(sorted({request.context.me, *request.context.live.usable()}), KILL, ONE if functions else ZERO)
+    if ONE in answers.values():
+        return OK
+    raise BusyScriptError(is_function=not functions) if OTHERS in answers.values() else NotBusyError
 
 
 @command("SCRIPT|DEBUG <YES | SYNC | NO>", flags="noscript", since="3.2.0")

@@ -9,20 +9,21 @@ Rule 3: The shared value of the cluster says which libraries exist. Their texts 
 
 from __future__ import annotations
 
-import hashlib
 import math
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 import msgspec
 
-from respkv.errors import BusyScriptError, ClientError, NotBusyError, NotReadyError, PeerProtocolError, as_text
+from respkv.config.settings import Settings
+from respkv.errors import ClientError, NoScriptError, NotReadyError, PeerProtocolError, as_text
 from respkv.ids import NodeId
 from respkv.resp.writer import OK, ONE, ZERO
-from respkv.scripting.machine import Caller, Library, Machine, Script
+from respkv.scripting.machine import Caller, Library, Machine, Script, sha1_of
 from respkv.storage.elements import Elements
 from respkv.transport import border
-from respkv.transport.steps import Ask, Call, Result, Step, Steps
+from respkv.transport.steps import Ask, Call, Result, Steps
 from respkv.transport.turn import Turn
 
 SCRIPTS_FILE: Final = "scripts"
@@ -49,7 +50,6 @@ SHOWN_MAX: Final = 128
 LEVELS: Final = ("debug", "verbose", "notice", "warning")
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = border.reader(list[bytes])
-_decode_running: Final = border.reader(list[tuple[int, list[bytes]]])
 
 
 class _Text:
@@ -89,263 +89,126 @@ class Beside:
         self.ended.set(None)
 
 
-class Scripts:
-    """The scripts and functions of one node."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Host:
+    """What scripts use of their node."""
 
-    def __init__(self, *, turn: Turn, redis_version: str, save: Callable[[str, bytes], None]) -> None:
-        """`redis_version` is what scripts are told. `save` writes a small file."""
-        self._turn, self._redis_version, self._save = turn, redis_version, save
-        self._machine: Machine | None = None
-        self.peers: Callable[[], list[NodeId]] = list
-        """Returns the other live nodes. Set by the owner."""
-        self.partition: Callable[[bytes], int]
-        """Returns the partition of a key. Set by the owner."""
-        self.receivers: Callable[[int, bytes], int]
-        """Returns how many clients receive a message to a channel of this kind. Set by the owner."""
-        self.elements = Elements(lambda _key, _packed: None)
-        """The open collections of the node, to tell which are large. Set by the owner."""
-        self.check_room: Callable[[Any, list[bytes]], None]
-        """See `Leading.check_room`. Set by the owner."""
-        self.caller = b""
-        """The name and the rights of the user for whom scripts run now. Empty if there is nothing that the user may not do."""
-        self.check_caller: Callable[[bytes, Any, list[bytes]], None]
-        """Raises a ClientError if this caller may not run a command. Set by the owner."""
-        self.ask_node: Callable[[list[bytes], int], bytes] = _refuse
-        """Runs a command about the node, such as INFO, with this version of the protocol. Set by the owner."""
-        self.monitors: Sequence[object] = ()
-        """The clients that use MONITOR. Set by the owner."""
-        self.clock: Callable[[], float] = _no_time
-        """Tells how long a script has run. The process sets it. In the simulator, turns and scripts take no time."""
-        self._timed_turn = 0
-        self._spent_s = 0.0
-        """How long scripts have run in the turn `_timed_turn`, without the short ones."""
-        self._last_s = 0.0
-        self.running: list[Beside] = []
-        """The scripts that run beside this node."""
-        self.may_restart = True
-        """Whether a script may run again if it needs further keys. Within a transaction it may not."""
-        self.has_restarted = False
-        """Whether the current script has started again so often that it must not do so again."""
-        self.replies_bytes_max = math.inf
-        """How long the replies of a transaction may be together."""
+    redis_version: str
+    settings: Settings
+    elements: Elements
+    """The open collections, to tell which are large."""
+    monitors: Sequence[object]
+    """The clients that use MONITOR."""
+    partition: Callable[[bytes], int]
+    """Returns the partition of a key."""
+    receivers: Callable[[int, bytes], int]
+    """Returns how many clients receive a message to a channel of this kind."""
+    check_room: Callable[[Any, list[bytes]], None]
+    """See `Leading.check_room`."""
+    check_caller: Callable[[bytes, Any, list[bytes]], None]
+    """Raises a ClientError if this caller may not run a command."""
+    ask_node: Callable[[list[bytes], int], bytes]
+    """Runs a command about the node, such as INFO, with this version of the protocol."""
+
+
+class Texts:
+    """The texts that this node knows, by SHA1. It saves them in a file, and exchanges them with other nodes."""
+
+    def __init__(self, *, turn: Turn, save: Callable[[str, bytes], None], peers: Callable[[], list[NodeId]]) -> None:
+        """`save` writes a small file. `peers` returns the other live nodes."""
+        self._turn, self._save, self._peers = turn, save, peers
         self._recent: dict[bytes, _Text] = {}
-        """Texts by SHA1."""
         self._recent_bytes = 0
         self._older: dict[bytes, _Text] = {}
         """Texts that were not used since `_recent` was full. They are forgotten when it is full again."""
-        self._libraries: Mapping[str, bytes] = {}
-        """The SHA1 of each library that exists."""
-        self.changed_elsewhere: set[str] = set()
-        """The libraries that were loaded or deleted on another node since this one has changed them."""
-        self._loaded: dict[str, Library] | None = None
-        """The libraries. None until a function is called, and after each change."""
-        self._functions: dict[bytes, Script] = {}
-        """By name, in small letters."""
+        self.libraries: Mapping[str, bytes] = {}
+        """The SHA1 of each library that exists. Their texts are never forgotten."""
         self._is_saved = True
         self._save_at = 0.0
 
-    @property
-    def machine(self) -> Machine:
-        """Return the interpreter. Most nodes never need one."""
-        if self._machine is None:
-            self._machine = Machine(memory_bytes_max=LUA_BYTES_MAX, redis_version=self._redis_version, log=self._log)
-        return self._machine
+    def copy(self) -> Texts:
+        """Return the same texts for another interpreter. They are neither saved nor exchanged."""
+        copied = Texts(turn=self._turn, save=lambda _name, _data: None, peers=list)
+        copied._recent = {sha1: _Text(text.source) for sha1, text in (self._older | self._recent).items()}
+        copied.libraries = self.libraries
+        return copied
 
-    def _log(self, level: int, text: bytes) -> None:
-        self._turn.events.append((LEVELS[level], text.decode("utf-8", "replace")))
-
-    def may_move(self, keys: list[bytes]) -> bool:
-        """Return whether a script can run beside the node. Copying a large collection would stop the node for longer than the script."""
-        return self.may_restart and not any(self.elements.is_divided(key) for key in keys)
-
-    # --- time
-
-    def note_time(self, seconds: float) -> None:
-        """Note how long a script has run."""
-        self._last_s = seconds
-        if seconds > SHORT_S:
-            if self._timed_turn != self._turn.number:
-                self._timed_turn, self._spent_s = self._turn.number, 0.0
-            self._spent_s += seconds
-
-    def take_last_s(self) -> float:
-        """Return how long the last script has run, or 0 if this was called since."""
-        seconds, self._last_s = self._last_s, 0.0
-        return seconds
-
-    def has_used_turn(self) -> bool:
-        """Return whether the next script has to wait for another turn, so that the node answers its peers in between."""
-        return self._spent_s > TURN_S and self._timed_turn == self._turn.number
-
-    # --- scripts
-
-    def script(self, sha1: bytes) -> Script:
-        """Return the script with this SHA1. Raises NotReadyError if this node does not know it."""
-        text = self._recent.get(sha1) or self._find(sha1.lower())
-        if text.script is None:
-            text.script = self.machine.compile(text.source)
-        return text.script
-
-    def compile(self, source: bytes) -> Script:
-        """Return the script with this text, and keep it. Raises ClientError if it is wrong."""
-        sha1 = sha1_of(source)
-        if not self.knows(sha1):
-            self._keep(sha1, _Text(source, self.machine.compile(source)))
-        return self.script(sha1)
-
-    def _get(self, sha1: bytes) -> _Text | None:
-        return self._recent.get(sha1) or self._older.get(sha1)
+    def count(self) -> int:
+        return len(self._recent.keys() | self._older.keys())
 
     def knows(self, sha1: bytes) -> bool:
         return sha1 in self._recent or sha1 in self._older
 
-    def forget(self) -> None:
-        """Forget all scripts, but no libraries."""
-        kept = {sha1: text for sha1 in self._libraries.values() if (text := self._get(sha1))}
-        self._recent, self._older = kept, {}
-        self._recent_bytes = sum(len(text.source) for text in kept.values())
-        self._is_saved = False
+    def _get(self, sha1: bytes) -> _Text | None:
+        return self._recent.get(sha1) or self._older.get(sha1)
 
-    def _find(self, sha1: bytes) -> _Text:
-        text = self._get(sha1)
+    def use(self, sha1: bytes) -> _Text:
+        """Return a text, and keep it longer. Raises NotReadyError if this node does not know it."""
+        text = self._recent.get(sha1)
         if text is None:
-            raise NotReadyError(script=sha1)
-        if sha1 not in self._recent:
-            self._keep(sha1, text)
+            sha1 = sha1.lower()
+            text = self._get(sha1)
+            if text is None:
+                raise NotReadyError(script=sha1)
+            if sha1 not in self._recent:
+                self.keep(sha1, text)
         return text
 
-    def _keep(self, sha1: bytes, text: _Text) -> None:
+    def keep(self, sha1: bytes, text: _Text) -> None:
         if len(self._recent) >= TEXTS_MAX or self._recent_bytes + len(text.source) > TEXT_BYTES_MAX:
             older = self._older = self._recent
-            self._recent = {sha1: older[sha1] for sha1 in self._libraries.values() if sha1 in older}
+            self._recent = {sha1: older[sha1] for sha1 in self.libraries.values() if sha1 in older}
             self._recent_bytes = 0
         self._recent[sha1] = text
         self._recent_bytes += len(text.source)
         self._is_saved = False
 
-    # --- scripts that take long
+    def _take_in(self, sources: list[bytes]) -> None:
+        for source in sources:
+            sha1 = sha1_of(source)
+            if not self.knows(sha1):
+                self.keep(sha1, _Text(source))
 
-    def beside(self, turn: Turn, clock: Callable[[], float]) -> Scripts:
-        """Return the same scripts with an interpreter of their own, for a thread."""
-        others = Scripts(turn=turn, redis_version=self._redis_version, save=lambda _name, _data: None)
-        others.clock = clock
-        others.partition, others.receivers, others.check_caller = self.partition, self.receivers, self.check_caller
-        others.monitors = self.monitors
-        others.check_room = lambda _run, _keys: None
-        others._recent = {sha1: _Text(text.source) for sha1, text in (self._older | self._recent).items()}
-        others._libraries = self._libraries
-        return others
-
-    def kill_everywhere(self, me: NodeId, *, functions: bool) -> Steps:
-        """Kill the scripts or the functions that run beside any live node."""
-        answers = yield Ask([me, *self.peers()], KILL, ONE if functions else ZERO)
-        if ONE in answers.values():
-            return OK
-        raise BusyScriptError(is_function=not functions) if OTHERS in answers.values() else NotBusyError
-
-    def _serve_kill(self, call: Call) -> None:
-        running = [run for run in self.running if not run.is_killed]
-        found = [run for run in running if run.is_function == (call.argument == ONE)]
-        for run in found:
-            run.kill()
-        call.answer(ONE if found else OTHERS if running else ZERO)
-
-    def running_functions(self, me: NodeId) -> Generator[Step, Any, list[tuple[int, list[bytes]]]]:
-        """Return the functions that run beside any live node: for how many milliseconds, and the command."""
-        answers = yield Ask([me, *self.peers()], RUNNING, decode=_decode_running)
-        return [run for answer in answers.values() if isinstance(answer, list) for run in answer]
-
-    def _serve_running(self, call: Call) -> None:
-        found = [run for run in self.running if run.is_function and not run.is_killed]
-        call.answer(_encode([(int(1000 * (self._turn.now - run.started)), run.shown_words()) for run in found]))
-
-    # --- functions
-
-    def use_libraries(self, libraries: Mapping[str, bytes]) -> bool:
-        """Note which libraries exist now. Returns whether this node lacks the text of one."""
-        if libraries != self._libraries:
-            self.changed_elsewhere.update(name for name, _ in libraries.items() ^ self._libraries.items())
-            self._libraries, self._loaded = libraries, None
-        return not all(map(self.knows, libraries.values()))
-
-    def function(self, name: bytes) -> Script:
-        """Return a function. Raises NotReadyError if this node lacks the text of a library."""
-        if self._loaded is None:
-            self.libraries()
-        function = self._functions.get(name.lower())
-        if function is None:
-            raise ClientError("Function not found")
-        return function
-
-    def libraries(self) -> dict[str, Library]:
-        """Return all libraries. Raises NotReadyError if this node lacks the text of one."""
-        if self._loaded is None:
-            loaded = {name: self.load(self._find(sha1).source) for name, sha1 in self._libraries.items()}
-            scripts = [function.script for library in loaded.values() for function in library.functions]
-            self._functions = {script.name.lower().encode(): script for script in scripts}
-            self._loaded = loaded
-        return self._loaded
-
-    def load(self, source: bytes) -> Library:
-        """Run the text of a library. Raises ClientError if it is wrong."""
-        return self.machine.load_library(source, Caller(self.clock, FIXED_S_MAX))
-
-    def source_of(self, library: str) -> bytes:
-        """Return the text of a library."""
-        return self._find(self._libraries[library]).source
-
-    # --- for INFO
-
-    def count(self) -> int:
-        return len(self._recent.keys() | self._older.keys())
-
-    def used_bytes(self) -> int:
-        """Return how much memory the interpreter takes."""
-        return 0 if self._machine is None else self._machine.used_bytes()
-
-    def loaded_libraries(self) -> list[Library]:
-        """Return the libraries, or none if no function was called since they changed."""
-        return list((self._loaded or {}).values())
+    def _forget(self) -> None:
+        """Forget all scripts, but no libraries."""
+        kept = {sha1: text for sha1 in self.libraries.values() if (text := self._get(sha1))}
+        self._recent, self._older = kept, {}
+        self._recent_bytes = sum(len(text.source) for text in kept.values())
+        self._is_saved = False
 
     # --- other nodes
 
     def fetch(self, wanted: list[bytes]) -> Steps:
         """Ask the other nodes for the texts with these SHA1s, if this one lacks them."""
         lacking = [sha1 for sha1 in wanted if not self.knows(sha1)]
-        answers = (yield Ask(self.peers(), FETCH, _encode(lacking), decode=_decode)) if lacking else {}
+        answers = (yield Ask(self._peers(), FETCH, _encode(lacking), decode=_decode)) if lacking else {}
         for texts in answers.values():
             if isinstance(texts, list):
                 self._take_in(texts)
+        return OK
+
+    def require(self, sha1: bytes) -> Steps:
+        """Do the same for one text. Raises NoScriptError if no live node has it."""
+        yield from self.fetch([sha1])
+        if not self.knows(sha1):
+            raise NoScriptError
         return OK
 
     def share(self, sources: list[bytes]) -> Steps:
         """Keep texts here and on all live nodes. They are on the disk before anything that is saved later, such as a list of libraries."""
         self._take_in(sources)
         self._write()
-        yield Ask(self.peers(), SHARE, _encode(sources))
+        yield Ask(self._peers(), SHARE, _encode(sources))
         return OK
 
     def forget_everywhere(self) -> Steps:
         """Forget all scripts here and on all live nodes."""
-        self.forget()
-        yield Ask(self.peers(), FORGET)
+        self._forget()
+        yield Ask(self._peers(), FORGET)
         return OK
 
-    def _take_in(self, sources: list[bytes]) -> None:
-        for source in sources:
-            sha1 = sha1_of(source)
-            if not self.knows(sha1):
-                self._keep(sha1, _Text(source))
-
     def calls(self) -> dict[str, Callable[[Call], None]]:
-        """Return the handlers of calls that other nodes make."""
-        return {
-            FETCH: self._serve_fetch,
-            SHARE: self._serve_share,
-            FORGET: self._serve_forget,
-            KILL: self._serve_kill,
-            RUNNING: self._serve_running,
-        }
+        return {FETCH: self._serve_fetch, SHARE: self._serve_share, FORGET: self._serve_forget}
 
     def _serve_fetch(self, call: Call) -> None:
         call.answer(_encode([text.source for sha1 in _decode(call.argument) if (text := self._get(sha1))]))
@@ -356,7 +219,7 @@ class Scripts:
         call.answer(OK)
 
     def _serve_forget(self, call: Call) -> None:
-        self.forget()
+        self._forget()
         call.answer(OK)
 
     # --- the file
@@ -385,8 +248,151 @@ class Scripts:
         return math.inf if self._is_saved else self._save_at
 
 
-def sha1_of(source: bytes) -> bytes:
-    return hashlib.sha1(source, usedforsecurity=False).hexdigest().encode()
+class Scripts:
+    """The interpreter of one node or one thread, with its scripts and functions."""
+
+    def __init__(self, *, turn: Turn, texts: Texts, host: Host) -> None:
+        self._turn, self.texts, self.host = turn, texts, host
+        self._machine: Machine | None = None
+        self.caller = b""
+        """The name and the rights of the user for whom scripts run now. Empty if there is nothing that the user may not do."""
+        self.clock: Callable[[], float] = _no_time
+        """Tells how long a script has run. The process sets it. In the simulator, turns and scripts take no time."""
+        self._timed_turn = 0
+        self._spent_s = 0.0
+        """How long scripts have run in the turn `_timed_turn`, without the short ones."""
+        self._last_s = 0.0
+        self.running: list[Beside] = []
+        """The scripts that run beside this node."""
+        self.may_restart = True
+        """Whether a script may run again if it needs further keys. Within a transaction it may not."""
+        self.has_restarted = False
+        """Whether the current script has started again so often that it must not do so again."""
+        self.changed_elsewhere: set[str] = set()
+        """The libraries that were loaded or deleted on another node since this one has changed them."""
+        self._loaded: dict[str, Library] | None = None
+        """The libraries. None until a function is called, and after each change."""
+        self._functions: dict[bytes, Script] = {}
+        """By name, in small letters."""
+
+    @property
+    def machine(self) -> Machine:
+        """Return the interpreter. Most nodes never need one."""
+        if self._machine is None:
+            self._machine = Machine(memory_bytes_max=LUA_BYTES_MAX, redis_version=self.host.redis_version, log=self._log)
+        return self._machine
+
+    def _log(self, level: int, text: bytes) -> None:
+        self._turn.events.append((LEVELS[level], text.decode("utf-8", "replace")))
+
+    def may_move(self, keys: list[bytes]) -> bool:
+        """Return whether a script can run beside the node. Copying a large collection would stop the node for longer than the script."""
+        return self.may_restart and not any(self.host.elements.is_divided(key) for key in keys)
+
+    # --- time
+
+    def note_time(self, seconds: float) -> None:
+        """Note how long a script has run."""
+        self._last_s = seconds
+        if seconds > SHORT_S:
+            if self._timed_turn != self._turn.number:
+                self._timed_turn, self._spent_s = self._turn.number, 0.0
+            self._spent_s += seconds
+
+    def take_last_s(self) -> float:
+        """Return how long the last script has run, or 0 if this was called since."""
+        seconds, self._last_s = self._last_s, 0.0
+        return seconds
+
+    def has_used_turn(self) -> bool:
+        """Return whether the next script has to wait for another turn, so that the node answers its peers in between."""
+        return self._spent_s > TURN_S and self._timed_turn == self._turn.number
+
+    # --- scripts
+
+    def script(self, sha1: bytes) -> Script:
+        """Return the script with this SHA1. Raises NotReadyError if this node does not know it."""
+        text = self.texts.use(sha1)
+        if text.script is None:
+            text.script = self.machine.compile(text.source)
+        return text.script
+
+    def compile(self, source: bytes) -> Script:
+        """Return the script with this text, and keep it. Raises ClientError if it is wrong."""
+        sha1 = sha1_of(source)
+        if not self.texts.knows(sha1):
+            self.texts.keep(sha1, _Text(source, self.machine.compile(source)))
+        return self.script(sha1)
+
+    # --- scripts that take long
+
+    def beside(self, turn: Turn, clock: Callable[[], float]) -> Scripts:
+        """Return the same scripts with an interpreter of their own, for a thread. It must not use what the node changes."""
+        host = replace(self.host, ask_node=_refuse, elements=Elements(lambda _key, _packed: None))
+        others = Scripts(turn=turn, texts=self.texts.copy(), host=host)
+        others.clock, others.may_restart = clock, False
+        return others
+
+    def calls(self) -> dict[str, Callable[[Call], None]]:
+        """Return the handlers of calls that other nodes make."""
+        return {**self.texts.calls(), KILL: self._serve_kill, RUNNING: self._serve_running}
+
+    def _serve_kill(self, call: Call) -> None:
+        running = [run for run in self.running if not run.is_killed]
+        found = [run for run in running if run.is_function == (call.argument == ONE)]
+        for run in found:
+            run.kill()
+        call.answer(ONE if found else OTHERS if running else ZERO)
+
+    def _serve_running(self, call: Call) -> None:
+        """Tell for each running function for how many milliseconds it has run, and its command."""
+        found = [run for run in self.running if run.is_function and not run.is_killed]
+        call.answer(_encode([(int(1000 * (self._turn.now - run.started)), run.shown_words()) for run in found]))
+
+    # --- functions
+
+    def use_libraries(self, libraries: Mapping[str, bytes]) -> bool:
+        """Note which libraries exist now. Returns whether this node lacks the text of one."""
+        if libraries != self.texts.libraries:
+            self.changed_elsewhere.update(name for name, _ in libraries.items() ^ self.texts.libraries.items())
+            self.texts.libraries, self._loaded = libraries, None
+        return not all(map(self.texts.knows, libraries.values()))
+
+    def function(self, name: bytes) -> Script:
+        """Return a function. Raises NotReadyError if this node lacks the text of a library."""
+        if self._loaded is None:
+            self.libraries()
+        function = self._functions.get(name.lower())
+        if function is None:
+            raise ClientError("Function not found")
+        return function
+
+    def libraries(self) -> dict[str, Library]:
+        """Return all libraries. Raises NotReadyError if this node lacks the text of one."""
+        if self._loaded is None:
+            loaded = {name: self.load(self.texts.use(sha1).source) for name, sha1 in self.texts.libraries.items()}
+            scripts = [function.script for library in loaded.values() for function in library.functions]
+            self._functions = {script.name.lower().encode(): script for script in scripts}
+            self._loaded = loaded
+        return self._loaded
+
+    def load(self, source: bytes) -> Library:
+        """Run the text of a library. Raises ClientError if it is wrong."""
+        return self.machine.load_library(source, Caller(self.clock, FIXED_S_MAX))
+
+    def source_of(self, library: str) -> bytes:
+        """Return the text of a library."""
+        return self.texts.use(self.texts.libraries[library]).source
+
+    # --- for INFO
+
+    def used_bytes(self) -> int:
+        """Return how much memory the interpreter takes."""
+        return 0 if self._machine is None else self._machine.used_bytes()
+
+    def loaded_libraries(self) -> list[Library]:
+        """Return the libraries, or none if no function was called since they changed."""
+        return list((self._loaded or {}).values())
 
 
 def _no_time() -> float:
@@ -394,5 +400,4 @@ def _no_time() -> float:
 
 
 def _refuse(words: list[bytes], _: int) -> bytes:
-    """Keep threads from what the node changes."""
     raise ClientError(f"{as_text(words[0])} is not allowed from a script that takes longer than {SCRIPT_S_MAX * 1000:.0f} ms")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import random
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -13,19 +12,19 @@ from respkv.cluster.choosing import Choosing
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
-from respkv.commands.acl import check_in_script, follow_users
+from respkv.commands.acl import follow_users
 from respkv.commands.context import Context, NodeStatistics
 from respkv.commands.monitoring import show_line
-from respkv.commands.nested import answer_script
+from respkv.commands.nested import host_of
 from respkv.commands.server import SYNCED
-from respkv.commands.table import COMMANDS, REDIS_VERSION
+from respkv.commands.table import COMMANDS
 from respkv.config.cluster_value import ClusterValue, libraries_in
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
-from respkv.coordinator.scripts import Scripts
+from respkv.coordinator.scripts import Scripts, Texts
 from respkv.ids import NodeId
 from respkv.node import forwarding, joining, turns
 from respkv.node.accounting import Accounting
@@ -249,12 +248,10 @@ class Parts:
         )
 
     def _build_context(self, *, rng: random.Random, facts: dict[str, Any]) -> None:
-        self.scripts = Scripts(turn=self._turn, redis_version=REDIS_VERSION, save=self._save)
-        self.coordinator.leading.keyspace.scripts = self.scripts
         self.clients: dict[int, Session] = {}
-        self.subscriptions = Subscriptions(live=self.live, calls=self.operations.calls)
+        self.subscriptions = Subscriptions(live=self.live, calls=self.operations.calls, on_new_link=lambda: self.tracking.forget_all())  # noqa: PLW0108
         self.messages = Messages(self.subscriptions, turn=self._turn)
-        self.notifications = Notifications(self.messages)
+        self.notifications = Notifications(self.messages, show_line=lambda line: show_line(self.context, line))
         self.tracking = Tracking(self.subscriptions, clients=self.clients, settings=self.settings, turn=self._turn)
         self.context = Context(
             me=self.me,
@@ -295,6 +292,8 @@ class Parts:
 
     def _build_service(self) -> None:
         context = self.context
+        texts = Texts(turn=self._turn, save=self._save, peers=lambda: sorted(self.live.usable() - {self.me}))
+        self.scripts = self.coordinator.leading.keyspace.scripts = Scripts(turn=self._turn, texts=texts, host=host_of(context))
         self.accounting = Accounting(context)
         self.schedule = Schedule(self.coordinator, self.clients, context.pause)
         self.forwarding = Forwarding(self.operations, self.live)
@@ -340,19 +339,9 @@ class Parts:
         """Let parts call those that were built after them."""
         self.operations.lead = self.coordinator.accounts.lead = self.forwarding.run_words
         self.coordinator.leading.internal_error = self.accounting.internal_error
-        self.scripts.partition = self.store.partition
-        self.scripts.receivers = self.subscriptions.receivers
-        self.scripts.check_caller = partial(check_in_script, self.context)
-        self.scripts.ask_node = partial(answer_script, self.context)
-        self.scripts.check_room = self.coordinator.leading.check_room
-        self.scripts.elements = self.store.elements
-        self.scripts.monitors = self.context.monitors
-        self.notifications.show_line = partial(show_line, self.context)
-        self.scripts.peers = self.cluster.live_others
         self.coordinator.leading.fetch = self._fetch_scripts
         self.coordinator.leading.redirect = self.forwarding.redirect
         self.coordinator.leading.publish = self.notifications.publish
-        self.subscriptions.on_new_link = self.tracking.forget_all
         self.coordinator.leading.growing = frozenset(
             command.run for command in COMMANDS.values() if "denyoom" in command.flags and command.run is not None
         )
@@ -374,7 +363,7 @@ class Parts:
             self.anti_entropy,
             self.alignment_calls,
             self.reaping,
-            self.scripts,
+            self.scripts.texts,
         )
         """The background work, in the order in which it runs."""
         self.waiting: tuple[Waiting, ...] = (
@@ -422,7 +411,7 @@ class Parts:
         self.operations.start(align_all(self.local, unequal, is_urgent=is_urgent), on_done=lambda error: then(not error))
 
     def _fetch_scripts(self, wanted: list[bytes], then: Callable[[], None]) -> None:
-        self.operations.start(self.scripts.fetch(wanted), on_done=lambda _: then())
+        self.operations.start(self.scripts.texts.fetch(wanted), on_done=lambda _: then())
 
     def _stop(self, code: int) -> None:
         """Refuse new requests, and stop once the pending ones are answered, or after `shutdown-timeout`."""
@@ -445,7 +434,6 @@ class Parts:
         settings, cluster, membership = self.settings, self.cluster, self.membership
         self._turn.apply_settings(settings)
         self.coordinator.apply_settings(settings)
-        self.scripts.replies_bytes_max = settings.client_output_buffer_limit.normal.hard_bytes or math.inf
         self.admission.apply_limits()
         self.notifications.apply_settings(settings)
         self.coordinator.leading.keyspace.observer = self.notifications if self.notifications.is_on else None

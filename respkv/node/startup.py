@@ -178,7 +178,7 @@ class Startup:
             is_damaged = bool(damages) or DAMAGE_KNOWN_NAME in files
             node.rebuild.begin("; ".join(damages) or self._why_incomplete(is_damaged=is_damaged), is_damaged=is_damaged)
         node.downtime.restore(files.get(SEEN_FILE, b""))
-        node.scripts.restore(files.get(SCRIPTS_FILE, b""))
+        node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
         return node
 
     def _why_incomplete(self, *, is_damaged: bool) -> str:

@@ -79,11 +79,11 @@ _PUSHES_FIRST: Final = frozenset((b"LMOVE", b"BLMOVE", b"RPOPLPUSH", b"BRPOPLPUS
 class Notifications:
     """Finds the events of commands, and publishes those of the chosen classes."""
 
-    def __init__(self, messages: Messages) -> None:
+    def __init__(self, messages: Messages, *, show_line: Callable[[bytes], None]) -> None:
+        """`show_line` sends a line to the clients that use MONITOR."""
         self._messages = messages
+        self._show_line = show_line
         self._flags = ""
-        self.show_line: Callable[[bytes], None]
-        """Sends a line to the clients that use MONITOR. Set by the owner."""
 
     def apply_settings(self, settings: Settings) -> None:
         """Take over `notify-keyspace-events`."""
@@ -102,7 +102,7 @@ class Notifications:
                 continue
             event, key = each
             if event == CALLED:
-                self.show_line(key)
+                self._show_line(key)
             elif CLASS_OF[event] in flags:
                 if "K" in flags:
                     publish(CHANNEL, b"__keyspace@0__:" + key, event.encode())

@@ -116,7 +116,9 @@ class HeldReplies:
 class Subscriptions:
     """The subscribers of all nodes."""
 
-    def __init__(self, *, live: LiveNodes, calls: Calls) -> None:
+    def __init__(self, *, live: LiveNodes, calls: Calls, on_new_link: Callable[[], None]) -> None:
+        """`on_new_link` is called when another node has opened a link to this one. Some of what it sent before may be lost."""
+        self._on_new_link = on_new_link
         self._live = live
         self._calls = calls
         self.here: tuple[dict[bytes, dict[Any, None]], ...] = ({}, {}, {}, {})
@@ -127,8 +129,6 @@ class Subscriptions:
         """Whether any node has tracking clients."""
         self._changed: dict[Topic, None] = {}
         self._announcement = Announcement()
-        self.on_new_link: Callable[[], None] = lambda: None
-        """Called when another node has opened a link to this one. Some of what it sent before may be lost. Set by the owner."""
 
     def add(self, client: Subscriber, kind: int, name: bytes) -> None:
         if (kind, name) not in client.topics:
@@ -228,7 +228,7 @@ class Subscriptions:
         is_all, counts = _decode(call.argument)
         if is_all or call.source not in self.elsewhere:
             self.elsewhere[call.source] = ({}, {}, {}, {})
-            self.on_new_link()
+            self._on_new_link()
         told = self.elsewhere[call.source]
         for kind, name, count in counts:
             if count:

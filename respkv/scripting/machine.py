@@ -59,7 +59,7 @@ class Caller:
         raise NotImplementedError
 
     def is_over(self) -> bool:
-        """Return whether the script has to end. Lua asks after every 100,000 instructions and each error that was caught."""
+        """Return whether the script has to end. Lua asks after every 10,000 instructions and each error that was caught."""
         return self.clock() > self.end
 
 
@@ -117,9 +117,8 @@ class Machine:
     def compile(self, source: bytes) -> Script:
         """Compile a script. Raises ClientError with the text of Redis."""
         flags, text = script_flags(source)
-        sha1 = hashlib.sha1(source, usedforsecurity=False).hexdigest()
         bytecode = self._compile(text, b"@user_script", error="Error compiling script (new function)")
-        return Script(sha1, flags, self._run_script, self._create(b"load_script", bytecode))
+        return Script(sha1_of(source).decode(), flags, self._run_script, self._create(b"load_script", bytecode))
 
     def load_library(self, source: bytes, caller: Caller) -> Library:
         """Run the text of a library, which registers its functions. Raises ClientError with the text of Redis."""
@@ -199,7 +198,7 @@ class Machine:
                 self._stage_words,
                 self._set_resp,
                 self._write_log,
-                self._lend(_sha1),
+                self._lend(sha1_of),
                 redis_version,
                 number,
                 safe_kb,
@@ -332,7 +331,7 @@ def _format_double(text: bytes) -> bytes:
     return format_double(float(text))
 
 
-def _sha1(text: bytes) -> bytes:
+def sha1_of(text: bytes) -> bytes:
     return hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
 
 

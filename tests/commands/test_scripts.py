@@ -11,8 +11,8 @@ import pytest
 from respkv.commands import nested
 from respkv.commands.long_scripts import BESIDE_MAX
 from respkv.commands.scripting import eval_
-from respkv.coordinator.scripts import sha1_of
 from respkv.resp.writer import NULL_2
+from respkv.scripting.machine import sha1_of
 from tests.commands.harness import World, split_replies
 from tests.commands.script import ask, play
 from tests.commands.stock import StockConnection, stock_server
@@ -418,8 +418,8 @@ def test_a_transaction_gets_the_text_of_its_functions_first() -> None:
     )
     # As if the text had not arrived there yet.
     scripts = world.processes[leader].node.scripts
-    scripts._recent.clear()
-    scripts._older.clear()
+    scripts.texts._recent.clear()
+    scripts.texts._older.clear()
     scripts._loaded = None
     assert decoded(client.ask("MULTI", "INCR a", "FCALL f 1 a", "EXEC"))[-1] == [1, 2]
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.coordinator.scripts import sha1_of
+from respkv.scripting.machine import sha1_of
 from respkv.simulation.clients import Reader
 from tests.simulation.scene import Scene
 
