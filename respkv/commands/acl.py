@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from respkv.commands.client import Client
@@ -50,92 +49,53 @@ SIMILAR_MS: Final = 60_000
 # --- checks
 
 
-def _text_of(user: User, denial: Denial) -> str:
-    """Return why a command was refused. The user is not told the name of the key or channel."""
-    reason = denial[0]
-    return f"No permissions to access a {REASONS[reason]}" if reason else _long_text(user, denial)
-
-
-def _long_text(user: User, denial: Denial) -> str:
+def _explained(user: User, denial: Denial) -> str:
     reason, _, name = denial
     return f"User {as_text(user.name)} has no permissions to {'access' if reason else 'run'} the '{as_text(name)}' {REASONS[reason]}"
 
 
 def check(context: Context, client: Client, command: Command, words: list[bytes]) -> None:
     """Raise a ClientError if the user of a connection may not run a command."""
-    denial = client.user.denial(command, words)
-    if denial is not None:
-        _note_denial(context, client.user, denial, place="toplevel" if client.transaction is None else "multi", client=client)
-        raise ClientError(_text_of(client.user, denial), code="NOPERM")
-    _check_patterns(client.user, command, words)
+    _check(context, client.user, command, words, client=client)
 
 
 def check_in_script(context: Context, caller: bytes, command: Command, words: list[bytes]) -> None:
-    """Do the same for a command of a script. `caller` is what `rights_of` has returned on the node of the client."""
+    """Do the same for a command of a script. `caller` is the name and the rights of its user."""
     name, _, rights = caller.partition(b" ")
-    user = read_user(name, rights)
+    _check(context, read_user(name, rights), command, words, client=None)
+
+
+def _check(context: Context, user: User, command: Command, words: list[bytes], *, client: Client | None) -> None:
+    """A script has no `client`, because the leader of its keys runs it."""
     denial = user.denial(command, words)
     if denial is not None:
-        _note_denial(context, user, denial, place="lua", client=None)
-        raise ClientError(f"ACL failure in script: {_text_of(user, denial)}")
-    _check_patterns(user, command, words)
-
-
-def _check_patterns(user: User, command: Command, words: list[bytes]) -> None:
-    """Refuse patterns of SORT that name other keys, unless the user may read all keys."""
+        reason, _, name = denial
+        note_refusal(context, REASONS[reason], name, user=user.name, client=client)
+        # The user is not told the name of a key or a channel.
+        text = f"No permissions to access a {REASONS[reason]}" if reason else _explained(user, denial)
+        raise ClientError(f"ACL failure in script: {text}") if client is None else ClientError(text, code="NOPERM")
     if command.name in {"SORT", "SORT_RO"} and not user.reads_all(command):
+        # Its patterns may name any key.
         options = [word.upper() for word in words[2:]]
         if b"GET" in options or command.where_of(words) is Where.COPIES:
             raise ClientError(f"{'BY' if b'BY' in options else 'GET'} option of SORT denied due to insufficient ACL permissions.")
 
 
-# --- the log
-
-
-@dataclass(slots=True)
-class Refusal:
-    """An entry of ACL LOG."""
-
-    number: int
-    reason: str
-    place: str
-    """`toplevel`, `multi` or `lua`."""
-    name: bytes
-    """The command, key or channel."""
-    user: bytes
-    created_ms: int
-    at_ms: int
-    """When the last of the events happened that this entry counts."""
-    client: str
-    """As in CLIENT LIST. Empty for scripts, because the leader of their keys runs them."""
-    count: int = 1
-
-
-def note_wrong_password(request: Request, user: bytes) -> None:
-    """Add a failed AUTH or HELLO to the log."""
-    client = request.connection
-    _note(request.context, "auth", request.args[0], user=user, place="toplevel", client=client)
-
-
-def _note_denial(context: Context, user: User, denial: Denial, *, place: str, client: Client | None) -> None:
-    _note(context, REASONS[denial[0]], denial[2], user=user.name, place=place, client=client)
-
-
-def _note(context: Context, reason: str, name: bytes, *, user: bytes, place: str, client: Client | None) -> None:
-    denials, log = context.statistics.denials, context.refusals
-    name, user = name[:NAME_BYTES_MAX], user[:NAME_BYTES_MAX]
+def note_refusal(context: Context, reason: str, name: bytes, *, user: bytes, client: Client | None) -> None:
+    """Add an entry to ACL LOG, or count the event in a similar one. `name` is the command, the key or the channel."""
+    denials, log, now_ms = context.statistics.denials, context.refusals, context.turn.wall_ms
     denials[reason] = denials.get(reason, 0) + 1
-    shown = "" if client is None else describe(client, now=context.turn.now)
-    now_ms = context.turn.wall_ms
-    entry = Refusal(context.refusals_total, reason, place, name, user, now_ms, now_ms, shown)
-    for index, old in enumerate(log[:SIMILAR_MAX]):
-        if (old.reason, old.place, old.name, old.user) == (reason, place, name, user) and now_ms - old.at_ms <= SIMILAR_MS:
-            entry = replace(old, count=old.count + 1, at_ms=now_ms, client=shown)
+    place = "lua" if client is None else "toplevel" if client.transaction is None or reason == "auth" else "multi"
+    event = {"reason": reason, "context": place, "object": name[:NAME_BYTES_MAX], "username": user[:NAME_BYTES_MAX]}
+    for index, entry in enumerate(log[:SIMILAR_MAX]):
+        if event.items() <= entry.items() and now_ms - entry["timestamp-last-updated"] <= SIMILAR_MS:
             del log[index]
             break
     else:
+        entry = {"count": 0, **event, "age-seconds": 0, "client-info": "", "entry-id": context.refusals_total, "timestamp-created": now_ms}
         context.refusals_total += 1
-    log.insert(0, entry)
+    shown = "" if client is None else describe(client, now=context.turn.now)
+    log.insert(0, entry | {"count": entry["count"] + 1, "client-info": shown, "timestamp-last-updated": now_ms})
     del log[context.settings.acllog_max_len :]
 
 
@@ -279,7 +239,7 @@ def acl_dryrun(request: Request) -> bytes:
     if not entry.accepts(len(words)):
         raise ArgumentCountError(entry.name.encode())
     denial = user.denial(entry, words)
-    return OK if denial is None else bulk(_long_text(user, denial).encode("utf-8", "surrogateescape"))
+    return OK if denial is None else bulk(_explained(user, denial).encode("utf-8", "surrogateescape"))
 
 
 @command("ACL|LOG [count:integer | RESET]", flags=_ADMIN, since="6.0.0")
@@ -292,21 +252,7 @@ def acl_log(request: Request) -> bytes:
             context.refusals.clear()
             return OK
         count = max(parse_integer(option), 0)
-    entries = [
-        {
-            "count": entry.count,
-            "reason": entry.reason,
-            "context": entry.place,
-            "object": entry.name,
-            "username": entry.user,
-            "age-seconds": (request.now_ms - entry.at_ms) / 1000,
-            "client-info": entry.client,
-            "entry-id": entry.number,
-            "timestamp-created": entry.created_ms,
-            "timestamp-last-updated": entry.at_ms,
-        }
-        for entry in context.refusals[:count]
-    ]
+    entries = [entry | {"age-seconds": (request.now_ms - entry["timestamp-last-updated"]) / 1000} for entry in context.refusals[:count]]
     return encode(entries, request.resp)
 
 

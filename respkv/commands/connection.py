@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from respkv.commands.acl import note_wrong_password
+from respkv.commands.acl import note_refusal
 from respkv.commands.causality import CausalContexts
 from respkv.commands.clients import check_name
 from respkv.commands.context import Request
@@ -120,7 +120,7 @@ def _authenticate(request: Request, name: bytes, password: bytes) -> None:
     """Log in as a user. Raises ClientError if they are wrong."""
     user = request.context.users.get(name)
     if user is None or not user.accepts(password):
-        note_wrong_password(request, name)
+        note_refusal(request.context, "auth", request.args[0], user=name, client=request.connection)
         raise ClientError("invalid username-password pair or user is disabled.", code="WRONGPASS")
     request.connection.set_user(user)
 

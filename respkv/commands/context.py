@@ -111,8 +111,8 @@ class Context:
     clients: dict[int, Any]
     """The connected clients by id. All of them are `Client`."""
     users: Users = field(default_factory=Users)
-    refusals: list[Any] = field(default_factory=list)
-    """The entries of ACL LOG, the newest first. All of them are `acl.Refusal`."""
+    refusals: list[dict[str, Any]] = field(default_factory=list)
+    """The entries of ACL LOG, the newest first."""
     refusals_total: int = 0
     """How many entries there were since the start."""
     monitors: list[Client] = field(default_factory=list)

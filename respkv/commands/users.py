@@ -1,6 +1,6 @@
 """Users, the rules of ACL SETUSER, and what a user may do. Pure.
 
-Rule 1: Users do not change. `User.with_rules` makes a new one, so nobody sees a user between two rules.
+Rule 1: Users do not change. `User.with_rules` applies the rules to a copy, so nobody sees a user between two rules.
 Rule 2: `User.rules` returns rules that make the same user again. In this form users are stored, sent and shown.
 Rule 3: Of passwords there are only hashes.
 """
@@ -11,6 +11,7 @@ import hashlib
 import hmac
 import re
 from collections.abc import Iterable, Mapping
+from copy import deepcopy
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final
@@ -131,7 +132,7 @@ Denial = tuple[int, int, bytes]
 REASONS: Final = ("command", "key", "channel")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Selector:
     """Commands, and the keys and channels that they may use."""
 
@@ -143,55 +144,47 @@ class Selector:
     channels: dict[bytes, None] | None = field(default_factory=dict)
     """Patterns. None: all channels."""
 
-    def copy(self) -> Selector:
-        """Return a selector for `with_rule`."""
-        keys, channels = self.keys, self.channels
-        return replace(self, keys=None if keys is None else dict(keys), channels=None if channels is None else dict(channels))
-
-    def with_rule(self, rule: bytes) -> Selector:
-        """Return the selector after one more rule. Raises ClientError.
-
-        Patterns are added in place. With a copy for each, thousands of them would stop the node for many seconds.
-        """
+    def apply(self, rule: bytes) -> None:
+        """Follow one more rule. Raises ClientError."""
         match rule.lower():
             case b"allcommands" | b"+@all":
-                return replace(self, command_rules=(b"+@all",), commands=None)
+                self.command_rules, self.commands = (b"+@all",), None
             case b"nocommands" | b"-@all":
-                return replace(self, command_rules=(b"-@all",), commands=frozenset())
+                self.command_rules, self.commands = (b"-@all",), frozenset()
             case b"allkeys" | b"~*":
-                return replace(self, keys=None)
+                self.keys = None
             case b"resetkeys":
-                return replace(self, keys={})
+                self.keys = {}
             case b"allchannels" | b"&*":
-                return replace(self, channels=None)
+                self.channels = None
             case b"resetchannels":
-                return replace(self, channels={})
+                self.channels = {}
             case lowered if lowered[:1] in {b"+", b"-"}:
-                return self._with_commands(lowered)
-        if _BLANK.search(rule) or len(rule) > PATTERN_BYTES_MAX:
+                self._apply_commands(lowered)
+            case _:
+                self._add_pattern(rule)
+
+    def _apply_commands(self, rule: bytes) -> None:
+        named, is_added = _commands_of(rule[1:]), rule.startswith(b"+")
+        if self.commands is None and is_added:
+            return
+        held = frozenset(entry.name for entry in all_entries()) if self.commands is None else self.commands
+        kept = [each for each in self.command_rules if each[1:] != rule[1:] and not each[1:].startswith(rule[1:] + b"|")]
+        self.command_rules, self.commands = (*kept, rule), held | named if is_added else held - named
+
+    def _add_pattern(self, rule: bytes) -> None:
+        found = _KEY_RULE.fullmatch(rule)
+        if _BLANK.search(rule) or len(rule) > PATTERN_BYTES_MAX or not (found or rule.startswith(b"&")):
             raise ClientError("Syntax error")
-        if rule.startswith(b"&"):
+        if found is None:
             if self.channels is None:
                 raise ClientError(_USELESS.format("channels", "channels"))
             self.channels[rule[1:]] = None
-            return self
-        found = _KEY_RULE.fullmatch(rule)
-        if found is None:
-            raise ClientError("Syntax error")
-        if self.keys is None:
-            raise ClientError(_USELESS.format("keys", "patterns"))
-        access, pattern = (found[1] or b"RW").upper().decode(), found[2]
-        held = self.keys.get(pattern, "")
-        self.keys[pattern] = "".join(letter for letter in BOTH if letter in held + access)
-        return self
-
-    def _with_commands(self, rule: bytes) -> Selector:
-        named, is_added = _commands_of(rule[1:]), rule.startswith(b"+")
-        if self.commands is None and is_added:
-            return self
-        held = frozenset(entry.name for entry in all_entries()) if self.commands is None else self.commands
-        kept = [each for each in self.command_rules if each[1:] != rule[1:] and not each[1:].startswith(rule[1:] + b"|")]
-        return replace(self, command_rules=(*kept, rule), commands=held | named if is_added else held - named)
+        else:
+            if self.keys is None:
+                raise ClientError(_USELESS.format("keys", "patterns"))
+            access = self.keys.get(found[2], "") + (found[1] or b"RW").upper().decode()
+            self.keys[found[2]] = "".join(letter for letter in BOTH if letter in access)
 
     def key_rules(self) -> list[bytes]:
         """Return the rules about keys, as ACL LIST shows them."""
@@ -237,7 +230,7 @@ class Selector:
         return may_run and (self.keys is None or READ in self.keys.get(_ALL, ""))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class User:
     """A user. The first selector has the rules outside of parentheses."""
 
@@ -248,57 +241,52 @@ class User:
     """SHA-256 in hexadecimal digits."""
     payload_flag: bytes = b"sanitize-payload"
     """Redis's flag about RESTORE. It has no effect, because payloads are always checked."""
-    selectors: tuple[Selector, ...] = field(default_factory=lambda: (Selector(),))
+    selectors: list[Selector] = field(default_factory=lambda: [Selector()])
 
     def with_rules(self, rules: Iterable[bytes]) -> User:
         """Return the user after further rules. Raises ClientError, which names the wrong one, but no password."""
-        user = replace(self, passwords=dict(self.passwords), selectors=tuple(each.copy() for each in self.selectors))
-        for rule in _joined(rules):
+        user = deepcopy(self)
+        for rule in filter(None, _joined(rules)):
             try:
-                user = user.with_rule(rule) if rule else user
+                if rule.lower() == b"reset":
+                    user = User(self.name)
+                else:
+                    user._apply(rule)
             except ClientError as error:
                 raise ClientError(f"Error in ACL SETUSER modifier '{as_text(_PASSWORD.sub(_HIDDEN, rule))}': {error}") from None
         return user
 
-    def with_rule(self, rule: bytes) -> User:
-        """Return the user after one more rule, which may change this one as well. Raises ClientError."""
+    def _apply(self, rule: bytes) -> None:
         match rule.lower():
             case b"on" | b"off" as word:
-                return replace(self, is_on=word == b"on")
-            case b"nopass":
-                return replace(self, needs_password=False, passwords={})
-            case b"resetpass":
-                return replace(self, needs_password=True, passwords={})
+                self.is_on = word == b"on"
+            case b"nopass" | b"resetpass" as word:
+                self.needs_password, self.passwords = word == b"resetpass", {}
             case b"sanitize-payload" | b"skip-sanitize-payload" as flag:
-                return replace(self, payload_flag=flag)
+                self.payload_flag = flag
             case b"clearselectors":
-                return replace(self, selectors=self.selectors[:1])
-            case b"reset":
-                return User(self.name)
+                del self.selectors[1:]
+            case _ if rule[:1] in {b">", b"<", b"#", b"!"}:
+                self._apply_password(rule)
+            case _ if rule.startswith(b"(") and rule.endswith(b")"):
+                self.selectors.append(Selector())
+                for inner in rule[1:-1].split():
+                    if inner.endswith(b")"):
+                        raise ClientError("Syntax error")
+                    self.selectors[-1].apply(inner)
             case _:
-                pass
-        if rule[:1] in {b">", b"<", b"#", b"!"}:
-            return self._with_password(rule)
-        if rule.startswith(b"(") and rule.endswith(b")"):
-            selector = Selector()
-            for inner in rule[1:-1].split():
-                if inner.endswith(b")"):
-                    raise ClientError("Syntax error")
-                selector = selector.with_rule(inner)
-            return replace(self, selectors=(*self.selectors, selector))
-        return replace(self, selectors=(self.selectors[0].with_rule(rule), *self.selectors[1:]))
+                self.selectors[0].apply(rule)
 
-    def _with_password(self, rule: bytes) -> User:
+    def _apply_password(self, rule: bytes) -> None:
         hashed = hash_of(rule[1:]) if rule[:1] in {b">", b"<"} else rule[1:]
         if not _HASH.fullmatch(hashed):
             raise ClientError("The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters")
         if rule[:1] in {b">", b"#"}:
-            self.passwords[hashed] = None
-            return replace(self, needs_password=True)
-        if hashed not in self.passwords:
+            self.passwords[hashed], self.needs_password = None, True
+        elif hashed in self.passwords:
+            del self.passwords[hashed]
+        else:
             raise ClientError("The password you are trying to remove from the user does not exist")
-        del self.passwords[hashed]
-        return self
 
     def flags(self) -> list[bytes]:
         return [b"on" if self.is_on else b"off", *([] if self.needs_password else [b"nopass"]), self.payload_flag]
@@ -363,7 +351,7 @@ def hash_of(password: bytes) -> bytes:
 
 @lru_cache(maxsize=1000)
 def read_user(name: bytes, rules: bytes) -> User:
-    """Return the user that `User.rules` describes. A newer release may know more rules. Then the user may do nothing."""
+    """Return the user that `User.rules` describes. If a rule is wrong, the user may do nothing."""
     try:
         return User(name).with_rules(rules.split(b" "))
     except ClientError:
@@ -374,7 +362,7 @@ def read_user(name: bytes, rules: bytes) -> User:
 
 DEFAULT: Final = b"default"
 _UNRESTRICTED: Final = Selector(command_rules=(b"+@all",), commands=None, keys=None, channels=None)
-DEFAULT_USER: Final = User(DEFAULT, is_on=True, needs_password=False, selectors=(_UNRESTRICTED,))
+DEFAULT_USER: Final = User(DEFAULT, is_on=True, needs_password=False, selectors=[_UNRESTRICTED])
 
 
 class Users:
