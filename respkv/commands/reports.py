@@ -1,7 +1,4 @@
-"""The replies of RESPKV STATUS, KEY and the commands with PLAN, which are JSON. The command line reads them, too.
-
-Fields with a default may be missing in the replies of other releases.
-"""
+"""The replies of RESPKV STATUS, KEY and the commands with PLAN, which are JSON. The command line reads them, too."""
 
 from __future__ import annotations
 
@@ -150,5 +147,5 @@ class Plan(msgspec.Struct, frozen=True):
     crowded: int
     """How many partitions have replicas in fewer zones afterwards than the present members would allow."""
     nodes: list[Share]
-    lost: int = 0
+    lost: int
     """How many partitions have no replica left after RESPKV RECOVER."""

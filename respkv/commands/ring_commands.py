@@ -183,15 +183,10 @@ def _holdings(ring: Ring) -> Counter[int]:
     return Counter(place for replicas in ring.sets for place in replicas)
 
 
-@command("RESPKV|JOIN ip port:integer [cluster-port:integer]", flags=_ADMIN)
-def respkv_join(request: Request) -> bytes:
-    """Lets this node join the cluster of another one, as CLUSTER MEET does. It must hold no keys."""
-    return cluster_meet(request)
-
-
 # --- What `redis-cli --cluster add-node` and `del-node` send.
 
 
+@command("RESPKV|JOIN ip port:integer [cluster-port:integer]", flags=_ADMIN)
 @command("CLUSTER|MEET ip port:integer [cluster-bus-port:integer]", flags="admin stale no_async_loading", since="3.0.0")
 def cluster_meet(request: Request) -> bytes:
     """Lets this node join the cluster of another one. It must hold no keys."""

@@ -11,18 +11,6 @@ from respkv.storage.store import Store
 from respkv.versions.records import is_collection
 
 
-class _Kept:
-    """What a key was before the script has changed it."""
-
-    __slots__ = ("opened", "record", "unsent")
-
-    def __init__(self, record: bytes, opened: tuple[Collection, Mark] | None, unsent: Collection | None) -> None:
-        self.record = record
-        self.opened = opened
-        self.unsent = unsent
-        """Its entry among the collections with changes that the other replicas need."""
-
-
 class Undo:
     """The keys that a script changes, as they were before."""
 
@@ -47,7 +35,8 @@ class Undo:
         self._events_count = len(events)
         self._collections = collections
         self._outdated = outdated
-        self._kept: dict[bytes, _Kept] = {}
+        self._kept: dict[bytes, tuple[bytes, tuple[Collection, Mark] | None, Collection | None]] = {}
+        """For each key: its record, its open collection with a mark, and its entry in `collections`."""
 
     def keep(self, partition: int, key: bytes) -> None:
         """Remember a key before a command changes it."""
@@ -58,31 +47,31 @@ class Undo:
         if is_collection(record) and not store.is_packed(record):
             collection = store.open(partition, key)
             opened = collection, collection.mark()
-        self._kept[key] = _Kept(record, opened, self._collections.get(key))
+        self._kept[key] = record, opened, self._collections.get(key)
 
     def run(self) -> None:
         """Restore all keys."""
         self._pairs[max(self._pairs_count - 1, 0) :] = self._last_record
         del self._events[self._events_count :]
-        for key, kept in self._kept.items():
+        for key, (record, opened, unsent) in self._kept.items():
             self._outdated.pop(key, None)
-            if kept.unsent is None:
+            if unsent is None:
                 self._collections.pop(key, None)
             else:
-                self._collections[key] = kept.unsent
-            self._restore(key, kept)
+                self._collections[key] = unsent
+            self._restore(key, record, opened)
 
-    def _restore(self, key: bytes, kept: _Kept) -> None:
+    def _restore(self, key: bytes, record: bytes, opened: tuple[Collection, Mark] | None) -> None:
         store = self._store
         partition = store.partition(key)
-        if kept.opened is not None:
-            collection, mark = kept.opened
+        if opened is not None:
+            collection, mark = opened
             collection.go_back(mark)
             store.elements.keep_parts(collection)
             store.update(partition, key, collection)
             return
         store.elements.forget(key)
-        if kept.record:
-            store.replace(partition, key, kept.record)
+        if record:
+            store.replace(partition, key, record)
         else:
             store.forget(partition, key, by_all=True)
