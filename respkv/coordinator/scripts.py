@@ -156,12 +156,14 @@ class Texts:
 
     def keep(self, sha1: bytes, text: _Text) -> None:
         if len(self._recent) >= TEXTS_MAX or self._recent_bytes + len(text.source) > TEXT_BYTES_MAX:
-            older = self._older = self._recent
-            self._recent = {sha1: older[sha1] for sha1 in self.libraries.values() if sha1 in older}
+            self._recent, self._older = self._of_libraries(), self._recent
             self._recent_bytes = 0
         self._recent[sha1] = text
         self._recent_bytes += len(text.source)
         self._is_saved = False
+
+    def _of_libraries(self) -> dict[bytes, _Text]:
+        return {sha1: text for sha1 in self.libraries.values() if (text := self._get(sha1))}
 
     def _take_in(self, sources: list[bytes]) -> None:
         for source in sources:
@@ -171,9 +173,7 @@ class Texts:
 
     def _forget(self) -> None:
         """Forget all scripts, but no libraries."""
-        kept = {sha1: text for sha1 in self.libraries.values() if (text := self._get(sha1))}
-        self._recent, self._older = kept, {}
-        self._recent_bytes = sum(len(text.source) for text in kept.values())
+        self._recent, self._older, self._recent_bytes = self._of_libraries(), {}, 0
         self._is_saved = False
 
     # --- other nodes

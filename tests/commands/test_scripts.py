@@ -397,6 +397,17 @@ def test_long_scripts_share_no_turn() -> None:
     assert node.context.turn.number - before >= 5
 
 
+def test_a_library_that_is_loaded_again_outlasts_other_scripts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its text was still among the older ones, and was forgotten with them."""
+    monkeypatch.setattr("respkv.coordinator.scripts.TEXTS_MAX", 4)
+    client = World(1).connect()
+    load = [b"FUNCTION", b"LOAD", b"#!lua name=lib\nredis.register_function('f', function() return 7 end)"]
+    others = [[b"EVAL", b"return %d" % number, b"0"] for number in range(8)]
+    for command in (load, [b"FUNCTION", b"DELETE", b"lib"], *others[:4], load, *others[4:]):
+        assert not client.ask(command).startswith(b"-")
+    assert client.ask("FCALL f 0") == b":7\r\n"
+
+
 def test_clients_can_change_a_library_on_each_node_once() -> None:
     """Clients for Redis Cluster do so."""
     world = World(3)
