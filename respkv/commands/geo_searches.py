@@ -28,6 +28,8 @@ _NEAREST = f"[ASC | DESC] {_COUNT_ANY}"
 _RADIUS = f"radius:double {_UNIT} {_WITH} {_COUNT_ANY} [ASC | DESC]"
 _STORE = "[STORE key | STOREDIST key]"
 _FIELDS: Final = frozenset((b"WITHDIST", b"WITHHASH", b"WITHCOORD"))
+_CENTERS: Final = frozenset((b"FROMMEMBER", b"FROMLONLAT"))
+_SHAPES: Final = frozenset((b"BYRADIUS", b"BYBOX"))
 _OPTIONS: Final = {**dict.fromkeys(_FIELDS, 0), b"ASC": 0, b"DESC": 0, b"COUNT": 1, b"ANY": 0}
 _SEARCH_OPTIONS: Final = _OPTIONS | {b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
 _TARGETS: Final = {b"STORE": 1, b"STOREDIST": 1}
@@ -38,7 +40,6 @@ _CANDIDATES_PER_RESULT: Final = 32
 _RADIUS_MIN_M: Final = 1.0
 _EVERYWHERE_M: Final = 1e9
 """Longer than any distance. Sizes may be infinite, which trigonometry does not like."""
-_NOWHERE: Final = Place(0.0, 0.0)
 
 
 class _Found(NamedTuple):
@@ -55,15 +56,13 @@ class _Search:
 
     def __init__(self, members: SortedSet) -> None:
         self._members = members
-        self._center: Place | None = None
-        self._source = b""
-        self._shape = b""
+        self._center = Place(0.0, 0.0)
         self._half_width_m = self._half_height_m = 0.0
         self.unit_m = 1.0
-        self.fields: set[bytes] = set()
+        self.given: set[bytes] = set()
+        """The names of the options."""
         self._order = b""
         self._count = 0
-        self._is_any = False
         self.destination: bytes | None = None
         self.stores_distances = False
 
@@ -72,13 +71,13 @@ class _Search:
         if len(words) == 2:
             self._center = parse_place(*words)
         elif self._members:
-            self._center = place_of(self._members, words[0])
-            if self._center is None:
+            place = place_of(self._members, words[0])
+            if place is None:
                 raise ClientError("could not decode requested zset member")
+            self._center = place
 
     def set_shape(self, words: Sequence[bytes]) -> None:
         """Take a radius and its unit, or a width, a height and their unit."""
-        self._shape = b"BYRADIUS" if len(words) == 2 else b"BYBOX"
         if len(words) == 2:
             width = height = 2 * parse_double(words[0], "need numeric radius")
             if width < 0:
@@ -93,11 +92,10 @@ class _Search:
     def set_options(self, words: list[bytes], counts: Mapping[bytes, int]) -> None:
         """Take the options after the key. `counts` are those that the command has, and how many arguments each takes."""
         for option, arguments in options_in(words, counts):
-            if option in _FIELDS:
-                self.fields.add(option)
-            elif option == b"ANY":
-                self._is_any = True
-            elif option in {b"ASC", b"DESC"}:
+            self.given.add(option)
+            if self.given >= _CENTERS or self.given >= _SHAPES:
+                raise SyntaxProblemError
+            if option in {b"ASC", b"DESC"}:
                 self._order = option
             elif option == b"COUNT":
                 self._count = parse_integer(arguments[0])
@@ -106,36 +104,33 @@ class _Search:
             elif option in {b"STORE", b"STOREDIST"}:
                 self.stores_distances = option == b"STOREDIST"
                 self.destination = arguments[0] if arguments else self.destination
-            elif option in {b"FROMMEMBER", b"FROMLONLAT"} and self._source in {b"", option}:
-                self._source = option
+            elif option in _CENTERS:
                 self.set_center(arguments)
-            elif option in {b"BYRADIUS", b"BYBOX"} and self._shape in {b"", option}:
+            elif option in _SHAPES:
                 self.set_shape(arguments)
-            else:
-                raise SyntaxProblemError
 
     def check(self, name: bytes, *, storing: str) -> None:
         """Raise the errors of options that do not fit together. `storing` is what cannot be combined with WITHDIST and the like."""
-        if self.destination is not None and self.fields:
+        if self.destination is not None and self.given & _FIELDS:
             raise ClientError(f"{storing} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
         if name.upper().startswith(b"GEOSEARCH"):
-            shown = as_text(name)
-            if not self._source:
-                raise ClientError(f"exactly one of FROMMEMBER or FROMLONLAT can be specified for {shown}")
-            if not self._shape:
-                raise ClientError(f"exactly one of BYRADIUS and BYBOX can be specified for {shown}")
-        if self._is_any and not self._count:
+            if not self.given & _CENTERS:
+                raise ClientError(f"exactly one of FROMMEMBER or FROMLONLAT can be specified for {as_text(name)}")
+            if not self.given & _SHAPES:
+                raise ClientError(f"exactly one of BYRADIUS and BYBOX can be specified for {as_text(name)}")
+        if b"ANY" in self.given and not self._count:
             raise ClientError("the ANY argument requires COUNT argument")
 
     def found(self) -> list[_Found]:
         if not self._members:
             return []
-        area = Area(self._center or _NOWHERE, self._half_width_m, self._half_height_m, is_box=self._shape == b"BYBOX")
-        if self._count and not self._is_any and self._order != b"DESC":
+        area = Area(self._center, self._half_width_m, self._half_height_m, is_box=b"BYBOX" in self.given)
+        is_any = b"ANY" in self.given
+        if self._count and not is_any and self._order != b"DESC":
             found = _nearest_in(area, self._members, self._count)
         else:
-            found = _members_in(area, self._members, self._count if self._is_any else 0)
-        if self._order or (self._count and not self._is_any):
+            found = _members_in(area, self._members, self._count if is_any else 0)
+        if self._order or (self._count and not is_any):
             found.sort(key=lambda member: member.distance_m, reverse=self._order == b"DESC")
         return found[: self._count] if self._count else found
 
@@ -186,18 +181,18 @@ def _reply(keys: Keyspace, search: _Search) -> bytes:
     if search.destination is not None:
         scored = [(each.distance_m / search.unit_m if search.stores_distances else each.score, each.name) for each in found]
         return store(keys, search.destination, scored)
-    if not search.fields:
+    if not search.given & _FIELDS:
         return bulks([each.name for each in found])
     return array([_encode(each, search, keys.resp) for each in found])
 
 
 def _encode(member: _Found, search: _Search, resp: int) -> bytes:
     parts = [bulk(member.name)]
-    if b"WITHDIST" in search.fields:
+    if b"WITHDIST" in search.given:
         parts.append(encode_distance(member.distance_m / search.unit_m))
-    if b"WITHHASH" in search.fields:
+    if b"WITHHASH" in search.given:
         parts.append(integer(int(member.score)))
-    if b"WITHCOORD" in search.fields:
+    if b"WITHCOORD" in search.given:
         parts.append(encode_place(member.place, resp))
     return array(parts)
 

@@ -29,14 +29,15 @@ _AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {
     b"MIN": min,
     b"MAX": max,
 }
-_WEIGHTED: Final = frozenset((b"WEIGHTS", b"AGGREGATE"))
 
 
 class _Sources:
     """The sets that a command reads, and its options."""
 
-    def __init__(self, keys: Keyspace, words: list[bytes], *, start: int, options: frozenset[bytes]) -> None:
-        """Parse the number of keys, which stands at `start`, the keys, and those options that the command has."""
+    def __init__(self, keys: Keyspace, words: list[bytes]) -> None:
+        self.operation = words[0].upper().removesuffix(b"STORE")
+        is_stored = self.operation != words[0].upper()
+        start = 2 if is_stored else 1
         count = parse_integer(words[start])
         if count < 1:
             raise ClientError(f"at least 1 input key is needed for '{words[0].decode().lower()}' command")
@@ -48,8 +49,10 @@ class _Sources:
         self.is_scored = False
         self.limit = 0
         weights: list[float] = []
-        counts = {b"WEIGHTS": count, b"AGGREGATE": 1, b"WITHSCORES": 0, b"LIMIT": 1}
-        for option, arguments in options_in(words[place:], {name: counts[name] for name in options}):
+        counts = {b"WEIGHTS": count, b"AGGREGATE": 1} if self.operation in {b"ZUNION", b"ZINTER"} else {}
+        if not is_stored:
+            counts |= {b"LIMIT": 1} if self.operation == b"ZINTERCARD" else {b"WITHSCORES": 0}
+        for option, arguments in options_in(words[place:], counts):
             if option == b"WEIGHTS":
                 weights = [parse_double(word, "weight value is not a float") for word in arguments]
             elif option == b"WITHSCORES":
@@ -96,11 +99,8 @@ def _difference(sources: _Sources) -> Scores:
 _COMBINE: Final = {b"ZUNION": _union, b"ZINTER": _intersection, b"ZDIFF": _difference}
 
 
-def _combined(keys: Keyspace, words: list[bytes], *, start: int, options: frozenset[bytes]) -> tuple[list[Scored], bool]:
-    """Return the members that a command asks for, and whether it wants their scores."""
-    name = words[0].upper().removesuffix(b"STORE")
-    sources = _Sources(keys, words, start=start, options=options if name == b"ZDIFF" else options | _WEIGHTED)
-    return sorted([(score, member) for member, score in _COMBINE[name](sources).items()]), sources.is_scored
+def _combined(sources: _Sources) -> list[Scored]:
+    return sorted([(score, name) for name, score in _COMBINE[sources.operation](sources).items()])
 
 
 @key_command("ZDIFF numkeys:integer key ... [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
@@ -108,8 +108,9 @@ def _combined(keys: Keyspace, words: list[bytes], *, start: int, options: frozen
 @key_command(f"ZUNION numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
 def zunion(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the union, the intersection or the difference of sorted sets."""
-    found, is_scored = _combined(keys, words, start=1, options=frozenset((b"WITHSCORES",)))
-    return scored(found, keys.resp) if is_scored else bulks([name for _, name in found])
+    sources = _Sources(keys, words)
+    found = _combined(sources)
+    return scored(found, keys.resp) if sources.is_scored else bulks([name for _, name in found])
 
 
 @key_command("ZDIFFSTORE destination:key numkeys:integer key ...", flags="write denyoom", group="sorted-set", since="6.2.0")
@@ -117,10 +118,10 @@ def zunion(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command(f"ZUNIONSTORE destination:key numkeys:integer key ... {_WEIGHTS}", flags="write denyoom", group="sorted-set", since="2.0.0")
 def zunionstore(keys: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sorted sets in a key."""
-    return store(keys, words[1], _combined(keys, words, start=2, options=frozenset())[0])
+    return store(keys, words[1], _combined(_Sources(keys, words)))
 
 
 @key_command("ZINTERCARD numkeys:integer key ... [LIMIT limit:integer]", flags="readonly", group="sorted-set", since="7.0.0")
 def zintercard(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members of the intersect of multiple sorted sets."""
-    return integer(len(_intersection(_Sources(keys, words, start=1, options=frozenset((b"LIMIT",))))))
+    return integer(len(_intersection(_Sources(keys, words))))
