@@ -8,14 +8,16 @@ reported.
 from __future__ import annotations
 
 import random
+from bisect import bisect_left
 from collections.abc import Callable, Iterator
 
 from xxhash import xxh64_intdigest
 
 from respkv.node import turns
 from respkv.node.turns import Departures
+from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule
-from respkv.storage.freeze import PARTITIONS_MAX
+from respkv.storage.freeze import PARTITIONS_MAX, Row
 
 RowKey = tuple[int, bytes]
 BATCH_PAUSE_S = 0.002
@@ -25,12 +27,13 @@ BATCH_PAUSE_S = 0.002
 class Disk:
     """The log, tables and small files of one node."""
 
-    def __init__(self, schedule: Schedule, rng: random.Random, *, sync_s: tuple[float, float], read_s: tuple[float, float]) -> None:
-        """`sync_s` and `read_s` are the shortest and longest time that a sync and a read take."""
+    def __init__(self, scenario: Scenario, schedule: Schedule, rng: random.Random, *, report: Callable[[turns.Arrival], None]) -> None:
+        """`report` receives the arrivals."""
+        self._report = report
         self._schedule = schedule
         self._rng = rng
-        self.sync_s = sync_s
-        self.read_s = read_s
+        self.sync_s = scenario.sync_s
+        self.read_s = scenario.read_s
         self.slowness = 1.0
         self.log: list[tuple[int, bytes]] = []
         self.log_start = 0
@@ -40,13 +43,12 @@ class Disk:
         """The rows that were flushed."""
         self._unflushed: list[tuple[RowKey, bytes | None]] = []
         """The rows that were written since the last flush, in order."""
-        self._fresh: dict[RowKey, bytes | None] = {}
-        """The same rows by key."""
+        self._visible: dict[RowKey, bytes] = {}
+        """All rows, flushed or not, as reads see them."""
         self.files: dict[str, bytes] = {}
         self.damages: list[str] = []
         """What the next start will find damaged."""
         self._incarnation = 0
-        self._report: Callable[[turns.Arrival], None] = lambda arrival: None
         self._sync_wanted = 0
         self._is_syncing = False
 
@@ -55,13 +57,6 @@ class Disk:
         return self.log_start + len(self.log)
 
     # --- Starts and crashes.
-
-    def attach(self, report: Callable[[turns.Arrival], None]) -> None:
-        """Let a new process use the disk. `report` receives the arrivals."""
-        self._incarnation += 1
-        self._report = report
-        self._sync_wanted = 0
-        self._is_syncing = False
 
     def records(self) -> Iterator[tuple[int, bytes, int]]:
         """Yield the log as (kind, body, position of the end)."""
@@ -76,22 +71,15 @@ class Disk:
     def crash(self, *, power_lost: bool) -> None:
         """Keep what is left after the death of the process, or after a power cut."""
         self._incarnation += 1
-        self._report = lambda arrival: None
-        for key, record in self._unflushed[: self._rng.randint(0, len(self._unflushed))]:
-            self._put(key, record)
+        self._sync_wanted, self._is_syncing = 0, False
+        self._flush(self._rng.randint(0, len(self._unflushed)))
         self._unflushed.clear()
-        self._fresh.clear()
+        self._visible = dict(self.tables)
         if power_lost:
             survivors = self._rng.randint(max(self.synced, self.log_start), self.end) - self.log_start
             del self.log[survivors:]
         # The next start syncs what it finds.
         self.synced = self.end
-
-    def wipe(self) -> None:
-        self.log.clear()
-        self.log_start = self.synced = 0
-        self.tables.clear()
-        self.files.clear()
 
     def damage(self) -> None:
         """Make the second half of the log unreadable."""
@@ -101,15 +89,12 @@ class Disk:
 
     def set_aside(self, *names: str) -> None:
         """Delete log and tables, and these small files."""
-        kept = {name: content for name, content in self.files.items() if name not in names}
-        self.wipe()
-        self.files.update(kept)
-
-    def _put(self, key: RowKey, record: bytes | None) -> None:
-        if record is None:
-            self.tables.pop(key, None)
-        else:
-            self.tables[key] = record
+        self.log.clear()
+        self.log_start = self.synced = 0
+        self.tables.clear()
+        self._visible.clear()
+        for name in names:
+            self.files.pop(name, None)
 
     # --- Departures.
 
@@ -132,16 +117,15 @@ class Disk:
         if departures.purge_below is not None:
             self._purge(departures.purge_below)
         if departures.freeze is not None:
-            freeze = departures.freeze
-            self._schedule.after(BATCH_PAUSE_S, self._write_piece, self._incarnation, freeze.batches(), self.end)
+            self._after(BATCH_PAUSE_S, self._write_batch, departures.freeze.batches(), self.end)
 
     def _later(self, bounds: tuple[float, float], action: Callable[..., None], *arguments: object) -> None:
-        delay = self._rng.uniform(*bounds) * self.slowness
-        self._schedule.after(delay, self._unless_dead, self._incarnation, action, arguments)
+        self._after(self._rng.uniform(*bounds) * self.slowness, action, *arguments)
 
-    def _unless_dead(self, incarnation: int, action: Callable[..., None], arguments: tuple[object, ...]) -> None:
-        if incarnation == self._incarnation:
-            action(*arguments)
+    def _after(self, delay_s: float, action: Callable[..., None], *arguments: object) -> None:
+        """Do something later, unless the process has died by then."""
+        incarnation = self._incarnation
+        self._schedule.after(delay_s, lambda: action(*arguments) if incarnation == self._incarnation else None)
 
     def _begin_sync(self) -> None:
         """Sync what the log holds now. Turns that end during a sync wait for the next one."""
@@ -163,61 +147,59 @@ class Disk:
     # --- Tables.
 
     def row(self, partition: int, key: bytes) -> bytes | None:
-        return self._get((partition, key))
+        return self._visible.get((partition, key))
 
     def row_keys(self) -> set[bytes]:
-        return {key for partition, key in self.tables.keys() | self._fresh.keys() if partition < PARTITIONS_MAX}
-
-    def _get(self, key: RowKey) -> bytes | None:
-        return self._fresh[key] if key in self._fresh else self.tables.get(key)
+        """Return the keys that reads find, or would find after a crash."""
+        return {key for partition, key in self.tables.keys() | self._visible.keys() if partition < PARTITIONS_MAX}
 
     def _load(self, token: int, keys: list[RowKey]) -> None:
-        self._report((turns.LOADED, token, [self._get(key) for key in keys]))
+        self._report((turns.LOADED, token, [self._visible.get(key) for key in keys]))
 
     def _scan(self, token: int, partition: int, first_hash: int, limit: int) -> None:
-        names = {key for place, key in self.tables if place == partition}
-        names |= {key for place, key in self._fresh if place == partition}
-        order = sorted((xxh64_intdigest(key), key) for key in names)
+        order = sorted((xxh64_intdigest(key), key) for number, key in self._visible if number == partition)
         rows: list[tuple[bytes, bytes]] = []
         next_hash: int | None = None
-        for place, key in order:
-            record = self._get((partition, key))
-            if place < first_hash or record is None:
-                continue
+        for place, key in order[bisect_left(order, (first_hash, b"")) :]:
             if len(rows) >= limit and xxh64_intdigest(rows[-1][0]) != place:
                 next_hash = place
                 break
-            rows.append((key, record))
+            rows.append((key, self._visible[partition, key]))
         self._report((turns.SCANNED, token, rows, next_hash))
 
-    def _write(self, partition: int, key: bytes, record: bytes | None) -> None:
-        self._unflushed.append(((partition, key), record))
-        self._fresh[partition, key] = record
+    def _write(self, key: RowKey, record: bytes | None) -> None:
+        self._unflushed.append((key, record))
+        _put(self._visible, key, record)
 
     def _purge(self, floor: bytes) -> None:
-        for key in sorted(self.tables.keys() | self._fresh.keys()):
-            record = self._get(key)
-            if record is not None and record[:8] < floor and key[0] < PARTITIONS_MAX:
-                self._write(*key, None)
+        for key, record in sorted(self._visible.items()):
+            if record[:8] < floor and key[0] < PARTITIONS_MAX:
+                self._write(key, None)
 
-    def _write_piece(self, incarnation: int, batches: Iterator[list[tuple[int, bytes, bytes | None]]], end: int) -> None:
-        if incarnation != self._incarnation:
-            return
+    def _write_batch(self, batches: Iterator[list[Row]], end: int) -> None:
         batch = next(batches, None)
         if batch is None:
-            self._later(self.sync_s, self._flushed, len(self._unflushed), end)
+            self._later(self.sync_s, self._end_freeze, len(self._unflushed), end)
             return
         for partition, key, record in batch:
-            self._write(partition, key, record)
-        self._schedule.after(BATCH_PAUSE_S * self.slowness, self._write_piece, incarnation, batches, end)
+            self._write((partition, key), record)
+        self._after(BATCH_PAUSE_S * self.slowness, self._write_batch, batches, end)
 
-    def _flushed(self, count: int, end: int) -> None:
+    def _end_freeze(self, count: int, end: int) -> None:
         """Make the rows of a freeze durable, and delete the log before it."""
-        for key, record in self._unflushed[:count]:
-            self._put(key, record)
-        del self._unflushed[:count]
-        self._fresh = dict(self._unflushed)
-        dropped = end - self.log_start
-        del self.log[:dropped]
+        self._flush(count)
+        del self.log[: end - self.log_start]
         self.log_start = end
         self._report((turns.FLUSHED,))
+
+    def _flush(self, count: int) -> None:
+        for key, record in self._unflushed[:count]:
+            _put(self.tables, key, record)
+        del self._unflushed[:count]
+
+
+def _put(rows: dict[RowKey, bytes], key: RowKey, record: bytes | None) -> None:
+    if record is None:
+        rows.pop(key, None)
+    else:
+        rows[key] = record

@@ -23,6 +23,7 @@ import enum
 import itertools
 import math
 from collections import defaultdict
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -134,6 +135,16 @@ class Register:
     deadlines: list[Deadline] = field(default_factory=list)
     refused: set[bytes] = field(default_factory=set)
 
+    def note(self, effect: Write | Read | Deadline) -> None:
+        if isinstance(effect, Read):
+            self.reads.append(effect)
+        elif isinstance(effect, Deadline):
+            self.deadlines.append(effect)
+        elif effect.request.outcome is not Outcome.REFUSED:
+            self.writes.append(effect)
+        elif effect.value is not None:
+            self.refused.add(effect.value)
+
     @property
     def may_expire(self) -> bool:
         """Whether a value of the key ever had a time to live."""
@@ -177,20 +188,9 @@ class History:
         """Return the reads and writes of each key whose writes replace the whole value."""
         found: defaultdict[bytes, Register] = defaultdict(Register)
         for request in self.requests:
-            writes, reads = effects_of(request)
-            for key, write in writes:
-                if key[:1] not in WHOLE:
-                    continue
-                if request.outcome is not Outcome.REFUSED:
-                    found[key].writes.append(write)
-                elif write.value is not None:
-                    found[key].refused.add(write.value)
-            for key, value in reads:
+            for key, effect in _effects_of(request):
                 if key[:1] in WHOLE:
-                    found[key].reads.append(Read(value, request))
-            deadline = deadline_of(request)
-            if deadline is not None and request.arguments[1][:1] in WHOLE:
-                found[request.arguments[1]].deadlines.append(deadline)
+                    found[key].note(effect)
         flushes = self.flushes()
         for register in found.values():
             register.writes += flushes
@@ -214,58 +214,25 @@ class History:
         return sorted(found.items())
 
 
-Writes = list[tuple[bytes, Write]]
-Reads = list[tuple[bytes, bytes | None]]
-
-
-def effects_of(request: Request) -> tuple[Writes, Reads]:  # noqa: PLR0911 - one for each command
+def _effects_of(request: Request) -> Iterator[tuple[bytes, Write | Read | Deadline]]:
+    """Yield what a request has done to whole values, or may have done, with their keys."""
     name, *rest = request.arguments
-    reply, outcome = request.reply, request.outcome
-    done = outcome is Outcome.DONE
-    match name:
-        case b"GET":
-            return [], [(rest[0], _value(reply))] if done else []
-        case b"MGET":
-            return [], list(zip(rest, map(_value, reply), strict=True)) if done and isinstance(reply, list) else []
-        case b"SET":
-            return _effects_of_set(request)
-        case b"MSET":
-            return [(key, Write(value, request, done)) for key, value in zip(rest[::2], rest[1::2], strict=True)], []
-        case b"SETNX":
-            return [(rest[0], Write(rest[1], request, done))] if not done or reply == 1 else [], []
-        case b"GETSET":
-            return [(rest[0], Write(rest[1], request, done))], [(rest[0], _value(reply))] if done else []
-        case b"PSETEX":
-            return [(rest[0], Write(rest[2], request, done, int(rest[1]) / 1000))], []
-        case b"GETDEL":
-            if done and reply is None:
-                return [], [(rest[0], None)]
-            return [(rest[0], Write(None, request, done))], [(rest[0], _value(reply))] if done else []
-        case b"DEL":
-            if done and reply == 0:
-                return [], []
-            return [(key, Write(None, request, done and reply == len(rest))) for key in rest], []
-        case _:
-            return [], []
-
-
-def _effects_of_set(request: Request) -> tuple[Writes, Reads]:
-    _, key, value, *options = request.arguments
-    done = request.outcome is Outcome.DONE
-    if done and request.reply is None and (b"NX" in options or b"XX" in options):
-        return [], []
-    ttl_s = int(options[options.index(b"PX") + 1]) / 1000 if b"PX" in options else None
-    reads: Reads = [(key, _value(request.reply))] if done and b"GET" in options else []
-    return [(key, Write(value, request, done, ttl_s))], reads
-
-
-def deadline_of(request: Request) -> Deadline | None:
-    name, *rest = request.arguments
-    if name not in EXPIRING or request.outcome is Outcome.REFUSED or (request.outcome is Outcome.DONE and request.reply == 0):
-        return None
-    return Deadline(int(rest[1]) * EXPIRING[name] if len(rest) > 1 else None, request)
-
-
-def _value(reply: object) -> bytes | None:
-    assert reply is None or isinstance(reply, bytes)
-    return reply
+    reply, done = request.reply, request.outcome is Outcome.DONE
+    match request.arguments:
+        case [b"SET", key, value, *options] if not (done and reply is None and {b"NX", b"XX"}.intersection(options)):
+            ttl_s = int(options[options.index(b"PX") + 1]) / 1000 if b"PX" in options else None
+            yield key, Write(value, request, done, ttl_s)
+        case [b"PSETEX", key, ttl_ms, value]:
+            yield key, Write(value, request, done, int(ttl_ms) / 1000)
+        case [b"MSET" | b"GETSET" | b"SETNX", *pairs] if not (done and reply == 0):
+            yield from [(key, Write(value, request, done)) for key, value in zip(pairs[::2], pairs[1::2], strict=True)]
+        case [b"GETDEL", key] if not (done and reply is None):
+            yield key, Write(None, request, done)
+        case [b"DEL", *keys] if not (done and reply == 0):
+            yield from [(key, Write(None, request, done and reply == len(keys))) for key in keys]
+        case [_, key, *ttl] if name in EXPIRING and request.outcome is not Outcome.REFUSED and reply != 0:
+            yield key, Deadline(int(ttl[0]) * EXPIRING[name] if ttl else None, request)
+    if done and (name in {b"GET", b"MGET", b"GETSET", b"GETDEL"} or (name == b"SET" and b"GET" in rest[2:])):
+        for key, found in zip(rest, reply, strict=True) if isinstance(reply, list) else [(rest[0], reply)]:
+            assert found is None or isinstance(found, bytes)
+            yield key, Read(found, request)

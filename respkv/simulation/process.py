@@ -87,7 +87,7 @@ class Process(Machine):
         self._listed = listed
         self.ids = [self.me]
         """The ids of this machine. It takes a new one with each new disk."""
-        self.disk = Disk(schedule, random.Random(rng.random()), sync_s=scenario.sync_s, read_s=scenario.read_s)
+        self.disk = Disk(scenario, schedule, random.Random(rng.random()), report=self.deliver)
         self._rng = random.Random(rng.random())
         self.monotonic_offset = self._rng.uniform(0.0, 1e5)
         self.clock = WallClock(rng.uniform(-scenario.skew_ms, scenario.skew_ms), rng.uniform(-scenario.drift, scenario.drift))
@@ -122,7 +122,6 @@ class Process(Machine):
             self.ids.append(id_of(self._address, disk=len(self.ids)))
             self._network.change_id(self, self.ids[-1])
         self.starts.append(now)
-        self.disk.attach(self.deliver)
         self.node = self._build(now + self.monotonic_offset, self.clock.read(now))
         self._note(f"starts as process {self.incarnation}: {len(self.disk.log)} records of log, {len(self.disk.tables)} rows")
         for other in self._network.machines:

@@ -397,9 +397,7 @@ def check_last_write(world: World, key: bytes, register: Register) -> Iterator[s
 
 def is_before(first: Request, second: Request) -> bool:
     """Return whether a request was answered before another one was sent, or came first on its connection."""
-    if first.outcome is not Outcome.DONE:
-        return False
-    return first.order < second.order if first.connection == second.connection else first.replied < second.invoked
+    return is_done_before(first, second) or (first.outcome is Outcome.DONE and follows(second, first))
 
 
 def check_single_writer(world: World, key: bytes, register: Register) -> Iterator[str]:

@@ -15,6 +15,7 @@ TURN_S = (20e-6, 200e-6)
 BUSY_TURN_S = (0.0005, 0.004)
 JUMP_MS = 50.0
 """The fault `clock` sets a clock up to this much fast or slow, or up to `skew_ms` if that is more."""
+HINT_LIMITS = frozenset(("max-hints-size", "max-hint-window", "max-downtime"))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -34,6 +35,7 @@ class Scenario:
     delay_s: tuple[float, float] = (0.0001, 0.001)
     sync_s: tuple[float, float] = (0.0005, 0.01)
     read_s: tuple[float, float] = (0.0001, 0.005)
+    """The shortest and longest time that a message, a sync and a read from the disk take."""
     echoes: bool = False
     faults: tuple[str, ...] = ()
     """The kinds of fault that may happen (see `faults`). An empty tuple means a healthy cluster."""
@@ -74,6 +76,11 @@ class Scenario:
         settings.memtable_size = self.memtable_bytes
         settings.ring_size = self.ring_size
         return settings
+
+    def configured(self, directives: dict[str, str], *, without: Collection[str] = ()) -> Scenario:
+        """Return this scenario with more directives, and `without` some that it has."""
+        kept = {name: text for name, text in self.directives.items() if name not in without}
+        return replace(self, directives=kept | directives)
 
     @cached_property
     def quorums(self) -> Quorums:
@@ -155,10 +162,9 @@ class Scenario:
     @property
     def hints_are_found(self) -> bool:
         """Whether INCR and APPEND see every acknowledged write once all nodes are back, even before hints are delivered."""
-        limits = {"max-hints-size", "max-hint-window", "max-downtime"}
         fixed = not (self.rules or self.factors or self.moves or self.flushes or self.operates or self.loses_power or "wipe" in self.faults)
         quorum = self.quorums
-        return fixed and limits.isdisjoint(self.directives) and quorum.r + quorum.w > quorum.n
+        return fixed and HINT_LIMITS.isdisjoint(self.directives) and quorum.r + quorum.w > quorum.n
 
     @cached_property
     def reads_are_monotonic(self) -> bool:
@@ -302,7 +308,7 @@ def _with_trees(scenario: Scenario, rng: random.Random) -> Scenario:
             # A node that is away longer than max-downtime is rebuilt, and tombstones do not wait for it.
             scenario = replace(scenario, faults=("away", *rng.sample(AWAY_FAULTS, rng.randint(0, 2))))
             own["max-downtime"] = "2"
-    return replace(scenario, directives={**scenario.directives, **own})
+    return scenario.configured(own)
 
 
 def _with_siblings(scenario: Scenario, rng: random.Random) -> Scenario:
@@ -310,7 +316,7 @@ def _with_siblings(scenario: Scenario, rng: random.Random) -> Scenario:
     if rng.random() < 0.5:
         return scenario
     limits = {"max-siblings": "4"} if rng.random() < 0.2 else {}
-    return replace(scenario, directives={**scenario.directives, "conflict-resolution-prefix": SIBLINGS_PREFIXES, **limits})
+    return scenario.configured({"conflict-resolution-prefix": SIBLINGS_PREFIXES, **limits})
 
 
 def _with_clocks(scenario: Scenario, rng: random.Random) -> Scenario:
@@ -318,8 +324,8 @@ def _with_clocks(scenario: Scenario, rng: random.Random) -> Scenario:
     kind = rng.random()
     if kind >= 0.2:
         return replace(scenario, drift=rng.choice((1e-4, 1e-4, 1e-2)))
-    directives = scenario.directives if kind < 0.05 else {**scenario.directives, "max-clock-skew": str(4 * HALF_AN_HOUR_MS)}
-    return replace(scenario, skew_ms=HALF_AN_HOUR_MS, directives=directives)
+    own = {} if kind < 0.05 else {"max-clock-skew": str(4 * HALF_AN_HOUR_MS)}
+    return replace(scenario.configured(own), skew_ms=HALF_AN_HOUR_MS)
 
 
 def _with_operator(scenario: Scenario, rng: random.Random) -> Scenario:
@@ -335,7 +341,7 @@ def _with_flapping(scenario: Scenario, rng: random.Random) -> Scenario:
     if rng.random() < 0.3:
         own["max-downtime"] = rng.choice(("2", "4"))
     faults = ("flap", *(fault for fault in scenario.faults if fault != "wipe" or "max-downtime" not in own))
-    return replace(scenario, faults=faults, directives={**scenario.directives, **own})
+    return replace(scenario.configured(own), faults=faults)
 
 
 def _with_returns(scenario: Scenario, rng: random.Random) -> Scenario:
@@ -348,11 +354,9 @@ def _with_returns(scenario: Scenario, rng: random.Random) -> Scenario:
         # Comparing hash trees would take minutes at this rate.
         "anti-entropy-interval": "0",
     }
-    limits = {"max-hints-size", "max-hint-window", "max-downtime", "maxmemory"}
     return replace(
-        scenario,
+        scenario.configured(own, without={*HINT_LIMITS, "maxmemory"}),
         nodes=5,
-        directives={**{name: text for name, text in scenario.directives.items() if name not in limits}, **own},
         faults=("returns",),
         fault_pause_s=1.0,
         load_s=6.0,
@@ -376,11 +380,9 @@ def _with_outages(scenario: Scenario, rng: random.Random) -> Scenario:
         "anti-entropy-interval": "0",
         "conflict-resolution-prefix": SIBLINGS_PREFIXES,
     }
-    others = {name: text for name, text in scenario.directives.items() if name not in {"max-hints-size", "read-repair"}}
     return replace(
-        scenario,
+        scenario.configured(own, without={"max-hints-size", "read-repair"}),
         nodes=3,
-        directives={**others, **own},
         faults=("power",),
         fault_pause_s=2.5,
         load_s=10.0,
@@ -406,16 +408,7 @@ def _with_moves(scenario: Scenario, rng: random.Random) -> Scenario:
 
 def _with_all_siblings(scenario: Scenario, rng: random.Random) -> Scenario:
     """Let all keys keep concurrent values, including keys whose clients use plain SET."""
-    others = {name: text for name, text in scenario.directives.items() if name != "conflict-resolution-prefix"}
-    return replace(scenario, directives={**others, "conflict-resolution": "siblings"})
-
-
-def _with_groups(scenario: Scenario, rng: random.Random) -> Scenario:
-    return replace(scenario, groups=True)
-
-
-def _with_bursts(scenario: Scenario, rng: random.Random) -> Scenario:
-    return replace(scenario, bursts=True)
+    return scenario.configured({"conflict-resolution": "siblings"}, without={"conflict-resolution-prefix"})
 
 
 RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
@@ -425,8 +418,8 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "returns": (0.02, _with_returns),
     "outages": (0.02, _with_outages),
     "moves": (0.1, _with_moves),
-    "groups": (0.2, _with_groups),
-    "bursts": (0.1, _with_bursts),
+    "groups": (0.2, lambda scenario, _: replace(scenario, groups=True)),
+    "bursts": (0.1, lambda scenario, _: replace(scenario, bursts=True)),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

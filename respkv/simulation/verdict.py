@@ -11,28 +11,9 @@ import msgspec
 
 from respkv.datatypes import sections
 from respkv.ids import NodeId
+from respkv.simulation import copies, elements, groups, promises
 from respkv.simulation.clients import Client, Reader
-from respkv.simulation.copies import (
-    all_keys,
-    check_copies,
-    check_leftovers,
-    check_replicas,
-    check_surveys,
-    check_trees,
-    last_expiry_s,
-)
-from respkv.simulation.elements import check_elements
 from respkv.simulation.faults import Faults
-from respkv.simulation.groups import check_groups
-from respkv.simulation.promises import (
-    check_appends,
-    check_beginnings,
-    check_counters,
-    check_patience,
-    check_registers,
-    check_siblings,
-    check_transfers,
-)
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import World
@@ -51,20 +32,20 @@ EXCHANGES_S = 15.0
 STEP_S = 0.1
 VIOLATIONS_MAX = 12
 CHECKS = (
-    check_replicas,
-    check_copies,
-    check_trees,
-    check_registers,
-    check_counters,
-    check_transfers,
-    check_elements,
-    check_appends,
-    check_beginnings,
-    check_siblings,
-    check_patience,
-    check_leftovers,
-    check_surveys,
-    check_groups,
+    copies.check_replicas,
+    copies.check_copies,
+    copies.check_trees,
+    promises.check_registers,
+    promises.check_counters,
+    promises.check_transfers,
+    elements.check_elements,
+    promises.check_appends,
+    promises.check_beginnings,
+    promises.check_siblings,
+    promises.check_patience,
+    copies.check_leftovers,
+    copies.check_surveys,
+    groups.check_groups,
 )
 """All checks of a healed cluster at rest. Each one returns the violations that it found."""
 
@@ -136,7 +117,7 @@ def _play(world: World) -> list[str]:
         _repair_everything(world)
     elif scenario.may_differ:
         _read_everything(world)
-    schedule.run_until(schedule.now + last_expiry_s(world))
+    schedule.run_until(schedule.now + copies.last_expiry_s(world))
     # Wait again: a tombstone that is removed right now is still on some of the replicas.
     if unrest := _wait(world, world.unrest, REST_S):
         return [f"not at rest {REST_S} s after the last value expired: {unrest}"]
@@ -164,7 +145,7 @@ def _unmet(world: World, before: dict[NodeId, dict[NodeId, int]]) -> str:
 def _read_everything(world: World) -> None:
     """Read every key from all replicas, so that read repair copies records that only one node holds and nobody has a hint for."""
     keys: dict[int, list[bytes]] = {}
-    for key in all_keys(world):
+    for key in copies.all_keys(world):
         keys.setdefault(world.primaries(key)[0].index, []).append(key)
     for index, owned in keys.items():
         reader = Reader(world, world.processes[index])

@@ -1,10 +1,16 @@
-"""The commands that clients send. There are few keys, so that clients collide, and every value is unique."""
+"""The commands that clients send. There are few keys, so that clients collide, and every value is unique.
+
+Most commands are drawn from patterns. In these, %k is a key, %K another key of its family, %v a new value for the key and %u one for the
+key `u`. %e is a new element and %o one that was added before. `a|b` is one of the two words. A pattern that is listed twice is drawn twice
+as often.
+"""
 
 from __future__ import annotations
 
 import random
 from collections import defaultdict, deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 
 from respkv.simulation.history import Request
 from respkv.simulation.scenario import Scenario
@@ -20,6 +26,38 @@ FIRST_PORT = 7000
 """The port of the first node. The others use the ports after it."""
 ALONE = frozenset((b"FLUSHALL", b"CONFIG", b"RESPKV"))
 """Commands that are never sent within a transaction."""
+UPDATES = (
+    b"DEL %k",
+    b"GETDEL %k",
+    b"GETSET %k %v",
+    b"SET %k %v PX 50|500|2000",
+    b"PSETEX %k 100|1000 %v",
+    b"SET %k %v GET",
+    b"SET %k %v XX",
+    b"SETNX %k %v",
+)
+EXPIRIES = (
+    b"SET %k %v",
+    b"SET %k %v PX 100|1000|100000",
+    b"PEXPIRE %k 100|1000|100000",
+    b"EXPIRE %k 1",
+    b"PERSIST %k",
+    b"PTTL %k",
+    b"GET %k",
+    b"GET %k",
+)
+PLAIN_ON_SIBLINGS = (
+    b"SET %k %v",
+    b"SET %k %v",
+    b"SET %k %v",
+    b"SET %k %v NX|XX|GET",
+    b"DEL %k %K",
+    b"PSETEX %k 100|1000 %v",
+    b"PEXPIRE %k 100|1000|100000",
+    b"MSET %k %v u %u",
+    b"MGET %k u",
+    b"GET %k",
+)
 COLLECTIONS: dict[str, tuple[list[bytes], ...]] = {
     "t": ([b"SADD %k %e", b"SADD %k %e %e"], [b"SREM %k %o"], [b"SPOP %k"], [b"SMEMBERS %k"]),
     "h": ([b"HSET %k %e 1", b"HSET %k %e 1 %e 2"], [b"HDEL %k %o"], [], [b"HKEYS %k"]),
@@ -27,7 +65,7 @@ COLLECTIONS: dict[str, tuple[list[bytes], ...]] = {
     "x": ([b"XADD %k * %e 1"], [b"XTRIM %k MAXLEN 3"], [], [b"XRANGE %k - +"]),
     "l": ([b"RPUSH %k %e", b"LPUSH %k %e %e"], [b"LREM %k 0 %o"], [b"LPOP %k", b"RPOP %k"], [b"LRANGE %k 0 -1"]),
 }
-"""For each family: how to add, remove, pop and read elements. %k is the key, %e a new element and %o one that was added before."""
+"""For each family: how to add, remove, pop and read elements."""
 TRANSFER = b"return redis.call('INCRBY', KEYS[1], -ARGV[1]) + redis.call('INCRBY', KEYS[2], ARGV[1])"
 ENDING = [b"DEL %k", b"PEXPIRE %k 100", b"PEXPIRE %k 1000", b"PERSIST %k", b"SET %k string"]
 """Commands that remove all elements, or change when that happens."""
@@ -43,7 +81,7 @@ class Workload:
     def __init__(self, rng: random.Random, scenario: Scenario) -> None:
         self._rng = rng
         self._scenario = scenario
-        self._contexts: dict[bytes, deque[bytes]] = {}
+        self._contexts: defaultdict[bytes, deque[bytes]] = defaultdict(lambda: deque(maxlen=CONTEXTS_LEN))
         """The latest contexts that RESPKV SIBLINGS returned, by key."""
         self._elements: defaultdict[bytes, deque[bytes]] = defaultdict(lambda: deque([b"none"], maxlen=ELEMENTS_LEN))
         """The elements that were added last, by key."""
@@ -52,24 +90,24 @@ class Workload:
         self._number = 0
         self._locks = 0
         choices: dict[Callable[[], list[bytes]], float] = {
-            self._register_write: 10,
-            self._register_read: 10,
-            self._register_update: 4,
+            lambda: self._fill(b"SET %k %v", self._key("r")): 10,
+            lambda: self._fill(b"GET %k", self._key("r")): 10,
+            partial(self._one_of, UPDATES, "r"): 4,
             self._many: 3,
             self._conditional: 1,
             self._count: 3,
             self._append: 2,
-            self._expire: 2,
+            partial(self._one_of, EXPIRIES, "e"): 2,
             self._count_element: 2,
             self._collection: 8,
             self._transfer: 2,
         }
         if scenario.keeps_siblings:
-            choices |= {self._siblings: 8, self._mixed: 4}
+            choices |= {self._siblings: 8, partial(self._one_of, PLAIN_ON_SIBLINGS, "u"): 4}
         if scenario.groups:
             choices[self._group] = 8
         if scenario.flushes:
-            choices[self._flush] = RARE
+            choices[lambda: [b"FLUSHALL"]] = RARE
         if scenario.rules:
             choices[self._reconfigure] = RARE
         if scenario.factors:
@@ -98,7 +136,7 @@ class Workload:
         """Remember the context of a reply, or the entries in it. All clients share them."""
         match request.arguments, request.reply:
             case [b"RESPKV", b"SIBLINGS", key], [bytes(context), list()]:
-                self._contexts.setdefault(key, deque(maxlen=CONTEXTS_LEN)).append(context)
+                self._contexts[key].append(context)
             case [b"XREADGROUP", *_], [[bytes(key), list(entries)]]:
                 self._delivered[key].extend(entry_id for entry_id, _ in entries)
             case _:
@@ -114,32 +152,32 @@ class Workload:
         padding = BIG_PADDING if rng.random() < 0.003 else rng.randint(0, PADDING_MAX)
         return b"%b:%d:%b" % (key, self._number, b"x" * padding)
 
-    def _register_write(self) -> list[bytes]:
-        key = self._key("r")
-        return [b"SET", key, self._value(key)]
+    def _one_of(self, patterns: Sequence[bytes], family: str) -> list[bytes]:
+        key = self._key(family)
+        return self._fill(self._rng.choice(patterns), key)
 
-    def _register_read(self) -> list[bytes]:
-        return [b"GET", self._key("r")]
+    def _fill(self, pattern: bytes, key: bytes) -> list[bytes]:
+        return [self._word(word, key) for word in pattern.split()]
 
-    def _register_update(self) -> list[bytes]:
-        rng, key = self._rng, self._key("r")
-        match rng.randint(0, 7):
-            case 0:
-                return [b"DEL", key]
-            case 1:
-                return [b"GETDEL", key]
-            case 2:
-                return [b"GETSET", key, self._value(key)]
-            case 3:
-                return [b"SET", key, self._value(key), b"PX", b"%d" % rng.choice((50, 500, 2000))]
-            case 4:
-                return [b"PSETEX", key, b"%d" % rng.choice((100, 1000)), self._value(key)]
-            case 5:
-                return [b"SET", key, self._value(key), b"GET"]
-            case 6:
-                return [b"SET", key, self._value(key), b"XX"]
+    def _word(self, word: bytes, key: bytes) -> bytes:
+        match word:
+            case b"%k":
+                word = key
+            case b"%K":
+                word = self._key(key[:1].decode())
+            case b"%v":
+                word = self._value(key)
+            case b"%u":
+                word = self._value(b"u")
+            case b"%e":
+                self._number += 1
+                word = b"e%d" % self._number
+                self._elements[key].append(word)
+            case b"%o":
+                word = self._rng.choice(self._elements[key])
             case _:
-                return [b"SETNX", key, self._value(key)]
+                word = self._rng.choice(word.split(b"|")) if b"|" in word else word
+        return word
 
     def _many(self) -> list[bytes]:
         rng = self._rng
@@ -179,7 +217,7 @@ class Workload:
         key = self._key(family)
         adding, removing, popping, reading = COLLECTIONS[family]
         (chosen,) = rng.choices((adding, removing, popping or removing, reading, ENDING), (10, 3, 3, 4, 1))
-        return [self._word(word, key) for word in rng.choice(chosen).split()]
+        return self._fill(rng.choice(chosen), key)
 
     def _burst(self) -> list[list[bytes]]:
         """Add or pop many elements of one key, one by one."""
@@ -187,21 +225,8 @@ class Workload:
         family = rng.choice(list(COLLECTIONS))
         key = self._key(family)
         adding, _, popping, _ = COLLECTIONS[family]
-        words = rng.choice(adding + popping).split()
-        return [[self._word(word, key) for word in words] for _ in range(rng.randint(2, 20))]
-
-    def _word(self, word: bytes, key: bytes) -> bytes:
-        match word:
-            case b"%k":
-                return key
-            case b"%e":
-                self._number += 1
-                self._elements[key].append(b"e%d" % self._number)
-                return self._elements[key][-1]
-            case b"%o":
-                return self._rng.choice(self._elements[key])
-            case _:
-                return word
+        pattern = rng.choice(adding + popping)
+        return [self._fill(pattern, key) for _ in range(rng.randint(2, 20))]
 
     def _group(self) -> list[bytes]:
         """Add an entry to a stream, or do what the consumers of its group do."""
@@ -231,59 +256,18 @@ class Workload:
         self._number += 1
         return [b"APPEND", key, b"%d," % self._number]
 
-    def _expire(self) -> list[bytes]:
-        rng, key = self._rng, self._key("e")
-        match rng.randint(0, 7):
-            case 0:
-                return [b"SET", key, self._value(key)]
-            case 1:
-                return [b"SET", key, self._value(key), b"PX", b"%d" % rng.choice((100, 1000, 100_000))]
-            case 2:
-                return [b"PEXPIRE", key, b"%d" % rng.choice((100, 1000, 100_000))]
-            case 3:
-                return [b"EXPIRE", key, b"1"]
-            case 4:
-                return [b"PERSIST", key]
-            case 5:
-                return [b"PTTL", key]
-            case _:
-                return [b"GET", key]
-
     def _siblings(self) -> list[bytes]:
         rng, key = self._rng, self._key("s")
         if rng.random() < 0.5:
             return [b"RESPKV", b"SIBLINGS", key]
-        contexts = self._contexts.get(key)
+        contexts = self._contexts[key]
         context = rng.choice(contexts) if contexts and rng.random() < 0.9 else encode_context(key, b"")
         return [b"RESPKV", b"RESOLVE", key, context, self._value(key)]
-
-    def _mixed(self) -> list[bytes]:
-        rng, key = self._rng, self._key("u")
-        match rng.randint(0, 9):
-            case 0 | 1 | 2:
-                return [b"SET", key, self._value(key)]
-            case 3:
-                return [b"SET", key, self._value(key), rng.choice((b"NX", b"XX", b"GET"))]
-            case 4:
-                return [b"DEL", key, self._key("u")]
-            case 5:
-                return [b"PSETEX", key, b"%d" % rng.choice((100, 1000)), self._value(key)]
-            case 6:
-                return [b"PEXPIRE", key, b"%d" % rng.choice((100, 1000, 100_000))]
-            case 7:
-                return [b"MSET", key, self._value(key), b"u", self._value(b"u")]
-            case 8:
-                return [b"MGET", key, b"u"]
-            case _:
-                return [b"GET", key]
 
     def _single(self, client: int) -> list[bytes]:
         """Read or write a key that no other client writes."""
         key = b"o%d" % client
         return [b"GET", key] if self._rng.random() < 0.3 else [b"SET", key, self._value(key)]
-
-    def _flush(self) -> list[bytes]:
-        return [b"FLUSHALL"]
 
     def _reconfigure(self) -> list[bytes]:
         read, write = self._rng.choice(self._scenario.rules)
