@@ -1,7 +1,7 @@
 """Carries out the disk work of each turn and reports the results as arrivals.
 
 Rule 1: `obey` writes the log before the frames and replies of the turn are sent. All other work is done by the tasks of `run`.
-Rule 2: Calls that hold the GIL (writing and scanning tables) run on the event loop in short pieces. Calls that release it (sync, reads
+Rule 2: Calls that hold the GIL (writing and scanning tables) run on the event loop in short batches. Calls that release it (sync, reads
 of single keys, flush) run in threads.
 Rule 3: FLUSHED is reported after the results of all reads that began before the flush ended. The node may then drop the records from
 memory, and an older read may not have seen them in the tables.
@@ -14,7 +14,7 @@ import functools
 import math
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Generic, TypeVar
@@ -25,10 +25,10 @@ from respkv.errors import DamageError
 from respkv.node.turns import FLUSHED, LOADED, LOG_DURABLE, PRESSURE, SAVED, SCANNED, Arrival, Departures
 from respkv.storage.directory import pack_watermark, state_path
 from respkv.storage.files import free_disk_bytes, write_atomic
-from respkv.storage.freeze import Freeze, Row
+from respkv.storage.freeze import BATCH_ROWS, Freeze
 from respkv.storage.log import CommitLog, LogStatistics
 from respkv.storage.small_files import TABLES_DAMAGED_NAME
-from respkv.storage.tables import BYTES_PER_PIECE, ROWS_PER_PIECE, Tables, TablesStatistics
+from respkv.storage.tables import Tables, TablesStatistics
 
 T = TypeVar("T")
 
@@ -38,7 +38,7 @@ SCAN_BYTES_MAX: Final = 4 << 20
 """A scan returns fewer rows than requested once they have this size."""
 STALL_PAUSE_S: Final = 0.01
 FREEZE_REST: Final = 4
-"""After each piece, a freeze rests for this many times the processor time that writing it took. Nodes with equal load freeze at the same
+"""After each batch, a freeze rests for this many times the processor time that writing it took. Nodes with equal load freeze at the same
 moment. If all of them wrote without a pause, clients on a small machine would wait longer for seconds."""
 PRESSURE_INTERVAL_S: Final = 0.2
 
@@ -220,14 +220,13 @@ class Disk:
         freeze, segment = job
         first_position, written_bytes = self._log.position, 0
         for batch in freeze.batches():
-            for piece in _pieces(batch):
-                took_s = await self._write(functools.partial(self._tables.write, piece))
-                self._rows_written_total += len(piece)
-                self._crash_hook("after_batch")
-                written_bytes += sum(len(key) + len(record or b"") for _, key, record in piece)
-                # The next freeze would be larger if clients wrote faster than this one.
-                if self._log.position - first_position < written_bytes:
-                    await trio.sleep(FREEZE_REST * took_s)
+            took_s = await self._write(functools.partial(self._tables.write, batch))
+            self._rows_written_total += len(batch)
+            self._crash_hook("after_batch")
+            written_bytes += sum(len(key) + len(record or b"") for _, key, record in batch)
+            # The next freeze would be larger if clients wrote faster than this one.
+            if self._log.position - first_position < written_bytes:
+                await trio.sleep(FREEZE_REST * took_s)
         await self._write(functools.partial(self._tables.write_watermark, pack_watermark(self._log, segment)))
         await trio.to_thread.run_sync(self._tables.flush, limiter=self._threads)
         self._flushes_total += 1
@@ -253,7 +252,7 @@ class Disk:
         """Delete the rows below a stamp, unless a later purge takes over."""
         first: bytes | None = b""
         while first is not None and not self._purges.jobs:
-            following = self._tables.purge_below(stamp, first=first, rows_max=ROWS_PER_PIECE)
+            following = self._tables.purge_below(stamp, first=first, rows_max=BATCH_ROWS)
             if following == first:
                 await trio.sleep(STALL_PAUSE_S)
             first = following
@@ -292,22 +291,22 @@ class Disk:
 
     async def _scan(self, job: tuple[trio.Event, tuple[int, int, int, int]]) -> None:
         read, (token, partition, first_hash, limit) = job
-        rows, next_hash = await self._guarded(self._scan_in_pieces(partition, first_hash, limit))
+        rows, next_hash = await self._guarded(self._scan_in_batches(partition, first_hash, limit))
         self._rows_scanned_total += len(rows)
         self._post((SCANNED, token, rows, next_hash))
         self._end_read(read)
 
-    async def _scan_in_pieces(self, partition: int, first_hash: int, limit: int) -> tuple[list[tuple[bytes, bytes]], int | None]:
-        """Read rows, and let others use the loop after each piece."""
-        scan = self._tables.begin_scan(partition, first_hash=first_hash)
-        try:
-            rows: list[tuple[bytes, bytes]] = []
-            for piece in scan.pieces(rows_max=limit, bytes_max=SCAN_BYTES_MAX):
-                rows += piece
-                await trio.lowlevel.checkpoint()
-            return rows, scan.next_hash
-        finally:
-            scan.close()
+    async def _scan_in_batches(self, partition: int, first_hash: int, limit: int) -> tuple[list[tuple[bytes, bytes]], int | None]:
+        """Read rows, and let others use the loop after each batch."""
+        rows: list[tuple[bytes, bytes]] = []
+        size = 0
+        next_hash: int | None = first_hash
+        while next_hash is not None and len(rows) < limit and size < SCAN_BYTES_MAX:
+            batch, next_hash = self._tables.scan(partition, first_hash=next_hash, rows_max=min(limit - len(rows), BATCH_ROWS))
+            rows += batch
+            size += sum(len(key) + len(record) for key, record in batch)
+            await trio.lowlevel.checkpoint()
+        return rows, next_hash
 
     async def _guarded(self, read: Awaitable[T]) -> T:
         """Read from the tables. If they are damaged, leave a file that makes the next start rebuild them."""
@@ -339,15 +338,3 @@ class Disk:
         """
         log_bytes = self._log.statistics().bytes_on_disk
         return self._free_bytes - log_bytes - self._tables.compaction_bytes_max(log_bytes)
-
-
-def _pieces(batch: Sequence[Row]) -> Iterator[Sequence[Row]]:
-    """Divide a batch into pieces that are written quickly."""
-    start = bytes_count = 0
-    for index, (_, key, record) in enumerate(batch):
-        if bytes_count >= BYTES_PER_PIECE or index - start >= ROWS_PER_PIECE:
-            yield batch[start:index]
-            start, bytes_count = index, 0
-        bytes_count += len(key) + len(record or b"")
-    if start < len(batch):
-        yield batch[start:]

@@ -22,6 +22,8 @@ from respkv.storage.freeze import PARTITIONS_MAX, Row
 RowKey = tuple[int, bytes]
 BATCH_PAUSE_S = 0.002
 """The time between two batches of a freeze."""
+BATCH_ROWS = 16
+"""Batches are small, so that commands change a collection while its sections are being written."""
 
 
 class Disk:
@@ -117,7 +119,7 @@ class Disk:
         if departures.purge_below is not None:
             self._purge(departures.purge_below)
         if departures.freeze is not None:
-            self._after(BATCH_PAUSE_S, self._write_batch, departures.freeze.batches(), self.end)
+            self._after(BATCH_PAUSE_S, self._write_batch, departures.freeze.batches(BATCH_ROWS), self.end)
 
     def _later(self, bounds: tuple[float, float], action: Callable[..., None], *arguments: object) -> None:
         self._after(self._rng.uniform(*bounds) * self.slowness, action, *arguments)

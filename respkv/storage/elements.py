@@ -169,8 +169,8 @@ class Elements:
         collection = self._open.get(key)
         return collection is not None and collection.is_divided()
 
-    def section_rows(self, partition: int, key: bytes, record: bytes | None) -> Iterator[list[Row]] | None:
-        """Return batches of rows for a collection that is large or was it, or None for all other keys.
+    def section_rows(self, partition: int, key: bytes, record: bytes | None) -> Iterator[Row] | None:
+        """Return the rows for a collection that is large or was it, or None for all other keys.
 
         `record` is what memory has of the key, or None if only the tables know it.
         """
@@ -180,11 +180,10 @@ class Elements:
             return write_sections(partition, key, collection, self.rows.setdefault(key, set()))
         return self._without_sections(partition, key, record) if key in self.rows else None
 
-    def _without_sections(self, partition: int, key: bytes, record: bytes | None) -> Iterator[list[Row]]:
+    def _without_sections(self, partition: int, key: bytes, record: bytes | None) -> Iterator[Row]:
         if record is not None:
-            yield [(partition, key, self.whole(key, record) or None)]
-        numbers = self.rows.pop(key)
-        yield from delete_sections(partition, key, numbers, set(numbers))
+            yield partition, key, self.whole(key, record) or None
+        yield from delete_sections(partition, key, self.rows.pop(key))
 
     def pack_unused(self, cells_max: int) -> bool:
         """Pack some of the open collections and sections that were not used since the last round. Returns whether this round is over."""

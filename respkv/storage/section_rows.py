@@ -21,9 +21,6 @@ from respkv.datatypes.sections import Section
 from respkv.storage.freeze import SECTIONS_PARTITION, Row
 from respkv.versions.records import SORTED_SET, context_end, is_collection
 
-SECTIONS_PER_BATCH: Final = 16
-"""Packing so many takes a quarter of a millisecond."""
-DELETIONS_PER_BATCH: Final = 250
 _NUMBER: Final = struct.Struct(">I")
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[dict[int, list[tuple[bytes, int, bytes]]], list[tuple[int, bytes, bytes]]]).decode
@@ -43,8 +40,8 @@ def refers_to_rows(record: bytes) -> bool:
     return marker & 0xF0 == 0x90 or marker in {0xDC, 0xDD}
 
 
-def write_sections(partition: int, key: bytes, collection: Collection, numbers: set[int]) -> Iterator[list[Row]]:
-    """Yield what brings the tables to the present state of a collection, in batches. `numbers` are its rows, and are kept up to date."""
+def write_sections(partition: int, key: bytes, collection: Collection, numbers: set[int]) -> Iterator[Row]:
+    """Yield what brings the tables to the present state of a collection. `numbers` are its rows, and are kept up to date."""
     number = max(numbers, default=0)
     changed: list[Section] = []
     listed: dict[int, list[tuple[bytes, int, bytes]]] = {}
@@ -61,21 +58,16 @@ def write_sections(partition: int, key: bytes, collection: Collection, numbers: 
     record = collection.identity() + _encode((listed, collection.removed_early()))
     dropped = numbers - used
     numbers |= used
-    for first in range(0, len(changed), SECTIONS_PER_BATCH):
-        yield [
-            (partition + SECTIONS_PARTITION, _NUMBER.pack(section.row) + key, section.pack())
-            for section in changed[first : first + SECTIONS_PER_BATCH]
-        ]
-    yield [(partition, key, record)]
-    yield from delete_sections(partition, key, numbers, dropped)
-
-
-def delete_sections(partition: int, key: bytes, numbers: set[int], dropped: set[int]) -> Iterator[list[Row]]:
-    """Yield the deletions of some of a collection's rows."""
+    for section in changed:
+        yield partition + SECTIONS_PARTITION, _NUMBER.pack(section.row) + key, section.pack()
+    yield partition, key, record
     numbers -= dropped
-    ordered = sorted(dropped)
-    for first in range(0, len(ordered), DELETIONS_PER_BATCH):
-        yield [(partition + SECTIONS_PARTITION, _NUMBER.pack(each) + key, None) for each in ordered[first : first + DELETIONS_PER_BATCH]]
+    yield from delete_sections(partition, key, dropped)
+
+
+def delete_sections(partition: int, key: bytes, numbers: set[int]) -> Iterator[Row]:
+    for number in sorted(numbers):
+        yield partition + SECTIONS_PARTITION, _NUMBER.pack(number) + key, None
 
 
 def read_sections(record: bytes, rows: Mapping[int, bytes]) -> Collection | None:

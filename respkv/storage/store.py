@@ -421,7 +421,7 @@ class Store:
         self.dirty_above = self.newest[:VERSION_BYTES] + HIGHEST_STAMP if self.newest else ABSENT
         return self.frozen
 
-    def _section_rows(self, partition: int, key: bytes) -> Iterator[list[Row]] | None:
+    def _section_rows(self, partition: int, key: bytes) -> Iterator[Row] | None:
         record = self.held(partition, key) if self.resident or key in self.shards[partition] else None
         return self.elements.section_rows(partition, key, record)
 

@@ -5,7 +5,7 @@ until `flush` has returned.
 
 These properties of rocksdict 0.3.29 were measured. They decide who may call what:
 
-- `write`, `purge_below` and scans hold the GIL while they work. The event loop calls them, in pieces of far less than a millisecond.
+- `write`, `purge_below` and scans hold the GIL while they work. The event loop calls them, in batches of far less than a millisecond.
   `get_many` and `flush` release the GIL and belong in a thread.
 - If RocksDB would delay or stop a write, it fails with "Result incomplete" and has changed nothing. The batch has to be built again.
 - `items()` ends silently at a damaged block. Only an iterator from `iter()` can be asked for its status.
@@ -18,10 +18,10 @@ These properties of rocksdict 0.3.29 were measured. They decide who may call wha
 from __future__ import annotations
 
 import struct
-import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Final, cast
 
@@ -30,13 +30,8 @@ from xxhash import xxh64_digest
 
 from respkv.errors import DamageError, StorageError
 from respkv.storage.files import make_directory
-from respkv.storage.freeze import META_PARTITION, PARTITIONS_MAX, Row
+from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, PARTITIONS_MAX, Row
 from respkv.versions.records import STAMP_BYTES
-
-ROWS_PER_WRITE_MAX: Final = 500
-ROWS_PER_PIECE: Final = 250
-BYTES_PER_PIECE: Final = 256 << 10
-"""Reading or writing a piece holds the GIL for about a quarter of a millisecond."""
 
 _PREFIX = struct.Struct(">HQ")
 _PARTITION = struct.Struct(">H")
@@ -81,58 +76,6 @@ def row_key(partition: int, key: bytes) -> bytes:
     return _PARTITION.pack(partition) + xxh64_digest(key) + key
 
 
-class Scan:
-    """Reads a partition in the order of the keys' hashes. It sees the rows that were in the tables when it began."""
-
-    __slots__ = ("__weakref__", "_bounds", "_iterator")
-
-    def __init__(self, iterator: rocksdict.RdictIter, bounds: rocksdict.ReadOptions) -> None:
-        self._iterator: rocksdict.RdictIter | None = iterator
-        self._bounds = bounds
-        self._end_if_done()
-
-    @property
-    def next_hash(self) -> int | None:
-        """The hash of the next row, or None at the end."""
-        iterator = self._iterator
-        return None if iterator is None else _PREFIX.unpack_from(iterator.key())[1]
-
-    def pieces(self, *, rows_max: int, bytes_max: int) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Yield (key, record) pairs in pieces until a limit is reached.
-
-        Rows whose keys have the same hash are never separated, so a later scan can continue at `next_hash`.
-        """
-        last_key = b""
-        while iterator := self._iterator:
-            piece: list[tuple[bytes, bytes]] = []
-            piece_bytes = 0
-            while len(piece) < ROWS_PER_PIECE and piece_bytes < BYTES_PER_PIECE and iterator.valid():
-                key: bytes = iterator.key()
-                if (rows_max <= 0 or bytes_max <= 0) and key[:_PREFIX_BYTES] != last_key[:_PREFIX_BYTES]:
-                    break
-                record: bytes = iterator.value()
-                piece.append((key[_PREFIX_BYTES:], record))
-                piece_bytes += len(key) + len(record)
-                rows_max -= 1
-                bytes_max -= len(key) + len(record)
-                last_key = key
-                iterator.next()
-            self._end_if_done()
-            if not piece:
-                return
-            yield piece
-
-    def close(self) -> None:
-        """Release the tables' files."""
-        self._iterator = None
-
-    def _end_if_done(self) -> None:
-        iterator = self._iterator
-        if iterator is not None and not iterator.valid():
-            self._iterator = None
-            _check_status(iterator)
-
-
 class Tables:
     """One RocksDB in a directory."""
 
@@ -152,7 +95,6 @@ class Tables:
             # Without the second argument a database that exists would get a cache of 8 MiB.
             self._rocksdb = rocksdict.Rdict(str(directory), opened, {"default": opened})
         self._write_options = _write_options()
-        self._scans: weakref.WeakSet[Scan] = weakref.WeakSet()
 
     def get_many(self, keys: Sequence[tuple[int, bytes]]) -> list[bytes | None]:
         """Read the records of (partition, key) pairs. Call it in a thread, because it waits for the disk."""
@@ -165,7 +107,6 @@ class Tables:
 
         The rows are sorted, because that saves a sixth of the time in RocksDB's memtable.
         """
-        assert len(batch) <= ROWS_PER_WRITE_MAX
         return self.write_raw(sorted((row_key(partition, key), record) for partition, key, record in batch))
 
     def flush(self) -> None:
@@ -173,22 +114,26 @@ class Tables:
         with _explained("flush the tables"):
             self._rocksdb.flush()
 
-    def begin_scan(self, partition: int, *, first_hash: int = 0) -> Scan:
-        """Begin to read a partition at the first key with this hash or a higher one."""
-        iterator, bounds = self._iterator(_PREFIX.pack(partition, first_hash), end=_PARTITION.pack(partition + 1))
-        scan = Scan(iterator, bounds)
-        self._scans.add(scan)
-        return scan
+    def scan(self, partition: int, *, first_hash: int, rows_max: int) -> tuple[list[tuple[bytes, bytes]], int | None]:
+        """Read a batch of (key, record) in the order of the keys' hashes. Also returns the hash to continue with, or None at the end.
+
+        Rows whose keys have the same hash are never separated.
+        """
+        rows: list[tuple[bytes, bytes]] = []
+        size, last_prefix = 0, b""
+        for key, record in self._walk(_PREFIX.pack(partition, first_hash), end=_PARTITION.pack(partition + 1)):
+            prefix = key[:_PREFIX_BYTES]
+            if (len(rows) >= rows_max or size >= BATCH_BYTES) and prefix != last_prefix:
+                return rows, _PREFIX.unpack(prefix)[1]
+            rows.append((key[_PREFIX_BYTES:], record))
+            size += len(key) + len(record)
+            last_prefix = prefix
+        return rows, None
 
     def rows(self) -> Iterator[tuple[int, bytes, bytes]]:
         """Yield (partition, key, record) of all rows in order. It holds the GIL, so only a starting node may call it."""
-        iterator, _bounds = self._iterator(b"", end=_PARTITION.pack(META_PARTITION))
-        valid, key_of, value_of, step = iterator.valid, iterator.key, iterator.value, iterator.next
-        while valid():
-            key: bytes = key_of()
-            yield (key[0] << 8) | key[1], key[_PREFIX_BYTES:], value_of()
-            step()
-        _check_status(iterator)
+        for key, record in self._walk(b"", end=_PARTITION.pack(META_PARTITION)):
+            yield (key[0] << 8) | key[1], key[_PREFIX_BYTES:], record
 
     def purge_below(self, stamp: bytes, *, first: bytes = b"", rows_max: int) -> bytes | None:
         """Check some rows, and delete those with stamps below this one. Returns the row to continue with, or None at the end.
@@ -197,34 +142,16 @@ class Tables:
         `first` is returned.
         """
         assert len(stamp) == STAMP_BYTES
-        iterator, _bounds = self._iterator(first, end=_PARTITION.pack(PARTITIONS_MAX))
-        doomed: list[tuple[bytes, bytes | None]] = []
-        for _ in range(rows_max):
-            if not iterator.valid():
-                break
-            if iterator.value()[:STAMP_BYTES] < stamp:
-                doomed.append((iterator.key(), None))
-            iterator.next()
-        next_key: bytes | None = iterator.key() if iterator.valid() else None
-        if next_key is None:
-            _check_status(iterator)
+        rows = self._walk(first, end=_PARTITION.pack(PARTITIONS_MAX))
+        doomed = [(key, None) for key, record in islice(rows, rows_max) if record[:STAMP_BYTES] < stamp]
+        next_key = next((key for key, _ in rows), None)
         return next_key if not doomed or self.write_raw(doomed) else first
 
     def raw_rows(self, partition: int, *, backwards: bool) -> Iterator[tuple[bytes, bytes]]:
         """Yield the rows of a partition from either end, with their keys in RocksDB. Raises DamageError at a damaged block."""
         first = _PARTITION.pack(partition)
         end = _PARTITION.pack(partition + 1) if partition < META_PARTITION else first + b"\xff" * _PREFIX_BYTES
-        iterator, _bounds = self._iterator(first, end=end)
-        if backwards:
-            iterator.seek_for_prev(end)
-        step = iterator.prev if backwards else iterator.next
-        while iterator.valid():
-            key: bytes = iterator.key()
-            if not key.startswith(first):
-                return
-            yield key, iterator.value()
-            step()
-        _check_status(iterator)
+        return self._walk(first, end=end, backwards=backwards)
 
     def write_raw(self, rows: Sequence[tuple[bytes, bytes | None]]) -> bool:
         """The same as `write` for rows with their keys in RocksDB."""
@@ -281,19 +208,24 @@ class Tables:
 
     def close(self) -> None:
         """Close the tables, without what was not flushed. No other thread may use them."""
-        for scan in list(self._scans):
-            scan.close()
         with _explained("close the tables"):
             self._rocksdb.close()
 
-    def _iterator(self, first: bytes, *, end: bytes) -> tuple[rocksdict.RdictIter, rocksdict.ReadOptions]:
-        """An iterator that begins at `first`. The second object must live as long as the first one."""
+    def _walk(self, first: bytes, *, end: bytes, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the rows from `first` to before `end`, with their keys in RocksDB. Raises DamageError at a damaged block."""
         with _explained("scan the tables"):
             bounds = rocksdict.ReadOptions()
             bounds.set_iterate_upper_bound(end)
             iterator = self._rocksdb.iter(bounds)
-            iterator.seek(first)
-        return iterator, bounds
+            if backwards:
+                iterator.seek_for_prev(end)
+            else:
+                iterator.seek(first)
+            step = iterator.prev if backwards else iterator.next
+            while iterator.valid() and (key := iterator.key()) >= first:
+                yield key, iterator.value()
+                step()
+            iterator.status()
 
     def _number(self, name: str) -> int:
         return self._rocksdb.property_int_value("rocksdb." + name) or 0
@@ -308,12 +240,6 @@ def _explained(action: str) -> Iterator[None]:
         text = str(error)
         is_damage = text.startswith("Corruption") or "No such file or directory" in text
         raise (DamageError if is_damage else StorageError)(f"cannot {action}: {text}") from error
-
-
-def _check_status(iterator: rocksdict.RdictIter) -> None:
-    """Raise DamageError if the iterator ended because of a damaged block."""
-    with _explained("scan the tables"):
-        iterator.status()
 
 
 def _write_options() -> rocksdict.WriteOptions:

@@ -5,44 +5,40 @@ A damaged block hides some rows that stand next to each other. Its partition is 
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import islice
 
 from respkv.errors import DamageError
-from respkv.storage.freeze import META_PARTITION
-from respkv.storage.tables import ROWS_PER_WRITE_MAX, Tables
+from respkv.storage.freeze import BATCH_ROWS, META_PARTITION
+from respkv.storage.tables import Tables
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Salvage:
     """What was copied, and which partitions lost rows."""
 
-    rows_count: int
-    damaged_partitions: frozenset[int]
+    rows_count: int = 0
+    damaged_partitions: set[int] = field(default_factory=set)
 
 
 def salvage(source: Tables, target: Tables) -> Salvage:
     """Copy all readable rows. This may take minutes, so only a starting node does it."""
-    rows_count = 0
-    damaged: set[int] = set()
-    batch: list[tuple[bytes, bytes | None]] = []
+    saved = Salvage()
 
-    def write() -> None:
-        nonlocal rows_count, batch
+    def readable_rows() -> Iterator[tuple[bytes, bytes]]:
+        for partition in range(META_PARTITION + 1):
+            for backwards in (False, True):
+                try:
+                    yield from source.raw_rows(partition, backwards=backwards)
+                    break
+                except DamageError:
+                    saved.damaged_partitions.add(partition)
+
+    rows = readable_rows()
+    while batch := list(islice(rows, BATCH_ROWS)):
         while not target.write_raw(batch):
             target.flush()
-        rows_count += len(batch)
-        batch = []
-
-    for partition in range(META_PARTITION + 1):
-        for backwards in (False, True):
-            try:
-                for row in source.raw_rows(partition, backwards=backwards):
-                    batch.append(row)
-                    if len(batch) >= ROWS_PER_WRITE_MAX:
-                        write()
-                break
-            except DamageError:
-                damaged.add(partition)
-    write()
+        saved.rows_count += len(batch)
     target.flush()
-    return Salvage(rows_count=rows_count, damaged_partitions=frozenset(damaged))
+    return saved

@@ -190,18 +190,6 @@ async def test_a_freeze_leaves_memory_after_it_was_written(tmp_path: Path) -> No
         assert is_there() is None
 
 
-async def test_big_records_are_written_one_by_one(tmp_path: Path) -> None:
-    async with running(tmp_path) as run:
-        run.obey(freeze=Freeze([[(1, b"%d" % number, bytes(300_000)) for number in range(10)] + [(1, b"gone", None)]]))
-        ticks = 0
-        with trio.fail_after(PATIENCE_S):
-            while not run.inbox.of(FLUSHED):
-                ticks += 1
-                await trio.lowlevel.checkpoint()
-        assert ticks > 10
-        assert len(list(run.tables.rows())) == 10
-
-
 async def test_reads_see_what_was_written_before(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
 

@@ -67,7 +67,7 @@ def test_any_crash_leaves_a_whole_collection(seed: int, monkeypatch: pytest.Monk
             log.append(leader.change())
             store.merge_pairs(log[-1])
         freeze, covered, is_interrupted = store.freeze([]), len(log), False
-        for batch in freeze.batches():
+        for batch in freeze.batches(rng.randint(1, 8)):
             if rng.random() < 0.06:
                 is_interrupted = True
                 break

@@ -236,13 +236,21 @@ def test_a_freeze_writes_each_key_once_as_it_is_when_its_batch_is_made() -> None
     freeze = store.freeze(extra)
     store.merge_pairs([word for key in keys for word in (key, new)])
     batches = list(freeze.batches())
-    assert [len(batch) for batch in batches] == [BATCH_ROWS, 1] * 2
-    assert [row for batch in batches[:2] for row in batch] == extra
+    assert [len(batch) for batch in batches] == [BATCH_ROWS, BATCH_ROWS, 2]
+    rows = [row for batch in batches for row in batch]
+    assert rows[: len(extra)] == extra
     written = sorted((store.partition(key), key, new) for key in keys)
-    assert sorted(row for batch in batches[2:] for row in batch) == written
+    assert sorted(rows[len(extra) :]) == written
     store.flushed()
     # The keys are written again, because the store does not know that the rows were new already.
     assert sorted(row for batch in store.freeze([]).batches() for row in batch) == written
+
+
+def test_a_freeze_writes_big_records_one_by_one() -> None:
+    store = Store(ring_size=RING_SIZE)
+    big = records.string(bytes(300_000), stamp=5, actor=ACTOR)
+    store.merge_pairs([b"a", big, b"b", big, b"c", big])
+    assert [len(batch) for batch in store.freeze([]).batches()] == [1, 1, 1]
 
 
 def test_overwriting_takes_no_memory_until_the_next_freeze() -> None:

@@ -18,8 +18,8 @@ from hypothesis import strategies as st
 from xxhash import xxh64_intdigest
 
 from respkv.errors import DamageError, StorageError
-from respkv.storage.freeze import HINTS_PARTITION, Row
-from respkv.storage.tables import ROWS_PER_PIECE, Tables, TablesOptions
+from respkv.storage.freeze import BATCH_BYTES, BATCH_ROWS, HINTS_PARTITION, Row
+from respkv.storage.tables import Tables, TablesOptions
 from respkv.storage.tables_salvage import salvage
 
 Rows = list[tuple[bytes, bytes]]
@@ -39,19 +39,11 @@ def write_all(tables: Tables, rows: list[Row]) -> None:
         assert tables.write(rows[start : start + 500])
 
 
-def read(tables: Tables, partition: int, *, first_hash: int = 0, rows_max: int, bytes_max: int = 1 << 30) -> tuple[Rows, int | None]:
-    scan = tables.begin_scan(partition, first_hash=first_hash)
-    rows = [row for piece in scan.pieces(rows_max=rows_max, bytes_max=bytes_max) for row in piece]
-    next_hash = scan.next_hash
-    scan.close()
-    return rows, next_hash
-
-
 def read_pages(tables: Tables, partition: int, *, limit: int) -> list[Rows]:
     pages: list[Rows] = []
     next_hash: int | None = 0
     while next_hash is not None:
-        rows, next_hash = read(tables, partition, first_hash=next_hash, rows_max=limit)
+        rows, next_hash = tables.scan(partition, first_hash=next_hash, rows_max=limit)
         pages.append(rows)
     return pages
 
@@ -75,13 +67,13 @@ def test_a_scan_returns_its_partition_in_the_order_of_hashes(tables: Tables) -> 
         if is_flushed:
             tables.flush()
         for partition in (0, 7, 16_383):
-            pages = read_pages(tables, partition, limit=ROWS_PER_PIECE + 77)
+            pages = read_pages(tables, partition, limit=BATCH_ROWS + 77)
             found = [row for page in pages for row in page]
             assert {record for _, record in found} == {b"%d" % partition}
             assert len(found) == 2_000
             hashes = [xxh64_intdigest(key) for key, _ in found]
             assert hashes == sorted(hashes)
-            assert all(len(page) == ROWS_PER_PIECE + 77 for page in pages[:-1])
+            assert all(len(page) == BATCH_ROWS + 77 for page in pages[:-1])
         assert read_pages(tables, 5, limit=10) == [[]]
 
 
@@ -99,12 +91,11 @@ def test_no_page_loses_or_repeats_rows_that_share_a_hash(tmp_path_factory: pytes
     tables.close()
 
 
-def test_a_scan_can_be_limited_by_bytes(tables: Tables) -> None:
-    assert tables.write([(1, b"key:%d" % number, bytes(1_000)) for number in range(20)])
-    rows, next_hash = read(tables, 1, rows_max=100, bytes_max=3_000)
-    assert len(rows) == 3
-    assert next_hash is not None
-    assert len(read(tables, 1, first_hash=next_hash, rows_max=100, bytes_max=1)[0]) == 1
+def test_a_scan_is_limited_by_bytes(tables: Tables) -> None:
+    assert tables.write([(1, b"key:%d" % number, bytes(BATCH_BYTES // 3)) for number in range(20)])
+    assert tables.write([(2, b"key:%d" % number, bytes(2 * BATCH_BYTES)) for number in range(2)])
+    assert [len(page) for page in read_pages(tables, 1, limit=100)] == [3] * 6 + [2]
+    assert [len(page) for page in read_pages(tables, 2, limit=100)] == [1, 1]
 
 
 def test_the_upper_bound_of_a_scan_outlives_its_bytes(tables: Tables) -> None:
@@ -113,11 +104,10 @@ def test_the_upper_bound_of_a_scan_outlives_its_bytes(tables: Tables) -> None:
     tables.flush()
     for round_number in range(200):
         partition = round_number % 20
-        scan = tables.begin_scan(partition)
+        rows = tables.raw_rows(partition, backwards=bool(round_number % 2))
+        next(rows)
         _litter = [os.urandom(2) for _ in range(50)]
-        assert len(next(scan.pieces(rows_max=1_000, bytes_max=1 << 30))) == 50
-        assert scan.next_hash is None
-        assert len(list(tables.raw_rows(partition, backwards=bool(round_number % 2)))) == 50
+        assert len(list(rows)) == 49
 
 
 def stamp(number: int) -> bytes:
@@ -158,12 +148,11 @@ def test_a_stalled_write_is_refused_and_loses_nothing(tmp_path: Path) -> None:
     tables.close()
 
 
-def test_tables_can_be_opened_again_with_their_options_although_a_scan_was_not_closed(tmp_path: Path) -> None:
+def test_tables_can_be_opened_again_with_their_options_after_a_scan_that_did_not_reach_the_end(tmp_path: Path) -> None:
     options = TablesOptions(block_cache_bytes=5 << 20)
     tables = Tables(tmp_path, options)
     write_all(tables, [(1, b"%d" % number, b"x") for number in range(100)])
-    scan = tables.begin_scan(1)
-    next(scan.pieces(rows_max=3, bytes_max=1 << 20))
+    tables.scan(1, first_hash=0, rows_max=3)
     with pytest.raises(StorageError, match="open the tables"):
         Tables(tmp_path)
     tables.close()
