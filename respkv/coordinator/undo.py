@@ -67,7 +67,7 @@ class Undo:
         if opened is not None:
             collection, mark = opened
             collection.go_back(mark)
-            store.elements.keep_parts(collection)
+            store.garbage.take_back(collection)
             store.update(partition, key, collection)
             return
         store.elements.forget(key)

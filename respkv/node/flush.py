@@ -49,8 +49,7 @@ class Flush:
 
     def tick(self) -> None:
         store = self._store
-        if store.elements.has_dropped():
-            store.elements.free_dropped()
+        store.garbage.free_some()
         left = SWEPT_PER_TURN
         while self._partition is not None and left > 0:
             left -= len(store.records(self._partition)) + COST_OF_A_PARTITION
@@ -65,7 +64,7 @@ class Flush:
         return self._partition is not None or self._store.counting is not None
 
     def next_due(self) -> float:
-        return self._turn.now if self._store.elements.has_dropped() or self._partition is not None else math.inf
+        return math.inf if self._store.garbage.is_empty() and self._partition is None else self._turn.now
 
     def _count(self) -> Steps:
         """Count the keys above the floor that are only in the tables, unless the floor rises meanwhile."""

@@ -2,6 +2,7 @@
 
 `store`           the records in memory. Pure
 `elements`        the collections in memory that are open, so that they can be changed. Pure
+`garbage`         frees dropped records and elements little by little. Pure
 `section_rows`    large collections in the tables, in several rows. Pure
 `census`          counts of the keys in memory and in the tables. Pure
 `hints`           keys that have to be sent to other nodes. Pure

@@ -11,52 +11,32 @@ Rule 2: Large collections never leave memory, because no single section can be l
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable, Iterator
 
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.packed import SMALL_CELLS_MAX
-from respkv.datatypes.parts import Part
 from respkv.storage.freeze import Row
+from respkv.storage.garbage import Garbage
 from respkv.storage.section_rows import delete_sections, write_sections
 
 OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
 """What an open collection takes beside its packed bytes: for itself, and for each element."""
-FREED_PER_TURN = 4096
-"""How many dropped records are freed at once. It takes about half a millisecond."""
 
 
 class Elements:
     """The open collections by key."""
 
-    __slots__ = (
-        "_closing",
-        "_dropped",
-        "_open",
-        "_pack",
-        "_shed",
-        "_unused",
-        "_used",
-        "bytes",
-        "is_full",
-        "large_bytes",
-        "rows",
-    )
-
-    def __init__(self, pack: Callable[[bytes, bytes], None]) -> None:
+    def __init__(self, pack: Callable[[bytes, bytes], None], garbage: Garbage) -> None:
         """`pack` adds the elements of a collection that is closed to its record in the store."""
         self._pack = pack
+        self._garbage = garbage
         self._open: dict[bytes, Collection] = {}
         self._used: dict[bytes, None] = {}
         """The keys that were used since the last `pack_unused`."""
         self._unused: list[bytes] = []
         self._closing: Iterator[int] = iter(())
         """Packs the sections of one large collection."""
-        self._dropped: list[dict[bytes, Any]] = []
-        """What `drop` was given and `free_dropped` has not freed yet."""
-        self._shed: list[Part] = []
-        """The same for single large parts."""
         self.rows: dict[bytes, set[int]] = {}
         """The numbers of the rows that the tables have for the sections of large collections."""
         self.bytes = 0
@@ -86,7 +66,7 @@ class Elements:
             self.bytes += collection.bytes
             self.large_bytes += collection.large_bytes
         elif collection.shed:
-            self._shed += collection.shed
+            self._garbage.add_parts(collection.shed)
             collection.shed = []
             self._measure(collection, 0)
         self._used[key] = None
@@ -96,19 +76,7 @@ class Elements:
         if collection is not None:
             self.bytes -= collection.bytes
             self.large_bytes -= collection.large_bytes
-            self._free_later(collection)
-
-    def _free_later(self, elements: Any) -> None:
-        """Keep large parts of dropped elements until `free_dropped`. Freeing a million cells at once would stop the node."""
-        if isinstance(elements, Collection):
-            self._shed += elements.shed
-            self._shed += [part for part in elements.parts.values() if part.cells.is_divided]
-
-    def keep_parts(self, collection: Collection) -> None:
-        """Do not free the parts of a collection that was dropped and is needed again."""
-        parts = collection.parts.values()
-        self._shed = [part for part in self._shed if part not in parts]
-        collection.shed = [part for part in collection.shed if part not in parts]
+            self._garbage.add_collection(collection)
 
     def size(self, key: bytes) -> int:
         """Return about how much memory a collection takes while it is open, or 0."""
@@ -223,32 +191,9 @@ class Elements:
                 self._used[key] = None
 
     def clear(self) -> None:
-        self.drop([self._open])
+        self._garbage.add_dictionaries([self._open])
         self._open, self._used, self._unused = {}, {}, []
         self.bytes = self.large_bytes = 0
-
-    def drop(self, dictionaries: Iterable[dict[bytes, Any]]) -> None:
-        """Free dictionaries little by little. Freeing a million records at once would stop the node."""
-        self._dropped += filter(None, dictionaries)
-
-    def free_dropped(self, keys_max: int = FREED_PER_TURN) -> bool:
-        """Free some of what was dropped. Returns whether there is more."""
-        if self._shed:
-            if not self._shed[-1].free():
-                self._shed.pop()
-            return self.has_dropped()
-        while self._dropped and keys_max > 0:
-            dropped = self._dropped[-1]
-            count = min(keys_max, len(dropped))
-            for _ in range(count):
-                self._free_later(dropped.popitem()[1])
-            keys_max -= count
-            if not dropped:
-                self._dropped.pop()
-        return self.has_dropped()
-
-    def has_dropped(self) -> bool:
-        return bool(self._shed or self._dropped)
 
 
 def _entries_count(collection: Collection) -> int:

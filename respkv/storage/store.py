@@ -19,8 +19,9 @@ from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.datatypes.packed import ALIKE, merged, replaces
 from respkv.placement.slots import key_slot, partition_shift
 from respkv.storage.census import Census
-from respkv.storage.elements import FREED_PER_TURN, Elements
+from respkv.storage.elements import Elements
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
+from respkv.storage.garbage import FREED_PER_TURN, Garbage
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.tree_changes import HIGHEST_STAMP, TreeChanges
 from respkv.versions.records import (
@@ -61,7 +62,8 @@ class Store:
         self.resident = True
         """Whether all records are in memory. If so, a key that is not in memory does not exist."""
         self.shards: list[dict[bytes, bytes]] = [{} for _ in range(ring_size)]
-        self.elements = Elements(self._add_packed)
+        self.garbage = Garbage()
+        self.elements = Elements(self._add_packed, self.garbage)
         self.newest = ABSENT
         """The record with the latest stamp that was ever in memory."""
         self.census = Census(ring_size=ring_size)
@@ -468,7 +470,7 @@ class Store:
             self.trees.spoil(range(self.ring_size))
             return False
         self.census.clear()
-        self.elements.drop(self.shards)
+        self.garbage.add_dictionaries(self.shards)
         self.shards = [{} for _ in range(self.ring_size)]
         self._record_bytes = 0
         self.changes.clear()
@@ -489,7 +491,7 @@ class Store:
             else:
                 kept[key] = now = self.open(partition, key).identity() if self.elements.is_open(key) else without_flushed(record, floor)
                 self._record_bytes += len(now) - len(record)
-        self.elements.drop([shard])
+        self.garbage.add_dictionaries([shard])
         self.shards[partition] = kept
         self.trees.spoil((partition,))
         self.census.recount(partition, kept, elsewhere, is_whole=self.resident)

@@ -55,8 +55,8 @@ def test_keys_are_what_they_were(cells_max: int, rounds: list[tuple[list[Command
                     undo.keep(leader.store.partition(key), key)
                 ask(leader, words, resp=2)
             undo.run()
-            while leader.store.elements.free_dropped():
-                pass
+            while not leader.store.garbage.is_empty():
+                leader.store.garbage.free_some()
             assert state(leader) == before
             if ends_turn:
                 leader.end_turn()

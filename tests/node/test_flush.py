@@ -42,7 +42,7 @@ def test_no_turn_visits_all_records() -> None:
     assert 20_000 < sum(map(len, store.shards)) < 30_000
     assert client("MGET", old[0], old[1]) == [b"newer", None]
     world.settle()
-    assert not store.elements.free_dropped()
+    assert store.garbage.is_empty()
     assert {key for shard in store.shards for key in shard} == {b"kept:1", b"kept:2", old[0]}
     assert client("DBSIZE") == 3
 

@@ -61,9 +61,10 @@ def test_large_collections_stay_in_memory_packed_by_section() -> None:
     # It is deleted at once, and freed in many steps.
     store.merge_pairs([b"k", string(b"", stamp=2 * STAMP, actor=b"an actor")])
     assert store.used_bytes < 1000
-    assert store.elements.free_dropped()
-    while store.elements.free_dropped():
-        pass
+    store.garbage.free_some()
+    assert not store.garbage.is_empty()
+    while not store.garbage.is_empty():
+        store.garbage.free_some()
 
 
 def test_a_large_collection_that_was_cleared_takes_no_memory() -> None:
@@ -120,7 +121,8 @@ def test_a_large_collection_that_was_written_anew_is_freed_in_many_steps() -> No
     leader.part(SET, pack_stamp(STAMP + 2) + b"an actor").put(b"1", b"")
     store.merge_pairs([b"k", *leader.take_deltas()])
     assert list(open_record(store.get_whole(b"k")).parts[SET].cells) == [b"1"]
-    assert store.elements.free_dropped()
+    store.garbage.free_some()
+    assert not store.garbage.is_empty()
 
 
 def test_a_flushed_collection_has_no_record_although_it_is_still_open() -> None:

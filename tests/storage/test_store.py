@@ -160,7 +160,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
     def purge(self) -> None:
         """Delete flushed rows from the tables, some time later."""
         self.tables = {key: record for key, record in self.tables.items() if record >= self.store.floor}
-        self.store.elements.free_dropped()
+        self.store.garbage.free_some()
 
     def stored(self, key: bytes) -> bytes:
         """The record of a key in memory or in the tables."""

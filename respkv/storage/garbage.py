@@ -1,0 +1,54 @@
+"""Free what the store has dropped, little by little. Freeing a million records or cells at once would stop the node. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from respkv.datatypes.collection import Collection
+from respkv.datatypes.parts import Part
+
+FREED_PER_TURN: Final = 4096
+"""How many records are freed at once. It takes about half a millisecond."""
+
+
+class Garbage:
+    """Dictionaries of records or collections, and large parts of collections, that nobody uses any more."""
+
+    def __init__(self) -> None:
+        self._dictionaries: list[dict[bytes, Any]] = []
+        self._parts: list[Part] = []
+
+    def add_dictionaries(self, dictionaries: Iterable[dict[bytes, Any]]) -> None:
+        self._dictionaries += filter(None, dictionaries)
+
+    def add_parts(self, parts: list[Part]) -> None:
+        self._parts += parts
+
+    def add_collection(self, collection: Collection) -> None:
+        self._parts += collection.shed
+        self._parts += [part for part in collection.parts.values() if part.cells.is_divided]
+
+    def take_back(self, collection: Collection) -> None:
+        """Do not free the parts of a collection that was dropped and is needed again."""
+        parts = collection.parts.values()
+        self._parts = [part for part in self._parts if part not in parts]
+        collection.shed = [part for part in collection.shed if part not in parts]
+
+    def is_empty(self) -> bool:
+        return not self._parts and not self._dictionaries
+
+    def free_some(self) -> None:
+        if self._parts:
+            if not self._parts[-1].free():
+                self._parts.pop()
+            return
+        left = FREED_PER_TURN
+        while self._dictionaries and left:
+            left -= 1
+            dictionary = self._dictionaries[-1]
+            _, value = dictionary.popitem()
+            if isinstance(value, Collection):
+                self.add_collection(value)
+            if not dictionary:
+                self._dictionaries.pop()
