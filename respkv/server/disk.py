@@ -26,9 +26,9 @@ from respkv.node.turns import FLUSHED, LOADED, LOG_DURABLE, PRESSURE, SAVED, SCA
 from respkv.storage.directory import pack_watermark, state_path
 from respkv.storage.files import free_disk_bytes, write_atomic
 from respkv.storage.freeze import BATCH_ROWS, Freeze
-from respkv.storage.log import CommitLog, LogStatistics
+from respkv.storage.log import CommitLog
 from respkv.storage.small_files import TABLES_DAMAGED_NAME
-from respkv.storage.tables import Tables, TablesStatistics
+from respkv.storage.tables import Tables
 
 T = TypeVar("T")
 
@@ -47,8 +47,8 @@ PRESSURE_INTERVAL_S: Final = 0.2
 class DiskStatistics:
     """Counters since the start of the process."""
 
-    log: LogStatistics
-    tables: TablesStatistics
+    log: dict[str, int]
+    tables: dict[str, int]
     keys_loaded_total: int
     loads_waiting: int
     scans_waiting: int
@@ -336,5 +336,5 @@ class Disk:
 
         A compaction that finds no room ends the process, and begins again after the next start.
         """
-        log_bytes = self._log.statistics().bytes_on_disk
+        log_bytes = self._log.size_bytes()
         return self._free_bytes - log_bytes - self._tables.compaction_bytes_max(log_bytes)

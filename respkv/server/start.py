@@ -106,10 +106,8 @@ def _read_data(startup: Startup, journal: Journal, directory: DataDirectory, set
     except DamageError as error:
         journal.write("warning", f"{error}; rebuilding the tables from what can be read of them")
     recovery, restoration = result or _try_to_read(startup, directory, settings)
-    if recovery.report.torn_tail is not None:
-        journal.write("notice", f"the last record of the log is incomplete and was removed: {recovery.report.torn_tail}")
-    for note in recovery.report.notes:
-        journal.write("notice", note)
+    if recovery.log.torn_tail:
+        journal.write("notice", f"the last record of the log is incomplete and was removed: {recovery.log.torn_tail}")
     journal.write(
         "notice",
         f"restored {restoration.rows_count} rows of the tables and {restoration.log_records_count} records of the log "

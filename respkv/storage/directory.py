@@ -22,12 +22,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from respkv.errors import ConfigurationError, DamageError, StorageError
-from respkv.storage.files import LOCK_NAME, DirectoryLock, make_directory, read_checked, sync_directory, write_atomic
+from respkv.errors import ConfigurationError, DamageError
+from respkv.storage.files import LOCK_NAME, DirectoryLock, make_directory, read_checked, sync_directory, trying_to, write_atomic
 from respkv.storage.log import CommitLog
-from respkv.storage.log_format import OWNER_BYTES, SALT_BYTES
-from respkv.storage.log_recovery import LogRecovery, RecoveryReport
-from respkv.storage.mark import read_mark
+from respkv.storage.log_format import OWNER_BYTES, SALT_BYTES, Mark
+from respkv.storage.log_recovery import LogRecovery
+from respkv.storage.mark import read_marks
 from respkv.storage.small_files import (
     COMPLETE_NAME,
     DAMAGE_KNOWN_NAME,
@@ -56,25 +56,20 @@ def pack_watermark(log: CommitLog, segment: int) -> bytes:
 class Recovery:
     """The data of a directory. Read all of `replay` first, then call `open_log`."""
 
-    def __init__(self, directory: DataDirectory, tables: Tables, log_recovery: LogRecovery) -> None:
-        self.tables = tables
+    def __init__(self, directory: DataDirectory, tables: Tables, log: LogRecovery) -> None:
         self._directory = directory
-        self._log_recovery = log_recovery
-
-    @property
-    def report(self) -> RecoveryReport:
-        """What was found in the log. Complete after `replay`."""
-        return self._log_recovery.report
+        self.tables = tables
+        self.log = log
 
     @property
     def damages(self) -> list[str]:
         """Durable data that is missing and was not reported by an earlier start, one sentence each. Complete after `replay`."""
         known = self._directory.small_files.get(DAMAGE_KNOWN_NAME, b"").decode().splitlines()
-        return self._directory.losses + [sentence for sentence in self._log_damages() if sentence not in known]
+        return self._directory.losses + [str(damage) for damage in self.log.damages if str(damage) not in known]
 
     def replay(self) -> Iterator[tuple[int, bytes, int]]:
         """Yield (kind, body, position of its end) of every record that the tables may lack."""
-        return self._log_recovery.records()
+        return self.log.records()
 
     def rows(self) -> Iterator[tuple[int, bytes, bytes]]:
         """Yield (partition, key, record) of all rows of the tables.
@@ -96,21 +91,14 @@ class Recovery:
         directory = self._directory
         if self.damages:
             directory.forget(COMPLETE_NAME)
-            lasting = self._log_damages(lasting=True)
+            # The next start will not find damage of the mark again, because the log writes a new one now.
+            lasting = [str(damage) for damage in self.log.damages if damage.end_position is not None]
             directory.keep(DAMAGE_KNOWN_NAME, "\n".join(lasting).encode())
             directory.forget(LOSSES_NAME)
-        log = CommitLog(self._log_recovery)
+        log = CommitLog(self.log)
         if LOG_BEGUN_NAME not in directory.small_files:
             directory.keep(LOG_BEGUN_NAME, log.salt.hex().encode())
         return log
-
-    def _log_damages(self, *, lasting: bool = False) -> list[str]:
-        """Damage in the log. `lasting` leaves out what the next start will not find again."""
-        return [
-            f"the log from position {each.start_position} to {each.end_position}: {each.reason}".replace("\n", " ")
-            for each in self.report.damages
-            if not lasting or each.end_position is not None
-        ]
 
 
 class DataDirectory:
@@ -125,10 +113,8 @@ class DataDirectory:
             make_directory(path / name)
         self.small_files: dict[str, bytes] = {}
         damaged_names = []
-        try:
+        with trying_to(f"list {path / 'state'}"):
             names = sorted(entry.name for entry in (path / "state").iterdir())
-        except OSError as error:
-            raise StorageError(f"cannot list {path / 'state'}: {error}") from error
         for name in filter(_STATE_NAME.fullmatch, names):
             try:
                 self.small_files[name] = read_checked(state_path(path, name)) or b""
@@ -150,14 +136,15 @@ class DataDirectory:
     def recover(self, *, owner: bytes, options: TablesOptions | None = None) -> Recovery:
         """Open the tables and the log of a node (20 bytes). Damaged tables are replaced."""
         log_recovery = LogRecovery(self.path / "log", owner=owner)
+        mark = log_recovery.mark
         if log_recovery.is_new and LOG_BEGUN_NAME in self.small_files:
             self._lose("the log is missing")
         tables = self._open_tables(options)
-        problem = self._watermark_problem(tables, log_recovery)
+        problem = self._watermark_problem(tables, mark)
         if problem is not None:
             self._lose(problem)
             self.forget(COMPLETE_NAME)
-            content = _WATERMARK.pack(log_recovery.salt, log_recovery.owner, log_recovery.first_segment)
+            content = _WATERMARK.pack(mark.salt, mark.owner, mark.first_segment)
             while not tables.write_watermark(content):
                 tables.flush()
             tables.flush()
@@ -166,10 +153,10 @@ class DataDirectory:
     def find_owner(self) -> bytes:
         """Return the id of the node that has written the log here, or nothing if there is no log."""
         try:
-            reading = read_mark(self.path / "log")
+            marks = read_marks(self.path / "log")
         except DamageError:
             return b""
-        return reading.mark.owner if reading else b""
+        return marks[0].owner if marks else b""
 
     def remember_place(self) -> None:
         """From now on the directory counts as the original."""
@@ -185,10 +172,8 @@ class DataDirectory:
         """Delete a small file durably."""
         self.small_files.pop(name, None)
         path = state_path(self.path, name)
-        try:
+        with trying_to(f"delete {path}"):
             path.unlink(missing_ok=True)
-        except OSError as error:
-            raise StorageError(f"cannot delete {path}: {error}") from error
         sync_directory(path.parent)
 
     def set_aside_data(self, *also: str) -> None:
@@ -215,17 +200,13 @@ class DataDirectory:
             self.keep(LOSSES_NAME, "\n".join([*self.losses, sentence]).encode(errors="replace"))
 
     def _open_tables(self, options: TablesOptions | None) -> Tables:
-        path = self.path / "tables"
-        if TABLES_DAMAGED_NAME in self.small_files:
-            self._rebuild_tables(options)
-        try:
-            return Tables(path, options)
-        except DamageError as error:
-            aside = _name_aside(path)
-            self._lose(f"the tables were damaged, and are kept in {aside.name} until you delete them: {error}")
-            self.forget(COMPLETE_NAME)
-            _rename(path, aside)
-            return Tables(path, options)
+        if TABLES_DAMAGED_NAME not in self.small_files:
+            try:
+                return Tables(self.path / "tables", options)
+            except DamageError as error:
+                self.keep(TABLES_DAMAGED_NAME, str(error).encode())
+        self._rebuild_tables(options)
+        return Tables(self.path / "tables", options)
 
     def _rebuild_tables(self, options: TablesOptions | None) -> None:
         """Copy what can be read of damaged tables into new ones."""
@@ -240,8 +221,8 @@ class DataDirectory:
             left = f"the old tables are kept in {aside.name} until you delete them"
             try:
                 source = Tables(path, options)
-            except DamageError as error:
-                self._lose(f"the tables cannot be opened: {error}; {left}")
+            except DamageError:
+                self._lose(f"no rows were saved, because the tables cannot be opened; {left}")
             else:
                 target = Tables(fresh, options)
                 saved = salvage(source, target)
@@ -253,9 +234,9 @@ class DataDirectory:
             _rename(fresh, path)
         self.forget(TABLES_DAMAGED_NAME)
 
-    def _watermark_problem(self, tables: Tables, log_recovery: LogRecovery) -> str | None:
+    def _watermark_problem(self, tables: Tables, mark: Mark) -> str | None:
         """What the tables lack of what the log no longer has."""
-        first_segment = log_recovery.first_segment
+        first_segment = mark.first_segment
         try:
             content = tables.watermark()
         except DamageError as error:
@@ -263,9 +244,9 @@ class DataDirectory:
         if content is None:
             return f"the tables lack what the log had before segment {first_segment}" if first_segment else None
         salt, owner, segment = _WATERMARK.unpack(content)
-        if owner != log_recovery.owner:
-            raise ConfigurationError(f"{self.path} holds the tables of node {owner.hex()}, this is node {log_recovery.owner.hex()}")
-        if salt != log_recovery.salt:
+        if owner != mark.owner:
+            raise ConfigurationError(f"{self.path} holds the tables of node {owner.hex()}, this is node {mark.owner.hex()}")
+        if salt != mark.salt:
             return "the log is not the one that the tables go with"
         if segment < first_segment:
             return f"the tables end at segment {segment} of the log, which begins at {first_segment}"
@@ -281,8 +262,6 @@ def _name_aside(path: Path) -> Path:
 
 
 def _rename(path: Path, target: Path) -> None:
-    try:
+    with trying_to(f"rename {path}"):
         path.rename(target)
-    except OSError as error:
-        raise StorageError(f"cannot rename {path}: {error}") from error
     sync_directory(path.parent)

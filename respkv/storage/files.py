@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import fcntl
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -19,16 +20,23 @@ _HEADER_BYTES_MAX = 80
 sync_data = getattr(os, "fdatasync", os.fsync)
 
 
+@contextmanager
+def trying_to(action: str) -> Iterator[None]:
+    """Turn an OSError into a StorageError that names the action."""
+    try:
+        yield
+    except OSError as error:
+        raise StorageError(f"cannot {action}: {error}") from error
+
+
 def sync_directory(directory: Path) -> None:
     """Make new, renamed and deleted names in a directory durable."""
-    try:
+    with trying_to(f"sync the directory {directory}"):
         descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
         try:
             os.fsync(descriptor)
         finally:
             os.close(descriptor)
-    except OSError as error:
-        raise StorageError(f"cannot sync the directory {directory}: {error}") from error
 
 
 def write_all(descriptor: int, content: bytes) -> None:
@@ -43,10 +51,8 @@ def write_atomic(path: Path, content: bytes) -> None:
 
     The first line has a checksum, which shows damage. The rest is the content, readable for people.
     """
-    try:
+    with trying_to(f"write {path}"):
         replace_file(path, b"%b %d %b\n%b" % (_HEADER_WORD, len(content), xxh3_64_hexdigest(content).encode(), content))
-    except OSError as error:
-        raise StorageError(f"cannot write {path}: {error}") from error
 
 
 def replace_file(path: Path, content: bytes | Iterable[bytes], *, mode: int = 0o600) -> None:
@@ -86,11 +92,9 @@ def read_checked(path: Path) -> bytes | None:
 
 def make_directory(directory: Path) -> None:
     """Create a directory and its parents durably, unless they exist."""
-    try:
+    with trying_to(f"make the directory {directory}"):
         missing = [path for path in (directory, *directory.parents) if not path.exists()]
         directory.mkdir(parents=True, mode=0o700, exist_ok=True)
-    except OSError as error:
-        raise StorageError(f"cannot make the directory {directory}: {error}") from error
     for path in missing:
         sync_directory(path.parent)
 
@@ -104,10 +108,8 @@ class DirectoryLock:
     def __init__(self, directory: Path) -> None:
         """Take the lock. Raises ConfigurationError if another process has it."""
         path = directory / LOCK_NAME
-        try:
+        with trying_to(f"open {path}"):
             self._descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        except OSError as error:
-            raise StorageError(f"cannot open {path}: {error}") from error
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except OSError as error:
@@ -122,8 +124,6 @@ class DirectoryLock:
 
 def free_disk_bytes(directory: Path) -> int:
     """The free space for processes without privileges on the file system of a directory."""
-    try:
+    with trying_to(f"ask for the free space of {directory}"):
         status = os.statvfs(directory)
-    except OSError as error:
-        raise StorageError(f"cannot ask for the free space of {directory}: {error}") from error
     return status.f_bavail * status.f_frsize

@@ -7,14 +7,15 @@ Rule 3: The mark is durable before anyone is told that the records below it are.
 power cut.
 
 `append_all` and `rotate` belong to the thread of the event loop. `sync` and `drop_below` may run in another thread at the same
-time, but not both at once.
+time. A lock lets only one of them run at once.
 """
 
 from __future__ import annotations
 
 import os
+import threading
 from collections import deque
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -39,29 +40,15 @@ _VECTOR_LEN_MAX: Final = min(os.sysconf("SC_IOV_MAX"), 1024)
 class _Segment:
     """One file of the log."""
 
-    __slots__ = ("descriptor", "first_position", "name_is_durable", "number", "path", "seed", "size_bytes")
-
-    def __init__(self, path: Path, *, number: int, first_position: int, seed: int, descriptor: int) -> None:
+    def __init__(self, path: Path, *, number: int, first_position: int, size_bytes: int) -> None:
         self.path = path
         self.number = number
         self.first_position = first_position
-        self.seed = seed
-        self.descriptor = descriptor
+        self.size_bytes = size_bytes
+        self.seed = 0
+        self.descriptor = -1
+        """Only segments that this process has begun are open, until they are complete and synced."""
         self.name_is_durable = False
-        self.size_bytes = SEGMENT_HEADER_BYTES
-
-
-@dataclass(frozen=True, slots=True)
-class LogStatistics:
-    """Counters since the start of the process."""
-
-    position: int
-    synced_position: int
-    segments_count: int
-    bytes_on_disk: int
-    appends_total: int
-    appended_bytes_total: int
-    syncs_total: int
 
 
 class CommitLog:
@@ -71,35 +58,31 @@ class CommitLog:
         """Continue a log that was read to its end. Records that the recovery returned are durable afterwards."""
         assert recovery.is_complete
         self._directory = recovery.directory
-        self.owner = recovery.owner
-        self.salt = recovery.salt
+        self.owner = recovery.mark.owner
+        self.salt = recovery.mark.salt
         self._broken: StorageError | None = None
-        self._in_thread = False
+        self._thread_lock = threading.Lock()
         self._appends_total = self._syncs_total = 0
         self._opened_at_position = self.position = recovery.position
-        self.synced_position = recovery.position
         recovery.cut()
-        self._segments: deque[_Segment] = deque()
-        for number, first_position, size_bytes in recovery.kept_segments:
-            path = segment_path(self._directory, number)
-            kept = _Segment(path, number=number, first_position=first_position, seed=0, descriptor=-1)
-            kept.size_bytes = size_bytes
-            self._segments.append(kept)
-        self._mark = Mark(
-            sequence=recovery.mark_sequence + 1,
-            # These are the values of the old mark. If segments are missing, the next start has to notice it again.
-            first_segment=recovery.first_segment,
-            start_position=recovery.start_position,
-            position=self.position,
-            salt=self.salt,
-            owner=self.owner,
+        self._segments = deque(
+            [
+                _Segment(kept.path, number=kept.number, first_position=kept.first_position, size_bytes=kept.size_bytes)
+                for kept in recovery.kept_segments
+            ]
         )
+        # The start of the old mark stays. If segments are missing, the next start has to notice it again.
+        self._mark = replace(recovery.mark, sequence=recovery.mark.sequence + 1, position=self.position)
         self._mark_file = MarkFile(self._directory, self._mark)
         self._segment = self._begin_segment(recovery.next_segment)
 
     @property
     def segment(self) -> int:
         return self._segment.number
+
+    @property
+    def synced_position(self) -> int:
+        return self._mark.position
 
     def append_all(self, records: list[tuple[int, bytes]]) -> int:
         """Append (kind, body) pairs with one write. Returns the position after the last one.
@@ -143,19 +126,15 @@ class CommitLog:
 
     def sync(self) -> int:
         """Make all records durable that were appended before this call. Returns the position up to which they are."""
-        self._enter_thread()
-        try:
+        with self._thread_lock:
             return self._sync()
-        finally:
-            self._in_thread = False
 
     def drop_below(self, segment: int) -> None:
         """Delete the segments that are older than this one.
 
         The mark is changed first. After a crash in between, the next start deletes leftover files instead of reporting a gap.
         """
-        self._enter_thread()
-        try:
+        with self._thread_lock:
             self._sync()
             segments = list(self._segments)
             dropped = [old for old in segments if old.number < segment]
@@ -170,36 +149,31 @@ class CommitLog:
                     old.path.unlink(missing_ok=True)
                 except OSError as error:
                     raise self._break(f"cannot delete {old.path}: {error}") from error
-        finally:
-            self._in_thread = False
 
-    def statistics(self) -> LogStatistics:
-        segments = list(self._segments)
-        return LogStatistics(
-            position=self.position,
-            synced_position=self.synced_position,
-            segments_count=len(segments),
-            bytes_on_disk=sum(segment.size_bytes for segment in segments),
-            appends_total=self._appends_total,
-            appended_bytes_total=self.position - self._opened_at_position,
-            syncs_total=self._syncs_total,
-        )
+    def size_bytes(self) -> int:
+        return sum([segment.size_bytes for segment in list(self._segments)])
+
+    def statistics(self) -> dict[str, int]:
+        """Figures for INFO. The totals count from the start of the process."""
+        return {
+            "position": self.position,
+            "synced_position": self.synced_position,
+            "segments_count": len(self._segments),
+            "bytes_on_disk": self.size_bytes(),
+            "appends_total": self._appends_total,
+            "appended_bytes_total": self.position - self._opened_at_position,
+            "syncs_total": self._syncs_total,
+        }
 
     def close(self) -> None:
         """Close the files without a sync. No other thread may use the log."""
-        assert not self._in_thread
+        assert not self._thread_lock.locked()
         for segment in self._segments:
             if segment.descriptor >= 0:
                 os.close(segment.descriptor)
                 segment.descriptor = -1
         self._mark_file.close()
         self._broken = self._broken or StorageError("the commit log is closed")
-
-    def _enter_thread(self) -> None:
-        assert not self._in_thread
-        if self._broken is not None:
-            raise self._broken
-        self._in_thread = True
 
     def _break(self, reason: str) -> StorageError:
         self._broken = StorageError(reason)
@@ -213,17 +187,14 @@ class CommitLog:
             write_all(descriptor, header.pack())
         except OSError as error:
             raise self._break(f"cannot begin {path}: {error}") from error
-        segment = _Segment(
-            path,
-            number=number,
-            first_position=self.position,
-            seed=segment_seed(self.salt, number),
-            descriptor=descriptor,
-        )
+        segment = _Segment(path, number=number, first_position=self.position, size_bytes=SEGMENT_HEADER_BYTES)
+        segment.seed, segment.descriptor = segment_seed(self.salt, number), descriptor
         self._segments.append(segment)
         return segment
 
     def _sync(self) -> int:
+        if self._broken is not None:
+            raise self._broken
         # The position is read before the segments. So all records below it are in these files, even if more are appended now.
         position = self.position
         segments = [segment for segment in list(self._segments) if segment.descriptor >= 0]
@@ -242,7 +213,6 @@ class CommitLog:
             os.close(segment.descriptor)
             segment.descriptor = -1
         self._write_mark(replace(self._mark, position=position))
-        self.synced_position = position
         self._syncs_total += 1
         return position
 

@@ -2,7 +2,7 @@
 
 Rule 1: Records behind the durable mark may be unreadable after a power cut. The log is cut at the first unreadable one, so that
 what remains is exactly what was appended up to there.
-Rule 2: Unreadable records below the mark are damage. All other records are still returned, and the report names what is lost.
+Rule 2: Unreadable records below the mark are damage. All other records are still returned, and `damages` names what is lost.
 Rule 3: Reading changes nothing on the disk. `cut` does that, once the caller has decided to continue.
 """
 
@@ -11,12 +11,12 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from respkv.errors import ConfigurationError, DamageError, StorageError
-from respkv.storage.files import sync_data, sync_directory
+from respkv.errors import ConfigurationError, DamageError
+from respkv.storage.files import sync_data, sync_directory, trying_to
 from respkv.storage.log_format import (
     OWNER_BYTES,
     RECORD_MAGIC,
@@ -26,13 +26,13 @@ from respkv.storage.log_format import (
     SEGMENT_HEADER_BYTES,
     SEGMENT_PREFIX,
     SEGMENT_SUFFIX,
+    Mark,
     SegmentHeader,
     parse_record_header,
     record_checksum,
-    segment_path,
     segment_seed,
 )
-from respkv.storage.mark import read_mark
+from respkv.storage.mark import read_marks
 
 _SEGMENT_NAME: Final = re.compile(rf"{SEGMENT_PREFIX}(\d{{16}}){re.escape(SEGMENT_SUFFIX)}")
 _READ_AHEAD_BYTES: Final = 1 << 20
@@ -51,28 +51,8 @@ class Damage:
     """None if the end of the log is unknown."""
     reason: str
 
-
-@dataclass(slots=True)
-class TornTail:
-    """The unreadable end of the log after a power cut."""
-
-    segment: int
-    position: int
-    bytes_count: int
-    reason: str
-
     def __str__(self) -> str:
-        return f"{self.bytes_count} bytes behind position {self.position}, from segment {self.segment} on ({self.reason})"
-
-
-@dataclass(slots=True)
-class RecoveryReport:
-    """What a recovery found. It is complete when all records were read."""
-
-    mark_position: int | None = None
-    torn_tail: TornTail | None = None
-    damages: list[Damage] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
+        return f"the log from position {self.start_position} to {self.end_position}: {self.reason}".replace("\n", " ")
 
 
 @dataclass(slots=True)
@@ -82,8 +62,11 @@ class _Found:
     number: int
     path: Path
     size_bytes: int
-    header: SegmentHeader | None
+    """Without a torn tail, once that was found."""
+    header: SegmentHeader | None = None
     problem: str = ""
+    first_position: int = 0
+    """Known once the records before it were read."""
 
 
 class LogRecovery:
@@ -93,110 +76,102 @@ class LogRecovery:
         """Read the mark and the headers of the segments."""
         assert len(owner) == OWNER_BYTES
         self.directory = directory
-        self.owner = owner
-        self.report = RecoveryReport()
         self.is_complete = False
-        self.mark_sequence = 0
-        self.start_position = 0
-        self.first_segment = 0
+        self.damages: list[Damage] = []
+        self.torn_tail = ""
+        """Where the log has to be cut after a power cut, and why."""
+        self.mark = Mark(sequence=0, first_segment=0, start_position=0, position=0, salt=b"", owner=owner)
+        """The newest mark, or a substitute if there is none."""
         self._durable_position = 0
-        salt = self._read_mark()
-        self._found, self._leftovers = self._list_segments()
-        self._without_mark = salt is None and bool(self._found)
-        self.salt = salt or self._salt_of_headers() or os.urandom(SALT_BYTES)
-        self.is_new = salt is None and not self._found and not self.report.damages
+        self._read_mark()
+        segments = self._list_segments()
+        self._found = [found for found in segments if found.number >= self.mark.first_segment]
+        self.kept_segments: list[_Found] = []
+        self._rejected = [found for found in segments if found.number < self.mark.first_segment]
+        """What `cut` deletes: the leftovers of an interrupted deletion, and the segments behind a torn tail."""
+        self.next_segment = max([self.mark.first_segment, *(found.number for found in segments)]) + 1
+        self.is_new = not self.mark.salt and not self._found and not self.damages
         """Whether there is nothing here that belongs to a log."""
-        self._judge_headers()
-        self.position = self.start_position
-        self.kept_segments: list[tuple[int, int, int]] = []
-        """(number, first position, size) of the segments that `cut` keeps, oldest first."""
-        self._rejected: list[_Found] = []
-        numbers = [found.number for found in self._found + self._leftovers]
-        self.next_segment = max([*numbers, self.first_segment, 0]) + 1
+        self._read_headers()
+        self.position = self.mark.start_position
 
     def records(self) -> Iterator[tuple[int, bytes, int]]:
         """Yield (kind, body, position of its end) of every readable record, in order."""
         assert not self.is_complete
         for index, found in enumerate(self._found):
-            if self.report.torn_tail is None and not self._enter(found):
-                reason = found.problem or f"segment {found.number} does not follow"
-                self.report.torn_tail = TornTail(segment=found.number, position=self.position, bytes_count=0, reason=reason)
-            if self.report.torn_tail is not None:
+            if not self.torn_tail and not self._enter(found):
+                self._tear(found.problem or f"segment {found.number} does not follow")
+            if self.torn_tail:
                 self._rejected.append(found)
-                self.report.torn_tail.bytes_count += found.size_bytes
                 continue
-            first_position = self.position
-            self.kept_segments.append((found.number, first_position, found.size_bytes))
+            found.first_position = self.position
+            self.kept_segments.append(found)
             following = next((later.header for later in self._found[index + 1 :] if later.header), None)
-            yield from self._records_of(found, first_position, end_position=following.first_position if following else None)
-        mark_position = self.report.mark_position
-        if mark_position is not None and self.position < mark_position:
-            self._damage(mark_position, "the end of the log is missing")
-            self.position = mark_position
+            yield from self._records_of(found, end_position=following.first_position if following else None)
+        if self.position < self.mark.position:
+            self._damage(self.mark.position, "the end of the log is missing")
+            self.position = self.mark.position
         self.is_complete = True
 
     def cut(self) -> None:
         """Delete what was rejected, and make the rest durable, because the next mark will cover it."""
-        durable_position = self.report.mark_position or 0
-        try:
+        with trying_to(f"cut the log in {self.directory}"):
             for found in reversed(self._rejected):
                 found.path.unlink(missing_ok=True)
-            for found in self._leftovers:
-                found.path.unlink(missing_ok=True)
-            for number, first_position, size_bytes in self.kept_segments:
-                is_last = number == self.kept_segments[-1][0]
-                if first_position + size_bytes - SEGMENT_HEADER_BYTES <= durable_position and not is_last:
-                    continue
-                descriptor = os.open(segment_path(self.directory, number), os.O_RDWR | os.O_CLOEXEC)
-                try:
-                    if is_last:
-                        os.ftruncate(descriptor, size_bytes)
-                    sync_data(descriptor)
-                finally:
-                    os.close(descriptor)
-        except OSError as error:
-            raise StorageError(f"cannot cut the log in {self.directory}: {error}") from error
+            for found in self.kept_segments:
+                is_last = found is self.kept_segments[-1]
+                if is_last or found.first_position + found.size_bytes - SEGMENT_HEADER_BYTES > self.mark.position:
+                    with found.path.open("r+b", buffering=0) as file:
+                        if is_last:
+                            file.truncate(found.size_bytes)
+                        sync_data(file.fileno())
         sync_directory(self.directory)
 
-    def _read_mark(self) -> bytes | None:
+    def _read_mark(self) -> None:
         try:
-            reading = read_mark(self.directory)
+            marks = read_marks(self.directory)
         except DamageError as error:
-            self.report.damages.append(Damage(start_position=0, end_position=None, reason=str(error)))
-            self._durable_position = _POSITION_UNKNOWN
-            return None
-        if reading is None:
-            return None
-        mark = reading.mark
-        if mark.owner != self.owner:
-            raise ConfigurationError(f"{self.directory} holds the log of node {mark.owner.hex()}, this is node {self.owner.hex()}")
-        self.mark_sequence = mark.sequence
-        self.start_position = mark.start_position
-        self.first_segment = mark.first_segment
-        self._durable_position = self.report.mark_position = mark.position
-        if reading.lost_slots_count:
-            # The damaged slot may have held the newer mark, so the end of the log is unknown.
-            # It is no effect of a power cut, because disks write so few bytes in one step.
-            self.report.damages.append(Damage(mark.position, None, "one slot of the durable mark is damaged"))
-            self._durable_position = _POSITION_UNKNOWN
-        return mark.salt
+            self._lose_end(str(error))
+            return
+        if not marks:
+            return
+        if marks[0].owner != self.mark.owner:
+            raise ConfigurationError(f"{self.directory} holds the log of node {marks[0].owner.hex()}, this is node {self.mark.owner.hex()}")
+        self.mark = marks[0]
+        self._durable_position = self.mark.position
+        if len(marks) == 1:
+            # The damaged slot may have held the newer mark. It is no effect of a power cut, because disks write so few bytes in one step.
+            self._lose_end("one slot of the durable mark is damaged")
 
-    def _list_segments(self) -> tuple[list[_Found], list[_Found]]:
-        found: list[_Found] = []
-        leftovers: list[_Found] = []
-        try:
-            for path in sorted(self.directory.iterdir()):
-                match = _SEGMENT_NAME.fullmatch(path.name)
-                if match:
-                    segment = _Found(int(match[1]), path, path.stat().st_size, None)
-                    (leftovers if segment.number < self.first_segment else found).append(segment)
-        except OSError as error:
-            raise StorageError(f"cannot list {self.directory}: {error}") from error
-        for segment in found:
-            self._read_header(segment)
-        if leftovers:
-            self.report.notes.append(f"{len(leftovers)} segments of the log are left over from a deletion")
-        return found, leftovers
+    def _lose_end(self, reason: str) -> None:
+        """Note that it is unknown how far the log was durable."""
+        self.damages.append(Damage(self.mark.position, None, reason))
+        self._durable_position = _POSITION_UNKNOWN
+
+    def _list_segments(self) -> list[_Found]:
+        with trying_to(f"list {self.directory}"):
+            paths = sorted(self.directory.iterdir())
+            return [_Found(int(match[1]), path, path.stat().st_size) for path in paths if (match := _SEGMENT_NAME.fullmatch(path.name))]
+
+    def _read_headers(self) -> None:
+        for found in self._found:
+            self._read_header(found)
+        if not self.mark.salt:
+            self._substitute_mark()
+        for found in self._found:
+            if found.header and found.header.salt != self.mark.salt:
+                found.header = None
+                found.problem = f"segment {found.number} belongs to another log"
+
+    def _substitute_mark(self) -> None:
+        """Take the salt of most headers, and begin with the first segment that has it. A new log gets a random salt."""
+        if self._found and not self.damages:
+            self._lose_end("the durable mark is missing")
+        headers = [found.header for found in self._found if found.header]
+        salts = [header.salt for header in headers]
+        salt = max(salts, key=salts.count, default=os.urandom(SALT_BYTES))
+        start_position = next((header.first_position for header in headers if header.salt == salt), 0)
+        self.mark = replace(self.mark, salt=salt, start_position=start_position)
 
     def _read_header(self, found: _Found) -> None:
         try:
@@ -205,28 +180,10 @@ class LogRecovery:
         except (OSError, DamageError) as error:
             found.problem = f"segment {found.number}: {error}"
             return
-        if header.segment != found.number or header.owner != self.owner:
+        if header.segment != found.number or header.owner != self.mark.owner:
             found.problem = f"segment {found.number} holds segment {header.segment} of node {header.owner.hex()}"
             return
         found.header = header
-
-    def _salt_of_headers(self) -> bytes | None:
-        """The salt of most headers, for a log without a mark."""
-        salts = [found.header.salt for found in self._found if found.header]
-        return max(salts, key=salts.count) if salts else None
-
-    def _judge_headers(self) -> None:
-        for found in self._found:
-            if found.header and found.header.salt != self.salt:
-                found.header = None
-                found.problem = f"segment {found.number} belongs to another log"
-        if not self._without_mark:
-            return
-        if not self.report.damages:
-            self.report.damages.append(Damage(0, None, "the durable mark is missing"))
-        self._durable_position = _POSITION_UNKNOWN
-        first = next((found.header for found in self._found if found.header), None)
-        self.start_position = first.first_position if first else 0
 
     def _enter(self, found: _Found) -> bool:
         """Continue at the beginning of a segment. Returns False if the segment does not fit and lies behind the mark."""
@@ -241,19 +198,22 @@ class LogRecovery:
             return True
         # The header is wrong or unreadable, but the records do not depend on it. Assume that the segment comes next.
         reason = found.problem or f"segment {found.number} overlaps the one before it"
-        self.report.damages.append(Damage(self.position, self.position, reason))
+        self.damages.append(Damage(self.position, self.position, reason))
         return True
 
     def _damage(self, end_position: int, reason: str) -> None:
         end: int | None = min(end_position, self._durable_position)
-        self.report.damages.append(Damage(self.position, None if end == _POSITION_UNKNOWN else end, reason))
+        self.damages.append(Damage(self.position, None if end == _POSITION_UNKNOWN else end, reason))
 
-    def _records_of(self, found: _Found, first_position: int, *, end_position: int | None) -> Iterator[tuple[int, bytes, int]]:
+    def _tear(self, reason: str) -> None:
+        self.torn_tail = f"everything behind position {self.position} ({reason})"
+
+    def _records_of(self, found: _Found, *, end_position: int | None) -> Iterator[tuple[int, bytes, int]]:
         """Yield the records of one segment. It ends where the next one begins."""
-        seed = segment_seed(self.salt, found.number)
-        base = first_position - SEGMENT_HEADER_BYTES
+        seed = segment_seed(self.mark.salt, found.number)
+        base = found.first_position - SEGMENT_HEADER_BYTES
         end_offset = found.size_bytes
-        if end_position is not None and end_position >= first_position:
+        if end_position is not None and end_position >= found.first_position:
             end_offset = min(end_offset, end_position - base)
         offset = SEGMENT_HEADER_BYTES
         try:
@@ -288,9 +248,8 @@ class LogRecovery:
             if end_position <= self._durable_position:
                 return
             offset = max(offset, self._durable_position - base)
-        number, first_position, _ = self.kept_segments[-1]
-        self.kept_segments[-1] = (number, first_position, offset)
-        self.report.torn_tail = TornTail(segment=number, position=self.position, bytes_count=found.size_bytes - offset, reason=reason)
+        found.size_bytes = offset
+        self._tear(reason)
 
 
 def _read_record(file: BinaryIO, *, seed: int, offset: int, end_offset: int) -> tuple[int, bytes] | None:

@@ -8,12 +8,12 @@ would still have the previous mark, and the damage would be noticed.
 from __future__ import annotations
 
 import os
-from dataclasses import dataclass
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from respkv.errors import DamageError, StorageError
-from respkv.storage.files import replace_file
+from respkv.storage.files import replace_file, trying_to
 from respkv.storage.log_format import MARK_BYTES, Mark
 
 MARK_NAME: Final = "mark"
@@ -23,32 +23,21 @@ _SLOT_BYTES: Final = 4096
 _WRITE_THROUGH: Final = getattr(os, "O_DSYNC", os.O_SYNC)
 
 
-@dataclass(frozen=True, slots=True)
-class MarkReading:
-    """The newest mark of the file."""
-
-    mark: Mark
-    lost_slots_count: int
-    """1 if a slot is unreadable. It may have held a newer mark."""
-
-
-def read_mark(directory: Path) -> MarkReading | None:
-    """Read the newest mark, or return None if there is no file. Raises DamageError if no slot is readable."""
+def read_marks(directory: Path) -> list[Mark]:
+    """Return the marks of the readable slots, the newest first, or none if there is no file. Raises DamageError if no slot is readable."""
     try:
         content = (directory / MARK_NAME).read_bytes()
     except FileNotFoundError:
-        return None
+        return []
     except OSError as error:
         raise DamageError(f"cannot read the durable mark: {error}") from error
     marks: list[Mark] = []
     for slot in range(2):
-        try:
+        with suppress(DamageError):
             marks.append(Mark.unpack(content[slot * _SLOT_BYTES :][:MARK_BYTES]))
-        except DamageError:
-            continue
     if not marks:
         raise DamageError("both slots of the durable mark are damaged")
-    return MarkReading(mark=max(marks, key=lambda mark: mark.sequence), lost_slots_count=2 - len(marks))
+    return sorted(marks, key=lambda mark: -mark.sequence)
 
 
 class MarkFile:
@@ -57,18 +46,14 @@ class MarkFile:
     def __init__(self, directory: Path, first: Mark) -> None:
         """Replace the file by one with the same mark in both slots."""
         path = directory / MARK_NAME
-        try:
+        with trying_to(f"begin the durable mark {path}"):
             replace_file(path, first.pack().ljust(_SLOT_BYTES, b"\0") * 2)
             self._descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC | _WRITE_THROUGH)
-        except OSError as error:
-            raise StorageError(f"cannot begin the durable mark {path}: {error}") from error
 
     def write(self, mark: Mark) -> None:
         """Write a mark. It is durable afterwards."""
-        try:
+        with trying_to("write the durable mark"):
             written = os.pwrite(self._descriptor, mark.pack(), (mark.sequence & 1) * _SLOT_BYTES)
-        except OSError as error:
-            raise StorageError(f"cannot write the durable mark: {error}") from error
         if written != MARK_BYTES:
             raise StorageError(f"wrote {written} of {MARK_BYTES} bytes of the durable mark")
 

@@ -57,20 +57,6 @@ class TablesOptions:
     open_files_max: int = 512
 
 
-@dataclass(frozen=True, slots=True)
-class TablesStatistics:
-    """Figures that RocksDB gives."""
-
-    rows_estimate: int
-    bytes_on_disk: int
-    write_buffer_bytes: int
-    block_cache_bytes: int
-    index_bytes: int
-    level0_files_count: int
-    pending_compaction_bytes: int
-    is_stalled: bool
-
-
 def row_key(partition: int, key: bytes) -> bytes:
     """The key of a row in RocksDB."""
     return _PARTITION.pack(partition) + xxh64_digest(key) + key
@@ -193,18 +179,18 @@ class Tables:
         """How much space a compaction may need, after `coming_bytes` more were written. It deletes old files only at its end."""
         return min(self.size_bytes() + coming_bytes, _COMPACTION_BYTES_MAX)
 
-    def statistics(self) -> TablesStatistics:
+    def statistics(self) -> dict[str, int]:
         """Figures for INFO."""
-        return TablesStatistics(
-            rows_estimate=self._number("estimate-num-keys"),
-            bytes_on_disk=self.size_bytes(),
-            write_buffer_bytes=self._number("cur-size-all-mem-tables"),
-            block_cache_bytes=self._number("block-cache-usage"),
-            index_bytes=self._number("estimate-table-readers-mem"),
-            level0_files_count=int(self._rocksdb.property_value("rocksdb.num-files-at-level0") or 0),
-            pending_compaction_bytes=self._number("estimate-pending-compaction-bytes"),
-            is_stalled=self.stalled(),
-        )
+        return {
+            "rows_estimate": self._number("estimate-num-keys"),
+            "bytes_on_disk": self.size_bytes(),
+            "write_buffer_bytes": self._number("cur-size-all-mem-tables"),
+            "block_cache_bytes": self._number("block-cache-usage"),
+            "index_bytes": self._number("estimate-table-readers-mem"),
+            "level0_files_count": int(self._rocksdb.property_value("rocksdb.num-files-at-level0") or 0),
+            "pending_compaction_bytes": self._number("estimate-pending-compaction-bytes"),
+            "is_stalled": self.stalled(),
+        }
 
     def close(self) -> None:
         """Close the tables, without what was not flushed. No other thread may use them."""

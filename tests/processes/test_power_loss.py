@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from respkv.storage.log_format import SEGMENT_HEADER_BYTES, SegmentHeader
-from respkv.storage.mark import read_mark
+from respkv.storage.mark import read_marks
 from tests.processes.harness import Cluster, NodeProcess, running_cluster, wait_until
 from tests.processes.load import Load
 from tests.processes.wire import is_error
@@ -57,12 +57,11 @@ def segments_of(node: NodeProcess) -> list[Path]:
 
 def durable_end(node: NodeProcess) -> tuple[Path, int]:
     """Return the segment that contains the durable mark, and the offset of the mark."""
-    reading = read_mark(node.folder / "log")
-    assert reading is not None
+    mark = read_marks(node.folder / "log")[0]
     for path in reversed(segments_of(node)):
         header = SegmentHeader.unpack(path.read_bytes()[:SEGMENT_HEADER_BYTES])
-        if header.first_position <= reading.mark.position:
-            return path, SEGMENT_HEADER_BYTES + reading.mark.position - header.first_position
+        if header.first_position <= mark.position:
+            return path, SEGMENT_HEADER_BYTES + mark.position - header.first_position
     raise AssertionError("the mark lies in no segment")
 
 

@@ -153,7 +153,7 @@ async def test_log_segments_are_deleted_after_a_freeze(tmp_path: Path) -> None:
         run.obey(log=[(1, b"after")])
         assert await run.inbox.wait_for(FLUSHED) == [(FLUSHED,)]
         assert len(list(run.tables.rows())) == 1_000
-        assert run.tables.statistics().write_buffer_bytes < 10_000, "flushed"
+        assert run.tables.statistics()["write_buffer_bytes"] < 10_000, "flushed"
         with trio.fail_after(PATIENCE_S):
             while len(list((tmp_path / "log").glob("*.seg"))) > 1:
                 await trio.lowlevel.checkpoint()
@@ -316,7 +316,7 @@ async def test_reported_space_excludes_what_a_compaction_needs(tmp_path: Path) -
         assert run.tables.compaction_bytes_max(0) == run.tables.size_bytes() > 300_000
         # The content of the log will also be written to the tables and compacted.
         statistics = run.disk.statistics()
-        log_bytes = statistics.log.bytes_on_disk
+        log_bytes = statistics.log["bytes_on_disk"]
         assert log_bytes > 0
         assert room_bytes == statistics.free_bytes - log_bytes - run.tables.compaction_bytes_max(log_bytes)
 

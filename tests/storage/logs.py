@@ -7,7 +7,7 @@ from pathlib import Path
 
 from respkv.storage.log import CommitLog
 from respkv.storage.log_format import RECORD_OVERHEAD_BYTES
-from respkv.storage.log_recovery import LogRecovery, RecoveryReport
+from respkv.storage.log_recovery import LogRecovery
 
 OWNER = bytes(range(20))
 Records = list[tuple[int, bytes]]
@@ -19,9 +19,9 @@ def recover(directory: Path) -> tuple[LogRecovery, Records]:
     return recovery, records
 
 
-def open_log(directory: Path) -> tuple[CommitLog, Records, RecoveryReport]:
+def open_log(directory: Path) -> tuple[CommitLog, Records, LogRecovery]:
     recovery, records = recover(directory)
-    return CommitLog(recovery), records, recovery.report
+    return CommitLog(recovery), records, recovery
 
 
 def appended_bytes(records: Records) -> int:

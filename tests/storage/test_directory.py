@@ -98,7 +98,7 @@ def test_a_healthy_directory_belongs_to_one_process(path: Path) -> None:
 def test_missing_tables_or_table_files_are_noticed(path: Path, name: str) -> None:
     if name:
         next((path / "tables").glob(name)).unlink()
-        restart(path, damage="are kept in tables.damaged-1 until you delete them", keys={b"c"}, damages_count=2)
+        restart(path, damage="the tables are damaged: cannot open", keys={b"c"}, damages_count=3)
         assert (path / "tables.damaged-1").is_dir()
     else:
         shutil.rmtree(path / "tables")
@@ -133,14 +133,14 @@ def test_a_damaged_log_is_reported_once_and_leaves_the_node_incomplete(path: Pat
     segment.write_bytes(content)
     restart(path, damage="is unreadable", keys={b"a", b"b"})
     node = Node(path)
-    assert node.recovery.report.damages, "the segment is still there"
+    assert node.recovery.log.damages, "the segment is still there"
     assert node.damages == []
     assert not node.is_complete
     node.save(COMPLETE_NAME)
     node.freeze()
     node.stop()
     node = Node(path)
-    assert not node.recovery.report.damages
+    assert not node.recovery.log.damages
     assert node.is_complete
     node.stop()
 

@@ -21,8 +21,8 @@ from tests.storage.logs import OWNER, Records, appended_bytes, fill, last_segmen
 
 
 def test_appended_records_are_read_back_with_their_positions(tmp_path: Path) -> None:
-    log, records, report = open_log(tmp_path)
-    assert (records, report.damages) == ([], [])
+    log, records, recovery = open_log(tmp_path)
+    assert (records, recovery.damages) == ([], [])
     written = some_records(random.Random(2), 40)
     positions = []
     for number, record in enumerate(written):
@@ -40,23 +40,23 @@ def test_appended_records_are_read_back_with_their_positions(tmp_path: Path) -> 
     found = list(recovery.records())
     assert [(kind, body) for kind, body, _ in found] == written + many
     assert [position for _, _, position in found[:40]] == positions
-    assert (recovery.report.torn_tail, recovery.report.damages) == (None, [])
+    assert (recovery.torn_tail, recovery.damages) == ("", [])
     assert len(list(tmp_path.glob("log-*.seg"))) > 5
 
 
 def test_a_start_makes_all_records_durable_and_begins_a_new_segment(tmp_path: Path) -> None:
     fill(tmp_path, synced=[(1, b"a")], unsynced=[(1, b"b")])
     before = last_segment(tmp_path).read_bytes()
-    log, records, report = open_log(tmp_path)
+    log, records, recovery = open_log(tmp_path)
     assert records == [(1, b"a"), (1, b"b")]
-    assert report.mark_position == RECORD_OVERHEAD_BYTES + 1
+    assert recovery.mark.position == RECORD_OVERHEAD_BYTES + 1
     assert log.synced_position == log.position
     log.append_all([(1, b"c")])
     log.close()
     assert segment_path(tmp_path, 1).read_bytes() == before
     recovery, records = recover(tmp_path)
     assert records == [(1, b"a"), (1, b"b"), (1, b"c")]
-    assert recovery.report.mark_position == 2 * (RECORD_OVERHEAD_BYTES + 1)
+    assert recovery.mark.position == 2 * (RECORD_OVERHEAD_BYTES + 1)
 
 
 def test_deleted_segments_are_not_reported_as_missing(tmp_path: Path) -> None:
@@ -72,12 +72,12 @@ def test_deleted_segments_are_not_reported_as_missing(tmp_path: Path) -> None:
     ]
     log.append_all([(1, b"newer")])
     statistics = log.statistics()
-    assert statistics.segments_count == 2
-    assert statistics.bytes_on_disk == sum(path.stat().st_size for path in tmp_path.glob("log-*.seg"))
+    assert statistics["segments_count"] == 2
+    assert statistics["bytes_on_disk"] == sum(path.stat().st_size for path in tmp_path.glob("log-*.seg"))
     log.close()
     recovery, records = recover(tmp_path)
     assert records == [(1, b"new"), (1, b"newer")]
-    assert not recovery.report.damages
+    assert not recovery.damages
 
 
 def test_a_crash_before_the_deletion_leaves_files_that_the_next_start_deletes(tmp_path: Path) -> None:
@@ -90,10 +90,9 @@ def test_a_crash_before_the_deletion_leaves_files_that_the_next_start_deletes(tm
     log.drop_below(2)
     log.close()
     kept.rename(segment_path(tmp_path, 1))
-    log, records, report = open_log(tmp_path)
+    log, records, recovery = open_log(tmp_path)
     assert records == [(1, b"new")]
-    assert not report.damages
-    assert report.notes == ["1 segments of the log are left over from a deletion"]
+    assert not recovery.damages
     assert not segment_path(tmp_path, 1).exists()
     log.close()
 
@@ -123,9 +122,9 @@ def test_any_history_is_read_back(tmp_path_factory: pytest.TempPathFactory, turn
                 segments = {log.segment: segments.get(log.segment, [])}
             case "restart":
                 log.close()
-                log, records, report = open_log(directory)
-                assert not report.damages
-                assert report.torn_tail is None
+                log, records, recovery = open_log(directory)
+                assert not recovery.damages
+                assert not recovery.torn_tail
                 assert records == [record for kept in segments.values() for record in kept]
             case _:
                 assert isinstance(turn, list)
@@ -167,8 +166,8 @@ def test_after_a_full_disk_the_log_refuses_everything_and_keeps_its_records(smal
     log.close()
     recovery, records = recover(small_disk)
     assert records == appended
-    assert not recovery.report.damages
-    assert recovery.report.torn_tail is not None
+    assert not recovery.damages
+    assert recovery.torn_tail
 
 
 def test_a_failed_sync_is_never_retried(tmp_path: Path) -> None:

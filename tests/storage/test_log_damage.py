@@ -64,15 +64,15 @@ def test_a_power_cut_keeps_synced_records_in_all_segments(tmp_path: Path, seed: 
             kept = rng.randrange(0, SEGMENT_HEADER_BYTES + 1) if rng.random() < 0.3 else SEGMENT_HEADER_BYTES
         tear(path, rng.choice(["cut", "zero", "scramble", "hole", "longer"]), rng.randint(kept, size), rng)
 
-    log, records, report = open_log(tmp_path)
-    assert not report.damages, report
+    log, records, recovery = open_log(tmp_path)
+    assert not recovery.damages
     assert records[:synced_count] == written[:synced_count]
     assert records == written[: len(records)]
     log.append_all([(9, b"after")])
     log.close()
     recovery, again = recover(tmp_path)
     assert again == [*records, (9, b"after")]
-    assert (recovery.report.torn_tail, recovery.report.damages) == (None, [])
+    assert (recovery.torn_tail, recovery.damages) == ("", [])
 
 
 @pytest.mark.parametrize("slot", [0, 1])
@@ -83,11 +83,11 @@ def test_a_lost_slot_of_the_mark_is_damage(tmp_path: Path, slot: int) -> None:
         log.sync()
     log.close()
     flip(tmp_path / "mark", slot * 4096 + 40)
-    log, records, report = open_log(tmp_path)
+    log, records, recovery = open_log(tmp_path)
     assert len(records) == 4
-    assert report.damages
+    assert recovery.damages
     log.close()
-    assert not recover(tmp_path)[0].report.damages, "the mark is whole again"
+    assert not recover(tmp_path)[0].damages, "the mark is whole again"
 
 
 def damaged_log(directory: Path) -> tuple[Records, list[Path]]:
@@ -106,19 +106,17 @@ def test_every_flipped_byte_below_the_mark_is_reported(tmp_path: Path) -> None:
             flip(path, offset, mask=1 << (offset % 8))
             recovery, records = recover(tmp_path)
             flip(path, offset, mask=1 << (offset % 8))
-            report = recovery.report
             behind_mark = path == paths[-1] and offset >= path.stat().st_size - RECORD_OVERHEAD_BYTES - len("unsynced")
             if behind_mark:
-                assert not report.damages
-                assert report.torn_tail is not None
-                assert re.fullmatch(r"\d+ bytes behind position \d+, from segment \d+ on \(.+\)", str(report.torn_tail))
+                assert not recovery.damages
+                assert re.fullmatch(r"everything behind position \d+ \(.*segment \d+.*\)", recovery.torn_tail)
                 assert records == written[:-1]
                 continue
-            assert report.damages, (path.name, offset)
+            assert recovery.damages, (path.name, offset)
             # One record at most is lost by one byte, and all others are still there, in order.
             assert len(records) >= len(written) - 1
             assert is_subsequence(records, written)
-            lost = sum((damage.end_position or 0) - damage.start_position for damage in report.damages)
+            lost = sum((damage.end_position or 0) - damage.start_position for damage in recovery.damages)
             assert lost == appended_bytes(written) - appended_bytes(records)
 
 
@@ -131,7 +129,7 @@ def test_a_missing_or_short_segment_is_reported(tmp_path: Path, index: int) -> N
         else:
             os.truncate(paths[index], size)
         recovery, records = recover(tmp_path)
-        assert recovery.report.damages
+        assert recovery.damages
         assert is_subsequence(records, written)
         assert 0 < len(records) < len(written)
 
@@ -141,8 +139,8 @@ def test_all_segments_missing_is_reported_until_the_log_moved_on(tmp_path: Path)
     for path in paths:
         path.unlink()
     for _ in range(2):
-        log, records, report = open_log(tmp_path)
-        assert report.damages
+        log, records, recovery = open_log(tmp_path)
+        assert recovery.damages
         assert records == []
         assert log.position > 0, "positions are never used twice"
         log.append_all([])
@@ -150,7 +148,7 @@ def test_all_segments_missing_is_reported_until_the_log_moved_on(tmp_path: Path)
     log, _, _ = open_log(tmp_path)
     log.drop_below(log.segment)
     log.close()
-    assert not recover(tmp_path)[0].report.damages
+    assert not recover(tmp_path)[0].damages
 
 
 def test_a_segment_in_the_place_of_another_one_is_reported(tmp_path: Path) -> None:
@@ -161,7 +159,7 @@ def test_a_segment_in_the_place_of_another_one_is_reported(tmp_path: Path) -> No
     for name, source in (("ours", tmp_path / "theirs" / paths[1].name), ("theirs", paths[0])):
         shutil.copy(source, tmp_path / name / paths[1].name)
         recovery, records = recover(tmp_path / name)
-        assert recovery.report.damages
+        assert recovery.damages
         assert is_subsequence(records, written)
         assert len(records) < len(written), "records from another place are not accepted"
 
@@ -177,9 +175,9 @@ def test_a_lost_mark_is_reported_and_all_records_are_kept(tmp_path: Path, way: s
     else:
         flip(mark, 30)
         flip(mark, 4096 + 30)
-    log, records, report = open_log(tmp_path)
-    assert report.damages
-    assert report.damages[0].end_position is None
+    log, records, recovery = open_log(tmp_path)
+    assert recovery.damages
+    assert recovery.damages[0].end_position is None
     assert records == written
     log.append_all([(1, b"on")])
     log.close()
@@ -193,7 +191,7 @@ def test_a_zeroed_sector_loses_only_its_own_records(tmp_path: Path) -> None:
         file.seek(4096)
         file.write(bytes(512))
     recovery, records = recover(tmp_path)
-    assert recovery.report.damages
+    assert recovery.damages
     assert is_subsequence(records, written)
     assert len(written) - 40 < len(records) < len(written)
 
@@ -210,7 +208,7 @@ def test_a_value_that_imitates_records_is_not_accepted_as_records(tmp_path: Path
     flip(last_segment(log_directory), SEGMENT_HEADER_BYTES + 2 * RECORD_OVERHEAD_BYTES + 1)
     recovery, records = recover(log_directory)
     assert records == [(1, b"a"), (1, b"b")]
-    assert recovery.report.damages
+    assert recovery.damages
 
 
 def test_a_log_of_another_node_is_refused(tmp_path: Path) -> None:
@@ -251,9 +249,9 @@ def test_every_synced_record_is_there_or_reported_as_lost(tmp_path: Path, seed: 
     fill(tmp_path, synced=synced, unsynced=unsynced, segment_records=rng.choice([2, 10, 1000]))
     for _ in range(rng.randrange(1, 4)):
         spoil(tmp_path, rng)
-    log, records, report = open_log(tmp_path)
+    log, records, recovery = open_log(tmp_path)
     assert is_subsequence(records, synced + unsynced), "nothing that was never written, and in order"
-    if not report.damages:
+    if not recovery.damages:
         assert records[: len(synced)] == synced
         assert records == (synced + unsynced)[: len(records)]
     log.append_all([(9, b"after")])
@@ -261,4 +259,4 @@ def test_every_synced_record_is_there_or_reported_as_lost(tmp_path: Path, seed: 
     log.close()
     recovery, again = recover(tmp_path)
     assert again == [*records, (9, b"after")], "a second start finds the same"
-    assert recovery.report.torn_tail is None
+    assert not recovery.torn_tail

@@ -183,11 +183,11 @@ def test_a_thread_can_read_while_the_loop_writes(tables: Tables) -> None:
 
 def test_statistics(tables: Tables) -> None:
     write_all(tables, [(1, b"%d" % number, random.Random(number).randbytes(50)) for number in range(1_000)])
-    assert tables.statistics().write_buffer_bytes > 50_000
+    assert tables.statistics()["write_buffer_bytes"] > 50_000
     tables.flush()
     statistics = tables.statistics()
-    assert (statistics.rows_estimate, statistics.level0_files_count, statistics.is_stalled) == (1_000, 1, False)
-    assert statistics.bytes_on_disk == tables.size_bytes() > 50_000
+    assert (statistics["rows_estimate"], statistics["level0_files_count"], statistics["is_stalled"]) == (1_000, 1, False)
+    assert statistics["bytes_on_disk"] == tables.size_bytes() > 50_000
 
 
 # --- crashes and damage
