@@ -16,7 +16,7 @@ import msgspec
 from respkv.errors import DamageError
 from respkv.ids import NodeId
 from respkv.storage.freeze import HINTS_PARTITION, REAPED_PARTITION, SECTIONS_PARTITION
-from respkv.storage.hints import HintBook, HintStatistics, owner_and_key
+from respkv.storage.hints import HintBook
 from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED, LOG_HINTS, LOG_HINTS_DROPPED, LOG_KEYS_DROPPED, LOG_REAPED, LOG_WRITES
 from respkv.storage.section_rows import read_sections, refers_to_rows, section_of
 from respkv.storage.store import Store
@@ -49,8 +49,6 @@ class Restoration:
         """(position, keys) of the writes that are not confirmed."""
         self._checkpoints: dict[int, int] = {}
         """The position of each checkpoint by its number. Every process counts from 1, so a later one replaces an earlier one."""
-        self._hinted: dict[tuple[NodeId, bytes], bool] = {}
-        """Whether the log's last entry about a hint added it or dropped it."""
         self._forgotten: set[bytes] = set()
         self._sections: dict[tuple[int, bytes], dict[int, bytes]] = {}
         """(partition, key) -> the sections of a large collection by number."""
@@ -63,11 +61,6 @@ class Restoration:
                 self._replay_one(kind, body, position)
             except msgspec.MsgspecError as error:
                 raise DamageError(f"log record of kind {kind} before position {position}: {error}") from None
-        for (owner, key), is_held in self._hinted.items():
-            if is_held:
-                self.hints.restore(owner, (key,), self._now, changed=True)
-            else:
-                self.hints.restore_drop(owner, key)
 
     def _replay_one(self, kind: int, body: bytes, position: int) -> None:
         if kind == LOG_WRITES:
@@ -77,12 +70,9 @@ class Restoration:
         elif kind == LOG_HINTS:
             owner, pairs = _decode_owned(body)
             self._merge(pairs)
-            for key in pairs[::2]:
-                self._hinted[owner, key] = True
+            self.hints.replay_add(owner, pairs[::2], self._now)
         elif kind == LOG_HINTS_DROPPED:
-            owner, keys = _decode_owned(body)
-            for key in keys:
-                self._hinted[owner, key] = False
+            self.hints.replay_drop(*_decode_owned(body))
         elif kind == LOG_CHECKPOINT:
             self._checkpoints[int.from_bytes(body)] = position
         elif kind == LOG_CONFIRMED:
@@ -117,9 +107,7 @@ class Restoration:
         for partition, key, record in rows:
             self.rows_count += 1
             if partition == HINTS_PARTITION:
-                owner, hinted = owner_and_key(key)
-                if (owner, hinted) not in self._hinted:
-                    self.hints.restore(owner, (hinted,), self._now, changed=False)
+                self.hints.read_row(key, self._now)
                 continue
             if partition == REAPED_PARTITION:
                 self._raise_reaped(record)
@@ -167,7 +155,6 @@ class Restoration:
             record = store.get_for_log(key)
             for owner in replicas(store.partition(key)) if record else ():
                 if owner != me:
-                    self.hints.restore(owner, (key,), self._now, changed=True)
+                    self.hints.replay_add(owner, (key,), self._now)
                     pairs_by_owner.setdefault(owner, []).extend((key, record))
-        self.hints.statistics = HintStatistics()
         return [(LOG_HINTS, _encode([owner, pairs])) for owner, pairs in pairs_by_owner.items()]

@@ -18,9 +18,8 @@ class Confirmation:
     """The checkpoints in the log that are not confirmed yet."""
 
     def __init__(self, now: float) -> None:
-        self._checkpoints: deque[tuple[int, int]] = deque()
-        """(number of the checkpoint, number of its turn)"""
-        self._next_number = 1
+        self._checkpoints: deque[int] = deque()
+        """A checkpoint has the number of its turn."""
         self._due = now + INTERVAL_S
         self._written = False
 
@@ -34,14 +33,13 @@ class Confirmation:
             return []
         self._due = now + INTERVAL_S
         entries: list[tuple[int, bytes]] = []
-        confirmed = 0
-        while self._checkpoints and (oldest_in_flight is None or self._checkpoints[0][1] < oldest_in_flight):
-            confirmed = self._checkpoints.popleft()[0]
-        if confirmed:
+        confirmed: int | None = None
+        while self._checkpoints and (oldest_in_flight is None or self._checkpoints[0] < oldest_in_flight):
+            confirmed = self._checkpoints.popleft()
+        if confirmed is not None:
             entries.append((LOG_CONFIRMED, confirmed.to_bytes(8)))
         if self._written:
             self._written = False
-            entries.append((LOG_CHECKPOINT, self._next_number.to_bytes(8)))
-            self._checkpoints.append((self._next_number, turn_number))
-            self._next_number += 1
+            entries.append((LOG_CHECKPOINT, turn_number.to_bytes(8)))
+            self._checkpoints.append(turn_number)
         return entries

@@ -1,5 +1,7 @@
 """Deliver hints to the nodes that they are for (Dynamo section 4.6). Pure.
 
+A batch goes through `_prepare` (load its records), `_send`, `on_ack` (load them again) and `_settle` (drop its hints).
+
 Rule 1: a hint goes when its owner has acknowledged the record that was hinted, or a newer one. Later writes do not matter: the owner took
 them itself, or their coordinator has added a new hint.
 Rule 2: an owner gets one batch at a time, and a growing pause after each timeout. Otherwise links and queues would fill up just when a
@@ -19,9 +21,9 @@ import msgspec
 
 from respkv.ids import NodeId
 from respkv.repair.background import Backoff
-from respkv.repair.local_node import is_sendable
+from respkv.repair.local_node import delete_copies, is_sendable
 from respkv.storage.hints import HintBook
-from respkv.storage.log_format import LOG_HINTS, LOG_HINTS_DROPPED, LOG_KEYS_DROPPED
+from respkv.storage.log_format import LOG_HINTS, LOG_HINTS_DROPPED
 from respkv.storage.parking import Parking
 from respkv.storage.store import Store
 from respkv.transport import frames
@@ -47,10 +49,12 @@ _encode = msgspec.msgpack.Encoder().encode
 class _Batch:
     """Records that an owner was sent and has not acknowledged yet."""
 
+    delivery: int
+    """See `HintBook.begin_delivery`."""
     identities: dict[bytes, bytes]
     """The version that was sent, by key."""
-    newest: set[bytes]
-    """The keys without a newer hint: the record that was sent is at least as new as what was hinted."""
+    may_be_outdated: bool = False
+    """Whether the store may have had newer versions when the delivery began."""
 
 
 class _Flow:
@@ -59,14 +63,12 @@ class _Flow:
     def __init__(self, turn: Turn) -> None:
         self.backoff = Backoff(turn, ANSWER_S)
         self.keys_max = BATCH_KEYS_FIRST
-        self.wake_at = 0.0
+        self.wake_at = turn.now
         """When the next batch or the timeout is due. Infinite while records are loaded."""
         self.awaited: int | None = None
         """The sequence number of the batch that the owner has to acknowledge next."""
         self.sent: dict[int, _Batch] = {}
         """The batches without an acknowledgement, by sequence number. Some of them have timed out."""
-        self.acknowledged: list[_Batch] = []
-        """Batches whose hints go as soon as their records are loaded."""
         self.sent_at = 0.0
         self.sent_bytes = 0
         self.unsendable_count = 0
@@ -105,7 +107,6 @@ class Handoff:
         self._replicas = replicas
         self._align = align
         self._flows: dict[NodeId, _Flow] = {}
-        hints.on_added = self._on_hints_added
         self.usable: frozenset[NodeId] = frozenset()
         self.set_aside: frozenset[NodeId] = frozenset()
         """Owners that are away, and will be rebuilt or have left the ring. Their hints go to the present replicas."""
@@ -118,14 +119,11 @@ class Handoff:
         self.set_aside = set_aside
 
     def tick(self) -> None:
-        rows = self._hints.rows
-        if not rows:
+        if not self._hints.rows:
             self._flows.clear()
             return
         now = self._turn.now
-        for owner in list(rows):
-            if owner not in self.usable and owner not in self.set_aside:
-                continue
+        for owner in self._owners():
             flow = self._flow(owner)
             if now < flow.wake_at:
                 continue
@@ -140,18 +138,20 @@ class Handoff:
     def next_due(self) -> float:
         if not self._hints.rows:
             return math.inf
-        due = [
-            flow.wake_at if (flow := self._flows.get(owner)) else self._turn.now
-            for owner in self._hints.rows
-            if owner in self.usable or owner in self.set_aside
-        ]
-        return min(due, default=math.inf)
+        return min((self._flow(owner).wake_at for owner in self._owners()), default=math.inf)
+
+    def _owners(self) -> list[NodeId]:
+        """Return the owners whose hints can be delivered or passed on."""
+        return [owner for owner in self._hints.rows if owner in self.usable or owner in self.set_aside]
 
     def _flow(self, owner: NodeId) -> _Flow:
         flow = self._flows.get(owner)
         if flow is None:
             flow = self._flows[owner] = _Flow(self._turn)
         return flow
+
+    def _is_replica(self, node: NodeId, key: bytes) -> bool:
+        return node in self._replicas(self._store.partition(key))
 
     # --- sending
 
@@ -164,91 +164,73 @@ class Handoff:
             if size >= BATCH_BYTES_MAX:
                 break
         flow.wake_at = math.inf
-        self._parking.when_loaded(keys, lambda: self._deliver(owner, flow, keys))
+        # Each write that has a hint by now is merged, or waits for the disk before this batch. So the batch will contain it.
+        batch = _Batch(self._hints.begin_delivery(owner, keys), {})
+        self._parking.when_loaded(keys, lambda: self._send(owner, flow, batch, keys))
 
-    def _deliver(self, owner: NodeId, flow: _Flow, keys: list[bytes]) -> None:
-        """Send records, or compare them with the owner's if they are large."""
-        is_divided = self._store.elements.is_divided
-        large = [key for key in keys if is_divided(key) and self._is_replica(self._me, key) and not self._is_moved(owner, key)]
-        if large:
-            self._hints.postpone(owner, large)
-            for key in large:
-                self._deliver_large(owner, flow, key)
-            keys = [key for key in keys if key not in large]
-        if keys:
-            self._send(owner, flow, keys)
-        else:
-            flow.wake_at = self._turn.now + REST_AFTER_FAILURE_S
-
-    def _is_replica(self, node: NodeId, key: bytes) -> bool:
-        return node in self._replicas(self._store.partition(key))
-
-    def _is_moved(self, owner: NodeId, key: bytes) -> bool:
-        """Return whether the hint of a key has to go to its other replicas."""
-        return owner in self.set_aside or not self._is_replica(owner, key)
-
-    def _send(self, owner: NodeId, flow: _Flow, keys: list[bytes]) -> None:
+    def _send(self, owner: NodeId, flow: _Flow, batch: _Batch, keys: list[bytes]) -> None:
+        """Send the records of a batch, and deal with those hints that cannot be delivered in this way."""
         pairs: list[bytes] = []
         gone: list[bytes] = []
         moved: list[bytes] = []
+        large: list[bytes] = []
         unsendable: list[bytes] = []
-        sent: dict[bytes, bytes] = {}
         size = 0
         for key in keys:
             if size >= BATCH_BYTES_MAX:
                 break
+            is_moved = owner in self.set_aside or not self._is_replica(owner, key)
+            if not is_moved and self._store.elements.is_divided(key) and self._is_replica(self._me, key):
+                large.append(key)
+                continue
             record = self._store.get_whole(key)
+            size += len(key) + len(record)
             if not record:
                 gone.append(key)
-                continue
-            size += len(key) + len(record)
-            if self._is_moved(owner, key):
+            elif is_moved:
                 moved.append(key)
             elif not is_sendable(self._turn, owner, key, record):
                 unsendable.append(key)
             else:
                 pairs += (key, record)
-                sent[key] = identity(record)
-        flow.keys_max = max(min(2 * (len(gone) + len(moved) + len(sent)), BATCH_KEYS_MAX), 1)
+                batch.identities[key] = identity(record)
+        flow.keys_max = max(min(2 * (len(gone) + len(moved) + len(batch.identities)) + len(large), BATCH_KEYS_MAX), 1)
         flow.wake_at = self._turn.now
-        if gone:
-            self._drop(owner, gone, reason="forgotten")
-        if moved and not self._pass_on(owner, moved):
+        self._drop(owner, gone, reason="forgotten")
+        self._hints.postpone(owner, large + unsendable)
+        if not self._pass_on(owner, moved) or large == keys:
             flow.wake_at += REST_AFTER_FAILURE_S
-        if unsendable:
-            self._hints.postpone(owner, unsendable)
-        if not pairs:
+        for key in large:
+            self._send_large(owner, key, batch.delivery)
+        if pairs:
+            self._post(owner, flow, batch, _encode(pairs))
+        elif unsendable:
             flow.unsendable_count += len(unsendable)
-            if unsendable and flow.unsendable_count >= len(self._hints.rows.get(owner, ())):
+            if flow.unsendable_count >= len(self._hints.rows.get(owner, ())):
                 flow.unsendable_count = 0
                 flow.wake_at = self._turn.now + REST_BEFORE_UNSENDABLE_S
-            return
-        body = _encode(pairs)
+
+    def _post(self, owner: NodeId, flow: _Flow, batch: _Batch, body: bytes) -> None:
         if not self._turn.fits(owner, body):
             self._pause(flow)
             return
         flow.unsendable_count = 0
-        # A newer write of these keys may wait for the disk behind this batch, and may have its hint already.
-        newest = sent.keys() - self._parking.keys.keys()
         sequence = self._turn.next_sequence()
-        self._await(flow, sequence, _Batch(sent, newest), size=len(body))
+        self._await(flow, sequence, batch, size=len(body))
         self.batches_total += 1
         self._turn.post(owner, frames.REPAIR, sequence, body)
 
-    def _deliver_large(self, owner: NodeId, flow: _Flow, key: bytes) -> None:
+    def _send_large(self, owner: NodeId, key: bytes, delivery: int) -> None:
         """Make a large collection equal to the owner's copy, and drop the hint then."""
         if (owner, key) in self._aligning:
             return
         self._aligning.add((owner, key))
-        batch = _Batch({key: identity(self._store.get(key))}, {key})
-        flow.acknowledged.append(batch)
+        batch = _Batch(delivery, {key: identity(self._store.get(key))})
 
         def end(is_complete: bool) -> None:  # noqa: FBT001
             self._aligning.discard((owner, key))
             if is_complete:
-                self._delivered(owner, flow, batch)
-            else:
-                flow.acknowledged.remove(batch)
+                self._parking.when_loaded([key], partial(self._settle, owner, batch))
 
         self._align({key: {owner}}, end)
 
@@ -275,8 +257,8 @@ class Handoff:
         items = iter(pairs)
         sent = {key: identity(record) for key, record in zip(items, items, strict=True) if key in rows}
         if sent and (flow := self._flow(owner)).wake_at < math.inf:
-            # There may be newer hints of these keys, so only the exact version counts.
-            self._await(flow, sequence, _Batch(sent, set()), size=sum(map(len, pairs)))
+            batch = _Batch(self._hints.begin_delivery(owner, sent), sent, may_be_outdated=True)
+            self._await(flow, sequence, batch, size=sum(map(len, pairs)))
             # No pause follows, because it was no background work.
             flow.sent_bytes = 0
 
@@ -292,8 +274,7 @@ class Handoff:
             if batch is not None:
                 if sequence == flow.awaited:
                     self._rest(flow)
-                flow.acknowledged.append(batch)
-                self._parking.when_loaded(list(batch.identities), partial(self._delivered, peer, flow, batch))
+                self._parking.when_loaded(list(batch.identities), partial(self._settle, peer, batch))
 
     def _rest(self, flow: _Flow) -> None:
         """Pause before the next batch, because the owner has taken this one."""
@@ -317,27 +298,16 @@ class Handoff:
 
     # --- dropping hints
 
-    def _on_hints_added(self, owner: NodeId, keys: Sequence[bytes]) -> None:
-        """Take note that an owner lacks newer records than those it was sent."""
-        flow = self._flows.get(owner)
-        if flow is not None:
-            for batch in flow.sent.values():
-                batch.newest.difference_update(keys)
-            for batch in flow.acknowledged:
-                for key in keys:
-                    batch.identities.pop(key, None)
-
-    def _delivered(self, owner: NodeId, flow: _Flow, batch: _Batch) -> None:
-        flow.acknowledged.remove(batch)
-        # If the flow is another one, all hints were gone in between, and those that exist now are new.
-        if self._flows.get(owner) is flow:
-            self._drop(owner, [key for key in batch.identities if self._is_settled(owner, key, batch)], reason=None)
+    def _settle(self, owner: NodeId, batch: _Batch) -> None:
+        self._drop(owner, [key for key in batch.identities if self._is_settled(owner, key, batch)], reason=None)
 
     def _is_settled(self, owner: NodeId, key: bytes, batch: _Batch) -> bool:
         """Return whether the acknowledgement of a batch settles the hint for one of its keys."""
+        if not self._hints.is_covered(owner, key, batch.delivery):
+            return False
         if identity(self._store.get(key)) == batch.identities[key]:
             return True
-        if key not in batch.newest:
+        if batch.may_be_outdated:
             return False
         # The copy of a stand-in goes with its last hint. That hint has to deliver exactly this copy, which may hold a write that this
         # node took while it was still a replica.
@@ -372,13 +342,8 @@ class Handoff:
     def _drop(self, owner: NodeId, keys: list[bytes], *, reason: str | None) -> None:
         """Drop hints, and the copies that this node held only for them."""
         dropped = self._hints.drop(owner, keys, reason=reason)
-        if not dropped:
-            return
-        store = self._store
         guests = [key for key in dropped if not self._is_replica(self._me, key) and not self._hints.is_held(key)]
-        for key in guests:
-            store.forget(store.partition(key), key)
-        if guests:
-            # The copies go first. A power cut may leave only one of the two entries, and a copy without a hint would stay for ever.
-            self._turn.log.append((LOG_KEYS_DROPPED, _encode(guests)))
-        self._turn.log.append((LOG_HINTS_DROPPED, _encode([owner, dropped])))
+        # The copies go first. A power cut may leave only one of the two entries, and a copy without a hint would stay for ever.
+        delete_copies(guests, store=self._store, turn=self._turn)
+        if dropped:
+            self._turn.log.append((LOG_HINTS_DROPPED, _encode([owner, dropped])))

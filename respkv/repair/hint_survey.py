@@ -54,8 +54,6 @@ class HintSurvey:
         self._doubted: frozenset[NodeId] = frozenset()
         """Nodes that some node could not reach in the last round."""
         self._is_asking = False
-        self._is_outdated = False
-        """Whether a node has returned since the present round began."""
         self._due = math.inf
         self.holders: Mapping[NodeId, frozenset[NodeId]] = {}
         """The nodes that may hold hints, for each live node that may lack writes."""
@@ -64,7 +62,6 @@ class HintSurvey:
         """Take note of the nodes that can be reached now."""
         self._members = members
         if usable - self._usable - {self._me}:
-            self._is_outdated = self._is_asking
             self._doubted = usable
             self._due = self._turn.now
             self.holders = dict.fromkeys(usable, usable - {self._me})
@@ -82,8 +79,8 @@ class HintSurvey:
         others = self._usable - {self._me}
         answers = yield Ask(sorted(others), CALL, decode=_decode)
         self._is_asking = False
-        if self._is_outdated:
-            self._is_outdated = False
+        if self._due < math.inf:
+            # A node has returned since this round began.
             return b""
         held = {node: answer for node, answer in answers.items() if answer is not None and not is_error(answer)}
         silent = frozenset(others - held.keys())

@@ -28,7 +28,7 @@ from respkv.repair.background import Background
 from respkv.repair.differences import pack_hashes
 from respkv.repair.rows import RowReader, Rows
 from respkv.storage.hints import HintBook
-from respkv.storage.log_format import LOG_WRITES
+from respkv.storage.log_format import LOG_KEYS_DROPPED, LOG_WRITES
 from respkv.storage.parking import Parking
 from respkv.storage.store import Store
 from respkv.transport.steps import Rest, Result
@@ -58,6 +58,14 @@ def is_sendable(turn: Turn, peer: NodeId, key: bytes, record: bytes) -> bool:
         text = f"cannot send {key[:100]!r} to {peer[:8]}: it has {size} bytes, and the limit is {size_max}"
         turn.events.append(("warning", f"{text}: resolve its siblings, or write it again"))
     return size <= size_max
+
+
+def delete_copies(keys: list[bytes], *, store: Store, turn: Turn, by_all: bool = False) -> None:
+    """Delete records without a tombstone, and log that. `by_all` tells that all replicas do."""
+    for key in keys:
+        store.forget(store.partition(key), key, by_all=by_all)
+    if keys:
+        turn.log.append((LOG_KEYS_DROPPED, _encode(keys)))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

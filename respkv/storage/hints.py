@@ -6,12 +6,14 @@ drops some also writes that to the turn's log, and each freeze takes the changes
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import math
+from collections.abc import Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 
 from respkv.ids import NodeId
 from respkv.storage.freeze import HINTS_PARTITION, Row
+from respkv.storage.log_format import OWNER_BYTES
 
 _HELD = b"\xff"
 """The record of a hint in the tables. It is above every stamp, so that FLUSHALL's purge of old records leaves it alone."""
@@ -32,8 +34,6 @@ class HintStatistics:
 class HintBook:
     """The hints of this node."""
 
-    __slots__ = ("_bytes_max", "_changed", "_oldest", "bytes", "closed", "on_added", "refused", "rows", "statistics")
-
     def __init__(self, *, bytes_max: int) -> None:
         """Hints beyond `bytes_max` are refused. 0 means no limit."""
         self.rows: dict[NodeId, dict[bytes, int]] = {}
@@ -43,10 +43,12 @@ class HintBook:
         self.closed: AbstractSet[NodeId] = frozenset()
         """Owners that have been away for longer than `max-hint-window`. They get no more hints."""
         self.statistics = HintStatistics()
-        self.on_added: Callable[[NodeId, Sequence[bytes]], None] = lambda _owner, _keys: None
-        """Called with the keys of new hints."""
         self._oldest: dict[NodeId, float] = {}
         self._changed: dict[tuple[NodeId, bytes], bool] = {}
+        """The hints that were added (True) or dropped since the last freeze."""
+        self._deliveries_count = 0
+        self._first_deliveries: dict[tuple[NodeId, bytes], int] = {}
+        """For each hint, the first delivery that began after the last write that its owner missed."""
 
     def limit(self, bytes_max: int) -> None:
         """Follow a change of `max-hints-size`. Hints that exist stay."""
@@ -61,61 +63,59 @@ class HintBook:
         if owner in self.closed and not replaces:
             self.statistics.dropped["window"] += len(pairs) >> 1
             return []
-        rows = self.rows.setdefault(owner, {})
-        self._oldest.setdefault(owner, now)
         taken: list[bytes] = []
         items = iter(pairs)
         for key, record in zip(items, items, strict=True):
             cost = len(key) + len(record) + ROW_OVERHEAD_BYTES
             # An existing hint is never refused, because the owner lacks the key in any case.
-            if key not in rows:
+            if key not in self.rows.get(owner, ()):
                 if 0 < self._bytes_max < self.bytes + cost and not replaces:
                     self.statistics.dropped["space"] += 1
                     continue
                 self.statistics.stored_total += 1
                 self._changed[owner, key] = True
-            self.bytes += cost - rows.get(key, 0)
-            rows[key] = cost
+            self._put(owner, key, cost, now)
             taken += (key, record)
-        if not rows:
-            self._forget_owner(owner)
-        self.on_added(owner, taken[::2])
         return taken
-
-    def restore(self, owner: NodeId, keys: Iterable[bytes], now: float, *, changed: bool) -> None:
-        """Take in hints when the node starts, from the log (`changed`, because the tables lack them) or from the tables."""
-        rows = self.rows.setdefault(owner, {})
-        self._oldest.setdefault(owner, now)
-        for key in keys:
-            if key not in rows:
-                rows[key] = len(key) + ROW_OVERHEAD_BYTES
-                self.bytes += rows[key]
-            if changed:
-                self._changed[owner, key] = True
-
-    def restore_drop(self, owner: NodeId, key: bytes) -> None:
-        """Note that a hint was dropped according to the log. The tables may still have it."""
-        self._changed[owner, key] = False
 
     def drop(self, owner: NodeId, keys: Iterable[bytes], *, reason: str | None = None) -> list[bytes]:
         """Drop hints that were delivered, or given up for a reason. Returns the keys that had one."""
-        rows = self.rows.get(owner)
-        if rows is None:
-            return []
-        dropped = []
-        for key in keys:
-            cost = rows.pop(key, None)
-            if cost is not None:
-                self.bytes -= cost
-                dropped.append(key)
-                self._changed[owner, key] = False
+        dropped = [key for key in keys if self._remove(owner, key)]
         if reason is None:
             self.statistics.delivered_total += len(dropped)
         else:
             self.statistics.dropped[reason] += len(dropped)
-        if not rows:
-            self._forget_owner(owner)
         return dropped
+
+    def _put(self, owner: NodeId, key: bytes, cost: int, now: float) -> None:
+        if owner not in self.rows:
+            self.rows[owner], self._oldest[owner] = {}, now
+        rows = self.rows[owner]
+        self.bytes += cost - rows.get(key, 0)
+        rows[key] = cost
+        self._first_deliveries.pop((owner, key), None)
+
+    def _remove(self, owner: NodeId, key: bytes) -> bool:
+        rows = self.rows.get(owner, {})
+        if key not in rows:
+            return False
+        self.bytes -= rows.pop(key)
+        self._changed[owner, key] = False
+        self._first_deliveries.pop((owner, key), None)
+        if not rows:
+            del self.rows[owner], self._oldest[owner]
+        return True
+
+    def begin_delivery(self, owner: NodeId, keys: Iterable[bytes]) -> int:
+        """Return the number of a delivery of these hints, for `is_covered`."""
+        self._deliveries_count += 1
+        for key in keys:
+            self._first_deliveries.setdefault((owner, key), self._deliveries_count)
+        return self._deliveries_count
+
+    def is_covered(self, owner: NodeId, key: bytes, delivery: int) -> bool:
+        """Return whether a hint still exists, and its owner has not missed another write of the key since a delivery began."""
+        return self._first_deliveries.get((owner, key), math.inf) <= delivery
 
     def postpone(self, owner: NodeId, keys: Iterable[bytes]) -> None:
         """Move hints behind all others of their owner."""
@@ -127,13 +127,8 @@ class HintBook:
     def forget_all(self) -> None:
         """Forget all hints after FLUSHALL. Log and tables may still have some; these are ignored because their records are gone."""
         self.statistics.dropped["forgotten"] += self.count()
-        for owner in list(self.rows):
-            self._forget_owner(owner)
+        self.rows, self._oldest, self._first_deliveries = {}, {}, {}
         self.bytes = 0
-
-    def _forget_owner(self, owner: NodeId) -> None:
-        del self.rows[owner]
-        self._oldest.pop(owner, None)
 
     def oldest_s(self, owner: NodeId, now: float) -> float:
         """How long there have been hints for an owner."""
@@ -150,7 +145,21 @@ class HintBook:
         changed, self._changed = self._changed, {}
         return ((HINTS_PARTITION, bytes.fromhex(owner) + key, _HELD if held else None) for (owner, key), held in changed.items())
 
+    # --- When the node starts: first the log, then the tables.
 
-def owner_and_key(row_key: bytes) -> tuple[NodeId, bytes]:
-    """The owner and the key that the key of a row in the tables stands for."""
-    return row_key[:20].hex(), row_key[20:]
+    def replay_add(self, owner: NodeId, keys: Iterable[bytes], now: float) -> None:
+        for key in keys:
+            self._put(owner, key, len(key) + ROW_OVERHEAD_BYTES, now)
+            self._changed[owner, key] = True
+
+    def replay_drop(self, owner: NodeId, keys: Iterable[bytes]) -> None:
+        for key in keys:
+            self._remove(owner, key)
+            # The tables may have it, even if the log has not added it.
+            self._changed[owner, key] = False
+
+    def read_row(self, row_key: bytes, now: float) -> None:
+        """Take in a hint from the tables, unless the log has told what became of it."""
+        owner, key = row_key[:OWNER_BYTES].hex(), row_key[OWNER_BYTES:]
+        if (owner, key) not in self._changed:
+            self._put(owner, key, len(key) + ROW_OVERHEAD_BYTES, now)

@@ -34,7 +34,7 @@ def test_replicas_that_lack_writes_are_not_asked_for_keys() -> None:
     assert set(first) == {address.node for address in world.addresses}
     lagging = world.addresses[1].node
     # Another node publishes that it holds hints for this one.
-    world.processes[2].node.hints.restore(lagging, [b"a", b"b"], world.now, changed=False)
+    world.processes[2].node.hints.replay_add(lagging, [b"a", b"b"], world.now)
     world.processes[2].node.handoff.usable = frozenset()
     world.processes[2].node.pulse.due = world.now
     world.run(0.9)

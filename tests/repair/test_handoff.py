@@ -290,6 +290,15 @@ def test_a_long_write_that_became_a_hint_is_not_sent_again_while_it_may_be_on_it
             assert len(holder.tick(REST_AFTER_FAILURE_S)) == 1
 
 
+def test_a_long_write_does_not_settle_the_hint_of_a_later_write() -> None:
+    holder = Holder(is_replica=True)
+    holder.miss(B, k=b"later", stamp=9)
+    holder.hold(B, k=b"long")
+    holder.handoff.expect(B, 77, [b"k", string(b"long")])
+    holder.handoff.on_ack(B, [77])
+    assert holder.hints.count() == 1
+
+
 @pytest.mark.parametrize("is_answered", [True, False])
 def test_other_hints_wait_only_a_few_seconds_for_a_long_write(is_answered: bool) -> None:  # noqa: FBT001
     """They waited for as long as the write would have taken at `handoff-rate-min`: a minute for 64 MB."""

@@ -40,14 +40,14 @@ def hint_lost() -> list[Patch]:
 )
 def hint_dropped_early() -> list[Patch]:
     """A hint is dropped when it was sent, not when its owner has acknowledged it."""
-    send = Handoff._send
+    post = Handoff._post
 
-    def hasty(self: Handoff, owner: str, flow: Any, keys: list[bytes]) -> None:
-        send(self, owner, flow, keys)
+    def hasty(self: Handoff, owner: str, flow: Any, batch: Any, body: bytes) -> None:
+        post(self, owner, flow, batch, body)
         if flow.awaited in flow.sent:
-            self._drop(owner, list(flow.sent[flow.awaited].identities), reason=None)
+            self._drop(owner, list(batch.identities), reason=None)
 
-    return [(Handoff, "_send", hasty)]
+    return [(Handoff, "_post", hasty)]
 
 
 @bug("tie broken by place", directives=SLOPPY, skew_ms=0.0, keys=2, think_s=0.005, clients=9, load_s=3.0)

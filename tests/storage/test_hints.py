@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.storage.freeze import HINTS_PARTITION
-from respkv.storage.hints import ROW_OVERHEAD_BYTES, HintBook, owner_and_key
+from respkv.storage.hints import ROW_OVERHEAD_BYTES, HintBook
 from respkv.versions import records
 
 B, C = "b" * 40, "c" * 40
@@ -69,7 +69,7 @@ OPERATIONS = st.lists(
 @given(OPERATIONS)
 def test_a_start_finds_all_hints_in_the_log_and_the_tables(operations: list[tuple[str, str, bytes, int]]) -> None:
     book = HintBook(bytes_max=0)
-    tables: dict[tuple[str, bytes], bytes] = {}
+    tables: dict[bytes, bytes] = {}
     log: dict[tuple[str, bytes], bool] = {}
     held: set[tuple[str, bytes]] = set()
     for operation, owner, key, length in operations:
@@ -86,22 +86,21 @@ def test_a_start_finds_all_hints_in_the_log_and_the_tables(operations: list[tupl
                 for partition, row_key, row in book.changes():
                     assert partition == HINTS_PARTITION
                     if row is None:
-                        tables.pop(owner_and_key(row_key), None)
+                        tables.pop(row_key, None)
                     else:
                         assert row > b"\xfe" * 8
-                        tables[owner_and_key(row_key)] = row
+                        tables[row_key] = row
                 log.clear()
             case _:
                 # A start reads the last change of each hint in the log, then the tables.
                 book = HintBook(bytes_max=0)
                 for (name, logged), row_held in log.items():
                     if row_held:
-                        book.restore(name, (logged,), 1.0, changed=True)
+                        book.replay_add(name, [logged], 1.0)
                     else:
-                        book.restore_drop(name, logged)
-                for name, kept in tables:
-                    if (name, kept) not in log:
-                        book.restore(name, (kept,), 1.0, changed=False)
+                        book.replay_drop(name, [logged])
+                for row_key in tables:
+                    book.read_row(row_key, 1.0)
         assert {(name, each) for name, rows in book.rows.items() for each in rows} == held
         assert book.bytes == sum(cost for rows in book.rows.values() for cost in rows.values())
         assert all(book.rows.values())
