@@ -13,10 +13,10 @@ import math
 
 from respkv.coordinator.operations import Operations
 from respkv.datatypes.collection import without_flushed
-from respkv.repair.rows import RowReader, Scanned
+from respkv.repair.rows import RowReader
 from respkv.storage.hints import HintBook
 from respkv.storage.section_rows import refers_to_rows
-from respkv.transport.steps import Result, Steps
+from respkv.transport.steps import Steps
 from respkv.versions.records import holds_value
 
 SWEPT_PER_TURN = 4000
@@ -74,12 +74,9 @@ class Flush:
             found: list[bytes] = []
             first_hash: int | None = 0
             while first_hash is not None:
-                scanned: Result[Scanned] = Result()
-                self._rows.scan_tables(partition, first_hash, ROWS_PER_SCAN, scanned.set)
-                yield scanned
+                rows, first_hash = yield from self._rows.fetch_tables(partition, first_hash, ROWS_PER_SCAN)
                 if store.floor != floor:
                     return b""
-                rows, first_hash = scanned.value
                 # Large collections are always in memory.
                 found += [key for key, record in rows if not refers_to_rows(record) and holds_value(without_flushed(record, floor))]
             store.sweep(partition, found)

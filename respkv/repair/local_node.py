@@ -31,7 +31,7 @@ from respkv.storage.hints import HintBook
 from respkv.storage.log_format import LOG_KEYS_DROPPED, LOG_WRITES
 from respkv.storage.parking import Parking
 from respkv.storage.store import Store
-from respkv.transport.steps import Rest, Result
+from respkv.transport.steps import Rest, Result, Step
 from respkv.transport.turn import Turn
 from respkv.versions.records import is_identity
 
@@ -134,14 +134,14 @@ class LocalNode:
         if portion:
             yield portion
 
-    def read_portion(self, portion: Sequence[Leaves]) -> Generator[Result[Any], Any, list[Rows]]:
+    def read_portion(self, portion: Sequence[Leaves]) -> Generator[Step, Any, list[Rows]]:
         found: list[Rows] = []
         for partition, first, end in portion:
             rows, _ = yield from self.read(partition, first, end)
             found += self.store.trees.parted(rows, first, end)
         return found
 
-    def read(self, partition: int, first: int, end: int, *, must_check: bool = False) -> Generator[Result[Any], Any, tuple[Rows, bool]]:
+    def read(self, partition: int, first: int, end: int, *, must_check: bool = False) -> Generator[Step, Any, tuple[Rows, bool]]:
         """Return the rows of some leaves, and whether the leaves are known to be right.
 
         Without `must_check`, leaves are only checked while the trees have few changes to take in.
@@ -178,7 +178,7 @@ class LocalNode:
         yield result
         return result.value
 
-    def whole(self, rows: Rows) -> Generator[Result[Any], Any, Rows]:
+    def whole(self, rows: Rows) -> Generator[Step, Any, Rows]:
         """Return rows that can be sent to another node. Rows from memory lack the elements of open collections.
 
         Those of large collections stay as they are, because `alignment` has to send them.

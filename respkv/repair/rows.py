@@ -21,7 +21,7 @@ from xxhash import xxh64_intdigest
 
 from respkv.datatypes.collection import merge
 from respkv.storage.store import Store
-from respkv.transport.steps import Result
+from respkv.transport.steps import Pause, Result, Step
 from respkv.transport.turn import Turn
 
 Rows = list[tuple[bytes, bytes]]
@@ -105,26 +105,35 @@ class RowReader:
         """What receives the rows of each scan, by token."""
         self._orders: dict[int, HashOrder] = {}
         """Sorted keys of partitions that are being read, least recently used first. Sorting them for each piece would be too slow."""
-        self._waiting: list[tuple[int, int, int, Then]] = []
 
-    def read(self, partition: int, first_hash: int, limit: int, then: Then) -> None:
-        """Pass about `limit` rows from `first_hash` on to `then`. Rows whose keys have the same hash are never separated.
+    def fetch(self, partition: int, first_hash: int, limit: int) -> Generator[Step, Any, Scanned]:
+        """Return about `limit` rows from `first_hash` on. Rows whose keys have the same hash are never separated.
 
-        `then` is called at once if everything is in memory and sorted, and in a later turn otherwise. Reading a whole partition finds
-        every key that exists from beginning to end.
+        This does not wait if everything is in memory and sorted.
         """
-        if not self._read(partition, first_hash, limit, then):
-            self._waiting.append((partition, first_hash, limit, then))
+        store = self._store
+        if store.resident and not store.records(partition):
+            return [], None
+        while not (order := self._order(partition)).absorb(ABSORBED_PER_TURN_MAX):
+            yield Pause(self._turn.now)
+        keys, next_hash = order.take(first_hash, limit)
+        # Keep the rows from memory: they may be in the tables, and no longer in memory, when the scan ends.
+        rows = store.rows(partition, keys)
+        if store.resident:
+            return rows, next_hash
+        found, next_hash_there = yield from self.fetch_tables(partition, first_hash, limit)
+        end = min((place for place in (next_hash, next_hash_there) if place is not None), default=None)
+        return self._merged(partition, [*rows, *found], end), end
 
-    def fetch(self, partition: int, first_hash: int, limit: int) -> Generator[Result[Any], Any, Scanned]:
-        """Do the same as a step of an operation, and return the rows and the hash to go on from."""
-        result: Result[Scanned] = Result()
-        self.read(partition, first_hash, limit, result.set)
-        yield result
-        return result.value
+    def fetch_tables(self, partition: int, first_hash: int, limit: int) -> Generator[Step, Any, Scanned]:
+        """Return rows of the tables only."""
+        scanned: Result[Scanned] = Result()
+        self.scan_tables(partition, first_hash, limit, scanned.set)
+        yield scanned
+        return scanned.value
 
     def scan_tables(self, partition: int, first_hash: int, limit: int, then: Then) -> None:
-        """Read rows of the tables only. `then` receives them in a later turn."""
+        """Do the same outside of an operation. `then` receives the rows in a later turn."""
         token = self._turn.next_sequence()
         self._scans[token] = then
         self.requests.append((token, partition, first_hash, limit))
@@ -133,42 +142,11 @@ class RowReader:
         self._scans.pop(token)((rows, next_hash))
 
     def tick(self) -> None:
-        """Continue to sort big partitions, and drop the order of one that is no longer read."""
-        if self._waiting:
-            waiting, self._waiting = self._waiting, []
-            for request in waiting:
-                self.read(*request)
-        if self._orders:
-            partition, order = next(iter(self._orders.items()))
-            if order.used_at + ORDER_KEPT_S <= self._turn.now:
-                del self._orders[partition]
+        """Drop the order of a partition that is no longer read."""
+        del self._orders[next(iter(self._orders))]
 
     def next_due(self) -> float:
-        return self._turn.now if self._waiting else next((order.used_at + ORDER_KEPT_S for order in self._orders.values()), math.inf)
-
-    def _read(self, partition: int, first_hash: int, limit: int, then: Then) -> bool:
-        """Read, or return False if the partition is not sorted yet."""
-        store = self._store
-        if store.resident and not store.records(partition):
-            then(([], None))
-            return True
-        order = self._order(partition)
-        if not order.absorb(ABSORBED_PER_TURN_MAX):
-            return False
-        keys, next_hash = order.take(first_hash, limit)
-        rows = store.rows(partition, keys)
-        if store.resident:
-            then((rows, next_hash))
-            return True
-
-        # Keep the rows from memory: they may be in the tables, and no longer in memory, when the scan ends.
-        def merge_tables(scanned: Scanned) -> None:
-            found, next_hash_there = scanned
-            end = min((end for end in (next_hash, next_hash_there) if end is not None), default=None)
-            then((self._merged(partition, [*rows, *found], end), end))
-
-        self.scan_tables(partition, first_hash, limit, merge_tables)
-        return True
+        return next((order.used_at + ORDER_KEPT_S for order in self._orders.values()), math.inf)
 
     def _order(self, partition: int) -> HashOrder:
         shard, removals = self._store.records(partition), self._store.removals[partition]

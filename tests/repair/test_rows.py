@@ -5,22 +5,33 @@ from hypothesis import given
 from hypothesis import strategies as st
 from xxhash import xxh64_intdigest
 
+from respkv.repair import rows as rows_module
 from respkv.repair.rows import BUCKET_KEYS, HashOrder, Rows, Scanned
 from respkv.storage.store import ABSENT_KEYS_MAX
-from respkv.transport.steps import Result
+from respkv.transport.steps import Result, Steps
 from tests.commands.harness import World
 
 KEYS = st.lists(st.binary(max_size=6), unique=True, max_size=60)
 
 
+def begin_to_read(world: World, partition: int, first_hash: int, limit: int) -> Result[Scanned]:
+    node = world.processes[0].node
+    read: Result[Scanned] = Result()
+
+    def steps() -> Steps:
+        read.set((yield from node.rows.fetch(partition, first_hash, limit)))
+        return b""
+
+    node.operations.start(steps())
+    return read
+
+
 def read_all(world: World, partition: int, *, limit: int) -> Rows:
     """Read a partition of the first node piece by piece."""
-    reader = world.processes[0].node.rows
     found: Rows = []
     position: int | None = 0
     while position is not None:
-        read: Result[Scanned] = Result()
-        reader.read(partition, position, limit, read.set)
+        read = begin_to_read(world, partition, position, limit)
         world.processes[0].turn()
         world.run_until(lambda: read.is_set)  # noqa: B023
         rows, next_hash = read.value
@@ -44,7 +55,9 @@ def filled(count: int) -> tuple[World, int, dict[bytes, bytes]]:
 
 
 @pytest.mark.parametrize("limit", [1, 7, 1000])
-def test_rows_come_in_the_order_of_their_hashes_with_tombstones(limit: int) -> None:
+def test_rows_come_in_the_order_of_their_hashes_with_tombstones(limit: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Sorting takes several turns.
+    monkeypatch.setattr(rows_module, "ABSORBED_PER_TURN_MAX", 30)
     world, partition, records = filled(100)
     rows = read_all(world, partition, limit=limit)
     assert rows == sorted(records.items(), key=lambda row: (xxh64_intdigest(row[0]), row[0]))
@@ -71,13 +84,12 @@ def test_records_that_leave_memory_during_a_scan_are_not_missed() -> None:
     process = world.processes[0]
     process.flush_to_tables()
     world.connect()("SET", "{tag}late", "value")
-    answers: list[Scanned] = []
-    process.node.rows.read(partition, 0, 1000, answers.append)
+    read = begin_to_read(world, partition, 0, 1000)
     # The tables are read. Then the new key is written to them and leaves memory, and only then the answer arrives.
     process.turn()
     process.flush_to_tables()
-    world.run_until(lambda: bool(answers))
-    ((rows, next_hash),) = answers
+    world.run_until(lambda: read.is_set)
+    rows, next_hash = read.value
     assert next_hash is None
     assert set(dict(rows)) == {*records, b"{tag}late"}
 
