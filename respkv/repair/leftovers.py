@@ -26,9 +26,8 @@ from respkv.repair.alignment import AlignmentFailedError, align
 from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, Backoff
 from respkv.repair.copying import keep
 from respkv.repair.differences import Listing, differences, listing_of
-from respkv.repair.local_node import LocalNode
+from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.rows import Rows
-from respkv.storage.log_format import LOG_KEYS_DROPPED
 from respkv.transport import border
 from respkv.transport.steps import Call, Pause, Step, Steps
 from respkv.versions.records import identity, is_identity, is_plain, newest_stamp_of
@@ -183,10 +182,7 @@ class Leftovers:
             for key, record in rows
             if identity(store.get(key)) == identity(record) and not hints.is_held(key) and not holds[store.partition(key)]
         ]
-        for key in dropped:
-            store.forget(store.partition(key), key)
-        if dropped:
-            self._local.turn.log.append((LOG_KEYS_DROPPED, _encode(dropped)))
+        delete_copies(dropped, store=store, turn=self._local.turn)
 
     # --- The part of the other node.
 

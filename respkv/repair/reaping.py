@@ -8,8 +8,8 @@ All replicas delete only what is still exactly what the leader asked about, and 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Generator, Iterable
-from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -17,15 +17,13 @@ import msgspec
 
 from respkv.config.cluster_value import marked_nodes
 from respkv.coordinator.calls import is_error
-from respkv.errors import PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
+from respkv.repair import remains
 from respkv.repair.differences import record_hash
-from respkv.repair.local_node import LocalNode
-from respkv.repair.remains import KEEP, REAP, SETTLE, Look, Reap, check_reaped_stamp, is_ripe, plan, raise_reaped_stamp, stamp_above
-from respkv.repair.rows import Scanned
-from respkv.storage.log_format import LOG_KEYS_DROPPED, LOG_WRITES
+from respkv.repair.local_node import LocalNode, delete_copies
+from respkv.repair.remains import KEEP, KEYS_PER_BATCH, REAP, SETTLE, Candidate, Look, Reap
 from respkv.transport import border
-from respkv.transport.steps import Ask, Call, Rest, Result, Step, Steps
+from respkv.transport.steps import Ask, Call, Rest, Step, Steps, Until
 from respkv.versions.records import is_collection, is_remains
 from respkv.versions.vectors import settled
 
@@ -34,24 +32,14 @@ ANSWER_S = 5.0
 REST_S = 6.0
 """Links that are silent for this long are closed, and messages that were still on their way there are lost."""
 PASS_PAUSE_S = 5.0
-KEYS_PER_BATCH = 200
 KEYS_PER_STEP = 250
 BATCHES_MAX = 400
 """Batches under way. Most of them are resting, so a leader reaps up to 13,000 keys per second. Clients may delete as many."""
 SCAN_ROWS = 500
-READ_S = 30.0
 SCAN_PAUSE_S = 0.05
 _encode = msgspec.msgpack.Encoder().encode
 _decode_look = border.reader(Look)
 _decode_reap = border.reader(Reap)
-
-
-@dataclass(frozen=True, slots=True)
-class _Candidate:
-    key: bytes
-    hash: int
-    plan: int
-    below: bytes
 
 
 class Reaping:
@@ -64,12 +52,10 @@ class Reaping:
         self._is_passing = False
         """Whether a pass through the partitions is under way."""
         self._pass_at = 0.0
-        self._found: list[_Candidate] = []
+        self._found: list[Candidate] = []
         self._scan_at: dict[int, float] = {}
         """When the tables may be scanned again, by partition."""
         self._batches_count = 0
-        self._ended: Result[None] = Result()
-        """Whether a batch has ended since this was created."""
         self._keys_under_way: set[bytes] = set()
         self.unrest = "a node is away"
         """Why nothing may be reaped now, or "" if the cluster is calm."""
@@ -171,13 +157,13 @@ class Reaping:
             record = self._local.store.get(key)
             decided = self._decide(record)
             if decided != KEEP and key not in self._keys_under_way and not self._local.hints.is_held(key):
-                self._found.append(_Candidate(key, record_hash(key, record), decided, stamp_above(record)))
+                self._found.append(Candidate(key, record_hash(key, record), decided))
 
     def _decide(self, record: bytes) -> int:
         """Return what to do with a record now: KEEP, REAP or SETTLE."""
         wall_ms, grace_ms = self._local.turn.wall_ms, int(self._grace_s() * 1000)
-        decided = plan(record, wall_ms=wall_ms)
-        if decided != KEEP and is_ripe(record, clock=self._local.coordinator.clock.last, wall_ms=wall_ms, grace_ms=grace_ms):
+        decided = remains.plan(record, wall_ms=wall_ms)
+        if decided != KEEP and remains.is_ripe(record, clock=self._local.coordinator.clock.last, wall_ms=wall_ms, grace_ms=grace_ms):
             return decided
         return KEEP
 
@@ -188,12 +174,7 @@ class Reaping:
         store.census.count_dropped_remains(partition, 0, anew=True)
         first_hash: int | None = 0
         while first_hash is not None:
-            scanned: Result[Scanned] = Result(timeout_s=READ_S)
-            self._local.rows.scan_tables(partition, first_hash, SCAN_ROWS, scanned.set)
-            if not (yield scanned):
-                store.census.count_dropped_remains(partition, 1)
-                return
-            rows, first_hash = scanned.value
+            rows, first_hash = yield from self._local.rows.fetch_tables(partition, first_hash, SCAN_ROWS)
             cold = [(key, record) for key, record in rows if is_remains(record) and key not in store.records(partition)]
             ripe = [key for key, record in cold if self._decide(record) != KEEP]
             store.census.count_dropped_remains(partition, len(cold) - len(ripe))
@@ -208,9 +189,7 @@ class Reaping:
         """Reap what was found in batches, as long as there are at least `size_min` keys."""
         while len(self._found) >= size_min:
             if self._batches_count >= BATCHES_MAX:
-                self._ended = Result(timeout_s=REST_S)
-                yield self._ended
-                continue
+                yield Until(lambda: self._batches_count < BATCHES_MAX, math.inf)
             batch, self._found = self._found[:KEYS_PER_BATCH], self._found[KEYS_PER_BATCH:]
             keys = {candidate.key for candidate in batch}
             self._keys_under_way |= keys
@@ -222,14 +201,12 @@ class Reaping:
     def _batch_ended(self, keys: set[bytes], _: bytes) -> None:
         self._keys_under_way -= keys
         self._batches_count -= 1
-        self._ended.set(None)
 
-    def _reap(self, batch: list[_Candidate]) -> Steps:
+    def _reap(self, batch: list[Candidate]) -> Steps:
         """Look, rest, reap: see `remains`."""
         members, calm_since = self._members(), self._calm_since
         epoch = self._local.cluster.ring.epoch
-        look = Look(epoch, [each.key for each in batch], [each.hash for each in batch], [each.plan for each in batch])
-        answers = yield Ask(members, "reap-look", _encode(look), timeout_s=ANSWER_S)
+        answers = yield Ask(members, "reap-look", _encode(Look(epoch, batch)), timeout_s=ANSWER_S)
         agreements = list(answers.values())
         if any(answer is None or is_error(answer) or len(answer) != len(batch) + ACTOR_BYTES for answer in agreements):
             return b""
@@ -242,15 +219,12 @@ class Reaping:
             return b""
         # What this node has written since, even in this turn, may reach the others after the request.
         get = self._local.store.get
-        agreed = yield from self._local.when_loaded(
-            [each.key for each in agreed], lambda: [each for each in agreed if record_hash(each.key, get(each.key)) == each.hash]
-        )
-        if not agreed:
-            return b""
-        below = max(each.below for each in agreed)
-        living = [answer[-ACTOR_BYTES:] for answer in agreements]
-        reap = Reap(epoch, below, [each.key for each in agreed], [each.hash for each in agreed], [each.plan for each in agreed], living)
-        yield Ask(members, "reap", _encode(reap), timeout_s=ANSWER_S)
+        records = yield from self._local.when_loaded([each.key for each in agreed], lambda: {each.key: get(each.key) for each in agreed})
+        agreed = [each for each in agreed if record_hash(each.key, records[each.key]) == each.hash]
+        if agreed:
+            below = max(remains.stamp_above(records[each.key]) for each in agreed)
+            living = [answer[-ACTOR_BYTES:] for answer in agreements]
+            yield Ask(members, "reap", _encode(Reap(epoch, below, agreed, living)), timeout_s=ANSWER_S)
         return b""
 
     # --- the part of all members
@@ -258,40 +232,36 @@ class Reaping:
     def table(self) -> dict[str, Callable[[Call], None]]:
         return {"reap-look": self._serve_look, "reap": self._serve_reap}
 
-    def _has_other_ring(self, asked: Look | Reap) -> bool:
-        if not len(asked.keys) == len(asked.hashes) == len(asked.plans) <= KEYS_PER_BATCH:
-            raise PeerProtocolError("a batch of remains with lists of different lengths")
-        return asked.epoch != self._local.cluster.ring.epoch
-
     def _serve_look(self, call: Call) -> None:
         """The call "reap-look": return one byte for each key, 1 if it may be deleted, and this node's actor.
 
         It answers when its log is durable.
         """
         look = _decode_look(call.argument)
-        if self._has_other_ring(look) or self._local.replica.rebuilding or self._local.replica.writes_disabled:
+        if look.epoch != self._local.cluster.ring.epoch or self._local.replica.rebuilding or self._local.replica.writes_disabled:
             call.answer(b"-ERR this node has another ring, or lacks data or disk space\r\n")
             return
 
         def answer() -> None:
-            agreements = bytes(map(self._agrees, look.keys, look.hashes, look.plans)) + self._local.coordinator.actor
+            agreements = bytes(map(self._agrees, look.batch)) + self._local.coordinator.actor
             self._local.turn.when_durable(lambda: call.answer(agreements))
 
-        self._local.parking.when_loaded(look.keys, answer)
+        self._local.parking.when_loaded([each.key for each in look.batch], answer)
 
-    def _agrees(self, key: bytes, expected: int, decided: int) -> bool:
+    def _agrees(self, candidate: Candidate) -> bool:
+        key = candidate.key
         record = self._local.store.get(key)
         if self._local.hints.is_held(key):
             return False
         if not self._local.replica.holds[self._local.store.partition(key)]:
             return not record
-        return record_hash(key, record) == expected and plan(record, wall_ms=self._local.turn.wall_ms) == decided
+        return record_hash(key, record) == candidate.hash and remains.plan(record, wall_ms=self._local.turn.wall_ms) == candidate.plan
 
     def _serve_reap(self, call: Call) -> None:
         """The call "reap": delete or shorten the records that have not changed."""
         reap = _decode_reap(call.argument)
-        check_reaped_stamp(reap.below, clock=self._local.coordinator.clock)
-        if self._has_other_ring(reap):
+        remains.check_reaped_stamp(reap.below, clock=self._local.coordinator.clock)
+        if reap.epoch != self._local.cluster.ring.epoch:
             call.answer(b"-ERR this node has another ring\r\n")
             return
 
@@ -299,20 +269,19 @@ class Reaping:
             self._carry_out(reap)
             call.answer(b"+OK\r\n")
 
-        self._local.parking.when_loaded(reap.keys, carry_out)
+        self._local.parking.when_loaded([each.key for each in reap.batch], carry_out)
 
     def _carry_out(self, reap: Reap) -> None:
-        store, log = self._local.store, self._local.turn.log
+        store = self._local.store
         dropped: list[bytes] = []
         shortened: list[bytes] = []
         living = frozenset(reap.living)
-        raise_reaped_stamp(reap.below, store=store, turn=self._local.turn)
-        for key, expected, decided in zip(reap.keys, reap.hashes, reap.plans, strict=True):
+        remains.raise_reaped_stamp(reap.below, store=store, turn=self._local.turn)
+        for key, expected, decided in map(msgspec.structs.astuple, reap.batch):
             partition, record = store.partition(key), store.get(key)
             if not self._local.replica.holds[partition] or record_hash(key, record) != expected:
                 continue
             if decided == REAP:
-                store.forget(partition, key, by_all=True)
                 dropped.append(key)
             elif decided == SETTLE:
                 if is_collection(record):
@@ -323,9 +292,7 @@ class Reaping:
                     store.replace(partition, key, settled(record))
                 # A large collection is not logged. If the tables do not get it either, it is compared with the others again.
                 shortened += (key, store.get_for_log(key))
-        if dropped:
-            log.append((LOG_KEYS_DROPPED, _encode(dropped)))
-        if shortened:
-            log.append((LOG_WRITES, _encode(shortened)))
+        delete_copies(dropped, store=store, turn=self._local.turn, by_all=True)
+        self._local.log_writes(shortened)
         self.reaped_total += len(dropped)
         self.settled_total += len(shortened) >> 1

@@ -16,6 +16,8 @@ shortens its own copy in the turn in which it asks the others. So its next write
 
 from __future__ import annotations
 
+from typing import Annotated
+
 import msgspec
 
 from respkv.errors import PeerProtocolError
@@ -39,17 +41,27 @@ KEEP = 0
 REAP = 1
 SETTLE = 2
 """Shorten the vectors of siblings, or the context of a collection."""
+KEYS_PER_BATCH = 200
+
+
+class Candidate(msgspec.Struct, array_like=True):
+    """A record that its leader wants to delete or shorten."""
+
+    key: bytes
+    hash: int
+    """The hash of the key with its record."""
+    plan: int
+    """REAP or SETTLE."""
+
+
+Batch = Annotated[list[Candidate], msgspec.Meta(max_length=KEYS_PER_BATCH)]
 
 
 class Look(msgspec.Struct, array_like=True):
     """The leader's question to all members."""
 
     epoch: int
-    keys: list[bytes]
-    hashes: list[int]
-    """The hash of each key with its record."""
-    plans: list[int]
-    """REAP or SETTLE for each key."""
+    batch: Batch
 
 
 class Reap(msgspec.Struct, array_like=True):
@@ -58,9 +70,7 @@ class Reap(msgspec.Struct, array_like=True):
     epoch: int
     below: bytes
     """A stamp above all that is deleted."""
-    keys: list[bytes]
-    hashes: list[int]
-    plans: list[int]
+    batch: Batch
     living: list[bytes]
     """The present actors of all members."""
 

@@ -280,8 +280,9 @@ CALLS = {
     "keys of a negative leaf": ("tree-keys", [[0, -1]]),
     "keys of no leaf": ("tree-keys", []),
     "malformed record in an exchange": ("tree-meet", [["k", "no record", 0]]),
-    "tombstones with lists of different lengths": ("reap-look", [1, 3, [b"k"], [], [1]]),
-    "tombstones of the far future": ("reap", [1, 3, b"\xff" * 8, [b"k"], [1], [1], []]),
+    "a tombstone without its hash": ("reap-look", [1, [[b"k"]]]),
+    "too many tombstones": ("reap-look", [1, [[b"k", 1, 1]] * 201]),
+    "tombstones of the far future": ("reap", [1, b"\xff" * 8, [[b"k", 1, 1]], []]),
     "malformed repair": ("repair", ["all"]),
 }
 

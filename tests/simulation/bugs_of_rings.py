@@ -226,8 +226,8 @@ def old_copies_taken_back() -> list[Patch]:
     """Copies on a former replica delay neither the deletion of tombstones nor the next change."""
     agrees = Reaping._agrees
 
-    def careless(self: Reaping, key: bytes, *arguments: Any) -> bool:
-        return not self._local.replica.holds[self._local.store.partition(key)] or agrees(self, key, *arguments)
+    def careless(self: Reaping, candidate: Any) -> bool:
+        return not self._local.replica.holds[self._local.store.partition(candidate.key)] or agrees(self, candidate)
 
     return [(Reaping, "_agrees", careless), (RingChanges, "_must_wait", lambda self, ring: False)]
 
