@@ -138,7 +138,22 @@ def replica_removes_expired() -> list[Patch]:
     return [(Store, "expire_keys", remove)]
 
 
-@bug("late entries skipped", faults=("cut",), rare="groups", directives=SLOPPY, **BUSY)
+@bug(
+    "late entries skipped",
+    faults=("cut",),
+    rare="groups",
+    # Both sides of a cut have to take writes, and the cut has to last until each side has a leader.
+    directives={**SLOPPY, "read-quorum": "one", "write-quorum": "one"},
+    nodes=3,
+    keys=10,
+    clients=9,
+    think_s=0.04,
+    load_s=10.0,
+    fault_pause_s=1.5,
+    flushes=False,
+    rules=(),
+    factors=(),
+)
 def late_entries_skipped() -> list[Patch]:
     """A consumer group goes on after the last ID that it was given, and never gets entries from the other side of a cut."""
     return [(Group, "note_late", lambda self: None)]

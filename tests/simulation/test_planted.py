@@ -15,7 +15,7 @@ SHOWN_BY = {
     "delta taken for the whole": 1,
     "guest copy stays": 1,
     "hint lost": 2,
-    "late entries skipped": 48,
+    "late entries skipped": 1,
     "refused yet done": 3,
     "replaced value comes back": 1,
     "replies overtake": 1,
