@@ -22,6 +22,7 @@ from respkv.ids import NodeId
 from respkv.resp.writer import OK, ONE, ZERO
 from respkv.scripting.machine import Caller, Library, Machine, Script, sha1_of
 from respkv.storage.elements import Elements
+from respkv.storage.garbage import Garbage
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Result, Steps
 from respkv.transport.turn import Turn
@@ -328,7 +329,7 @@ class Scripts:
 
     def beside(self, turn: Turn, clock: Callable[[], float]) -> Scripts:
         """Return the same scripts with an interpreter of their own, for a thread. It must not use what the node changes."""
-        host = replace(self.host, ask_node=_refuse, elements=Elements(lambda _key, _packed: None))
+        host = replace(self.host, ask_node=_refuse, elements=Elements(lambda _key, _packed: None, Garbage()))
         others = Scripts(turn=turn, texts=self.texts.copy(), host=host)
         others.clock, others.may_restart = clock, False
         return others

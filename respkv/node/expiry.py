@@ -20,9 +20,9 @@ from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError
 from respkv.pubsub.notifications import EXPIRED, Notifications
 from respkv.pubsub.tracking import Tracking
-from respkv.repair.rows import RowReader, Rows, Scanned
+from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import ONE, ZERO
-from respkv.transport.steps import Pause, Result, Steps
+from respkv.transport.steps import Pause, Steps
 from respkv.versions.records import is_collection, is_visible, will_expire, without_expired_value
 
 INTERVAL_S = 0.1
@@ -119,10 +119,7 @@ class Expiry:
                 if budget <= 0:
                     yield Pause(self._turn.now + INTERVAL_S)
                     budget = ROWS_PER_CYCLE
-                scanned: Result[Scanned] = Result()
-                self._rows.scan_tables(partition, first_hash, budget, scanned.set)
-                yield scanned
-                rows, first_hash = scanned.value
+                rows, first_hash = yield from self._rows.fetch_tables(partition, first_hash, budget)
                 pending_count += self._expire_rows(partition, rows)
                 budget -= len(rows) + COST_OF_A_SCAN
         if not pending_count:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Generator, Mapping
 from itertools import islice
 from typing import Any
 
@@ -29,7 +29,6 @@ Rows = list[tuple[bytes, bytes]]
 
 Scanned = tuple[Rows, int | None]
 """Rows, and the hash to go on from, or None at the end of the partition."""
-Then = Callable[[Scanned], None]
 
 ABSORBED_PER_TURN_MAX = 4000
 ORDERS_MAX = 16
@@ -101,7 +100,7 @@ class RowReader:
         self._store = store
         self.requests: list[tuple[int, int, int, int]] = []
         """The scans that this turn asks of the disk (see `Departures.scans`)."""
-        self._scans: dict[int, Then] = {}
+        self._scans: dict[int, Result[Scanned]] = {}
         """What receives the rows of each scan, by token."""
         self._orders: dict[int, HashOrder] = {}
         """Sorted keys of partitions that are being read, least recently used first. Sorting them for each piece would be too slow."""
@@ -127,19 +126,14 @@ class RowReader:
 
     def fetch_tables(self, partition: int, first_hash: int, limit: int) -> Generator[Step, Any, Scanned]:
         """Return rows of the tables only."""
-        scanned: Result[Scanned] = Result()
-        self.scan_tables(partition, first_hash, limit, scanned.set)
+        token = self._turn.next_sequence()
+        scanned = self._scans[token] = Result()
+        self.requests.append((token, partition, first_hash, limit))
         yield scanned
         return scanned.value
 
-    def scan_tables(self, partition: int, first_hash: int, limit: int, then: Then) -> None:
-        """Do the same outside of an operation. `then` receives the rows in a later turn."""
-        token = self._turn.next_sequence()
-        self._scans[token] = then
-        self.requests.append((token, partition, first_hash, limit))
-
     def on_scanned(self, token: int, rows: Rows, next_hash: int | None) -> None:
-        self._scans.pop(token)((rows, next_hash))
+        self._scans.pop(token).set((rows, next_hash))
 
     def tick(self) -> None:
         """Drop the order of a partition that is no longer read."""
