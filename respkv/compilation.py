@@ -31,7 +31,7 @@ _HOT_BY_ROOM: Final = {
     "versions": "clock policy records",
     "resp": "numbers replies pipeline writer reader",
     "scripting": "machine",
-    "transport": "border bounds frames packets turn",
+    "transport": "border bounds frames packets steps turn",
     "datatypes": "context cells sections ranking names parts collection packed validity",
     "storage": "log_format log census freeze hash_trees section_rows garbage elements tree_changes store parking",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
@@ -41,10 +41,10 @@ _HOT_BY_ROOM: Final = {
     "pubsub": "subscriptions messages tracking",
     "commands": "entry client context counters elements expiry hashes keys lists long_scripts nested options scripting sets "
     "sorted_sets strings",
-    "node": "turns expiry schedule resolution accounting session transaction forwarding dispatch call_server admission peers persistence "
-    "topology pulse clock_watch parts node",
+    "node": "turns expiry schedule resolution accounting session transaction forwarding dispatch late_calls call_server admission peers "
+    "persistence topology pulse clock_watch parts node",
     "simulation": "schedule network process",
-    "server": "sockets tls_port clients peers reactor",
+    "server": "sockets tls_port disk clients peers reactor",
 }
 HOT: Final = ("respkv.metrics", *(f"respkv.{room}.{name}" for room, names in _HOT_BY_ROOM.items() for name in names.split()))
 """Every module that a plain SET or GET passes through, and those whose classes inherit from theirs, because mypyc requires that. Also those

@@ -356,7 +356,8 @@ class Leading:
         """Merge what the replicas knew into the store."""
         store = self._store
         news: list[bytes] = []
-        for key, record in zip(found[::2], found[1::2], strict=True):
+        for place in range(0, len(found), 2):
+            key, record = found[place], found[place + 1]
             if record and record != store.get(key):
                 news += (key, record)
         if news:

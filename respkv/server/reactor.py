@@ -22,8 +22,12 @@ from respkv.server.peers import Peers
 from respkv.server.sockets import Sockets
 
 EVENTS_PER_TURN_MAX: Final = 512
-TASKS_WAIT_S: Final = 0.005
-"""A busy node lets other tasks run after this time, or twice this time if it waits for bytes. Results from the disk never wait."""
+POLL_S: Final = 0.005
+"""How long a node waits for bytes before it lets trio wait."""
+TASKS_WAIT_S: Final = 0.02
+"""A busy node lets other tasks run after this time. Results from the disk and from threads never wait.
+
+One round of trio takes as long as several requests, because its code has left the processor's cache by then."""
 
 
 class Reactor:
@@ -39,6 +43,7 @@ class Reactor:
         """When the sockets were last polled."""
         self._shared_at = 0.0
         """When other tasks last had a chance to run."""
+        self._threads_count = 0
 
     async def run(self) -> None:
         """Serve until the node stops and `exit_code` is set."""
@@ -48,15 +53,18 @@ class Reactor:
             events = poll(0, EVENTS_PER_TURN_MAX)
             now = monotonic()
             ready_since, self._polled_at = self._polled_at, now
-            is_quiet = self.disk.is_quiet
-            if not is_quiet or now > self._shared_at + TASKS_WAIT_S:
-                # Other tasks must run even if the node wants one turn after the other, as long commands do.
+            is_quiet = self.disk.is_quiet and not self._threads_count
+            if not is_quiet:
+                await trio.lowlevel.checkpoint()
+            elif now > self._shared_at + TASKS_WAIT_S:
+                # Twice, because trio may resume this task before those that it has just woken.
                 self._shared_at = now
+                await trio.lowlevel.checkpoint()
                 await trio.lowlevel.checkpoint()
             if not events and not sockets.arrivals and (wake_at := sockets.node.wake_at()) > now:
                 # Under load, the next bytes arrive within microseconds, and waiting in trio costs as much as a turn. So the first
                 # milliseconds are spent in `poll`, if no other task has work.
-                events = poll(min(wake_at - now, TASKS_WAIT_S), EVENTS_PER_TURN_MAX) if is_quiet else []
+                events = poll(min(wake_at - now, POLL_S), EVENTS_PER_TURN_MAX) if is_quiet else []
                 if not events:
                     with trio.move_on_after(max(wake_at - monotonic(), 0.0)):
                         await trio.lowlevel.wait_readable(sockets.epoll.fileno())
@@ -95,6 +103,7 @@ class Reactor:
 
     async def _work(self, work: Callable[[], None], done: Callable[[], object]) -> None:
         await trio.to_thread.run_sync(work, abandon_on_cancel=True)
+        self._threads_count -= 1
         self.sockets.post((turns.THREAD_ENDED, done))
 
     def _rare(self, departures: turns.Departures) -> None:
@@ -115,6 +124,7 @@ class Reactor:
             if link is not None:
                 self.peers.close_link(link, "mute")
         for work, done in departures.threads:
+            self._threads_count += 1
             trio.lowlevel.spawn_system_task(self._work, work, done)
         for level, text in departures.events:
             self.sockets.on_event(level, text)

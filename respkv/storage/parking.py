@@ -65,7 +65,7 @@ class Parking:
         `size` is the number of bytes that wait with it, beside the keys.
         """
         cold = self._store.cold(keys)
-        if not cold and self.keys.keys().isdisjoint(keys):
+        if not cold and (not self.keys or self.keys.keys().isdisjoint(keys)):
             action()
             return True
         parked = _Parked(keys, action, is_loading=bool(cold), size=size + sum(map(len, keys)))
