@@ -139,9 +139,10 @@ class Collection:
         return part
 
     def _part_of(self, kind: int) -> Part:
-        if kind not in self.parts:
-            self.parts[kind] = new_part(kind)
-        return self.parts[kind]
+        part = self.parts.get(kind)
+        if part is None:
+            part = self.parts[kind] = new_part(kind)
+        return part
 
     def again(self, kind: int, actor: bytes, *, stamp: int) -> Part | None:
         """Do the same for a further change since the last delta. Returns None if there is more to check."""
@@ -265,13 +266,14 @@ class Collection:
         others: dict[tuple[int, bytes], list[bytes]] = {}
         for kind, name, version in gone:
             # Nearly always the removed entry is all that the cell has. Then its name is looked up only once.
-            part, cell = self._part_of(kind), changed[kind].get(name) if kind in changed else None
+            part, cells = self._part_of(kind), changed.get(kind)
+            cell = None if cells is None else cells.pop(name, None)
             mine = part.replace(name, cell)
             if not (isinstance(mine, bytes) and mine.startswith(version)):
                 part.replace(name, mine)
                 others.setdefault((kind, name), []).append(version)
-            elif cell is not None:
-                del changed[kind][name]
+                if cell is not None:
+                    changed[kind][name] = cell
         for place, versions in others.items():
             self._remove(place, versions)
         for kind, cells in changed.items():

@@ -105,7 +105,7 @@ class Section:
 class Cells:
     """Cells by name."""
 
-    __slots__ = ("_count", "_is_ordered", "_sections", "_starts")
+    __slots__ = ("_count", "_hashes", "_is_ordered", "_sections", "_starts")
 
     def __init__(self, cells: dict[bytes, Cell] | None = None, *, is_ordered: bool = False, is_divisible: bool = True) -> None:
         """`is_ordered` says that the order of the names matters, as in lists and streams. Cells that are not divisible are only read."""
@@ -115,6 +115,8 @@ class Cells:
         self._sections = [Section(cells)]
         self._starts = [b""]
         """The place at which each section begins."""
+        self._hashes = b""
+        """Those places joined, if they are hashes. Searching a single object causes fewer cache misses."""
         if self._count > CELLS_MAX and is_divisible:
             self._split(0)
 
@@ -140,11 +142,10 @@ class Cells:
         if self._is_ordered:
             # Nearly all changes of lists and streams are at their ends.
             return high - 1 if name >= starts[-1] else 0 if name < starts[1] else bisect_right(starts, name) - 1
-        # Compiled, this is faster than `bisect_right`, which compares objects.
         place = read_u64_be(_digest(name), 0)
         while high - low > 1:
             middle = (low + high) >> 1
-            if read_u64_be(starts[middle], 0) <= place:
+            if read_u64_be(self._hashes, 8 * middle - 8) <= place:
                 low = middle
             else:
                 high = middle
@@ -207,6 +208,8 @@ class Cells:
     # --- sections
 
     def _insert(self, index: int, start: bytes, cells: dict[bytes, Cell]) -> None:
+        if not self._is_ordered:
+            self._hashes = self._hashes[: 8 * index - 8] + start + self._hashes[8 * index - 8 :]
         self._starts.insert(index, start)
         self._sections.insert(index, Section(cells))
 
@@ -240,10 +243,11 @@ class Cells:
     def _delete(self, index: int) -> None:
         del self._sections[index]
         del self._starts[index]
+        self._hashes = self._hashes[: 8 * max(index - 1, 0)] + self._hashes[8 * max(index, 1) :]
         self._starts[0] = b""
 
     def _join(self) -> None:
-        self._sections, self._starts = [Section(dict(self.items()))], [b""]
+        self.fill([(b"", Section(dict(self.items())))])
 
     @property
     def is_divided(self) -> bool:
@@ -264,6 +268,7 @@ class Cells:
         self._starts = [start for start, _ in sections]
         self._sections = [section for _, section in sections]
         self._starts[0] = b""
+        self._hashes = b"" if self._is_ordered else b"".join(self._starts)
         self._count = sum([section.count for section in self._sections])
 
     def together(self) -> dict[bytes, Cell]:
