@@ -4,6 +4,7 @@ Rule 1: Replies leave in the order of the commands. A command waits for earlier 
 commands behind it wait with it.
 Rule 2: A plain GET or SET uses no generator, closure, dataclass or exception.
 Rule 3: An error of a command is its reply. Only bytes that are not a request close the connection.
+Rule 4: As in Redis, replies to commands that arrived together leave together, unless one may wait for long, or the client sends more.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ class Session(Client):
         "_barrier",
         "_dispatcher",
         "_ended",
+        "_is_batch",
         "_is_held",
         "_joinable",
         "_joined_count",
@@ -70,6 +72,8 @@ class Session(Client):
         self._dispatcher = dispatcher
         self._schedule, self.reader = dispatcher.schedule, reader
         self._touched = self._ended = False
+        self._is_batch = False
+        """Whether all pending commands have arrived together."""
         self._is_held = False
         """Whether no command may begin because the client does not read its replies."""
         self._joinable: ClientJob | None = None
@@ -104,27 +108,23 @@ class Session(Client):
         """Run the commands that bytes from the client complete."""
         reader = self.reader
         assert reader is not None
-        commands = reader.feed(data)
+        self._is_batch = not self.pending
         self.last_active = self._dispatcher.context.turn.now
-        if commands:
+        if commands := reader.feed(data):
             self.enqueue(commands)
         while reader.awaits_authentication:
             reader.authenticated = self.authenticated
-            commands = reader.feed(b"")
-            if commands:
+            if commands := reader.feed(b""):
                 self.enqueue(commands)
 
     def enqueue(self, commands: list[list[bytes]]) -> None:
         """Run commands after those that are waiting."""
         if self.backlog:
             self.backlog.extend(commands)
-            return
-        if len(commands) > self._window:
+        elif len(commands) > self._window:
             self.backlog.extend(commands)
             self.resume()
-            return
-        begun = self.run(commands)
-        if begun < len(commands):
+        elif (begun := self.run(commands)) < len(commands):
             self.backlog.extend(commands[begun:])
 
     def run(self, commands: list[list[bytes]]) -> int:  # noqa: PLR0912, PLR0915 - a call would cost as much as a plain GET
@@ -473,7 +473,8 @@ class Session(Client):
         while pending and (reply := pending[0][0]) is not None:
             pending.popleft()
             out.append(reply)
-        self._touch()
+        if not (pending and self._is_batch) or self._barrier or self.backlog or self._postponed:
+            self._touch()
         if not pending:
             self._barrier, self._joined_count = False, 0
             if self.busy:
