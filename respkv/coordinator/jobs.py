@@ -9,6 +9,7 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.events import Event, Message
 from respkv.coordinator.keyspace import Run
 from respkv.errors import ClientError
+from respkv.ids import NodeId
 
 RESTARTS_MAX: Final = 10
 """How often a script starts again because it uses further keys. It might invent new names for ever. Then it sees what this node holds."""
@@ -16,6 +17,18 @@ JOINED_MAX: Final = 64
 """How many calls one job can have. The leader runs them without a pause."""
 NO_ITEMS: Final[list[Any]] = []
 """Stands for a list that most jobs do not need. Nobody changes it. Three new lists for each command would take longer."""
+
+
+class Witness:
+    """A node that has sent commands to their leader. If it is a replica of their keys, it has told what it holds of them."""
+
+    __slots__ = ("came_at", "epoch", "node")
+
+    def __init__(self, node: NodeId, *, epoch: int, came_at: float) -> None:
+        """`epoch` is that of its ring."""
+        self.node = node
+        self.epoch = epoch
+        self.came_at = came_at
 
 
 class Job:
@@ -45,6 +58,8 @@ class Job:
         "run",
         "script",
         "seen",
+        "witness",
+        "witnessed",
         "words",
         "write_by",
     )
@@ -57,7 +72,7 @@ class Job:
         self.words = words
         self.keys = keys
         self.partition = 0
-        """The partition of its keys. Set when it reaches their leader."""
+        """The partition of its keys. Set on the way to their leader."""
         self.is_write = is_write
         self.is_blind = is_blind
         """Whether it writes without reading, as SET does. It runs even if too few replicas answer."""
@@ -71,6 +86,9 @@ class Job:
         """When it began to wait for a leader that is suspected to be away."""
         self.hops_count = 0
         """How many nodes have passed it on to the next one."""
+        self.witness: Witness | None = None
+        self.witnessed = b""
+        """The identity of the record that the witness held of the first key."""
         self.script = b""
         """The SHA1 of a script that this node has to get from others first."""
         self.restarts_left = RESTARTS_MAX

@@ -10,6 +10,8 @@ Rule 3: The next group does not wait for the acknowledgements of this one.
 Rule 4: Only a replica leads a collection. A node that stands in for a replica may lack elements.
 Rule 5: While a script runs, it may turn out that its text or further keys are needed. Then it and the commands behind it wait for the next
 question.
+Rule 6: A replica that passes a command on tells what it holds of the key. If this node holds the same, and two answers are enough, that is
+the answer, and the question is saved. It counts only in the turn in which it arrives.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.parking import Parking
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
-from respkv.versions.records import is_collection
+from respkv.versions.records import identity, is_collection
 
 WAITING_MAX: Final = 100_000
 """The most commands that may wait for one partition."""
@@ -81,6 +83,7 @@ class Leading:
         """Merges large collections with those of some replicas, and tells whether it has got everything from them. Set by the owner."""
         self._lanes = [Lane(partition) for partition in range(store.ring_size)]
         self._routes: list[Route] = []
+        self._epoch = 0
         self._has_new_routes = False
         """Whether commands that wait may have another leader now."""
         self._leaders: list[NodeId] = []
@@ -105,7 +108,7 @@ class Leading:
         return sum(bool(lane.waiting or lane.group) for lane in self._lanes)
 
     def use_routes(self, table: RouteTable) -> None:
-        self._routes, self._leaders = table.routes, table.first_live
+        self._routes, self._leaders, self._epoch = table.routes, table.first_live, table.ring.epoch
         self.keyspace.places = table.places
         self._has_new_routes = True
 
@@ -194,29 +197,52 @@ class Leading:
         shared: dict[Any, list[Lane]] = {}
         for lane in ready:
             shared.setdefault(self._sharing_key(lane), []).append(lane)
-        for key, lanes in shared.items():
-            group = Group(lanes, key[1], routes=self._routes, doubtful=self._writes.doubtful, publish=self.publish)
+        # All groups are formed before one runs, because that may add commands to the other lanes.
+        groups = [
+            (Group(lanes, quorum, routes=self._routes, doubtful=self._writes.doubtful, publish=self.publish), is_witnessed)
+            for (_, quorum, _, is_witnessed), lanes in shared.items()
+        ]
+        for group, is_witnessed in groups:
             scripts = [job.script for job in group.jobs if job.script]
-            if scripts:
+            if is_witnessed:
+                self._run(group, [])
+            elif scripts:
                 self.fetch(scripts, partial(self._load, group))
             else:
                 self._load(group)
         return True
 
-    def _sharing_key(self, lane: Lane) -> tuple[Any, Quorums | None, bool]:
-        """Return a key that partitions have in common if their commands can share a group. It has the quorum that is enough for each.
+    def _sharing_key(self, lane: Lane) -> tuple[Any, Quorums | None, bool, bool]:
+        """Return what partitions have in common if their commands can share a group: (replicas, quorum, writes, needs no question).
 
-        Commands that only read do not wait for the writes of others, and nobody waits for the disk or a script of others.
+        The quorum is enough for each command. Those that only read do not wait for the writes of others, and nobody waits for the disk or
+        a script of others.
         """
         jobs, route = lane.waiting, self._routes[lane.partition]
         is_alone = lane.is_alone or not self._parking.is_unneeded()
         lane.is_alone = is_write = has_quorum = False
+        is_witnessed = True
         for job in jobs:
+            is_witnessed = is_witnessed and self._is_witnessed(job, route)
+            job.witness = None
             is_write = is_write or job.is_write
             is_alone = is_alone or job.is_blind or len(job.script) > 0
             has_quorum = has_quorum or job.quorum is not None
         quorum = strictest({job.quorum for job in jobs}, route.quorum) if has_quorum else None
-        return lane.partition if is_alone else route, quorum, is_write
+        return lane.partition if is_alone else route, quorum, is_write, is_witnessed and not is_alone
+
+    def _is_witnessed(self, job: Job, route: Route) -> bool:
+        """Return whether the node that has passed a command on has given the only answer that is needed (rule 6)."""
+        witness, quorum = job.witness, route.quorum_for(job.quorum)
+        if witness is None or witness.came_at != self._turn.now or witness.epoch != self._epoch or witness.node not in route.witnesses:
+            return False
+        return max(quorum.r, quorum.pr) <= 2 and len(job.keys) == 1 and job.witnessed == self.testimony(job)
+
+    def testimony(self, job: Job) -> bytes | None:
+        """Return the identity of this node's record of a command's first key, or None if it cannot answer as a replica at once."""
+        if not self._routes[job.partition].local_confirms or not self._parking.is_unneeded():
+            return None
+        return identity(self._store.held(job.partition, job.keys[0]))
 
     def is_resting(self) -> bool:
         """Return whether commands wait for the next turn, because scripts have taken too much of this one."""

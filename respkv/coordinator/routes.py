@@ -77,6 +77,7 @@ class Route:
         "stand_ins",
         "stored_set",
         "turn_peer",
+        "witnesses",
         "write_batches",
         "write_peers",
         "write_up",
@@ -169,6 +170,8 @@ class Route:
         holders = {holder for node in counting for holder in view.hint_holders.get(node, ()) if holder in view.usable}
         self.consulted = (*self.read_peers, *sorted(holders - {me, *self.read_peers})) if holders else ()
         """Nodes to ask before a command writes what depends on the answers. Empty unless replicas may lack hinted writes."""
+        self.witnesses = frozenset(clean if self.local_confirms and not holders else ())
+        """Each of these makes two complete answers together with this node."""
         # A fallback does not know what it lacks, so it has to ask a primary.
         self.instant_read = self.local_read and me in self.primary_set and quorum.r <= 1 and quorum.pr <= 1 and me not in view.stale
         self.turn_peer = 0

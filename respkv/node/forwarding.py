@@ -22,7 +22,7 @@ from respkv.commands.entry import Command
 from respkv.commands.table import INTERNAL, TABLE, find_with_subcommand
 from respkv.config.quorums import Quorums
 from respkv.coordinator.calls import TIMED_OUT, is_error
-from respkv.coordinator.jobs import Job
+from respkv.coordinator.jobs import Job, Witness
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.routes import RouteTable
 from respkv.coordinator.waits import WAIT, WAIT_MAX_S
@@ -46,10 +46,11 @@ ANSWER_TIMEOUTS: Final = 3
 NOT_KNOWN: Final = b"-ERR this node does not know the command that was passed on to it\r\n"
 
 
-Passed = tuple[list[bytes], list[list[bytes]], int, Quorums | None, bytes | None, int]
+Passed = tuple[list[bytes], list[list[bytes]], int, Quorums | None, bytes | None, int, bytes | None]
 """A command on its way to the leader of its keys: words, joined calls (see `Job.joined`), version of the protocol, quorum, what the client
-has read of a key that keeps siblings, and how many nodes have passed it on."""
-_decode_commands: Final = border.reader(list[Passed])
+has read of a key that keeps siblings, how many nodes have passed it on, and the `Leading.testimony` of the last one."""
+_decode_commands: Final = border.reader(tuple[int, list[Passed]])
+"""The epoch of the sender's ring, and commands."""
 _decode_answers: Final = border.reader(list[tuple[int, bool, bytes]])
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -80,7 +81,8 @@ class Forwarding:
         if self._held:
             # Commands that wait for their leader come first.
             self.tick()
-        leader = coordinator.leader_of(job.keys[0])
+        job.partition = coordinator.leading.keyspace.partition(job.keys[0])
+        leader = coordinator.table.first_live[job.partition]
         if leader == coordinator.me or job.hops_count >= HOPS_MAX:
             job.write_by = min(job.write_by, self._turn.now + PASSED_ON_TIMEOUTS * coordinator.request_timeout_s)
             coordinator.leading.submit(job)
@@ -126,7 +128,9 @@ class Forwarding:
         return True
 
     def _send(self, leader: NodeId, jobs: list[Job], *, wait_s: float) -> None:
-        body = _encode([(job.words, job.joined, job.resp, job.quorum, job.seen, job.hops_count + 1) for job in jobs])
+        leading = self._coordinator.leading
+        passed = [(job.words, job.joined, job.resp, job.quorum, job.seen, job.hops_count + 1, leading.testimony(job)) for job in jobs]
+        body = _encode((self._coordinator.table.ring.epoch, passed))
         # Commands that have waited for a leader do not get their whole time once more.
         now, unit_s = self._turn.now, self._coordinator.request_timeout_s
         held_since = min([job.held_since for job in jobs if job.held_since], default=now)
@@ -191,14 +195,18 @@ class Forwarding:
     def serve(self, call: Call) -> None:
         """The call "commands": run them for the clients of another node, which keeps the statistics."""
         write_by = call.came_at + PASSED_ON_TIMEOUTS * self._coordinator.request_timeout_s
-        for place, passed in enumerate(_decode_commands(call.argument)):
-            words, joined, _, _, seen, _ = passed
+        epoch, commands = _decode_commands(call.argument)
+        witness = Witness(call.source, epoch=epoch, came_at=call.came_at)
+        for place, passed in enumerate(commands):
+            words, joined, _, _, seen, _, testimony = passed
             command = _find(words)
             if command is None or command.run is None or (seen and not is_well_formed(seen)) or not _can_join(command, joined):
                 self.reply(call, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
                 continue
             job = _PassedJob(self, command, passed, call=call, place=place)
             job.write_by = write_by
+            if testimony is not None:
+                job.witness, job.witnessed = witness, testimony
             self._run(job)
 
     def reply(self, call: Call, place: int, reply: bytes, *, has_replaced: bool) -> None:
@@ -259,7 +267,7 @@ class _PassedJob(CommandJob):
     __slots__ = ("call", "forwarding", "place")
 
     def __init__(self, forwarding: Forwarding, command: Command, passed: Passed, *, call: Call, place: int) -> None:
-        words, joined, resp, quorum, seen, hops_count = passed
+        words, joined, resp, quorum, seen, hops_count, _ = passed
         super().__init__(command, words, command.keys.of(words), resp=resp, quorum=quorum)
         self.joined = joined
         self.seen = seen

@@ -308,7 +308,7 @@ def test_wait_without_a_command_for_its_key_does_not_stop_a_node() -> None:
     world.connect(1)("INCR", key)
     process.node.coordinator.leading.keyspace.reserve(key, b"token", seconds=1.0)
     wait = msgspec.msgpack.encode(Wait({key: []}, SET, b"other", 1, 100))
-    passed = msgspec.msgpack.encode([([WAIT, wait], [], 2, None, None, 1)])
+    passed = msgspec.msgpack.encode((0, [([WAIT, wait], [], 2, None, None, 1, None)]))
     assert not feed(world, frames.REQUEST, msgspec.msgpack.encode([b"commands", passed]))
     world.run(2.0)
     assert process.stopped is None

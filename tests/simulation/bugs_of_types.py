@@ -7,6 +7,7 @@ from typing import Any
 from respkv.coordinator.jobs import Job
 from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.leading import Leading
+from respkv.coordinator.routes import Route
 from respkv.coordinator.writes import Writes
 from respkv.datatypes import parts
 from respkv.datatypes.cells import Cell, with_increment
@@ -15,7 +16,7 @@ from respkv.datatypes.context import Context
 from respkv.datatypes.groups import Group
 from respkv.datatypes.parts import Part
 from respkv.storage.store import Store
-from respkv.versions.records import COLLECTION, is_visible
+from respkv.versions.records import COLLECTION, identity, is_visible
 from tests.simulation.bug import SLOPPY, STRICT, Patch, bug
 
 BUSY: dict[str, Any] = {"keys": 2, "clients": 9, "think_s": 0.03, "fault_pause_s": 0.4, "factors": (), "rules": (), "flushes": False}
@@ -77,6 +78,27 @@ def question_shared_too_late() -> list[Patch]:
             lane.group.jobs.append(job)
 
     return [(Leading, "submit", join)]
+
+
+@bug("witness not compared", faults=("cut", "slow-link"), directives=STRICT, **BUSY)
+def witness_not_compared() -> list[Patch]:
+    """A leader asks nobody about the commands that a replica has passed on, whatever that replica holds."""
+    is_witnessed = Leading._is_witnessed
+
+    def believe(self: Leading, job: Job, route: Route) -> bool:
+        job.witnessed = self.testimony(job) or b""
+        return is_witnessed(self, job, route)
+
+    return [(Leading, "_is_witnessed", believe)]
+
+
+@bug("stranger is a witness", faults=("cut", "slow-link"), directives=STRICT, nodes=5, **BUSY)
+def stranger_is_a_witness() -> list[Patch]:
+    """A node that is no replica says that a key does not exist, and the leader counts that as an answer."""
+    return [
+        (Leading, "testimony", lambda self, job: identity(self._store.get(job.keys[0]))),
+        (Leading, "_is_witnessed", lambda self, job, route: job.witness is not None and job.witnessed == self.testimony(job)),
+    ]
 
 
 @bug("reply before what it saw", faults=("cut", "kill", "slow-link"), directives=STRICT, **BUSY)

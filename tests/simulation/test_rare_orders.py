@@ -28,6 +28,29 @@ def test_a_command_does_not_use_answers_that_are_older_than_itself() -> None:
     assert later.replies == [b"v"]
 
 
+def test_a_replica_that_passes_a_command_on_saves_the_question_if_it_holds_the_same() -> None:
+    scene = Scene(directives={**STRICT, "request-timeout": "5000"})
+    key, statistics = scene.key_of(primary=0), scene.node(0).coordinator.statistics
+    for count in (1, 2, 3):
+        assert scene.ask(1, f"INCR {key}") == [count]
+        scene.run(0.01)
+    # The first command came after a silence, so it may have been old.
+    assert statistics.reads_total == 1
+    assert scene.ask(1, "RESPKV QUORUM R all W quorum", f"INCR {key}") == [b"OK", 4]
+    assert statistics.reads_total == 2
+    scene.cut((2, 0))
+    assert scene.ask(2, f"SET {key} 10") == [b"OK"]
+    assert scene.ask(1, "RESPKV QUORUM R quorum W quorum", f"INCR {key}") == [b"OK", 11]
+
+
+def test_a_node_without_a_copy_is_no_witness() -> None:
+    scene = Scene(nodes=4, directives={**STRICT, "request-timeout": "5000"})
+    key = scene.key_of(primary=0, without=3)
+    scene.cut((2, 0))
+    assert scene.ask(2, f"SET {key} 10") == [b"OK"]
+    assert scene.ask(3, f"INCR {key}") == [11]
+
+
 def test_a_reply_tells_of_no_element_that_lacks_its_quorum() -> None:
     scene = Scene(directives={**READ_ONE, "max-hint-window": "0"})
     key = scene.key_of(primary=0)
