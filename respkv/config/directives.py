@@ -117,7 +117,7 @@ class ClientLimits:
     lower here because each value travels to all its replicas. Raise it only together with peer-queue-limit and
     client-query-buffer-limit.
     """
-    proto_max_multibulk_len = Integer("1048576", minimum=16, unit="arguments")
+    proto_max_multibulk_len = Integer("1048576", minimum=1024, unit="arguments")
     """The largest number of arguments of a command. Raise it for a very long MSET or DEL; several shorter commands are better."""
     client_query_buffer_limit = Memory("256mb", minimum=1024**2)
     """How much input of one client may wait: the command that is still arriving, and commands queued by MULTI. Above this the client

@@ -19,7 +19,6 @@ PROTECTED: Final = (
     b"machine, and make sure that the port cannot be reached from the internet.\r\n"
 )
 BULK_BYTES_MIN: Final = 4096
-ARGUMENTS_MIN: Final = 1024
 UNAUTHENTICATED_INPUT_BYTES_MAX: Final = 1 << 20
 """How much input of a client may wait before it gives the password."""
 
@@ -66,7 +65,7 @@ class Admission:
 
     def _limit(self, reader: RequestReader) -> None:
         reader.bulk_bytes_max = max(self._settings.proto_max_bulk_len, BULK_BYTES_MIN)
-        reader.arguments_max = max(self._settings.proto_max_multibulk_len, ARGUMENTS_MIN)
+        reader.arguments_max = self._settings.proto_max_multibulk_len
 
     def apply_limits(self) -> None:
         for session in self.clients.values():
