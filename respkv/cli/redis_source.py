@@ -210,13 +210,17 @@ class Writer:
             self._count(key, reply)
 
     def _steps(self, key: bytes, expiry: int, value: Large) -> Iterator[Command]:
+        began = time.monotonic()
         yield [b"DEL", key]
         for piece in grouped(value.elements, lambda element: sum(map(len, element)), PIECE_BYTES):
             words = [word for element in piece for word in element]
             # ZADD wants each score before its member.
             yield [WRITES[value.kind], key, *(reversed(words) if value.kind == SORTED_SET else words)]
-        if expiry:
-            yield [b"PEXPIREAT" if self._is_expiry_absolute else b"PEXPIRE", key, expiry]
+        if expiry and self._is_expiry_absolute:
+            yield [b"PEXPIREAT", key, expiry]
+        elif expiry:
+            # The time to live was read before the first piece.
+            yield [b"PEXPIRE", key, max(expiry - int((time.monotonic() - began) * 1000), 1)]
 
     def _count(self, key: bytes, reply: Any) -> None:
         if isinstance(reply, Exception):
