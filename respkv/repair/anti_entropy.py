@@ -197,7 +197,7 @@ class AntiEntropy:
             if returns != pair.returns:
                 pair.returns = returns
                 pair.is_urgent = True
-                pair.due = min(pair.due, now + RETURN_S)
+                pair.due = now + RETURN_S
             pair.due = min(pair.due, now + max(interval, RETRY_S))
 
     def _new_pair(self, now: float) -> _Pair:

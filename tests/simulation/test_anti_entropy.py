@@ -110,6 +110,7 @@ def test_writes_missed_during_an_exchange_cause_another_one(monkeypatch: pytest.
 
 
 def test_only_keys_that_hints_did_not_repair_are_exchanged() -> None:
+    """An exchange that had become due during the absence began before the hints were known, with about one seed in twelve."""
     scene = Scene(nodes=3, directives={"sloppy-quorum": "no", "anti-entropy-interval": "5"})
     differ(scene)
     mend(scene)
