@@ -152,14 +152,12 @@ class Node(Parts):
     def _depart(self) -> turns.Departures:
         turn, out, schedule = self._turn, self._out, self.schedule
         self.coordinator.reads.end_turn()
-        if schedule.touched:
-            touched, schedule.touched = schedule.touched, []
-            for session in touched:
-                replies = session.flushed()
-                if replies:
-                    out.replies.append((session.id, replies))
-                if session.is_over():
-                    out.deferred_closes.append(session.id)
+        for session in schedule.take_touched():
+            replies = session.flushed()
+            if replies:
+                out.replies.append((session.id, replies))
+            if session.is_over():
+                out.deferred_closes.append(session.id)
         self.admission.close_malformed(out)
         if turn.sections or out.control:
             links = self.live.links

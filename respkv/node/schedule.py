@@ -19,6 +19,8 @@ from respkv.node.session import Session
 
 LONG_BYTES_MAX: Final = 8 << 20
 """Clients ask for no more long values while `Accounts.long_bytes` is greater. Replicas send them all at once, and others wait."""
+REPLIES_HELD_S: Final = 0.01
+"""How long replies wait for the others of their pipeline. Sending those of each leader separately took an eighth of a node's time."""
 
 
 class Schedule:
@@ -30,8 +32,10 @@ class Schedule:
         self._pause = pause
         self.is_starting = True
         """Whether commands that use data wait, because this node has not reached enough others."""
-        self.touched: list[Session] = []
+        self._touched: dict[Session, None] = {}
         """Sessions that may have replies to send at the end of this turn."""
+        self._touch_at: dict[Session, float] = {}
+        """Sessions whose replies wait for further ones, and until when, in this order."""
         self.resumable: dict[Session, None] = {}
         """Sessions that can go on with their backlog in this turn, in order. Each reply adds its session, which is resumed once."""
         self.later: dict[Session, None] = {}
@@ -48,14 +52,36 @@ class Schedule:
             self.resumable |= self.later
             self.later = {}
 
+    def touch(self, session: Session) -> None:
+        """Send the replies of a session at the end of this turn."""
+        self._touched[session] = None
+
+    def touch_later(self, session: Session) -> None:
+        """Send them after `REPLIES_HELD_S` at the latest."""
+        if session not in self._touch_at:
+            self._touch_at[session] = self._coordinator.turn.now + REPLIES_HELD_S
+
+    def take_touched(self) -> list[Session]:
+        """Return the sessions whose replies are sent now."""
+        for session, due in self._touch_at.items():
+            if due > self._coordinator.turn.now:
+                break
+            self.touch(session)
+        touched = list(self._touched)
+        self._touched.clear()
+        for session in touched if self._touch_at else ():
+            self._touch_at.pop(session, None)
+        return touched
+
     def resume(self) -> None:
         resumable, self.resumable = self.resumable, {}
         for session in resumable:
             session.resume()
 
     def next_due(self) -> float:
-        """Return when the pause of the clients ends."""
-        return math.inf if self._pause.until is None else self._pause.until
+        """Return when the pause of the clients ends, or replies have waited long enough."""
+        due = next(iter(self._touch_at.values())) if self._touch_at else math.inf
+        return due if self._pause.until is None else min(due, self._pause.until)
 
     def needs_turn(self) -> bool:
         """Return whether sessions can go on although nothing has arrived."""

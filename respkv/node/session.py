@@ -4,7 +4,7 @@ Rule 1: Replies leave in the order of the commands. A command waits for earlier 
 commands behind it wait with it.
 Rule 2: A plain GET or SET uses no generator, closure, dataclass or exception.
 Rule 3: An error of a command is its reply. Only bytes that are not a request close the connection.
-Rule 4: As in Redis, replies to commands that arrived together leave together, unless one may wait for long, or the client sends more.
+Rule 4: As in Redis, replies to commands that arrived together leave together, if that delays them only a little.
 """
 
 from __future__ import annotations
@@ -59,7 +59,6 @@ class Session(Client):
         "_joined_count",
         "_postponed",
         "_schedule",
-        "_touched",
         "_window",
         "begin_by",
         "reader",
@@ -71,7 +70,7 @@ class Session(Client):
         super().__init__(client_id, address=address, local_address=local_address, now=dispatcher.context.turn.now)
         self._dispatcher = dispatcher
         self._schedule, self.reader = dispatcher.schedule, reader
-        self._touched = self._ended = False
+        self._ended = False
         self._is_batch = False
         """Whether all pending commands have arrived together."""
         self._is_held = False
@@ -139,7 +138,7 @@ class Session(Client):
         last_wins = not policy.is_used
         may_be_quick = may_be_plain and in_memory and last_wins
         position = sets = gets = quick = 0
-        self._touch()
+        self._schedule.touch(self)
         command = None
         for arguments in commands:
             command = table.get(arguments[0])
@@ -247,15 +246,8 @@ class Session(Client):
         if last is SET or last is GET:
             self.last_command = last.shown_name
 
-    def _touch(self) -> None:
-        """Send the replies at the end of this turn."""
-        if not self._touched:
-            self._touched = True
-            self._schedule.touched.append(self)
-
     def flushed(self) -> list[bytes]:
         """Return the replies that can be sent now."""
-        self._touched = False
         out, self.out = self.out, []
         if self.backlog and out:
             mean_bytes = sum(map(len, out)) // len(out) + 1
@@ -309,7 +301,7 @@ class Session(Client):
         self._ended = True
         if self.unblock is not None:
             self.unblock(b"")
-        self._touch()
+        self._schedule.touch(self)
 
     def is_over(self) -> bool:
         """Return whether the connection can be closed now."""
@@ -454,7 +446,7 @@ class Session(Client):
             self.pending.append([message])
         else:
             self.out.append(message)
-            self._touch()
+            self._schedule.touch(self)
 
     def push_behind(self, message: bytes) -> None:
         """Send it after the pending replies, but not after that of a command like BLPOP, which may wait for long."""
@@ -473,8 +465,10 @@ class Session(Client):
         while pending and (reply := pending[0][0]) is not None:
             pending.popleft()
             out.append(reply)
-        if not (pending and self._is_batch) or self._barrier or self.backlog or self._postponed:
-            self._touch()
+        if pending and self._is_batch and not (self._barrier or self.backlog or self._postponed):
+            self._schedule.touch_later(self)
+        else:
+            self._schedule.touch(self)
         if not pending:
             self._barrier, self._joined_count = False, 0
             if self.busy:

@@ -54,7 +54,6 @@ class Transaction(Session):
 
     def flushed(self) -> list[bytes]:
         """Return nothing: all replies leave together, as the reply to EXEC."""
-        self._touched = False
         return []
 
     def _carry_out(self, command: Command, arguments: list[bytes], keys: list[bytes]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.node import turns
+from respkv.node.schedule import REPLIES_HELD_S
 from respkv.node.session import Session
 from respkv.resp.writer import bulks
 from tests.commands.harness import World
@@ -33,7 +34,7 @@ def test_replies_that_arrive_together_resume_their_client_once(monkeypatch: pyte
 
 @pytest.mark.parametrize("is_one_packet", [True, False])
 def test_replies_wait_for_each_other_only_if_their_commands_have_arrived_together(*, is_one_packet: bool) -> None:
-    """Sending the replies of each leader separately took a tenth of a busy node's time. A client that sends all the time must not wait."""
+    """A client that sends all the time must not wait at all, and no client for long."""
     world = World(3)
     client = world.connect()
     first, second = (next(key for key in (b"k%d" % number for number in range(99)) if world.leader_of(key) == index) for index in (1, 2))
@@ -41,7 +42,9 @@ def test_replies_wait_for_each_other_only_if_their_commands_have_arrived_togethe
     packets = [bulks([b"INCR", key]) for key in (first, second)]
     for packet in [b"".join(packets)] if is_one_packet else packets:
         client.process.arrivals.append((turns.CLIENT_DATA, client.client_id, packet))
-    world.run(0.3)
-    assert client.output == (b"" if is_one_packet else b":1\r\n")
+    world.run(REPLIES_HELD_S)
+    assert bytes(client.output) == (b"" if is_one_packet else b":1\r\n")
+    world.run(REPLIES_HELD_S)
+    assert bytes(client.output) == b":1\r\n"
     world.run(0.5)
-    assert client.output == b":1\r\n:1\r\n"
+    assert bytes(client.output) == b":1\r\n:1\r\n"
