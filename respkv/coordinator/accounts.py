@@ -9,6 +9,7 @@ from typing import Any, Final
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import NOBODY, Cell, Waiter, WriteBatch
 from respkv.errors import WrongTypeError
+from respkv.ids import NodeId
 from respkv.metrics import LatencyHistogram
 from respkv.resp.writer import NULL_2, bulk
 from respkv.transport.turn import Turn
@@ -74,6 +75,8 @@ class Accounts:
         """Keys whose reads and writes wait for their quorum."""
         self.long_bytes = 0
         """Bytes of the long values that clients wait for, or were sent in this turn, as far as their lengths are known."""
+        self.last_answered: dict[NodeId, float] = {}
+        """When the last request that each peer has answered was made. Links keep the order, so what the peer sends next is younger."""
         self.slow_us = NEVER_SLOW
         """Commands that take this long are reported."""
         self.lead: Callable[[list[bytes], Quorums | None, Callable[[bytes], None], int], None]
@@ -109,10 +112,12 @@ class Accounts:
     def end(self, count: int) -> None:
         self.waiting_count -= count
 
-    def end_replica_read(self, asked_at: float) -> None:
+    def end_replica_read(self, peer: NodeId, asked_at: float) -> None:
+        self.last_answered[peer] = asked_at
         self.statistics.replica_reads.record(int((self._turn.now - asked_at) * 1_000_000))
 
-    def end_replica_write(self, asked_at: float) -> None:
+    def end_replica_write(self, peer: NodeId, asked_at: float) -> None:
+        self.last_answered[peer] = asked_at
         self.statistics.replica_writes.record(int((self._turn.now - asked_at) * 1_000_000))
 
     def end_reads(self, asked_at: float, count: int) -> bool:

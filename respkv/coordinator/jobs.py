@@ -22,13 +22,13 @@ NO_ITEMS: Final[list[Any]] = []
 class Witness:
     """A node that has sent commands to their leader. If it is a replica of their keys, it has told what it holds of them."""
 
-    __slots__ = ("came_at", "epoch", "node")
+    __slots__ = ("epoch", "node", "told_after")
 
-    def __init__(self, node: NodeId, *, epoch: int, came_at: float) -> None:
-        """`epoch` is that of its ring."""
+    def __init__(self, node: NodeId, *, epoch: int, told_after: float) -> None:
+        """`epoch` is that of its ring. `told_after` is the earliest time at which it can have read its copies, by the leader's clock."""
         self.node = node
         self.epoch = epoch
-        self.came_at = came_at
+        self.told_after = told_after
 
 
 class Job:

@@ -11,7 +11,8 @@ Rule 4: Only a replica leads a collection. A node that stands in for a replica m
 Rule 5: While a script runs, it may turn out that its text or further keys are needed. Then it and the commands behind it wait for the next
 question.
 Rule 6: A replica that passes a command on tells what it holds of the key. If this node holds the same, and two answers are enough, that is
-the answer, and the question is saved. It counts only in the turn in which it arrives.
+the answer, and the question is saved. It counts only if that replica has just answered this node, which proves that it is recent, and
+that the link works in both directions.
 """
 
 from __future__ import annotations
@@ -58,6 +59,8 @@ RUN_BYTES_MAX: Final = 1 << 20
 WRITTEN_RATIO: Final = 32
 """This many bytes of written strings count as one byte of replies: what a group writes has to fit into the queues to the replicas."""
 _encode: Final = msgspec.msgpack.Encoder().encode
+TESTIMONY_S: Final = 0.02
+"""How old the answer of rule 6 may be. Writes that others make meanwhile are concurrent, as those during a question that takes so long."""
 ALIGNMENTS_MAX: Final = 5
 """How often a group waits for this node and a replica to agree on a collection. While other nodes write to it, they might never agree."""
 
@@ -234,7 +237,9 @@ class Leading:
     def _is_witnessed(self, job: Job, route: Route) -> bool:
         """Return whether the node that has passed a command on has given the only answer that is needed (rule 6)."""
         witness, quorum = job.witness, route.quorum_for(job.quorum)
-        if witness is None or witness.came_at != self._turn.now or witness.epoch != self._epoch or witness.node not in route.witnesses:
+        if witness is None or witness.epoch != self._epoch or witness.node not in route.witnesses:
+            return False
+        if self._turn.now - witness.told_after > TESTIMONY_S:
             return False
         return max(quorum.r, quorum.pr) <= 2 and len(job.keys) == 1 and job.witnessed == self.testimony(job)
 

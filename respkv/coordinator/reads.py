@@ -324,7 +324,7 @@ class Reads:
             # Records that equal this node's own are well formed.
             check_records(records, wall_ms=self._turn.wall_ms)
         batch.waiting.discard(peer)
-        self._accounts.end_replica_read(batch.asked_at)
+        self._accounts.end_replica_read(peer, batch.asked_at)
         if batch.open:
             if not batch.answers:
                 batch.best = records

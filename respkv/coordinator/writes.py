@@ -356,7 +356,7 @@ class Writes:
         if node in waiting:
             waiting.discard(node)
             if node != self._me:
-                self._accounts.end_replica_write(batch.asked_at)
+                self._accounts.end_replica_write(node, batch.asked_at)
             if batch.tally.acknowledge(node) and batch.open:
                 self.finish(batch)
             elif not waiting:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
+from respkv.coordinator import leading
 from respkv.coordinator.jobs import Job
 from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.leading import Leading
@@ -90,6 +92,12 @@ def witness_not_compared() -> list[Patch]:
         return is_witnessed(self, job, route)
 
     return [(Leading, "_is_witnessed", believe)]
+
+
+@bug("witness never too old", faults=("cut", "slow-link"), directives=STRICT, **BUSY)
+def witness_never_too_old() -> list[Patch]:
+    """What a replica has told counts however long it was on its way."""
+    return [(leading, "TESTIMONY_S", math.inf)]
 
 
 @bug("stranger is a witness", faults=("cut", "slow-link"), directives=STRICT, nodes=5, **BUSY)

@@ -80,6 +80,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "sync lies": test_rare_orders.test_with_appendfsync_always_a_write_survives_a_power_cut_right_after_its_reply,
     "stranger is a witness": test_rare_orders.test_a_node_without_a_copy_is_no_witness,
     "witness not compared": test_rare_orders.test_a_replica_that_passes_a_command_on_saves_the_question_if_it_holds_the_same,
+    "witness never too old": test_rare_orders.test_what_a_replica_has_told_grows_old_on_a_slow_link,
     "votes forgotten": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "write answered early": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
 }

@@ -6,6 +6,7 @@ from respkv.placement.ring import Ring
 from respkv.repair.downtime import LOST_S
 from respkv.simulation.copies import held_record
 from respkv.versions.records import siblings_count
+from tests.commands.harness import World
 from tests.simulation.scene import Scene, both_ways
 from tests.simulation.test_collections import check_equal
 
@@ -33,8 +34,8 @@ def test_a_replica_that_passes_a_command_on_saves_the_question_if_it_holds_the_s
     key, statistics = scene.key_of(primary=0), scene.node(0).coordinator.statistics
     for count in (1, 2, 3):
         assert scene.ask(1, f"INCR {key}") == [count]
-        scene.run(0.01)
-    # The first command came after a silence, so it may have been old.
+        scene.run(0.003)
+    # Before the first command, node 1 had not answered anything lately.
     assert statistics.reads_total == 1
     assert scene.ask(1, "RESPKV QUORUM R all W quorum", f"INCR {key}") == [b"OK", 4]
     assert statistics.reads_total == 2
@@ -49,6 +50,34 @@ def test_a_node_without_a_copy_is_no_witness() -> None:
     scene.cut((2, 0))
     assert scene.ask(2, f"SET {key} 10") == [b"OK"]
     assert scene.ask(3, f"INCR {key}") == [11]
+
+
+def test_what_a_replica_has_told_grows_old_on_a_slow_link() -> None:
+    """The checks of the simulator missed this, because they allow one of two concurrent writes to win."""
+    world = World(3, sloppy_quorum="no")
+    key = next(f"k{number}" for number in range(99) if world.leader_of(b"k%d" % number) == 0)
+    late, other = world.connect(1), world.connect(1)
+    assert late("INCR", f"{{{key}}}") == 1
+    world.run(0.005)
+    world.slow_s[1, 0] = 0.08
+    late.post(f"SETNX {key} a")
+    world.run(0.005)
+    assert other("SET", key, "b") == b"OK"
+    assert late.receive() == 0
+
+
+def test_a_leader_that_no_replica_hears_changes_nothing() -> None:
+    """The same checks allow a command that has timed out to take effect."""
+    scene = Scene(directives=STRICT)
+    key = scene.key_of(primary=0)
+    assert scene.ask(1, f"RPUSH {key} x y z") == [3]
+    scene.cut((0, 1), (0, 2))
+    scene.run(0.05)
+    scene.send(1, f"LPOP {key}")
+    scene.run(3.0)
+    scene.mend((0, 1), (0, 2))
+    scene.wait_for_rest()
+    assert scene.ask(1, f"LLEN {key}") == [3]
 
 
 def test_a_reply_tells_of_no_element_that_lacks_its_quorum() -> None:
