@@ -23,7 +23,10 @@ from respkv.versions.records import ABSENT, VERSION_BYTES, context_end
 Cell = Any
 """One entry (bytes), or [values, totals]."""
 Body = tuple[dict[int, dict[bytes, bytes | list[list[bytes]]]], list[tuple[int, bytes, bytes]]]
-"""The part of a record behind its identity: cells by type and name, and (type, name, version) of what was removed early."""
+"""The part of a record behind its identity: cells by type and name, and (type, name, version) of what was removed early.
+
+A delta tells what its cells have overwritten without repeating their names, as (-type, b"", a version for each cell, in their order).
+NO_VERSION stands for nothing, and is left out at the end."""
 decode: Final = msgspec.msgpack.Decoder(Body).decode
 _NOTHING_READ: Final[tuple[bytes, Any]] = (ABSENT, None)
 _last_read: Final[list[tuple[bytes, Any]]] = [_NOTHING_READ]
@@ -41,7 +44,19 @@ def read_body(record: bytes) -> Body:
 
 
 def take_body(record: bytes) -> Body:
-    """Return the body of a collection to change it. One that was just checked is not decoded again."""
+    """Return the body of a collection to change it, with the name of each entry that was removed."""
+    parts, listed = take_short_body(record)
+    gone = [entry for entry in listed if entry[0] > 0]
+    for kind, _, versions in listed:
+        for place, name in enumerate(parts[-kind]) if kind < 0 else ():
+            version = versions[VERSION_BYTES * place : VERSION_BYTES * (place + 1)]
+            if version and version != NO_VERSION:
+                gone.append((-kind, name, version))
+    return parts, gone
+
+
+def take_short_body(record: bytes) -> Body:
+    """Do the same without looking for the names. A body that was just checked is not decoded again."""
     last_record, last_body = _last_read[0]
     if record is not last_record:
         return decode(record[context_end(record) :])

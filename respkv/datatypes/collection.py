@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from respkv.datatypes import sections
-from respkv.datatypes.cells import Cell, entries_of, joined, take_body, value_of, versions_in, without
+from respkv.datatypes.cells import Cell, entries_of, joined, take_body, take_short_body, value_of, versions_in, without
 from respkv.datatypes.context import ONE_INTERVAL, Context, context_of
 from respkv.datatypes.parts import COLLECTION_FORMS, ORDER, Changes, Part, delta_of, first_kind, new_part
 from respkv.datatypes.sections import Cells
@@ -222,9 +222,9 @@ class Collection:
                 gone += removed
                 if changed:
                     cells[kind] = changed
-        stamp = pack_stamp(self.context.intervals[actor][-1])
-        head = delta_head(stamp + actor, first_kind(cells), self.expiry, after=pack_stamp(self._after))
-        self._deltas.append(head + _encode((cells, gone)))
+        stamp, after = pack_stamp(self.context.intervals[actor][-1]), pack_stamp(self._after)
+        head = (stamp, actor, COLLECTION_FORMS[first_kind(cells)], NO_FLOOR, self.expiry, ONE_INTERVAL, actor, after, stamp)
+        self._deltas.append(b"".join([*head, _encode((cells, gone))]))
 
     # --- merging
 
@@ -262,20 +262,12 @@ class Collection:
         if seen is None or seen[-1] != stamp_at(record, 76):
             self.merge(open_record(record, is_divisible=False))
             return
-        changed, gone = take_body(record)
-        others: dict[tuple[int, bytes], list[bytes]] = {}
+        changed, gone = take_short_body(record)
         for kind, name, version in gone:
-            # Nearly always the removed entry is all that the cell has. Then its name is looked up only once.
-            part, cells = self._part_of(kind), changed.get(kind)
-            cell = None if cells is None else cells.pop(name, None)
-            mine = part.replace(name, cell)
-            if not (isinstance(mine, bytes) and mine.startswith(version)):
-                part.replace(name, mine)
-                others.setdefault((kind, name), []).append(version)
-                if cell is not None:
-                    changed[kind][name] = cell
-        for place, versions in others.items():
-            self._remove(place, versions)
+            if kind < 0:
+                changed[-kind] = self._overwrite(-kind, changed[-kind], version)
+            elif not self._part_of(kind).replace_if(name, None, version, 0):
+                self._remove((kind, name), [version])
         for kind, cells in changed.items():
             part = self._part_of(kind)
             for name, cell in cells.items():
@@ -283,6 +275,19 @@ class Collection:
                     part.replace(name, self._with(mine, cell, (kind, name)))
         seen[-1] = stamp_at(record, 84)
         self._drop_empty()
+
+    def _overwrite(self, kind: int, cells: dict[bytes, Cell], versions: bytes) -> dict[bytes, Cell]:
+        """Remove what the cells of a delta have overwritten (see `cells.Body`). Returns those that are not in its place yet."""
+        part = self._part_of(kind)
+        left: dict[bytes, Cell] = {}
+        for place, (name, cell) in enumerate(cells.items()):
+            at = VERSION_BYTES * place
+            if at >= len(versions) or not stamp_at(versions, at):
+                left[name] = cell
+            elif not part.replace_if(name, cell, versions, at):
+                self._remove((kind, name), [versions[at : at + VERSION_BYTES]])
+                left[name] = cell
+        return left
 
     def had_expired_before(self, other: Collection) -> bool:
         """Return whether a leader that did not know of this expiry has written the other copy after it. Then only that copy counts."""
@@ -431,11 +436,6 @@ def identity_of(context: Context, expiry: bytes, kind: int) -> bytes:
     packed = context.pack()
     count = ONE_INTERVAL if len(packed) == INTERVAL_BYTES else (len(packed) // INTERVAL_BYTES).to_bytes(2, "big")
     return b"%b%b%b%b%b%b" % (context.newest(), COLLECTION_FORMS[kind], context.floor, expiry, count, packed)
-
-
-def delta_head(version: bytes, kind: int, expiry: bytes, *, after: bytes) -> bytes:
-    """Return the identity of a delta. `after` is the stamp of the actor's last write before it."""
-    return b"%b%b%b%b%b%b%b%b" % (version, COLLECTION_FORMS[kind], NO_FLOOR, expiry, ONE_INTERVAL, version[8:], after, version[:8])
 
 
 def open_record(record: bytes, *, is_divisible: bool = True) -> Collection:

@@ -17,6 +17,7 @@ import struct
 from typing import Any, Final, NamedTuple
 
 from respkv.datatypes.cells import (
+    NO_VERSION,
     TOTAL_HEADER_BYTES,
     Cell,
     counting,
@@ -97,6 +98,14 @@ class Part:
     def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
         """Replace a cell without a new version, and return the old one. None removes it."""
         return self.cells.remove(name) if cell is None else self.cells.put(name, cell)
+
+    def replace_if(self, name: bytes, cell: Cell | None, versions: bytes, at: int) -> bool:
+        """Do the same if the old cell is only the entry whose version begins at `at`. It nearly always is, so this looks only once."""
+        old = self.replace(name, cell)
+        if isinstance(old, bytes) and have_same(old, 0, versions, at) and have_same(old, 8, versions, at + 8):
+            return True
+        self.replace(name, old)
+        return False
 
     def settle(self, version: bytes, living: frozenset[bytes]) -> None:
         """Make a single value of each cell that has several entries, unless an actor that is still alive may add to them."""
@@ -423,7 +432,7 @@ def new_part(kind: int, cells: Cells | None = None) -> Part:
 
 
 def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list[tuple[int, bytes, bytes]]]:
-    """Return what was written to the cells of one type, and (type, name, version) of each entry that was removed."""
+    """Return what was written to the cells of one type, and what was removed, as in `cells.Body`."""
     changes = touched[0]
     if len(touched) > 1:
         changes = Changes()
@@ -432,12 +441,17 @@ def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list
                 changes.note(name, each.before[place], cell)
     changed = changes.after.copy()
     gone: list[tuple[int, bytes, bytes]] = []
+    overwritten: list[bytes] = []
     for place, (name, cell) in enumerate(changes.after.items()):
         old = changes.before[place]
         if cell is None:
             del changed[name]
-        if isinstance(old, bytes) and (cell is None or (isinstance(cell, bytes) and not have_same(old, 0, cell, 0))):
+        if isinstance(old, bytes) and cell is None:
             gone.append((kind, name, old[:VERSION_BYTES]))
+        elif isinstance(old, bytes) and isinstance(cell, bytes) and not have_same(old, 0, cell, 0):
+            while len(overwritten) < place - (len(changes.after) - len(changed)):
+                overwritten.append(NO_VERSION)
+            overwritten.append(old[:VERSION_BYTES])
         elif old is not None:
             before = versions_in(old)
             now = versions_in(cell) if cell is not None else []
@@ -445,7 +459,7 @@ def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list
             if cell is not None:
                 # The entries that stay are not part of this change.
                 changed[name] = without(cell, before)
-    return changed, gone
+    return changed, [(-kind, b"", b"".join(overwritten)), *gone] if overwritten else gone
 
 
 def first_kind(parts: dict[int, Any]) -> int:

@@ -91,9 +91,18 @@ def _is_collection(record: bytes) -> bool:
                     return False
         if kind == STREAM and not all(_is_of_stream(name, entry[VERSION_BYTES:]) for name in cells for entry in entries_of(cells[name])[0]):
             return False
-    newest = record[:VERSION_BYTES]
-    for kind, _, version in gone:  # noqa: SIM110 - a generator would take longer than the check
-        if kind not in ORDER or len(version) != VERSION_BYTES or version > newest:
+    for kind, _, versions in gone:  # noqa: SIM110 - a generator would take longer than the check
+        if not _are_removed(versions, record, count_max=1 if kind in ORDER else len(parts.get(-kind, ()))):
+            return False
+    return True
+
+
+def _are_removed(versions: bytes, record: bytes, *, count_max: int) -> bool:
+    """Return whether these are some versions, none of which is later than the record."""
+    if not 0 < len(versions) <= count_max * VERSION_BYTES or len(versions) % VERSION_BYTES:
+        return False
+    for at in range(0, len(versions), VERSION_BYTES):
+        if stamp_at(versions, at) >= stamp_at(record, 0) and versions[at : at + VERSION_BYTES] > record[:VERSION_BYTES]:
             return False
     return True
 
