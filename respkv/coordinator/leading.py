@@ -257,6 +257,10 @@ class Leading:
         self._parking.when_loaded(group.keys, lambda: self._ask(group))
 
     def _ask(self, group: Group) -> None:
+        group.end_late(self._turn.now)
+        if not group.jobs:
+            self._go_on(group)
+            return
         try:
             self._reads.compare(Question(group, answered=self.answered, failed=self.fail), group.keys, group.partitions, group.quorum)
         except ClientError as error:
@@ -278,7 +282,6 @@ class Leading:
 
     def _aligned(self, group: Group, is_complete: bool) -> None:  # noqa: FBT001
         if is_complete:
-            group.end_late(self._turn.now)
             # Replicas that agreed with this node before may lack what it has just got. They have to get it before a client sees it.
             self._load(group)
         else:
