@@ -37,6 +37,7 @@ FOUND = {
     26007294: "The check did not allow for RESPKV CANCEL to wait for votes, as other changes of the ring do.",
     28101188: "After clocks were set back, the checks took old comparisons of hash trees for new ones, and began too early.",
     50666: "An expiry that was set on an earlier version hid the later version from those who compared: they never became equal.",
+    31001985: "A group whose commands had all timed out went on comparing a stream, and the commands behind it were answered late.",
 }
 """Seeds that failed once, and why: what it was has a test of its own beside the code."""
 
