@@ -18,7 +18,7 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.versions.records import ABSENT, VERSION_BYTES, context_end
+from respkv.versions.records import ABSENT, VERSION_BYTES, context_end, stamp_at
 
 Cell = Any
 """One entry (bytes), or [values, totals]."""
@@ -26,7 +26,7 @@ Body = tuple[dict[int, dict[bytes, bytes | list[list[bytes]]]], list[tuple[int, 
 """The part of a record behind its identity: cells by type and name, and (type, name, version) of what was removed early.
 
 A delta tells what its cells have overwritten without repeating their names, as (-type, b"", a version for each cell, in their order).
-NO_VERSION stands for nothing, and is left out at the end."""
+NO_VERSION stands for nothing, and is left out at the end. This comes before the other removals of that type."""
 decode: Final = msgspec.msgpack.Decoder(Body).decode
 _NOTHING_READ: Final[tuple[bytes, Any]] = (ABSENT, None)
 _last_read: Final[list[tuple[bytes, Any]]] = [_NOTHING_READ]
@@ -50,7 +50,7 @@ def take_body(record: bytes) -> Body:
     for kind, _, versions in listed:
         for place, name in enumerate(parts[-kind]) if kind < 0 else ():
             version = versions[VERSION_BYTES * place : VERSION_BYTES * (place + 1)]
-            if version and version != NO_VERSION:
+            if version and stamp_at(version, 0):
                 gone.append((-kind, name, version))
     return parts, gone
 

@@ -91,9 +91,18 @@ def _is_collection(record: bytes) -> bool:
                     return False
         if kind == STREAM and not all(_is_of_stream(name, entry[VERSION_BYTES:]) for name in cells for entry in entries_of(cells[name])[0]):
             return False
-    for kind, _, versions in gone:  # noqa: SIM110 - a generator would take longer than the check
-        if not _are_removed(versions, record, count_max=1 if kind in ORDER else len(parts.get(-kind, ()))):
+    return _are_removals(gone, parts, record)
+
+
+def _are_removals(gone: list[tuple[int, bytes, bytes]], parts: dict[int, Any], record: bytes) -> bool:
+    """Return whether the second half of a `cells.Body` is well formed."""
+    kinds: list[int] = []
+    for kind, _, versions in gone:
+        count_max = 1 if kind in ORDER else 0 if -kind in kinds else len(parts.get(-kind, ()))
+        if not _are_removed(versions, record, count_max=count_max):
             return False
+        if not kinds or kinds[-1] != abs(kind):
+            kinds.append(abs(kind))
     return True
 
 

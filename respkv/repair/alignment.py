@@ -15,7 +15,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -48,7 +48,8 @@ class Seen(msgspec.Struct, array_like=True):
     """What B has seen of a collection."""
 
     identity: bytes
-    gone: list[tuple[int, bytes, bytes]]
+    gone: list[tuple[Annotated[int, msgspec.Meta(gt=0)], bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]]
+    """(type, name, version) of what was removed early."""
     kinds: list[int]
 
 

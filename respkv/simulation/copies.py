@@ -7,7 +7,7 @@ from functools import reduce
 
 from xxhash import xxh64_intdigest
 
-from respkv.datatypes.cells import read_body
+from respkv.datatypes.cells import take_body
 from respkv.datatypes.collection import merge, open_record
 from respkv.datatypes.parts import SortedSet
 from respkv.node.node import Node
@@ -105,7 +105,7 @@ def comparable(record: bytes, world: World) -> bytes:
         if decided != KEEP:
             record = _settled(record) if decided == SETTLE else ABSENT
     if is_collection(record):
-        parts, gone = read_body(record)
+        parts, gone = take_body(record)
         # Elements are packed in the order in which they came.
         return record[: context_end(record)] + repr((sorted((kind, sorted(cells.items())) for kind, cells in parts.items()), gone)).encode()
     return record

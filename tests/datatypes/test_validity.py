@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import random
+from itertools import product
 
+import msgspec
 import pytest
 
 from respkv.datatypes import validity
@@ -15,7 +17,7 @@ from respkv.datatypes.groups import groups_of
 from respkv.datatypes.packed import incremented, is_counter
 from respkv.datatypes.parts import List, SortedSet, Stream, between
 from respkv.datatypes.validity import is_answer, is_well_formed
-from respkv.versions.records import identity, pack_stamp
+from respkv.versions.records import SET, identity, pack_stamp
 from tests.datatypes.test_merging import History, small_sections
 
 __all__ = ["small_sections"]
@@ -62,6 +64,31 @@ def test_delta_that_ends_before_it_begins_is_refused() -> None:
     assert made is not None
     assert is_well_formed(made)
     assert not is_answer(identity(made[:76] + made[84:92] + made[84:]))
+
+
+def test_both_ways_to_merge_agree_on_every_list_of_overwritten_versions_that_is_accepted() -> None:
+    """Damaging single bytes never gave a second list, or a list behind another removal."""
+    leader = Collection(Context())
+    versions = [pack_stamp((1 << 40) + number) + b"actor--1" for number in range(4)]
+    deltas: list[bytes] = []
+    for first in (0, 2):
+        leader.part(SET, versions[first]).put(b"a", b"")
+        leader.part(SET, versions[first + 1]).put(b"b", b"")
+        deltas += leader.take_deltas()
+    before, delta = deltas
+    cells, gone = read_body(delta)
+    assert gone == [(-SET, b"", versions[0] + versions[1])]
+    short = [(-SET, b"", listed) for listed in (*versions[:2], bytes(8) + b"actor--1", bytes(16) + versions[1], versions[0] * 3)]
+    accepted = 0
+    for removals in product([*gone, *short, (SET, b"a", versions[2]), (SET, b"b", versions[1])], repeat=2):
+        record = identity(delta) + msgspec.msgpack.encode((cells, removals))
+        if is_well_formed(record):
+            accepted += 1
+            quick, general = open_record(before), open_record(before)
+            quick.merge_record(record)
+            general.merge(open_record(record))
+            assert dict(quick.parts[SET].cells.items()) == dict(general.parts[SET].cells.items()), removals
+    assert accepted == 14
 
 
 def test_quick_check_of_counters_accepts_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
