@@ -47,6 +47,11 @@ class Group:
             self.jobs += lane.waiting
             lane.waiting.clear()
             lane.group, lane.is_ready = self, False
+        self.keys: list[bytes] = []
+        self.partitions: list[int] = []
+        self._list_keys()
+
+    def _list_keys(self) -> None:
         places = {key: job.partition for job in self.jobs for key in job.keys}
         self.keys, self.partitions = list(places), list(places.values())
 
@@ -61,9 +66,10 @@ class Group:
             job.fail(error)
 
     def end_late(self, now: float) -> None:
-        """Reply to the commands that may do nothing any more."""
+        """Reply to the commands that may do nothing any more, and forget their keys. No question may be under way."""
         if late := [job for job in self.jobs if now >= job.write_by]:
             self._end(late, QuorumTimeoutError("the key's leader took too long, and did nothing"))
+            self._list_keys()
 
     def wait_for(self, writes: list[WriteBatch]) -> None:
         """Reply once all these writes have their quorum."""
