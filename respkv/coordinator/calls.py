@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
+from respkv.coordinator.accounts import Accounts
 from respkv.coordinator.deadlines import Deadlines
 from respkv.errors import OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
@@ -44,10 +45,11 @@ class _Pending:
 class Calls:
     """The calls that this node makes and serves."""
 
-    def __init__(self, *, me: NodeId, turn: Turn, deadlines: Deadlines, serve: Callable[[Call], None]) -> None:
+    def __init__(self, *, me: NodeId, turn: Turn, accounts: Accounts, deadlines: Deadlines, serve: Callable[[Call], None]) -> None:
         """`serve` carries out a call that was made of this node."""
         self._me = me
         self._turn = turn
+        self._accounts = accounts
         self._deadlines = deadlines
         self._serve = serve
         self._pending: dict[int, _Pending] = {}
@@ -83,7 +85,9 @@ class Calls:
         def reply(answer: bytes) -> None:
             turn.post(peer, frames.RESULT, sequence, answer if turn.fits(peer, answer) else _TOO_LONG_RESULT)
 
-        self._serve(Call(peer, name.decode("ascii", "replace"), argument, reply, came_at=turn.now, sequence=sequence))
+        call = Call(peer, name.decode("ascii", "replace"), argument, reply, came_at=turn.now, sequence=sequence)
+        call.sent_after = self._accounts.last_answered.get(peer, -math.inf)
+        self._serve(call)
 
     def on_result(self, peer: NodeId, sequence: int, body: bytes) -> None:
         """A node answers a call. An answer with an unknown format counts as none, and raises PeerProtocolError."""

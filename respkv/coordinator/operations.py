@@ -173,7 +173,9 @@ class Operations:
     def __init__(self, coordinator: Coordinator, *, serve: Callable[[Call], None], internal_error: Callable[[Exception], object]) -> None:
         """`serve` carries out a call that was made of this node."""
         self.coordinator = coordinator
-        self.calls = Calls(me=coordinator.me, turn=coordinator.turn, deadlines=coordinator.deadlines, serve=serve)
+        self.calls = Calls(
+            me=coordinator.me, turn=coordinator.turn, accounts=coordinator.accounts, deadlines=coordinator.deadlines, serve=serve
+        )
         self.internal_error = internal_error
         self.lead: Callable[..., None]
         """Runs a command on the leader of its keys: `node.forwarding.run_words`. Set by the owner."""

@@ -196,9 +196,7 @@ class Forwarding:
         """The call "commands": run them for the clients of another node, which keeps the statistics."""
         write_by = call.came_at + PASSED_ON_TIMEOUTS * self._coordinator.request_timeout_s
         epoch, commands = _decode_commands(call.argument)
-        # If the call has waited here, the last answer may have come after it.
-        answered = self._coordinator.accounts.last_answered if call.came_at == self._turn.now else {}
-        witness = Witness(call.source, epoch=epoch, told_after=answered.get(call.source, -math.inf))
+        witness = Witness(call.source, epoch=epoch, told_after=call.sent_after)
         for place, passed in enumerate(commands):
             words, joined, _, _, seen, _, testimony = passed
             command = _find(words)

@@ -125,7 +125,7 @@ Steps = Generator[Step, Any, bytes]
 class Call:
     """A call from another node. `answer` sends the result."""
 
-    __slots__ = ("answer", "argument", "came_at", "name", "sequence", "source")
+    __slots__ = ("answer", "argument", "came_at", "name", "sent_after", "sequence", "source")
 
     def __init__(
         self, source: NodeId, name: str, argument: bytes, answer: Callable[[bytes], None], *, came_at: float, sequence: int = 0
@@ -137,3 +137,5 @@ class Call:
         self.answer = answer
         self.came_at = came_at
         self.sequence = sequence
+        self.sent_after = -math.inf
+        """The earliest time at which it can have been sent, by this node's clock."""
