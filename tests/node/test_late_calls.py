@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from respkv.commands.context import NodeStatistics
+from respkv.coordinator.leading import TESTIMONY_S
 from respkv.coordinator.operations import Operations
 from respkv.node.late_calls import TOO_LATE, LateCalls
 from respkv.transport import frames
@@ -147,6 +148,7 @@ def test_stopped_process_does_not_finish_commands_that_have_timed_out(world: Fau
     (key,) = world.keys("number:")
     client, right = world.connect(asked), world.connect(RIGHT)
     assert right("INCR", key) == 1
+    world.run(2 * TESTIMONY_S)  # Then the leader has to ask, and is stopped before the answer.
     world.part([LEFT, RIGHT, OTHER, 4], [PRIMARY])
     world.cut.discard((world.addresses[LEFT].node, world.addresses[PRIMARY].node))
     client.begin("INCR", key)
