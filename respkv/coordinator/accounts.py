@@ -76,7 +76,7 @@ class Accounts:
         self.long_bytes = 0
         """Bytes of the long values that clients wait for, or were sent in this turn, as far as their lengths are known."""
         self.last_answered: dict[NodeId, float] = {}
-        """When the last request that each peer has answered was made. Links keep the order, so what the peer sends next is younger."""
+        """For each peer, when this node made the last request that it has answered. Its next frames were sent after that time."""
         self.slow_us = NEVER_SLOW
         """Commands that take this long are reported."""
         self.lead: Callable[[list[bytes], Quorums | None, Callable[[bytes], None], int], None]

@@ -10,9 +10,9 @@ Rule 3: The next group does not wait for the acknowledgements of this one.
 Rule 4: Only a replica leads a collection. A node that stands in for a replica may lack elements.
 Rule 5: While a script runs, it may turn out that its text or further keys are needed. Then it and the commands behind it wait for the next
 question.
-Rule 6: A replica that passes a command on tells what it holds of the key. If this node holds the same, and two answers are enough, that is
-the answer, and the question is saved. It counts only if that replica has just answered this node, which proves that it is recent, and
-that the link works in both directions.
+Rule 6: A replica that forwards a command (a witness) adds the identity of its record (its testimony). If this node has the same record and
+R is at most 2, the two are a read quorum, and no question is sent. The witness must have answered a request of the last `TESTIMONY_S`.
+Otherwise the testimony may be old, or the replicas may no longer hear this node.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ WRITTEN_RATIO: Final = 32
 """This many bytes of written strings count as one byte of replies: what a group writes has to fit into the queues to the replicas."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 TESTIMONY_S: Final = 0.02
-"""How old the answer of rule 6 may be. Writes that others make meanwhile are concurrent, as those during a question that takes so long."""
+"""The maximum age of a testimony (rule 6). A command may miss writes that other nodes have made in this time."""
 ALIGNMENTS_MAX: Final = 5
 """How often a group waits for this node and a replica to agree on a collection. While other nodes write to it, they might never agree."""
 
@@ -236,11 +236,12 @@ class Leading:
 
     def _is_witnessed(self, job: Job, route: Route) -> bool:
         """Return whether the node that has passed a command on has given the only answer that is needed (rule 6)."""
-        witness, quorum = job.witness, route.quorum_for(job.quorum)
+        witness = job.witness
         if witness is None or witness.epoch != self._epoch or witness.node not in route.witnesses:
             return False
         if self._turn.now - witness.told_after > TESTIMONY_S:
             return False
+        quorum = route.quorum_for(job.quorum)
         return max(quorum.r, quorum.pr) <= 2 and len(job.keys) == 1 and job.witnessed == self.testimony(job)
 
     def testimony(self, job: Job) -> bytes | None:

@@ -277,7 +277,7 @@ class Collection:
         self._drop_empty()
 
     def _overwrite(self, kind: int, cells: dict[bytes, Cell], versions: bytes) -> dict[bytes, Cell]:
-        """Remove what the cells of a delta have overwritten (see `cells.Body`). Returns those that are not in its place yet."""
+        """Replace the entries with these versions by the cells of a delta (see `cells.Body`). Returns the cells that are left to merge."""
         part = self._part_of(kind)
         left: dict[bytes, Cell] = {}
         for place, (name, cell) in enumerate(cells.items()):

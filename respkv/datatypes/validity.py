@@ -95,18 +95,22 @@ def _is_collection(record: bytes) -> bool:
 
 
 def _are_removals(gone: list[tuple[int, bytes, bytes]], parts: dict[int, Any], record: bytes) -> bool:
-    """Return whether the second half of a `cells.Body` is well formed."""
-    kinds: list[int] = []
+    """Return whether the removals in a `cells.Body` are well formed."""
+    kinds: set[int] = set()
     for kind, _, versions in gone:
-        count_max = 1 if kind in ORDER else 0 if -kind in kinds else len(parts.get(-kind, ()))
-        if not _are_removed(versions, record, count_max=count_max):
+        if kind in ORDER:
+            count_max = 1
+        elif -kind in parts and -kind not in kinds:
+            count_max = len(parts[-kind])
+        else:
             return False
-        if not kinds or kinds[-1] != abs(kind):
-            kinds.append(abs(kind))
+        if not _are_versions(versions, record, count_max=count_max):
+            return False
+        kinds.add(abs(kind))
     return True
 
 
-def _are_removed(versions: bytes, record: bytes, *, count_max: int) -> bool:
+def _are_versions(versions: bytes, record: bytes, *, count_max: int) -> bool:
     """Return whether these are some versions, none of which is later than the record."""
     if not 0 < len(versions) <= count_max * VERSION_BYTES or len(versions) % VERSION_BYTES:
         return False

@@ -54,6 +54,7 @@ class Reactor:
             now = monotonic()
             ready_since, self._polled_at = self._polled_at, now
             is_quiet = self.disk.is_quiet and not self._threads_count
+            # Other tasks must run even if the node wants one turn after the other, as long commands do.
             if not is_quiet:
                 await trio.lowlevel.checkpoint()
             elif now > self._shared_at + TASKS_WAIT_S:
