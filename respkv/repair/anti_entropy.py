@@ -195,12 +195,10 @@ class AntiEntropy:
         for peer, pair in self._pairs.items():
             returns = self._returns.get(peer, 0)
             if returns != pair.returns:
-                if pair.due < now:
-                    # Gossip has to tell first who holds hints.
-                    pair.not_before = max(pair.not_before, now + RETURN_S)
+                # The wait for hints begins again, but only once for each exchange. Otherwise a flapping node would postpone it for ever.
+                pair.due = min(pair.due, now + RETURN_S) if pair.is_urgent else now + RETURN_S
                 pair.returns = returns
                 pair.is_urgent = True
-                pair.due = min(pair.due, now + RETURN_S)
             pair.due = min(pair.due, now + max(interval, RETRY_S))
 
     def _new_pair(self, now: float) -> _Pair:

@@ -9,7 +9,6 @@ from typing import Any
 
 import pytest
 
-from respkv.cluster.live_nodes import LiveNodes
 from respkv.node.node import Node
 from respkv.repair import anti_entropy, exchange, local_node
 from respkv.repair.background import Background
@@ -110,7 +109,6 @@ def test_writes_missed_during_an_exchange_cause_another_one(monkeypatch: pytest.
 
 
 def test_only_keys_that_hints_did_not_repair_are_exchanged() -> None:
-    """An exchange that had become due during the absence began before the hints were known, with about one seed in twelve."""
     scene = Scene(nodes=3, directives={"sloppy-quorum": "no", "anti-entropy-interval": "5"})
     differ(scene)
     mend(scene)
@@ -145,14 +143,38 @@ def test_a_process_that_was_stopped_waits_for_its_links_before_it_compares() -> 
     assert stopped.figures.exchanges_failed == 0
 
 
-def test_a_pair_for_which_hints_never_end_is_compared_all_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
-    scene = Scene(nodes=3, directives={**RARELY, "anti-entropy-interval": "5"})
-    assert scene.ask(0, "SET k v") == [b"OK"]
-    scene.run(12.0)
-    lose(scene.node(2), "k")
-    monkeypatch.setattr(LiveNodes, "hints_outstanding", lambda _: dict.fromkeys(scene.node(0).cluster.members, 1))
-    scene.run(40.0)
-    assert scene.differences() == []
+def test_an_overdue_exchange_waits_for_gossip_about_hints() -> None:
+    """It began as soon as the other node had returned, and sent what the hints were about to deliver."""
+    scene = Scene(nodes=2, directives={"anti-entropy-interval": "5"})
+    # The node with the higher id starts no regular exchanges, so its pair becomes overdue.
+    peer, starter = sorted(range(2), key=lambda index: scene.process(index).me)
+    scene.run(10.0)
+    figures = scene.node(starter).anti_entropy.figures
+    before = figures.exchanges
+    scene.world.network.reset(scene.process(starter), scene.process(peer))
+    scene.run(0.45)
+    assert figures.exchanges == before
+    scene.run(2.0)
+    assert figures.exchanges == before + 1
+
+
+@pytest.mark.parametrize("flapping_s", [0.3, 1.5])
+def test_an_exchange_waits_for_hints_but_not_for_ever(flapping_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A pair that was long overdue did not wait for hints at all, and each return of a flapping node began the wait again."""
+    monkeypatch.setattr(anti_entropy, "HINTS_PATIENCE_S", 3.0)
+    scene = Scene(nodes=3, directives={**RARELY, "anti-entropy-interval": "5", "sloppy-quorum": "no"})
+    holder, peer, starter = sorted(range(3), key=lambda index: scene.process(index).me)
+    # The hint of this write is never delivered.
+    scene.cut(*both_ways(holder, peer))
+    assert scene.ask(holder, "SET k v") == [b"OK"]
+    scene.run(10.0)
+    figures = scene.node(starter).anti_entropy.figures
+    before = figures.exchanges
+    for is_expected in (False, True):
+        for _ in range(round(3.0 / flapping_s)):
+            scene.world.network.reset(scene.process(starter), scene.process(peer))
+            scene.run(flapping_s)
+        assert (figures.exchanges > before) == is_expected
 
 
 # --- requests of operators
