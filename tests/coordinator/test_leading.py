@@ -12,6 +12,8 @@ from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.leading import RUN_BYTES_MAX, Leading
 from respkv.errors import NoQuorumError
 from respkv.resp.writer import OK
+from respkv.transport import frames
+from respkv.versions.records import identity
 from tests.coordinator.lab import Lab, cold_lab, node_id, wire_key
 
 
@@ -164,6 +166,34 @@ def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_w
     assert [job.reply for job in jobs] == [b"", b""]
     parking.loaded(2, [None])
     assert [job.reply for job in jobs] == [OK, OK]
+
+
+@pytest.mark.parametrize("is_same_group", [False, True])
+def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_same_group: bool) -> None:
+    """Its large collection was compared up to five more times, and the commands behind it were answered late."""
+    large, other = wire_key("k"), wire_key("m")
+    keyspace = Lab().coordinator.leading.keyspace
+    keyspace.add_integer(large, 1)
+    keyspace.end()
+    _, collection = keyspace.take()
+    lab = Lab("abc")
+    leading = lab.coordinator.leading
+    aligning: list[Any] = []
+    leading.align = lambda unequal, then: aligning.append(then)
+    late, behind = (_Count(lambda *_: OK, [key], [key], is_write=False, is_blind=False, resp=2, quorum=None) for key in (large, other))
+    late.write_by = lab.turn.now + 0.1
+    leading.submit(late)
+    if not is_same_group:
+        lab.run("wait 0")
+    leading.submit(behind)
+    lab.run("wait 0")
+    lab.coordinator.reads.on_records(node_id("b"), 1, msgspec.msgpack.encode([identity(collection), *[frames.SAME] * is_same_group]))
+    lab.run("wait 200")
+    lab.out.clear()
+    aligning.pop()(True)
+    lab.run("wait 0")
+    assert late.reply.startswith(b"-TIMEOUT")
+    assert [line.partition(" compare ")[2] for line in lab.out] == ["m"]
 
 
 def test_commands_run_at_once_after_one_that_has_waited() -> None:
