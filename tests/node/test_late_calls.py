@@ -11,6 +11,7 @@ import pytest
 from respkv.commands.context import NodeStatistics
 from respkv.coordinator.leading import TESTIMONY_S
 from respkv.coordinator.operations import Operations
+from respkv.node import turns
 from respkv.node.late_calls import TOO_LATE, LateCalls
 from respkv.transport import frames
 from respkv.transport.steps import Call
@@ -208,6 +209,30 @@ def test_commands_after_a_silence_run_in_order(world: FaultyWorld) -> None:
     assert client("INCR", numbers[0]) == 3
     assert world.questions == 0
     assert world.refused() == "0"
+
+
+def test_testimony_does_not_become_recent_while_its_call_waits(world: FaultyWorld) -> None:
+    """An acknowledgement that arrived behind a call made it look recent, so SETNX replaced a value that was written meanwhile."""
+    node, replicas = world.nodes[PRIMARY], {world.addresses[index].node for index in (LEFT, PRIMARY, RIGHT)}
+    by_partition = {node.store.partition(key.encode()): key for key in world.keys("k", 100)}
+    keys = [key for partition, key in by_partition.items() if set(node.coordinator.table.primaries(partition)) == replicas][:2]
+    clients, right = [world.connect(LEFT), world.connect(LEFT)], world.connect(RIGHT)
+    world.hushed = {(world.addresses[LEFT].node, world.addresses[PRIMARY].node)}
+    world.run(3.5)  # The nodes compare their data, and then there is a silence.
+    world.part([LEFT, RIGHT], [PRIMARY])
+    for client, key in zip(clients, keys, strict=True):
+        client.post(f"SETNX {key} late")
+        world.run(TESTIMONY_S)
+        assert right("SET", key, "meanwhile") == b"OK"
+    world.connect(PRIMARY).post(f"SET {{{keys[0]}}} other")
+    # The first call waits for several turns. The second one arrives in the same turn as the acknowledgement and the end of the wait.
+    for count in (1, None):
+        world.run(0.005)
+        arriving = [each for each in world.held if each[0] == world.addresses[LEFT].node][:count]
+        world.held = [each for each in world.held if each not in arriving]
+        world.arrive(PRIMARY, *[(turns.PEER_FRAME, source, frame) for source, _, frame in arriving])
+    world.heal()
+    assert [client.receive() for client in clients] == [0, 0]
 
 
 @pytest.mark.parametrize("stop_s", [1.0, 2.4, 6.0])
