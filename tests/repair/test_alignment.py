@@ -15,6 +15,7 @@ from respkv.datatypes import sections
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.context import Context
 from respkv.datatypes.parts import List
+from respkv.errors import PeerProtocolError
 from respkv.repair.alignment import KEPT_S, AlignmentCalls, AlignmentFailedError, align
 from respkv.repair.local_node import LocalNode
 from respkv.storage.parking import Parking
@@ -146,6 +147,17 @@ def test_a_node_that_lacks_data_takes_no_part() -> None:
     first, second = Replica(b""), Replica(large(count=1000).pack())
     second.local.replica.rebuilding = True
     with pytest.raises(AlignmentFailedError):
+        first.align_with(second)
+
+
+@pytest.mark.parametrize(("kind", "length"), [(-HASH, 16), (0, 16), (HASH, 15), (HASH, 32)])
+def test_a_malformed_list_of_removals_is_refused(kind: int, length: int) -> None:
+    """A negative type raised KeyError, and a version of any length was accepted."""
+    record = large(count=3).pack()
+    first, second = Replica(record), Replica(record)
+    seen = msgspec.msgpack.encode((records.identity(record), [(kind, b"name", bytes(length))], [HASH]))
+    second.calls["large"] = lambda call: call.answer(seen)
+    with pytest.raises(PeerProtocolError):
         first.align_with(second)
 
 
