@@ -240,7 +240,7 @@ class Keyspace:
     def remove_seen(self, key: bytes, seen: bytes) -> None:
         """Delete what another node has seen of a key, but nothing that was written since."""
         record = self._store.get(key)
-        if records.identity(record) == records.identity(seen):
+        if key not in self._outdated and records.identity(record) == records.identity(seen):
             self.delete(key)
         elif records.is_collection(record):
             partition, context = self.partition(key), open_record(seen).context
@@ -495,6 +495,6 @@ class Keyspace:
                     store.update(partition, key, self.collections[key])
             self._outdated.clear()
             for key in self.collections:
-                store.elements.close(key)
+                store.elements.close(key, store.add_packed)
             self.collections.clear()
         return pairs

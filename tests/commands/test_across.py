@@ -129,6 +129,19 @@ def test_only_one_of_several_clients_renames_a_key() -> None:
         assert clients[0].ask("EXISTS a b c d") == b":3\r\n"
 
 
+def test_a_rename_spares_what_arrives_at_its_source_meanwhile() -> None:
+    """The leader took the key for unchanged if both ran in one group, and deleted it. Other tests did not mix different moves."""
+    world = World(3, delay_s=(0.001, 0.001))
+    mover, renamer = world.connect(0), world.connect(1)
+    for delay_ms in range(20):
+        mover.ask("DEL a b c", "RPUSH a new", "RPUSH b old")
+        renamer.post("RENAME b c")
+        world.run(delay_ms / 2000)
+        mover.post("LMOVE a b LEFT RIGHT")
+        assert mover.replies(1) + renamer.replies(1) == b"$3\r\nnew\r\n+OK\r\n"
+        assert b"new" in mover.ask("LRANGE b 0 -1", "LRANGE c 0 -1")
+
+
 def test_flushed_keys_do_not_come_back() -> None:
     client = World(3).connect()
     assert client.ask("SADD a 1", "SADD b 2", "FLUSHALL", "SUNION a b", "RENAME a b").endswith(b"*0\r\n-ERR no such key\r\n")
