@@ -33,7 +33,7 @@ VIOLATION_CHARACTERS_MAX = 2000
 TRACE_LINES = 150
 PLANTED_SEEDS_MAX = 120
 
-# As in `respkv server`: collect garbage rarely, and never look at what has been imported.
+# Collect garbage rarely, and never look at what has been imported.
 gc.freeze()
 gc.set_threshold(50_000, 20, 100)
 

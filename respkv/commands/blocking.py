@@ -19,7 +19,7 @@ from respkv.commands.across import check_words, finish_move, new_token, release,
 from respkv.commands.context import Request
 from respkv.commands.entry import Command
 from respkv.coordinator.calls import TIMED_OUT
-from respkv.coordinator.waits import AGAIN, MOVE, NOTHING, RELEASE, WAIT_MAX_S, Wait
+from respkv.coordinator.waits import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE, WAIT_MAX_S, Wait
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least, parse_double
 from respkv.resp.replies import blobs_in
@@ -30,6 +30,9 @@ from respkv.versions.records import LIST, SORTED_SET
 Commands = dict[bytes, list[bytes]]
 """A command for each key."""
 TIMEOUT_S_MAX: Final = (1 << 63) / 1000
+ROUNDING_S: Final = 0.001
+LOST: Final = (TIMED_OUT, ELSEWHERE)
+"""The replies after which a wait goes to another leader."""
 
 
 def parse_timeout(word: bytes) -> float:
@@ -78,7 +81,7 @@ class Blocked:
 
     @property
     def is_gone(self) -> bool:
-        return self._reply == b"" or self._request.connection.closing
+        return self._request.connection.has_left
 
     def new_wait(self, commands: Commands, kind: int, token: bytes, *, needs_keys: bool = False) -> Wait:
         return Wait(commands, kind, token, self._since, 0, needs_keys)
@@ -92,19 +95,20 @@ class Blocked:
         reply = b""
         try:
             while True:
-                left_s = min(self._deadline - context.turn.now, WAIT_MAX_S)
-                if self._reply is not None or left_s <= 0:
+                left_s = self._deadline - context.turn.now
+                if self._reply is not None or left_s <= 0 or self.is_gone:
                     return waits[0], self._reply or null_array(request.resp)
                 answer: Result[tuple[Wait, bytes]] = Result()
+                milliseconds, is_renewed = math.ceil(min(left_s, WAIT_MAX_S) * 1000), left_s > WAIT_MAX_S + ROUNDING_S
                 for wait in waits:
-                    asked = msgspec.structs.replace(wait, milliseconds=math.ceil(left_s * 1000), has_lost_leader=reply == TIMED_OUT)
+                    asked = msgspec.structs.replace(wait, milliseconds=milliseconds, is_renewed=is_renewed, has_lost_leader=reply in LOST)
                     context.operations.lead(asked.words(), request.quorum, partial(_receive, answer, wait), request.resp, client=client)
                 yield answer
                 first, reply = answer.value
                 for wait in waits:
                     if wait is not first:
                         release(request, next(iter(wait.commands)), wait.token)
-                if reply not in {AGAIN, TIMED_OUT}:
+                if reply != AGAIN and reply not in LOST:
                     return first, reply
         finally:
             client.unblock = None
@@ -146,7 +150,7 @@ def pop_across(request: Request, command: Command) -> Steps:
     before, after = ([*words[:count_at], b"1"], words[place + len(keys) :]) if count_at else (words[:1], words[-1:])
     commands = {key: [*before, key, *after] for key in keys}
     shares = shared_out(request, commands)
-    if len(shares) > 1:
+    if len(shares) > 1 and not (command.blocks and request.may_wait and request.connection.has_left):
         reply = b""
         for single in commands.values():
             (reply,) = yield Lead([single], request.resp)

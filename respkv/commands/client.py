@@ -32,6 +32,7 @@ class Client(Waiter):
         "closing",
         "contexts",
         "created",
+        "has_ended",
         "has_fast_path",
         "held",
         "id",
@@ -106,6 +107,8 @@ class Client(Waiter):
         """While a command like BLPOP waits: ends it with this reply. An empty one means that the client is gone."""
         self.closing = False
         """Whether the connection is closed after the replies that are pending."""
+        self.has_ended = False
+        """Whether the client has sent all that it will send. It may still read its replies."""
         self.backlog: deque[list[bytes]] = deque()
         self.out: list[bytes] = []
         self.out_bytes = 0
@@ -137,6 +140,11 @@ class Client(Waiter):
         self.reply_mode = mode
         if mode == "on":
             self.silent = False
+
+    @property
+    def has_left(self) -> bool:
+        """Whether nothing may be taken for it by a command that waits, because it may not read the reply."""
+        return self.has_ended or self.closing
 
     def begin_closing(self) -> None:
         """Run no further commands. The connection is closed after the pending replies."""

@@ -252,10 +252,7 @@ def _keys_of_wait(words: list[bytes]) -> list[bytes]:
 @internal(WAIT, keys=KeyPositions(1, 0, 1, find=_keys_of_wait))
 def wait(keys: Keyspace, words: list[bytes]) -> bytes:
     """Run a command on the first of some keys that holds something. If there is none, `coordinator.waits` lets it wait."""
-    keys.is_followed = True
     asked = decode_wait(words[1])
-    if asked.has_lost_leader:
-        return NULL_2
     for key, inner in asked.commands.items():
         kind = keys.kind(key)
         if kind not in {0, asked.kind}:

@@ -129,9 +129,10 @@ class _LongScript:
         return reply != NULL_2
 
 
-def _end(running: list[Beside], run: Beside) -> None:
+def _end(running: list[Beside], run: _Run) -> None:
     """The thread has ended, perhaps long after the script was killed."""
     running.remove(run)
+    run.keyspace.scripts.close()
     if not run.ended.is_set:
         run.ended.set(None)
 
@@ -185,6 +186,6 @@ class _Run(Beside):
         except ClientError as error:
             self.reply = error.reply()
         except NotReadyError as needed:
-            self.needed = needed
+            self.needed = needed.with_traceback(None)
         except Exception as error:
             self.failure = error

@@ -135,6 +135,7 @@ class Job:
         self.parts_left -= 1
         if not self.parts_left:
             self.reply, self.last = b"".join([each.reply for each in self.parts]), part.last
+            self.parts = NO_ITEMS  # They refer to this job.
             self.finish()
 
     def refuse(self, error: ClientError) -> None:

@@ -33,7 +33,7 @@ from respkv.coordinator.keyspace import Keyspace, Run
 from respkv.coordinator.reads import Reads
 from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import NO_REPLICA
-from respkv.coordinator.waits import Waits
+from respkv.coordinator.waits import WAIT, Waits
 from respkv.coordinator.writes import Writes
 from respkv.errors import (
     ClientError,
@@ -355,7 +355,7 @@ class Leading:
         keyspace = self.keyspace
         if keyspace.has_fragments and any(is_collection(self._store.get(key)) for key in job.keys):
             job.refuse(NoQuorumError(NO_REPLICA))
-        elif not (keyspace.is_followed and self.waits.holds(job)):
+        elif not ((keyspace.is_followed or job.words[0] == WAIT) and self.waits.holds(job)):
             try:
                 self.execute(job)
             except NotReadyError as needed:

@@ -91,7 +91,9 @@ class Operation:
         try:
             while not self._gathering.left:
                 gathering = self._gathering
-                step = self.steps.throw(gathering.error) if gathering.error is not None else self.steps.send(gathering.value)
+                # The traceback of the error refers to the gathering. Keeping it there would be a reference cycle.
+                failure, gathering.error = gathering.error, None
+                step = self.steps.throw(failure) if failure is not None else self.steps.send(gathering.value)
                 self._begin(step)
         except StopIteration as stop:
             self._done(stop.value)
@@ -161,7 +163,7 @@ class Operation:
 
     def _done(self, reply: bytes) -> None:
         self.steps.close()
-        # Break the reference cycle. The garbage collector runs seldom, and a long MGET holds much.
+        # Break the reference cycle. The garbage collector may never look at it (see `server.collector`).
         self._gathering.operation = None
         self._runner.running_count -= 1
         self.on_done(reply)

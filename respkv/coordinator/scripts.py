@@ -329,10 +329,16 @@ class Scripts:
 
     def beside(self, turn: Turn, clock: Callable[[], float]) -> Scripts:
         """Return the same scripts with an interpreter of their own, for a thread. It must not use what the node changes."""
-        host = replace(self.host, ask_node=_refuse, elements=Elements(lambda _key, _packed: None, Garbage()))
+        host = replace(self.host, ask_node=_refuse, elements=Elements(Garbage()))
         others = Scripts(turn=turn, texts=self.texts.copy(), host=host)
         others.clock, others.may_restart = clock, False
         return others
+
+    def close(self) -> None:
+        """Break the reference cycles of those that `beside` has returned, after their thread has ended (see `server.collector`)."""
+        self.clock = _no_time
+        if self._machine is not None:
+            self._machine.close()
 
     def calls(self) -> dict[str, Callable[[Call], None]]:
         """Return the handlers of calls that other nodes make."""

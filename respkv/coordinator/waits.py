@@ -3,11 +3,11 @@
 Some wait until a key holds something: BLPOP and the like. Others wait because a command with keys of several partitions has reserved their
 key for a moment.
 
-Rule 1: Waiting commands are served in the order in which they began to wait. After a leader has died, they reach the next one in any
-order. So it collects them for a moment before it serves any.
+Rule 1: Waiting commands are served in the order in which they began to wait. Repeated waits (rule 3) arrive in any order. So a new leader
+collects them for a moment before it serves any. So does a leader that has an element for a wait that is just being repeated.
 Rule 2: Only the leader ends a wait, because it may have taken an element for it already.
-Rule 3: After some time, or when another node leads the key, a leader ends a wait with AGAIN. The node of the client then repeats it, unless
-the client is gone. So no wait is forgotten.
+Rule 3: A leader ends a wait with AGAIN after some time, and with ELSEWHERE when another node leads the key. The node of the client then
+repeats it, unless the client is gone. So no wait is forgotten.
 Rule 4: A reservation ends after a timeout, because the node that made it may have died.
 Rule 5: Several commands like LMOVE can move elements of one key at the same time. Each reserves its own. They join only as long as no other
 command waits for the key.
@@ -41,13 +41,14 @@ ISOLATE: Final = b"@isolate"
 COPY, HOLD, BUSY, BUSY_FUNCTION = b"copy", b"hold", b"busy", b"busy-function"
 """What ISOLATE does besides: return the records, nothing, or let other commands get -BUSY instead of waiting."""
 AGAIN: Final = b"+AGAIN\r\n"
-"""The reply that ends a wait without a result."""
+ELSEWHERE: Final = b"+ELSEWHERE\r\n"
+"""The replies that end a wait without a result."""
 WAIT_MAX_S: Final = 10.0
 """After this time a leader ends a wait, and the node of the client repeats it."""
 LOOK_S: Final = 0.1
 """How often a leader looks whether the streams of XREADGROUP still exist. FLUSHALL and a plain SET do not run here."""
 COLLECT_S: Final = 0.4
-"""How long the next leader collects the waits for a key. Nodes give up a leader within about two rounds of gossip of each other."""
+"""How long a leader collects the waits for a key. Nodes give up a leader within about two rounds of gossip of each other."""
 _TAKING: Final = frozenset((b"XREADGROUP", b"XACK"))
 """Commands that write, but give nothing to those that wait. Each of a thousand consumers would make all others look again."""
 NOTHING: Final = (NULL_2, NULL_ARRAY_2, NULL_3)
@@ -69,7 +70,9 @@ class Wait(msgspec.Struct, array_like=True, frozen=True):
     needs_keys: bool = False
     """Whether it fails if a key is gone or has another type. All others go on to wait."""
     has_lost_leader: bool = False
-    """Whether its last leader did not answer."""
+    """Whether its last leader did not answer, or does not lead any more."""
+    is_renewed: bool = False
+    """Whether its node will repeat it after `milliseconds`, because the client waits longer."""
 
     def words(self) -> list[bytes]:
         """Return the command that brings it to the leader."""
@@ -110,6 +113,8 @@ class Waits:
         """When to look for the keys of those that need them."""
         self._collecting: dict[bytes, float] = {}
         """Keys whose waits are being collected, and until when."""
+        self._renewing: dict[bytes, tuple[float, Wait]] = {}
+        """By token: the waits that their nodes are repeating now, and until when they keep their places."""
         self._held: list[Job] = []
         """Commands whose keys are reserved, and those behind them."""
         self._held_keys: set[bytes] = set()
@@ -126,7 +131,9 @@ class Waits:
         return key in self._by_key or key in self._keyspace.reserved or key in self._held_keys
 
     def holds(self, job: Job) -> bool:
-        """Keep a command here if it has to wait because of a reservation. Returns whether it has to."""
+        """Keep a command here if it has to wait for a reservation or for older waits. Returns whether it has to."""
+        if job.words[0] == WAIT and self._is_queued(job):
+            return True
         reserved, held_keys = self._keyspace.reserved, self._held_keys
         if job.words[0] in {INSIDE, RELEASE} or not any(key in reserved or key in held_keys for key in job.keys) or self._may_join(job):
             return False
@@ -138,6 +145,30 @@ class Waits:
         self._held.append(job)
         held_keys.update(job.keys)
         return True
+
+    def _is_queued(self, job: Job) -> bool:
+        """Let a wait begin without looking at its keys if older ones may still arrive (rule 1). Returns whether they may."""
+        self._keyspace.is_followed = True
+        wait = decode_wait(job.words[1])
+        self._renewing.pop(wait.token, None)
+        if wait.has_lost_leader:
+            wait = msgspec.structs.replace(wait, has_lost_leader=False)
+            job.words = wait.words()
+            for key in wait.commands:
+                self._collecting.setdefault(key, self._turn.now + COLLECT_S)
+        if not any(self._collects(key, wait) for key in wait.commands):
+            return False
+        self._begin(job, seconds_min=COLLECT_S)
+        return True
+
+    def _collects(self, key: bytes, wait: Wait) -> bool:
+        """Return whether the waits for a key are being collected. Begin that if this one would get ahead of one that is being repeated."""
+        if self._renewing and key not in self._collecting and self._keyspace.kind(key) not in {0, STREAM}:
+            now = self._turn.now
+            self._renewing = {token: (until, other) for token, (until, other) in self._renewing.items() if until > now}
+            if any(key in other.commands and other.since < wait.since for _, other in self._renewing.values()):
+                self._collecting[key] = now + COLLECT_S
+        return key in self._collecting
 
     def _may_join(self, job: Job) -> bool:
         """Return whether a command may use reserved keys: it has reserved them itself, or like those that have, it moves an element."""
@@ -168,10 +199,10 @@ class Waits:
             self._is_released = True
         ready = [key for key in changed if key in self._by_key]
         for key in ready:
-            for waiting in [] if key in self._collecting else list(self._by_key.get(key, ())):
+            for waiting in list(self._by_key.get(key, ())):
                 kind, wait = self._keyspace.kind(key), waiting.wait
                 is_reserved = key in self._keyspace.reserved
-                if (not kind and wait.kind != STREAM) or (is_reserved and not self._may_join(waiting.job)):
+                if (not kind and wait.kind != STREAM) or (is_reserved and not self._may_join(waiting.job)) or self._collects(key, wait):
                     break
                 if (kind == wait.kind or wait.needs_keys) and self._serve(waiting, key):
                     served.append(waiting.job)
@@ -195,20 +226,15 @@ class Waits:
         self._is_released = self._is_released or bool(freed)
         return freed
 
-    def _begin(self, job: Job) -> None:
+    def _begin(self, job: Job, *, seconds_min: float = 0.0) -> None:
         wait = decode_wait(job.words[1])
         job.reply = b""
         job.write_by = math.inf
-        if wait.has_lost_leader:
-            wait = msgspec.structs.replace(wait, has_lost_leader=False)
-            job.words = wait.words()
-            for key in wait.commands:
-                self._collecting.setdefault(key, self._turn.now + COLLECT_S)
         if wait.token in self._by_token:
             # The link was broken, and the node of the client repeats the wait.
             self._forget(self._by_token[wait.token])
         waiting = self._by_token[wait.token] = _Waiting(job, wait)
-        heapq.heappush(self._dues, (self._turn.now + wait.milliseconds / 1000, wait.token))
+        heapq.heappush(self._dues, (self._turn.now + max(wait.milliseconds / 1000, seconds_min), wait.token))
         if wait.needs_keys:
             self._look_at = min(self._look_at, self._turn.now + LOOK_S)
         for key in wait.commands:
@@ -236,9 +262,9 @@ class Waits:
         self._forget(waiting)
         return True
 
-    def _end(self, waiting: _Waiting) -> Job:
+    def _end(self, waiting: _Waiting, reply: bytes = AGAIN) -> Job:
         self._forget(waiting)
-        waiting.job.reply = AGAIN
+        waiting.job.reply = reply
         return waiting.job
 
     def _forget(self, waiting: _Waiting) -> None:
@@ -268,16 +294,20 @@ class Waits:
 
     def expire(self) -> None:
         now, dues = self._turn.now, self._dues
+        freed = {key for key, until in self._collecting.items() if until <= now}
+        for key in freed:
+            del self._collecting[key]
+        freed.update(self._release(lambda _, until: until <= now))
+        if freed:
+            self._run_again([each for each in self._by_token.values() if not freed.isdisjoint(each.wait.commands)])
         while dues and dues[0][0] <= now:
             waiting = self._by_token.get(heapq.heappop(dues)[1])
             if waiting is not None:
+                if waiting.wait.is_renewed:
+                    self._renewing[waiting.wait.token] = now + COLLECT_S, waiting.wait
                 self._end(waiting).finish()
         if self._look_at <= now:
             self._look()
-        if collected := {key for key, until in self._collecting.items() if until <= now}:
-            self._collecting = {key: until for key, until in self._collecting.items() if until > now}
-            self._run_again([each for each in self._by_token.values() if not collected.isdisjoint(each.wait.commands)])
-        self._release(lambda _, until: until <= now)
         self.end_run()
 
     def _look(self) -> None:
@@ -299,5 +329,5 @@ class Waits:
     def follow_leaders(self, leads: Callable[[bytes], bool]) -> None:
         """End the waits for keys that other nodes lead now."""
         for waiting in [waiting for waiting in self._by_token.values() if not leads(waiting.job.keys[0])]:
-            self._end(waiting).finish()
+            self._end(waiting, ELSEWHERE).finish()
         self.end_run()

@@ -109,7 +109,7 @@ class Persistence:
     def _evict(self) -> None:
         store, memory_bytes_max = self._store, self._settings.maxmemory
         if self._turn.now >= self._pack_at:
-            self._is_packing = not store.elements.pack_unused(CELLS_PACKED_PER_TURN)
+            self._is_packing = not store.elements.pack_unused(CELLS_PACKED_PER_TURN, store.add_packed)
             self._pack_at = self._turn.now + (PACK_PAUSE_S if self._is_packing else PACK_INTERVAL_S)
         store.elements.limit_large(memory_bytes_max)
         store.drop_absent(keep=self._parking.keys)

@@ -52,7 +52,6 @@ class Session(Client):
     __slots__ = (
         "_barrier",
         "_dispatcher",
-        "_ended",
         "_is_batch",
         "_is_held",
         "_joinable",
@@ -62,7 +61,6 @@ class Session(Client):
         "_window",
         "begin_by",
         "reader",
-        "subject",
     )
 
     def __init__(self, client_id: int, *, dispatcher: Dispatcher, reader: RequestReader | None, address: str, local_address: str) -> None:
@@ -70,7 +68,6 @@ class Session(Client):
         super().__init__(client_id, address=address, local_address=local_address, now=dispatcher.context.turn.now)
         self._dispatcher = dispatcher
         self._schedule, self.reader = dispatcher.schedule, reader
-        self._ended = False
         self._is_batch = False
         """Whether all pending commands have arrived together."""
         self._is_held = False
@@ -87,8 +84,11 @@ class Session(Client):
         """How many commands may be pending. It grows during a long pipeline, unless the replies are long."""
         self.begin_by: float | None = None
         """When the backlog begins at the latest, if it waits because the node is starting. Otherwise None."""
-        self.subject: Client = self
-        """The client that the commands show and change: this one, or the one that has sent EXEC."""
+
+    @property
+    def subject(self) -> Client:
+        """The client that the commands show and change: this one, or the one that has sent EXEC. A field would be a reference cycle."""
+        return self
 
     @property
     def unfinished_bytes(self) -> int:
@@ -298,14 +298,14 @@ class Session(Client):
 
     def end(self) -> None:
         """Close the connection after the last reply, because the client sends nothing more."""
-        self._ended = True
+        self.has_ended = True
         if self.unblock is not None:
             self.unblock(b"")
         self._schedule.touch(self)
 
     def is_over(self) -> bool:
         """Return whether the connection can be closed now."""
-        return not self.pending and self.held is None and (self.closing or (self._ended and not self.backlog))
+        return not self.pending and self.held is None and (self.closing or (self.has_ended and not self.backlog))
 
     def _begin(self, command: Command | None, arguments: list[bytes], *, long_bytes_max: int) -> bool:
         """Begin a command on the general path. Returns False if it has to wait."""

@@ -20,17 +20,21 @@ class Transaction(Session):
     """The commands of one EXEC, which run in the name of a client."""
 
     is_admitted = True
-    __slots__ = ("_is_done", "_not_begun", "_on_done")
+    __slots__ = ("_client", "_is_done", "_not_begun", "_on_done")
 
     def __init__(self, dispatcher: Dispatcher, client: Client, count: int, *, on_done: Callable[[bytes], None]) -> None:
         """`count` commands have to be enqueued together."""
         super().__init__(client.id, dispatcher=dispatcher, reader=None, address=client.address, local_address=client.local_address)
-        self.subject = client
+        self._client = client
         self._not_begun = count
         self._on_done = on_done
         self._is_done = False
         self._follow_client()
         self.update_fast_path()
+
+    @property
+    def subject(self) -> Client:
+        return self._client
 
     def _follow_client(self) -> None:
         """Use the client's user, protocol version and quorum, which the commands of the transaction can change."""

@@ -173,6 +173,12 @@ class Machine:
             return integer(int(result))
         return result[1] if result[0] else _error_reply(script.name, *result[1:])
 
+    def close(self) -> None:
+        """Make it unusable, so that its memory is freed without the garbage collector. It and Lua refer to each other."""
+        nothing: Any = None
+        self._lua = self._own = self._memory_used = self._log = nothing
+        self._stage = self._forget_staged = self._run_script = self._run_function = nothing
+
     def used_bytes(self) -> int:
         """Return how much memory scripts and their values take."""
         return int(self._memory_used())

@@ -9,6 +9,7 @@
 `tls`           reads certificates and encrypts connections; `tls_port` accepts them.
 `disk`          writes, syncs and reads what the node wants.
 `housekeeping`  closes idle clients and collects facts for INFO, twice a second.
+`collector`     runs Python's garbage collector in short steps.
 `journal`       writes the log file.
 `config_file`   rewrites the configuration file.
 """

@@ -27,6 +27,7 @@ from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.node import turns
 from respkv.server.clients import Clients
+from respkv.server.collector import collect_garbage, take_over_collector
 from respkv.server.config_file import read_files
 from respkv.server.disk import Disk
 from respkv.server.housekeeping import keep_house, process_facts
@@ -142,13 +143,6 @@ def _share_one_heap() -> None:
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
-def _calm_collector() -> None:
-    """Run the garbage collector rarely, because records contain no cycles, and never on objects that exist now."""
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(50_000, 20, 100)
-
-
 def _run(start: Start, journal: Journal) -> int:
     settings = start.settings
     secret = settings.cluster_secret.encode("utf-8", "surrogateescape") or NO_SECRET
@@ -173,7 +167,7 @@ def _run(start: Start, journal: Journal) -> int:
         disk = Disk(log=log, tables=tables, directory=directory.path, post=sockets.post)
         reactor = Reactor(sockets, Clients(sockets), Peers(sockets, secret=secret, certificates=certificates), disk)
         _open_ports(reactor, certificates, clients=client_listeners, tls_clients=tls_listeners, nodes=peer_listeners)
-        _calm_collector()
+        take_over_collector()
         tls = f" and with TLS on {settings.tls_port}" if settings.port and settings.tls_port else ""
         where = f"clients on port {port}{tls}, nodes on {me.cluster_port}; data in {directory.path}"
         journal.write("notice", f"node {node.me[:8]} ({facts['code']} code) serves {where}")
@@ -239,6 +233,7 @@ async def _shells(reactor: Reactor) -> None:
         await nursery.start(_watch_signals, reactor.sockets)
         nursery.start_soon(partial(keep_links, reactor.peers, source_host=source))
         nursery.start_soon(keep_house, reactor)
+        nursery.start_soon(collect_garbage)
         await reactor.run()
         nursery.cancel_scope.cancel()
 

@@ -22,14 +22,14 @@ from respkv.storage.section_rows import delete_sections, write_sections
 OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
 """What an open collection takes beside its packed bytes: for itself, and for each element."""
+Pack = Callable[[bytes, bytes], None]
+"""Adds the elements of a collection that is closed to its record: `Store.add_packed`. As a field it would be a reference cycle."""
 
 
 class Elements:
     """The open collections by key."""
 
-    def __init__(self, pack: Callable[[bytes, bytes], None], garbage: Garbage) -> None:
-        """`pack` adds the elements of a collection that is closed to its record in the store."""
-        self._pack = pack
+    def __init__(self, garbage: Garbage) -> None:
         self._garbage = garbage
         self._open: dict[bytes, Collection] = {}
         self._used: dict[bytes, None] = {}
@@ -119,18 +119,18 @@ class Elements:
     def is_open(self, key: bytes) -> bool:
         return key in self._open
 
-    def close(self, key: bytes) -> None:
+    def close(self, key: bytes, pack: Pack) -> None:
         """Pack a small collection after its use. Most keys are small, and as objects they would take five times the memory."""
         collection = self._open.get(key)
         if collection is not None and _entries_count(collection) <= SMALL_CELLS_MAX and not collection.is_divided():
-            self._close(key, collection)
+            pack(key, self._close(key, collection))
             self._used.pop(key, None)
 
-    def _close(self, key: bytes, collection: Collection) -> None:
+    def _close(self, key: bytes, collection: Collection) -> bytes:
         del self._open[key]
         self.bytes -= collection.bytes
         self.large_bytes -= collection.large_bytes
-        self._pack(key, collection.pack_elements())
+        return collection.pack_elements()
 
     def is_divided(self, key: bytes) -> bool:
         """Return whether a key holds a large collection."""
@@ -153,7 +153,7 @@ class Elements:
             yield partition, key, self.whole(key, record) or None
         yield from delete_sections(partition, key, self.rows.pop(key))
 
-    def pack_unused(self, cells_max: int) -> bool:
+    def pack_unused(self, cells_max: int, pack: Pack) -> bool:
         """Pack some of the open collections and sections that were not used since the last round. Returns whether this round is over."""
         left = cells_max
         while left > 0:
@@ -172,7 +172,7 @@ class Elements:
                 self._closing = self._close_sections(key, collection)
             elif key not in self._used:
                 left -= _entries_count(collection)
-                self._close(key, collection)
+                pack(key, self._close(key, collection))
         if left <= 0:
             return False
         self._unused, self._used = list(self._used), {}

@@ -63,7 +63,7 @@ class Store:
         """Whether all records are in memory. If so, a key that is not in memory does not exist."""
         self.shards: list[dict[bytes, bytes]] = [{} for _ in range(ring_size)]
         self.garbage = Garbage()
-        self.elements = Elements(self._add_packed, self.garbage)
+        self.elements = Elements(self.garbage)
         self.newest = ABSENT
         """The record with the latest stamp that was ever in memory."""
         self.census = Census(ring_size=ring_size)
@@ -75,7 +75,7 @@ class Store:
         """Keys with records above this are in `dirty` already. A comparison is cheaper than adding the key again."""
         self.frozen: Freeze | None = None
         self.trees = HashTrees(ring_size=ring_size)
-        self.changes = TreeChanges(self.trees, partition=self.partition, held=self.held)
+        self.changes = TreeChanges(self.trees)
         self.reaped_below = ABSENT
         """All tombstones that were deleted have stamps (8 bytes) below this. An older write of an absent key might undo a deletion."""
         self.bounded = False
@@ -183,7 +183,7 @@ class Store:
             collection.merge_record(record)
             now = self.update(partition, key, collection)
             if not was_open:  # Commands of this turn may go on to change it.
-                self.elements.close(key)
+                self.elements.close(key, self.add_packed)
         else:
             now = without_flushed(merge(old, record), self.floor)
             if now != old:
@@ -216,7 +216,7 @@ class Store:
             collection.flush(self.floor)
         return collection
 
-    def _add_packed(self, key: bytes, elements: bytes) -> None:
+    def add_packed(self, key: bytes, elements: bytes) -> None:
         """Keep the elements of a collection that was closed."""
         self.shards[key_slot(key) >> self.shift][key] += elements
         self._record_bytes += len(elements)
@@ -294,7 +294,7 @@ class Store:
 
     def update_trees(self, keys_max: int) -> bool:
         """Update the hash trees with some of the changes. Returns whether that was all of them."""
-        return self.changes.update(keys_max, newest=self.newest)
+        return self.changes.update(keys_max, newest=self.newest, partition_of=self.partition, held=self.held)
 
     def cold(self, keys: Iterable[bytes]) -> list[tuple[int, bytes]]:
         """The partitions and names of the keys that have to be loaded from the tables."""
@@ -404,7 +404,7 @@ class Store:
         record = self.shards[partition].pop(key)
         self.elements.forget(key)
         now = identity(record) if record >= self.floor else ABSENT
-        self.changes.settle(key, now)
+        self.changes.settle(partition, key, now)
         self._record_bytes -= len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         self.removals[partition] += 1
         self.census.evict(partition, key)

@@ -17,13 +17,10 @@ HIGHEST_STAMP: Final = b"\xff" * 8
 class TreeChanges:
     """Changes on their way from the store to its hash trees."""
 
-    __slots__ = ("_held", "_partition", "_trees", "above", "keys", "rounds", "taken")
+    __slots__ = ("_trees", "above", "keys", "rounds", "taken")
 
-    def __init__(self, trees: HashTrees, *, partition: Callable[[bytes], int], held: Callable[[int, bytes], bytes]) -> None:
-        """`partition` and `held` are those of the store."""
+    def __init__(self, trees: HashTrees) -> None:
         self._trees = trees
-        self._partition = partition
-        self._held = held
         self.keys: dict[bytes, bytes] = {}
         """Keys that were written since the trees took the last changes, with the identities that they had then."""
         self.taken: dict[bytes, bytes] = {}
@@ -41,8 +38,8 @@ class TreeChanges:
     def count(self) -> int:
         return len(self.keys) + len(self.taken)
 
-    def update(self, keys_max: int, *, newest: bytes) -> bool:
-        """Update the trees with some of the changes. `newest` is that of the store. Returns whether that was all of them."""
+    def update(self, keys_max: int, *, newest: bytes, partition_of: Callable[[bytes], int], held: Callable[[int, bytes], bytes]) -> bool:
+        """Update the trees with some of the changes. The named arguments are the store's. Returns whether that was all of them."""
         left = keys_max
         while left > 0 and self.count():
             if not self.taken:
@@ -55,20 +52,20 @@ class TreeChanges:
                 # `popitem` takes the last key. Finding the first one would take longer with each key removed before it.
                 key, before = self.taken.popitem()
                 now = self.keys.get(key)
-                partition = self._partition(key)
-                self._trees.replace(partition, key, before, identity(self._held(partition, key)) if now is None else now)
+                partition = partition_of(key)
+                self._trees.replace(partition, key, before, identity(held(partition, key)) if now is None else now)
         return not self.count()
 
     def are_up_to_date(self, rounds: int) -> bool:
         """Return whether the trees have all changes that were made before `rounds` had this value."""
         return self.rounds > rounds + 1 or (self.rounds == rounds + 1 and not self.taken)
 
-    def settle(self, key: bytes, now: bytes) -> None:
+    def settle(self, partition: int, key: bytes, now: bytes) -> None:
         """Update the trees with a key that leaves memory, given its identity."""
         changed = self.keys.pop(key, None)
         before = self.taken.pop(key, changed)
         if before is not None:
-            self._trees.replace(self._partition(key), key, before, now)
+            self._trees.replace(partition, key, before, now)
 
     def clear(self) -> None:
         self.keys, self.taken = {}, {}

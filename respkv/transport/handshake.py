@@ -25,7 +25,7 @@ from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
 from respkv.transport.namesakes import Process
 
 MAGIC = b"respkv\x00\x01"
-VERSION = 7
+VERSION = 8
 NONCE_BYTES = 32
 PROOF_BYTES = 32
 _GREETING = MAGIC + bytes((VERSION,))

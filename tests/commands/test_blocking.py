@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from respkv.coordinator.waits import Waits
+from respkv.coordinator.waits import WAIT_MAX_S, Waits
 from respkv.errors import ClientError, WrongTypeError
 from respkv.node import turns
 from tests.commands.harness import Connection, World, packed, split_replies
@@ -185,6 +185,36 @@ def test_clients_that_leave_or_are_unblocked_take_nothing() -> None:
         assert pusher.ask("LRANGE q 0 -1", "DEL q p").startswith(bulks("2"))
 
 
+@pytest.mark.parametrize("command", ["BLPOP q 0", "BLPOP p q 0", "BLMOVE q p LEFT LEFT 0"])
+def test_a_client_that_leaves_before_its_wait_begins_takes_nothing(command: str) -> None:
+    """It waited for ever, and an element was lost. In earlier tests, clients only left while they waited."""
+    world = World(3)
+    other = world.connect(1)
+    for has_element in (False, True):
+        other.ask("RPUSH q 1" if has_element else "PING", "CLIENT PAUSE 200 WRITE")
+        (client,) = blocked(world, command)
+        world.arrive(1, (turns.CLIENT_ENDED, client.client_id))
+        world.run(0.5)
+        assert client.is_closed
+        assert other.ask("RPUSH q 2", "LLEN q", "DEL q") == b":%d\r\n" % (1 + has_element) * 2 + b":1\r\n"
+
+
+@pytest.mark.parametrize("apart_s", [0.0, 0.05])
+def test_a_wait_keeps_its_place_while_it_is_renewed(apart_s: float) -> None:
+    """An element that arrived during the round trip went to a later client. Earlier tests pushed at other moments."""
+    for step in range(8):
+        world = World(3, seed=step)
+        index = world.leader_of(b"q")
+        began, clients = world.now, [world.connect((index + number) % 3) for number in (1, 0, 2)]
+        for client in clients:
+            client.post("BLPOP q 0")
+            world.run(apart_s or 0.0001)
+            world.set_wall_clock(world.wall_ms + 1)
+        world.run(began + WAIT_MAX_S + 0.001 * step - world.now)
+        assert world.connect(index).ask("RPUSH q 0 1 2") == b":3\r\n"
+        assert [client.replies(1) for client in clients] == [bulks("q", str(number)) for number in range(3)]
+
+
 @pytest.mark.parametrize("command", ["BLMPOP 0 1 q RIGHT COUNT 2", "BLMPOP 0 2 p q RIGHT COUNT 2"])
 def test_an_element_that_was_taken_for_a_client_that_is_gone_returns(command: str) -> None:
     for seed in range(20):
@@ -213,6 +243,19 @@ def test_waits_go_on_when_another_node_leads() -> None:
         assert pusher.ask("RPUSH q 1", "RPUSH q 2") == b":1\r\n:1\r\n"
         assert first.replies(1) == bulks("q", "1")
         assert second.replies(1) == bulks("q", "2")
+
+
+def test_the_next_client_is_served_when_a_reservation_times_out() -> None:
+    """It was served only when its wait was renewed, up to 10 s later."""
+    world = World(3)
+    index = world.leader_of(b"q")
+    blocked(world, "BLPOP p q 0", node=(index + 1) % 3)
+    (second,) = blocked(world, "BLPOP q 0", node=index)
+    world.connect(index).post("RPUSH q 1")
+    world.run_until(lambda: bool(world.nodes[index].coordinator.leading.keyspace.reserved))
+    world.crash((index + 1) % 3)
+    world.run(WAIT_MAX_S - 1)
+    assert second.take() == bulks("q", "1")
 
 
 def test_consumers_of_several_lists_get_each_element_once() -> None:

@@ -9,8 +9,9 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from respkv.commands.context import Request
+from respkv.node import turns
 from tests.commands.harness import World, split_replies
+from tests.commands.test_scripts import with_slow_scripts
 
 RELAXED = settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 
@@ -137,23 +138,34 @@ def test_acknowledged_increments_survive_the_death_of_the_leader(seed: int) -> N
     assert len(numbers) <= int(told.split(b"\r\n")[1]) <= sent
 
 
-@pytest.mark.parametrize("count", [1, 3])
-def test_a_command_leaves_no_reference_cycles(count: int) -> None:
-    """The garbage collector runs rarely. Until then, the values of long MGETs would fill the memory."""
-    world = World(count)
-    client = world.connect(0)
-    lines = ["MGET a b c", "DEL a b", "INCR n", "EXPIRE n 100", "SET q 1 NX", "MSET a 1 b 2", "EXISTS a", "SETNX n 1"]
-    client.ask(*lines)
+def test_clients_and_their_commands_leave_no_reference_cycles() -> None:
+    """A node never frees cycles of frozen objects (see `server.collector`). Closed connections and failed commands were such cycles."""
+    world = with_slow_scripts(3)
+    lines = ["MGET a b c", "DEL a b", "INCR n", "SET q 1 NX", "MSET a 1 b 2", "MULTI", "GET a", "SADD s 1", "EXEC", "RENAME s t"]
+    lines += ["LPUSH a 1", "SUBSCRIBE c", "UNSUBSCRIBE", "INCR n", "INCR n"]
+    script = [b"EVAL", b"for _ = 1, 200 do redis.call('PING') end return redis.call('INCR', 'n')", b"0"]
+    waiting = world.connect()
+    waiting.ask(*lines, script)
+    # While a client waits, the leader splits joined calls.
+    waiting.post("BLPOP {n}l 0")
     gc.collect()
-    gc.disable()
     try:
-        for _ in range(10):
-            client.ask(*lines)
+        for delay_s in (0.001, 30.0):
+            world.slow_s = {(1, 0): delay_s, (2, 0): delay_s}
+            client = world.connect()
+            client.post(*lines, script, "BLPOP p l 0")
+            for step in range(100):
+                world.run(step / 5000 if delay_s < 1 else 0.1)
+                gc.collect()
+                gc.freeze()
+            world.arrive(0, (turns.CLIENT_CLOSED, client.client_id))
+        world.run(15)
+        gc.collect()
+        gc.unfreeze()
         gc.set_debug(gc.DEBUG_SAVEALL)
         gc.collect()
-        left = sum(isinstance(found, Request) for found in gc.garbage)
+        assert {type(found) for found in gc.garbage if type(found).__module__.startswith("respkv")} == set()
     finally:
+        gc.unfreeze()
         gc.set_debug(0)
         gc.garbage.clear()
-        gc.enable()
-    assert left == 0

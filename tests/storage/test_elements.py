@@ -37,8 +37,8 @@ def test_open_collections_are_packed_once_they_are_idle() -> None:
     flush(store)
     open_bytes = store.used_bytes
     assert open_bytes > 100 * (OPEN_BYTES + 100 * 16)
-    assert not all(store.elements.pack_unused(1000) for _ in range(2)), "one portion is not enough"
-    while not store.elements.pack_unused(1000):
+    assert not all(store.elements.pack_unused(1000, store.add_packed) for _ in range(2)), "one portion is not enough"
+    while not store.elements.pack_unused(1000, store.add_packed):
         pass
     packed = {key: store.get_whole(key) for key in names}
     assert store.used_bytes == sum(len(key) + len(record) + ENTRY_OVERHEAD_BYTES for key, record in packed.items()) < open_bytes / 3
@@ -55,7 +55,7 @@ def test_large_collections_stay_in_memory_packed_by_section() -> None:
     flush(store)
     open_bytes = store.used_bytes
     for _ in range(100):
-        store.elements.pack_unused(1000)
+        store.elements.pack_unused(1000, store.add_packed)
     assert len(store.get_whole(b"k")) < store.used_bytes < open_bytes / 3
     assert store.evict(0, keep=(), partitions_max=16) == 0
     # It is deleted at once, and freed in many steps.
