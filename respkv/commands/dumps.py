@@ -8,7 +8,7 @@ from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.dumps import dumped, dumped_string, restored
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.resp.numbers import parse_integer
+from respkv.resp.numbers import INTEGER_MAX, parse_integer
 from respkv.resp.writer import OK, bulk
 from respkv.versions.records import FOREVER, STRING
 
@@ -43,7 +43,8 @@ def restore(keys: Keyspace, words: list[bytes]) -> bytes:
     if not expire_at_ms:
         expire_at_ms = FOREVER
     elif b"ABSTTL" not in options:
-        expire_at_ms += keys.now_ms
+        # An error would make `respkv import` fail for keys that expire at the latest possible time.
+        expire_at_ms = min(expire_at_ms + keys.now_ms, INTEGER_MAX)
     kind, elements = value = restored(payload)
     if expire_at_ms <= keys.now_ms:
         keys.delete(key)

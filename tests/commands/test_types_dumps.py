@@ -200,3 +200,6 @@ def test_the_expiry_counts_from_now_or_is_a_date() -> None:
             assert leader("RESTORE", "k", ttl, payload, "REPLACE", *words) == b"+OK\r\n"
             leader.end_turn()
             assert leader.keys.expire_at_ms(b"k") == at_ms
+        # The sum overflowed, and PEXPIRETIME replied with a number that clients cannot read. Only small times to live were tested.
+        leader("RESTORE", "k", 2**63 - 1, payload, "REPLACE")
+        assert leader("PEXPIRETIME", "k") == b":%d\r\n" % (2**63 - 1)
