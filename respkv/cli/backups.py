@@ -34,7 +34,9 @@ def run_backup(
     Each key is read with the quorum of the cluster. Keys that change meanwhile are in the file as they were at some moment during the
     backup. Settings and the members of the cluster are not saved.
 
-    Exit code 0: everything was saved; 1: something was not, and the reason was shown; 2: the node did not answer.
+    The backup ends at the first key that cannot be read, after half a minute of retries if nodes are down. FILE then stays as it was.
+
+    Exit code 0: everything was saved; 1: nothing was, and the reason was shown; 2: the node did not answer.
     """
     if path.exists() and not path.is_file():
         raise RefusedError(f"cannot write {path}: it exists, and is not a regular file")
@@ -44,6 +46,8 @@ def run_backup(
         def records() -> Iterator[bytes]:
             yield rdb_files.packed_libraries(node.demand(b"FUNCTION", b"DUMP"))
             for items in node.read(None, tally, expiry=b"PEXPIRETIME"):
+                if tally.failed:
+                    raise RefusedError(f"the backup has failed, and {path} was not changed. {'; '.join(tally.failures())}")
                 for key, expire_at_ms, value in items:
                     if payload := _payload_of(value):
                         yield rdb_files.packed_entry(key, expire_at_ms, payload)

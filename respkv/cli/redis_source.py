@@ -78,13 +78,19 @@ class Tally:
 
     def report(self, place: str, *notes: str) -> int:
         """Print the result, and return the exit code."""
-        lines = [f"{self.count} keys {self._verb} {place} in {show_duration(time.monotonic() - self._started)}", *notes]
-        for reason, keys in self.failed.items():
-            shown = ", ".join(key.decode("utf-8", "backslashreplace") for key in keys[:KEYS_SHOWN_MAX])
-            more = f" and {len(keys) - KEYS_SHOWN_MAX} more" if len(keys) > KEYS_SHOWN_MAX else ""
-            lines.append(f"not {self._verb}: {shown}{more}: {reason}")
-        print_parts(*map(Text, lines))
+        summary = f"{self.count} keys {self._verb} {place} in {show_duration(time.monotonic() - self._started)}"
+        print_parts(*map(Text, [summary, *notes, *self.failures()]))
         return EXIT_PROBLEM if self.failed else EXIT_OK
+
+    def failures(self) -> Iterator[str]:
+        """Yield a line for each reason."""
+        for reason, keys in self.failed.items():
+            yield f"not {self._verb}: {show_keys(keys)}: {reason}"
+
+
+def show_keys(keys: list[bytes]) -> str:
+    shown = ", ".join(key.decode("utf-8", "backslashreplace") for key in keys[:KEYS_SHOWN_MAX])
+    return f"{shown} and {len(keys) - KEYS_SHOWN_MAX} more" if len(keys) > KEYS_SHOWN_MAX else shown
 
 
 def grouped(things: Iterable[T], size_of: Callable[[T], int], bytes_max: int) -> Iterator[list[T]]:
@@ -113,17 +119,20 @@ class RedisNode:
     def __init__(self, address: Address) -> None:
         self.address = address
         self._client = connect(address, timeout_s=REPLY_TIMEOUT_S)
+        self._is_refusing = False
+        """Whether the last request stayed refused. Then the next is not repeated, or an outage would cost half a minute per group."""
 
     def ask(self, *commands: Command) -> list[Any]:
         """Run commands in one round trip, and repeat those that a cluster has refused for the moment. Returns replies and errors."""
         replies = self._send(commands)
-        for repeat in range(REPEATS_MAX):
+        for repeat in range(0 if self._is_refusing else REPEATS_MAX):
             places = [place for place, reply in enumerate(replies) if _may_repeat(commands[place], reply)]
             if not places:
                 break
             time.sleep(min(0.05 * 2**repeat, REPEAT_DELAY_MAX_S))
             for place, reply in zip(places, self._send([commands[place] for place in places]), strict=True):
                 replies[place] = reply
+        self._is_refusing = any(map(_may_repeat, commands, replies))
         return replies
 
     def _send(self, commands: Sequence[Command]) -> list[Any]:
@@ -164,8 +173,8 @@ class RedisNode:
     def _dumps(self, keys: list[bytes], tally: Tally, expiry: bytes) -> Iterator[Item]:
         replies = self.ask(*[[verb, key] for key in keys for verb in (expiry, b"DUMP")])
         for key, expires, payload in zip(keys, replies[::2], replies[1::2], strict=True):
-            if isinstance(payload, Exception):
-                tally.failed[f"{self.address} answered: {payload}"].append(key)
+            if errors := [reply for reply in (payload, expires) if isinstance(reply, Exception)]:
+                tally.failed[f"{self.address} answered: {errors[0]}"].append(key)
             elif payload is not None:
                 yield Item(key, _expiry(expires), payload)
 

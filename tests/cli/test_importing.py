@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -121,6 +122,22 @@ def test_what_cannot_be_copied_is_named(servers: list[Any], target: Any, tmp_pat
     target.flushall()
     assert run_restore(address_of(target), tmp_path / "dump.rdb", may_replace=False) == 1
     assert "\n1 keys restored" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("refused", ["dump", "pexpiretime"])
+def test_a_backup_ends_at_the_first_failure_and_keeps_the_old_file(
+    target: Any, refused: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """The file was replaced whatever was missing in it. No test had a source that refuses to read a key."""
+    monkeypatch.setattr(redis_source, "COUNT_MAX", 1)
+    monkeypatch.setenv("RESPKV_USER", "saver")
+    target.acl_setuser("saver", enabled=True, passwords="+x", keys="*", commands=["+@all", f"-{refused}"])
+    target.mset({"a": 1, "b": 2})
+    path = tmp_path / "dump.rdb"
+    path.write_bytes(b"the last backup")
+    assert respkv("backup", path, "-p", address_of(target).port, "-a", "x") == 1
+    assert path.read_bytes() == b"the last backup"
+    assert re.search(f"was not changed\\. not saved: [ab]: .*'{refused}'", capsys.readouterr().err)
 
 
 @pytest.mark.parametrize("url", ["hush@127.0.0.1", "redis://:hush/@127.0.0.1", "redis://:hush@127.0.0.1:port"])

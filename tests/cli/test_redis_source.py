@@ -1,4 +1,4 @@
-"""The commands with which a large collection is written. See `test_importing` for whole imports."""
+"""How often commands are repeated, and how a large collection is written. See `test_importing` for whole imports."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+import redis
 
+from respkv.cli import redis_source
 from respkv.cli.connection import Address
 from respkv.cli.redis_source import Command, Item, Large, RedisNode, Tally, Writer
 from respkv.versions.records import LIST
@@ -23,6 +25,24 @@ class RecordingNode(RedisNode):
     def _send(self, commands: Any) -> list[Any]:
         self.commands += commands
         return [[command[2], b"1000"] if command[0] == b"CONFIG" else b"OK" for command in commands]
+
+
+class RefusingNode(RecordingNode):
+    """Has no quorum for the key `lost`."""
+
+    def _send(self, commands: Any) -> list[Any]:
+        self.commands += commands
+        return [redis.ResponseError("NOQUORUM too few replicas") if key == b"lost" else b"OK" for _, key in commands]
+
+
+def test_a_cluster_that_keeps_refusing_is_waited_for_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each group of keys was repeated for half a minute. No test had a refusal that lasts."""
+    monkeypatch.setattr(redis_source, "REPEAT_DELAY_MAX_S", 0)
+    node, patient = RefusingNode(), 1 + redis_source.REPEATS_MAX
+    for key, sent_count in ((b"lost", patient), (b"lost", 1), (b"other", 1), (b"lost", patient)):
+        node.commands.clear()
+        node.ask([b"DUMP", key])
+        assert len(node.commands) == sent_count
 
 
 @pytest.mark.parametrize(
