@@ -32,7 +32,8 @@ def run_backup(
     """Write all keys of the running cluster, with their expiry, and its functions into a file. Redis and its tools can read it, too.
 
     Each key is read with the quorum of the cluster. Keys that change meanwhile are in the file as they were at some moment during the
-    backup. Settings and the members of the cluster are not saved.
+    backup. Sets, hashes and sorted sets over 4 MB are read in pieces, so there this holds for each element. Settings and the members of the
+    cluster are not saved.
 
     The backup ends at the first key that cannot be read, after half a minute of retries if nodes are down. FILE then stays as it was.
 

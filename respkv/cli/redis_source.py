@@ -1,6 +1,7 @@
 """Reads keys from a running Redis or a cluster of respkv, and writes keys into a cluster. Of a Redis Cluster it reads all masters.
 
 Values travel in groups, with DUMP and RESTORE. Large collections travel in pieces, because such long commands would hold up both sides.
+Only a list that changes meanwhile is read at once.
 """
 
 from __future__ import annotations
@@ -8,13 +9,14 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final, NamedTuple, TypeVar
 
 import redis
 from rich.text import Text
 
-from respkv.cli.connection import Address, connect, explained, pairs_of
+from respkv.cli.connection import Address, UnreachableError, connect, explained, pairs_of
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, print_parts
 from respkv.cli.units import show_duration
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
@@ -180,13 +182,25 @@ class RedisNode:
 
     def _elements(self, scan: bytes, key: bytes, count: int) -> Iterator[tuple[bytes, ...]]:
         if scan == b"LRANGE":
-            start = 0
-            while words := self.demand(scan, key, start, start + count - 1):
-                yield from zip(words)
-                start += count
+            yield from zip(self._list(key, count))
         else:
             for words in self._scan([scan, key], b"COUNT", count):
                 yield from zip(words) if scan == b"SSCAN" else zip(words[::2], words[1::2], strict=True)
+
+    def _list(self, key: bytes, count: int) -> list[bytes]:
+        """Return a list as it was at one moment. Pieces are read by index, so they only fit together if the list did not change."""
+        try:
+            with suppress(redis.RedisError), self._client.pipeline() as watcher:
+                watcher.watch(key)
+                starts = range(0, self.demand(b"LLEN", key), count)
+                words = [word for start in starts for word in self.demand(b"LRANGE", key, start, start + count - 1)]
+                # This raises WatchError if the list has changed.
+                watcher.execute()
+                return words
+            return list(self.demand(b"LRANGE", key, 0, -1))
+        except UnreachableError as error:
+            advice = "A long list that is in use is read at once, and may need a higher request-timeout or client-output-buffer-limit."
+            raise UnreachableError(f"cannot read the list {show_keys([key])}: {str(error).rstrip('.')}. {advice}") from None
 
     def _scan(self, command: Command, *options: bytes | int) -> Iterator[list[bytes]]:
         cursor: bytes | int = 0

@@ -78,19 +78,19 @@ def test_a_collection_that_expires_while_it_is_copied_keeps_its_expiry(
     """The expiry was read after the last piece. By then the key had none, and the first pieces stayed for ever."""
     monkeypatch.setattr(redis_source, "GROUP_BYTES_MAX", 5000)
     servers[0].flushall()
-    servers[0].rpush("list", *range(5000))
-    servers[0].expire("list", 1000)
+    servers[0].sadd("set", *range(5000))
+    servers[0].expire("set", 1000)
     demand = redis_source.RedisNode.demand
 
     def expiring(node: redis_source.RedisNode, *command: bytes | int) -> Any:
         reply = demand(node, *command)
-        if command[0] == b"LRANGE":
-            servers[0].pexpireat("list", 1)
+        if command[0] == b"SSCAN":
+            servers[0].pexpireat("set", 1)
         return reply
 
     monkeypatch.setattr(redis_source.RedisNode, "demand", expiring)
     assert run_import(address_of(target), f"redis://{address_of(servers[0])}", match=None, prefix="") == 0
-    assert target.ttl("list") > 0
+    assert target.ttl("set") > 0
 
 
 def test_databases_are_copied_one_at_a_time(servers: list[Any], target: Any, capsys: pytest.CaptureFixture[str]) -> None:

@@ -92,6 +92,30 @@ def test_backups_go_to_redis_and_back(
             assert problem in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_a_long_list_is_copied_as_it_was_at_one_moment(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *, is_changed: bool) -> None:
+    """Each pop between two pieces shifted the indexes, and dropped an element. No test changed a list while it was copied."""
+    monkeypatch.setattr(redis_source, "GROUP_BYTES_MAX", 5000)
+    monkeypatch.setattr(redis_source, "PIECE_BYTES", 5000)
+    cluster[1].ask("DEL", "queue", "copy:queue")
+    cluster[1].ask("RPUSH", "queue", *range(1500))
+    demand, stops = redis_source.RedisNode.demand, []
+
+    def rotating(node: redis_source.RedisNode, *command: bytes | int) -> Any:
+        if command[0] == b"LRANGE":
+            stops.append(command[3])
+            if is_changed:
+                cluster[1].ask("LMOVE", "queue", "queue", "LEFT", "RIGHT")
+        return demand(node, *command)
+
+    monkeypatch.setattr(redis_source.RedisNode, "demand", rotating)
+    source = f"redis://127.0.0.1:{cluster[0].port}"
+    assert respkv("import", source, "--match", "queue", "--prefix", "copy:", "-p", cluster[0].port) == 0
+    assert cluster[1].ask("LRANGE", "copy:queue", 0, -1) == cluster[1].ask("LRANGE", "queue", 0, -1)
+    # Only a list that changes is read at once, because that holds up a node.
+    assert (-1 in stops) == is_changed
+
+
 def test_a_backup_logs_in_as_the_user_in_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RESPKV_USER", "saver")
     (port,) = free_ports(1)
