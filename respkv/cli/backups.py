@@ -10,20 +10,24 @@ import mmap
 import struct
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Annotated, cast
+from typing import Annotated, Final, cast
 
 import typer
 
 from respkv.cli.connection import Address
 from respkv.cli.output import RefusedError, progress_bar
-from respkv.cli.redis_source import GROUP_BYTES_MAX, Item, Large, RedisNode, Tally, Writer, grouped
+from respkv.cli.redis_source import GROUP_BYTES_MAX, RAISE_LIMITS, Item, Large, RedisNode, Tally, Writer, grouped, show_keys
 from respkv.cli.units import show_bytes
+from respkv.config.settings import Settings
 from respkv.datatypes import rdb_files
 from respkv.datatypes.dumps import dumped_elements
 from respkv.datatypes.parts import pack_score
 from respkv.errors import ClientError
 from respkv.storage.files import replace_file
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
+
+PAYLOAD_BYTES_DEFAULT_MAX: Final = Settings().proto_max_bulk_len
+"""The longest RESTORE that a new cluster accepts."""
 
 
 def run_backup(
@@ -42,6 +46,7 @@ def run_backup(
     if path.exists() and not path.is_file():
         raise RefusedError(f"cannot write {path}: it exists, and is not a regular file")
     node, tally = RedisNode(address), Tally("saved")
+    long_keys: list[bytes] = []
     with progress_bar("saving", total=node.count()) as show:
 
         def records() -> Iterator[bytes]:
@@ -53,13 +58,16 @@ def run_backup(
                     if payload := _payload_of(value):
                         yield rdb_files.packed_entry(key, expire_at_ms, payload)
                         tally.count += 1
+                    if isinstance(value, bytes) and len(value) > PAYLOAD_BYTES_DEFAULT_MAX:
+                        long_keys.append(key)
                 show(advance=len(items), said=f"{tally.count} keys")
 
         try:
             replace_file(path.resolve(), rdb_files.packed_file(records()))
         except OSError as error:
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
-    return tally.report(f"in {path} ({show_bytes(path.stat().st_size)})")
+    warning = f"warning: {show_keys(long_keys)} can only be restored after `{RAISE_LIMITS}`: too long for the default limits"
+    return tally.report(f"in {path} ({show_bytes(path.stat().st_size)})", *([warning] if long_keys else []))
 
 
 def _payload_of(value: bytes | Large) -> bytes | None:

@@ -37,6 +37,8 @@ REPEAT_DELAY_MAX_S: Final = 2.0
 REPEATED: Final = ("BUSY", "NOQUORUM", "TIMEOUT")
 """What a cluster answers while it is overloaded or nodes are down."""
 KEYS_SHOWN_MAX: Final = 3
+RAISE_LIMITS: Final = "CONFIG SET proto-max-bulk-len 512mb peer-queue-limit 512mb client-query-buffer-limit 1gb request-timeout 30000"
+"""Lets a node accept the longest RESTORE. Streams and strings cannot travel in pieces."""
 COLLECTIONS: Final = {
     b"list": (LIST, b"LLEN", b"LRANGE"),
     b"set": (SET, b"SCARD", b"SSCAN"),
@@ -226,7 +228,8 @@ class Writer:
                 replies = (self._cluster.ask(command)[0] for command in self._steps(key, expiry, value))
                 self._count(key, next((reply for reply in replies if isinstance(reply, Exception)), b"OK"))
             elif len(value) > self._payload_bytes_max:
-                self._tally.failed["the value is longer than proto-max-bulk-len of the cluster"].append(key)
+                advice = f"Send `{RAISE_LIMITS}` to this node, and run again (restore: with --replace)"
+                self._tally.failed[f"the value is longer than proto-max-bulk-len of the cluster. {advice}"].append(key)
             else:
                 commands[key] = [b"RESTORE", key, expiry, value, b"REPLACE", *([b"ABSTTL"] if self._is_expiry_absolute else [])]
         for key, reply in zip(commands, self._cluster.ask(*commands.values()), strict=True):

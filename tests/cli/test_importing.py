@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import redis
 
-from respkv.cli import redis_source
+from respkv.cli import backups, redis_source
 from respkv.cli.backups import run_backup, run_restore
 from respkv.cli.connection import Address
 from respkv.cli.importing import run_import
@@ -106,7 +106,9 @@ def test_databases_are_copied_one_at_a_time(servers: list[Any], target: Any, cap
     assert target.mget("a", "three:a", "three:b", "three:c") == [b"1", b"2", b"3", None]
 
 
-def test_what_cannot_be_copied_is_named(servers: list[Any], target: Any, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_what_cannot_be_copied_is_named(
+    servers: list[Any], target: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     servers[0].flushall()
     servers[0].mset({f"long:{number}": "x" * 2_000_000 for number in range(5)} | {"short": 1})
     servers[0].config_set("rdbcompression", "no")
@@ -115,13 +117,18 @@ def test_what_cannot_be_copied_is_named(servers: list[Any], target: Any, tmp_pat
     lines = capsys.readouterr().out.splitlines()
     assert lines[0].startswith("1 keys copied")
     assert lines[1].startswith("not copied: long:")
-    assert lines[1].endswith(" and 2 more: the value is longer than proto-max-bulk-len of the cluster")
+    assert " and 2 more: the value is longer than proto-max-bulk-len of the cluster" in lines[1]
 
     # `respkv restore` used to end at such a value, because the cluster closes the connection.
+    # Later the backup gave no warning, and the restore no advice. This test accepted a file that could not be restored.
+    monkeypatch.setattr(backups, "PAYLOAD_BYTES_DEFAULT_MAX", 1 << 20)
     assert run_backup(address_of(servers[0]), tmp_path / "dump.rdb") == 0
+    (advice,) = re.findall(r"warning: long:.* and 2 more .*(`CONFIG SET .*?`)", capsys.readouterr().out, re.DOTALL)
     target.flushall()
     assert run_restore(address_of(target), tmp_path / "dump.rdb", may_replace=False) == 1
-    assert "\n1 keys restored" in capsys.readouterr().out
+    said = capsys.readouterr().out
+    assert said.startswith("1 keys restored")
+    assert advice in said
 
 
 @pytest.mark.parametrize("refused", ["dump", "pexpiretime"])
