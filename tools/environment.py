@@ -61,6 +61,13 @@ def fingerprint_of(project: dict[str, Any], kind: str) -> str:
     return json.dumps([str(ROOT), parts])
 
 
+def reason_to_install(old_fingerprint: str) -> str:
+    """Return why the environment is out of date. The fingerprint is empty if there was no environment."""
+    if not old_fingerprint:
+        return "the first start needs them"
+    return "pyproject.toml has changed" if json.dumps(str(ROOT)) in old_fingerprint else "the clone was moved or copied"
+
+
 def is_usable() -> bool:
     """Return whether the environment has a Python that is new enough and has pip."""
     probe = "import pip, sys; sys.exit(sys.version_info < (3, 11))"
@@ -104,7 +111,7 @@ def update(kind: str, mark: str) -> None:
             say(f"making a private environment in .venv with Python {platform.python_version()}")
             venv.create(VENV, clear=True, with_pip=True)
         extra = " and the developers' tools" if kind == "dev" else ""
-        why = "pyproject.toml has changed" if usable and read_stamp(kind)[1] else "the first start needs them"
+        why = reason_to_install(read_stamp(kind)[1] if usable else "")
         say(f"installing the libraries{extra} into .venv: {why}")
         install(requirements_of(project, kind))
         say(f".venv is ready after {time.monotonic() - started:.0f} s")

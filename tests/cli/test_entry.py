@@ -2,12 +2,14 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
 
 from respkv.cli.entry import HELP_WORDS, wants_server
 from tests.cli.running import respkv
+from tools import environment
 
 ROOT = Path(__file__).parent.parent.parent
 
@@ -55,3 +57,11 @@ def test_the_process_list_shows_no_password(arguments: list[str]) -> None:
     assert len(shown) == len(f"{' '.join(arguments)}  True\n")
     assert shown.startswith(arguments[0])
     assert shown.endswith(" True\n")
+
+
+def test_the_launcher_says_why_it_installs_again() -> None:
+    """In a moved clone it blamed pyproject.toml. No test read its messages."""
+    project = tomllib.loads((environment.ROOT / "pyproject.toml").read_text())
+    here = environment.fingerprint_of(project, "runtime")
+    assert environment.reason_to_install(environment.fingerprint_of(project, "dev")) == "pyproject.toml has changed"
+    assert environment.reason_to_install(here.replace('["/', '["/old/', 1)) == "the clone was moved or copied"
