@@ -30,7 +30,12 @@ def run_cluster(
     nodes: Annotated[int | None, typer.Option(min=1, max=100, help="How many nodes.", show_default="5, or what the folder holds")] = None,
     port: Annotated[
         int | None,
-        typer.Option(min=1, max=65535, help="The first node's port; the others follow.", show_default="7001, or what the folder holds"),
+        typer.Option(
+            min=1,
+            max=65535,
+            help="The first node's port; the others follow. Each node also takes its port + 10000, for the other nodes.",
+            show_default="7001, or what the folder holds",
+        ),
     ] = None,
     folder: Annotated[Path, typer.Option("--dir", help="Where the data is kept.")] = Path("respkv-data"),
 ) -> int:
