@@ -1,4 +1,4 @@
-"""Run every check of the project, one after the other, for `tools/test`. A failed check does not stop the next one."""
+"""Run every check of the project, for `tools/test`. A failed check does not stop the others."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ BIN = Path(sys.executable).parent
 STATIC_STEPS = {
     "format": ["ruff", "format", "--check", "--quiet", "."],
     "lint": ["ruff", "check", "--quiet", "."],
-    "types": ["mypy"],
     "import contracts": ["lint-imports"],
 }
 ON_TWO_WORKERS = ["-n", "2", "--dist", "loadgroup"]
@@ -22,16 +21,15 @@ ON_TWO_WORKERS = ["-n", "2", "--dist", "loadgroup"]
 EXIT_INTERRUPTED = 130
 
 
-def run_static(name: str, arguments: list[str]) -> bool:
-    """Run one check, and show its output if it failed."""
-    print(f"{name:<18}", end="", flush=True)
-    started = time.monotonic()
-    done = subprocess.run([BIN / arguments[0], *arguments[1:]], capture_output=True, text=True, check=False)
-    passed = done.returncode == 0
-    print(f"{'ok' if passed else 'FAILED'}  {time.monotonic() - started:.1f} s", flush=True)
-    if not passed:
-        print(done.stdout + done.stderr, flush=True)
-    return passed
+def start_check(*command: str | Path) -> subprocess.Popen[str]:
+    return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+
+
+def has_passed(name: str, check: subprocess.Popen[str]) -> bool:
+    """Wait for a check, and show its output if it failed."""
+    output, _ = check.communicate()
+    print(f"{name:<18}FAILED\n{output}" if check.returncode else f"{name:<18}ok", flush=True)
+    return not check.returncode
 
 
 def run_tests(arguments: list[str]) -> int:
@@ -47,11 +45,15 @@ def run_tests(arguments: list[str]) -> int:
 
 def main(arguments: list[str]) -> int:
     """Run all checks. Return the exit code of pytest, or 1 if only another check failed."""
-    failed = [name for name, step in STATIC_STEPS.items() if not run_static(name, step)]
-    provide()
-    code = run_tests(arguments)
+    # Without its cache, mypy takes most of a minute. So it runs beside everything else, while tests wait for their nodes.
+    with start_check("nice", "-n", "19", BIN / "mypy") as types:
+        failed = [name for name, step in STATIC_STEPS.items() if not has_passed(name, start_check(BIN / step[0], *step[1:]))]
+        provide()
+        code = run_tests(arguments)
+        if not has_passed("types", types):
+            failed.append("types")
     if failed:
-        print(f"failed before the tests: {', '.join(failed)}")
+        print(f"failed besides the tests: {', '.join(failed)}")
     return code or int(bool(failed))
 
 

@@ -205,7 +205,7 @@ def test_commands_run_at_once_after_one_that_has_waited() -> None:
         keyspace.set_string(key, b"value")
         return OK
 
-    leading.submit(_Count(write, [], [key], is_write=True, is_blind=False, resp=2, quorum=None))
+    leading.submit(_Count(write, [b"SET"], [key], is_write=True, is_blind=False, resp=2, quorum=None))
     assert leading.run_now(write, [], key, is_write=True, resp=2) is None
     lab.seal()
     assert leading.run_now(write, [], key, is_write=True, resp=2) == OK

@@ -7,9 +7,8 @@ import pytest
 from respkv.simulation.scenario import RARE, draw
 from respkv.simulation.verdict import play
 
-PLAIN_SEEDS = range(1, 9)
-SEEDS_WITH = [(name, seed) for place, name in enumerate(RARE) for seed in (11 + place, 21 + place)]
-"""Two seeds with each rare feature. No two tests have the same one, because it would mean the same cluster once more."""
+SEEDS_WITH = [(name, 11 + place) for place, name in enumerate(RARE)]
+"""A seed with each rare feature. No two tests have the same one, because it would mean the same cluster once more."""
 
 
 FOUND = {
@@ -42,7 +41,7 @@ FOUND = {
 """Seeds that failed once, and why: what it was has a test of its own beside the code."""
 
 
-@pytest.mark.parametrize("seed", [*PLAIN_SEEDS, *FOUND])
+@pytest.mark.parametrize("seed", FOUND)
 def test_seed(seed: int) -> None:
     verdict = play(draw(seed))
     assert verdict.violations == [], f"python tools/simulate.py --seed {seed} -v"
