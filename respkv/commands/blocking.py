@@ -137,7 +137,7 @@ def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes]
     _, found = yield from blocked.find([wait])
     if blocked.is_gone:
         release(request, source, token)
-        return b""
+        return null_array(request.resp)
     return (yield from finish_move(request, found, look=look, token=token, give=give))
 
 
@@ -165,6 +165,7 @@ def pop_across(request: Request, command: Command) -> Steps:
         _, reply = yield from blocked.find([blocked.new_wait(commands, kind, new_token(request))])
     if blocked.is_gone and reply not in NOTHING and not reply.startswith(b"-"):
         yield Lead([_giving_back(reply, commands[keys[0]], place=place, kind=kind)])
+        return null_array(request.resp)
     return reply
 
 

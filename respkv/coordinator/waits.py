@@ -4,7 +4,7 @@ Some wait until a key holds something: BLPOP and the like. Others wait because a
 key for a moment.
 
 Rule 1: Waiting commands are served in the order in which they began to wait. Repeated waits (rule 3) arrive in any order. So a new leader
-collects them for a moment before it serves any. So does a leader that has an element for a wait that is just being repeated.
+collects them for a moment before it serves any, and a wait that is being renewed keeps its place for as long.
 Rule 2: Only the leader ends a wait, because it may have taken an element for it already.
 Rule 3: A leader ends a wait with AGAIN after some time, and with ELSEWHERE when another node leads the key. The node of the client then
 repeats it, unless the client is gone. So no wait is forgotten.
@@ -85,11 +85,14 @@ decode_wait: Final = border.reader(Wait)
 class _Waiting:
     """A command that has found nothing yet."""
 
-    __slots__ = ("job", "wait")
+    __slots__ = ("due", "is_away", "job", "wait")
 
     def __init__(self, job: Job, wait: Wait) -> None:
         self.job = job
         self.wait = wait
+        self.due = math.inf
+        self.is_away = False
+        """Whether the job has ended with AGAIN, and this only keeps the place for its repetition."""
 
     def __lt__(self, other: _Waiting) -> bool:
         return self.wait.since < other.wait.since
@@ -113,8 +116,6 @@ class Waits:
         """When to look for the keys of those that need them."""
         self._collecting: dict[bytes, float] = {}
         """Keys whose waits are being collected, and until when."""
-        self._renewing: dict[bytes, tuple[float, Wait]] = {}
-        """By token: the waits that their nodes are repeating now, and until when they keep their places."""
         self._held: list[Job] = []
         """Commands whose keys are reserved, and those behind them."""
         self._held_keys: set[bytes] = set()
@@ -150,25 +151,22 @@ class Waits:
         """Let a wait begin without looking at its keys if older ones may still arrive (rule 1). Returns whether they may."""
         self._keyspace.is_followed = True
         wait = decode_wait(job.words[1])
-        self._renewing.pop(wait.token, None)
+        if wait.token in self._by_token:
+            # It was renewed, or the link was broken.
+            self._forget(self._by_token[wait.token])
         if wait.has_lost_leader:
             wait = msgspec.structs.replace(wait, has_lost_leader=False)
             job.words = wait.words()
             for key in wait.commands:
                 self._collecting.setdefault(key, self._turn.now + COLLECT_S)
-        if not any(self._collects(key, wait) for key in wait.commands):
-            return False
-        self._begin(job, seconds_min=COLLECT_S)
-        return True
-
-    def _collects(self, key: bytes, wait: Wait) -> bool:
-        """Return whether the waits for a key are being collected. Begin that if this one would get ahead of one that is being repeated."""
-        if self._renewing and key not in self._collecting and self._keyspace.kind(key) not in {0, STREAM}:
-            now = self._turn.now
-            self._renewing = {token: (until, other) for token, (until, other) in self._renewing.items() if until > now}
-            if any(key in other.commands and other.since < wait.since for _, other in self._renewing.values()):
-                self._collecting[key] = now + COLLECT_S
-        return key in self._collecting
+        if not self._collecting.keys().isdisjoint(wait.commands):
+            self._begin(job, seconds_min=COLLECT_S)
+            return True
+        firsts = [self._by_key.get(key) for key in wait.commands if self._keyspace.kind(key)]
+        if firsts and all(others and others[0].is_away and others[0].wait.since < wait.since for others in firsts):
+            self._begin(job)
+            return True
+        return False
 
     def _may_join(self, job: Job) -> bool:
         """Return whether a command may use reserved keys: it has reserved them itself, or like those that have, it moves an element."""
@@ -193,16 +191,16 @@ class Waits:
             token = job.words[2]
             changed = changed + self._release(lambda owner, _: owner == token)
             if token in self._by_token:
-                served.append(self._end(self._by_token[token]))
+                served += self._end(self._by_token[token], AGAIN)
         if job.words[0] == ISOLATE and job.words[-1] in {BUSY, BUSY_FUNCTION}:
             # Those that wait already get the error, too.
             self._is_released = True
         ready = [key for key in changed if key in self._by_key]
         for key in ready:
-            for waiting in list(self._by_key.get(key, ())):
+            for waiting in [] if key in self._collecting else list(self._by_key.get(key, ())):
                 kind, wait = self._keyspace.kind(key), waiting.wait
                 is_reserved = key in self._keyspace.reserved
-                if (not kind and wait.kind != STREAM) or (is_reserved and not self._may_join(waiting.job)) or self._collects(key, wait):
+                if (not kind and wait.kind != STREAM) or (is_reserved and not self._may_join(waiting.job)) or waiting.is_away:
                     break
                 if (kind == wait.kind or wait.needs_keys) and self._serve(waiting, key):
                     served.append(waiting.job)
@@ -231,14 +229,18 @@ class Waits:
         job.reply = b""
         job.write_by = math.inf
         if wait.token in self._by_token:
-            # The link was broken, and the node of the client repeats the wait.
+            # Both were held, or are in one group.
             self._forget(self._by_token[wait.token])
         waiting = self._by_token[wait.token] = _Waiting(job, wait)
-        heapq.heappush(self._dues, (self._turn.now + max(wait.milliseconds / 1000, seconds_min), wait.token))
+        self._set_due(waiting, max(wait.milliseconds / 1000, seconds_min))
         if wait.needs_keys:
             self._look_at = min(self._look_at, self._turn.now + LOOK_S)
         for key in wait.commands:
             insort(self._by_key.setdefault(key, []), waiting)
+
+    def _set_due(self, waiting: _Waiting, seconds: float) -> None:
+        waiting.due = self._turn.now + seconds
+        heapq.heappush(self._dues, (waiting.due, waiting.wait.token))
 
     def _serve(self, waiting: _Waiting, key: bytes) -> bool:
         """Run a waiting command on a key that holds something now. Returns whether that has ended the wait."""
@@ -262,10 +264,13 @@ class Waits:
         self._forget(waiting)
         return True
 
-    def _end(self, waiting: _Waiting, reply: bytes = AGAIN) -> Job:
+    def _end(self, waiting: _Waiting, reply: bytes) -> list[Job]:
+        """End a wait. Returns its job, unless that has been answered."""
         self._forget(waiting)
+        if waiting.is_away:
+            return []
         waiting.job.reply = reply
-        return waiting.job
+        return [waiting.job]
 
     def _forget(self, waiting: _Waiting) -> None:
         del self._by_token[waiting.wait.token]
@@ -298,17 +303,29 @@ class Waits:
         for key in freed:
             del self._collecting[key]
         freed.update(self._release(lambda _, until: until <= now))
-        if freed:
-            self._run_again([each for each in self._by_token.values() if not freed.isdisjoint(each.wait.commands)])
+        self._run_again_on(freed)
         while dues and dues[0][0] <= now:
-            waiting = self._by_token.get(heapq.heappop(dues)[1])
-            if waiting is not None:
-                if waiting.wait.is_renewed:
-                    self._renewing[waiting.wait.token] = now + COLLECT_S, waiting.wait
-                self._end(waiting).finish()
+            due, token = heapq.heappop(dues)
+            waiting = self._by_token.get(token)
+            if waiting is not None and waiting.due == due:
+                self._time_out(waiting)
         if self._look_at <= now:
             self._look()
         self.end_run()
+
+    def _time_out(self, waiting: _Waiting) -> None:
+        if waiting.is_away:
+            self._forget(waiting)
+            self._run_again_on({key for key in waiting.wait.commands if self._keyspace.kind(key)})
+            return
+        # All readers of a stream get its entries, so none has to wait for another.
+        if waiting.wait.is_renewed and waiting.wait.kind != STREAM:
+            waiting.is_away = True
+            self._set_due(waiting, COLLECT_S)
+        else:
+            self._forget(waiting)
+        waiting.job.reply = AGAIN
+        waiting.job.finish()
 
     def _look(self) -> None:
         """Run the commands again whose streams are gone."""
@@ -320,14 +337,20 @@ class Waits:
         if gone:
             self._run_again([each for each in waiting if not gone.isdisjoint(each.wait.commands)])
 
+    def _run_again_on(self, keys: set[bytes]) -> None:
+        self._run_again(list({each: None for key in sorted(keys) for each in self._by_key.get(key, ()) if not each.is_away}))
+
     def _run_again(self, waiting: list[_Waiting]) -> None:
         """Run commands as if they had just arrived, the one that has waited longest first."""
         for each in waiting:
             self._forget(each)
+            milliseconds = max(math.ceil((each.due - self._turn.now) * 1000), 0)
+            each.job.words = msgspec.structs.replace(each.wait, milliseconds=milliseconds).words()
         self._resume([each.job for each in sorted(waiting) if each.job.is_wanted()])
 
     def follow_leaders(self, leads: Callable[[bytes], bool]) -> None:
         """End the waits for keys that other nodes lead now."""
         for waiting in [waiting for waiting in self._by_token.values() if not leads(waiting.job.keys[0])]:
-            self._end(waiting, ELSEWHERE).finish()
+            for job in self._end(waiting, ELSEWHERE):
+                job.finish()
         self.end_run()

@@ -25,7 +25,7 @@ from respkv.coordinator.calls import TIMED_OUT, is_error
 from respkv.coordinator.jobs import Job, Witness
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.routes import RouteTable
-from respkv.coordinator.waits import WAIT, WAIT_MAX_S
+from respkv.coordinator.waits import RELEASE, WAIT, WAIT_MAX_S
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.resp.replies import are_replies
@@ -91,6 +91,9 @@ class Forwarding:
             self._held.append(job)
             self._held_since = min(self._held_since, job.held_since)
         else:
+            if self._waits and job.words[0] == RELEASE:
+                # It must not overtake the wait that it ends.
+                self.seal()
             job.last = leader
             (self._waits if job.words[0] == WAIT else self._opened)[leader].append(job)
 
@@ -166,6 +169,11 @@ class Forwarding:
         self._run(job)
 
     # --- leaders that do not answer
+
+    def on_peer_closed(self, peer: NodeId) -> None:
+        """The link to a peer broke. Find another way for the commands that were to leave for it in this turn."""
+        for job in self._opened.pop(peer, []) + self._waits.pop(peer, []):
+            self._run(job)
 
     def tick(self) -> None:
         """Send the commands whose leader is heard again, or has changed. Give up those that have waited for too long."""

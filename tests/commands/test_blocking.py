@@ -6,7 +6,7 @@ from collections import Counter
 
 import pytest
 
-from respkv.coordinator.waits import WAIT_MAX_S, Waits
+from respkv.coordinator.waits import COLLECT_S, WAIT_MAX_S, Waits
 from respkv.errors import ClientError, WrongTypeError
 from respkv.node import turns
 from tests.commands.harness import Connection, World, packed, split_replies
@@ -199,6 +199,38 @@ def test_a_client_that_leaves_before_its_wait_begins_takes_nothing(command: str)
         assert other.ask("RPUSH q 2", "LLEN q", "DEL q") == b":%d\r\n" % (1 + has_element) * 2 + b":1\r\n"
 
 
+@pytest.mark.parametrize("command", ["BLPOP q 0", "BLMOVE q p LEFT LEFT 0", "BLMOVE q {q}p LEFT LEFT 0"])
+@pytest.mark.parametrize("has_element", [False, True])
+def test_a_client_that_stops_sending_with_its_command_gets_one_reply(command: str, *, has_element: bool) -> None:
+    """Its release overtook its wait. An element was both returned and put back, and BLMOVE had no reply."""
+    world = World(3)
+    index = (world.leader_of(b"q") + 1) % 3
+    client, other = world.connect(index), world.connect(index)
+    other.ask("RPUSH q x" if has_element else "PING")
+    world.arrive(index, (turns.CLIENT_DATA, client.client_id, packed(command) + packed("PING")), (turns.CLIENT_ENDED, client.client_id))
+    world.run(0.5)
+    reply, pong = split_replies(client.take())
+    assert (pong, client.is_closed) == (b"+PONG\r\n", True)
+    taken = reply.count(b"x") if command.startswith("BLPOP") else 0
+    assert taken + other.ask("LRANGE q 0 -1", "LRANGE p 0 -1", "LRANGE {q}p 0 -1").count(b"x") == has_element
+
+
+def test_a_wait_goes_to_the_next_leader_if_the_link_breaks_before_it_is_sent() -> None:
+    """It was sent to the dead node, and repeated only 12 s later."""
+    world = World(4)
+    index = world.leader_of(b"q")
+    client, leader = world.connect((index + 1) % 4), world.processes[index]
+    leader.is_alive = False
+    world.arrive(
+        client.index, (turns.CLIENT_DATA, client.client_id, packed("BLPOP q 0")), (turns.PEER_CLOSED, leader.address.node, "reset")
+    )
+    world.crash(index)
+    world.run(1)
+    assert world.connect(client.index).ask("RPUSH q 1") == b":1\r\n"
+    world.run(0.5)
+    assert client.take() == bulks("q", "1")
+
+
 @pytest.mark.parametrize("apart_s", [0.0, 0.05])
 def test_a_wait_keeps_its_place_while_it_is_renewed(apart_s: float) -> None:
     """An element that arrived during the round trip went to a later client. Earlier tests pushed at other moments."""
@@ -212,7 +244,22 @@ def test_a_wait_keeps_its_place_while_it_is_renewed(apart_s: float) -> None:
             world.set_wall_clock(world.wall_ms + 1)
         world.run(began + WAIT_MAX_S + 0.001 * step - world.now)
         assert world.connect(index).ask("RPUSH q 0 1 2") == b":3\r\n"
-        assert [client.replies(1) for client in clients] == [bulks("q", str(number)) for number in range(3)]
+        world.run(0.05)
+        assert [client.take() for client in clients] == [bulks("q", str(number)) for number in range(3)]
+
+
+def test_the_place_of_a_wait_that_does_not_come_back_is_given_up() -> None:
+    world = World(3)
+    index = world.leader_of(b"q")
+    blocked(world, "BLPOP q 0", node=(index + 1) % 3)
+    (second,) = blocked(world, "BLPOP q 0", node=index)
+    world.run(WAIT_MAX_S - 0.2)
+    world.slow_s[(index + 1) % 3, index] = 5.0
+    world.run(0.2)
+    assert world.connect(index).ask("RPUSH q 1") == b":1\r\n"
+    assert second.take() == b""
+    world.run(COLLECT_S)
+    assert second.take() == bulks("q", "1")
 
 
 @pytest.mark.parametrize("command", ["BLMPOP 0 1 q RIGHT COUNT 2", "BLMPOP 0 2 p q RIGHT COUNT 2"])
