@@ -199,6 +199,8 @@ def _take_in(local: LocalNode, key: bytes, delta: bytes) -> bool:
 def _raise_floor(local: LocalNode, key: bytes, floor: bytes) -> None:
     """Adopt the floor of a copy whose elements this node has. It need not be logged: without it, the copies are compared again."""
     store, partition = local.store, local.store.partition(key)
+    if not local.replica.holds[partition]:
+        return
     collection = store.open(partition, key)
     if collection.context.floor < floor:
         collection.raise_floor(floor)

@@ -8,8 +8,9 @@ Replica A starts an exchange, and replica B answers its calls:
     tree-meet     keys that differ, with A's records unless B's are newer
                                              ->  the records that A lacks
 
-Rule 1: a write that is still on its way is no difference. A key is repaired only if both replicas still hold the versions that were
-compared, and a version younger than a second is compared again later. Otherwise a busy cluster would send its hot keys back and forth.
+Rule 1: a write that is still on its way is no difference. A version younger than a second is compared again later, and a key that has
+a new plain record by then is left alone. Otherwise a busy cluster would send its hot keys back and forth. Collections and siblings are
+sent all the same: their writes do not carry what was written before.
 Rule 2: a replica merges what it receives. So any message may be lost, repeated or overtaken.
 Rule 3: every answer has a size limit. A asks again for what did not fit.
 """
@@ -55,7 +56,7 @@ class Offer(msgspec.Struct, array_like=True):
     record: bytes
     """A's record; empty if B's is newer."""
     expected: int
-    """The hash of the version that A has seen at B. If B holds another one now, it leaves the key alone."""
+    """The hash of the version that A has seen at B. If B holds another plain record now, it leaves the key alone."""
 
 
 class OfferReply(msgspec.Struct, array_like=True):
@@ -147,8 +148,8 @@ def differences(rows: Iterable[tuple[bytes, bytes]], listing: Listing) -> list[D
 
 
 def offer_of(difference: Difference, record: bytes, *, gives: bool = True) -> Offer | None:
-    """Return what A sends to B for a key, or None if A's record has changed since the comparison. Unless it `gives`, A only asks."""
-    if record_hash(difference.key, record) != difference.mine:
+    """Return what A sends to B for a key, or None if A has a new plain record (rule 1). Unless it `gives`, A only asks."""
+    if is_plain(record) and record_hash(difference.key, record) != difference.mine:
         return None
     # Of two plain records, B can rarely use the one with the lower stamp: see `still_differs`.
     is_useful = gives and record and (not is_plain(record) or newest_stamp_of(record) >= difference.their_stamp)

@@ -42,6 +42,7 @@ from respkv.repair.differences import (
 from respkv.repair.local_node import Leaf, LocalNode, is_sendable
 from respkv.transport import border
 from respkv.transport.steps import Call, Rest, Steps
+from respkv.versions.records import is_plain
 
 BUSY = b"-BUSY it compares itself with another node\r\n"
 NOT_YET = b"-NOTYET its hash trees follow what has changed\r\n"
@@ -295,7 +296,10 @@ class Exchange:
         self.figures.keys_repaired += len(reply.pairs) >> 1
         self._large |= dict.fromkeys(reply.large)
         if reply.pairs:
-            self._found += yield from self._local.when_loaded(reply.pairs[::2], partial(self._take, reply.pairs))
+            left = yield from self._local.when_loaded(reply.pairs[::2], partial(self._take, reply.pairs))
+            # A record is given once. A busy key would always differ again.
+            given = {offer.key for offer in offers if offer.record}
+            self._found += [each for each in left if each.key not in given]
         yield from self._rest(self._answer_bytes + sum(len(offer.record) for offer in offers[: reply.done]))
         return offers[reply.done :]
 
@@ -458,7 +462,7 @@ class ExchangeCalls:
             done += 1
             key, record, partition = offer.key, offer.record, store.partition(offer.key)
             before = record_hash(key, store.get(key))
-            if before != offer.expected or not holds[partition]:
+            if (before != offer.expected and is_plain(store.get(key))) or not holds[partition]:
                 continue
             if store.elements.is_divided(key):
                 large.append(key)

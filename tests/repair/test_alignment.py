@@ -143,6 +143,16 @@ def test_an_expired_string_does_not_come_back_from_the_log(begins: bool) -> None
     assert restarted.contents() == expired.contents() == owner.contents()
 
 
+def test_a_node_that_has_given_its_copy_away_keeps_nothing() -> None:
+    """It adopted the floor of the other copy, as a tombstone that nobody removed. Other tests did not change the ring meanwhile."""
+    collection = large(count=1000)
+    collection.raise_floor(pack_stamp(1) + b"an actor")
+    first = Replica(b"")
+    first.local.replica.holds = [False] * 16
+    first.align_with(Replica(collection.pack()))
+    assert first.store.get(KEY) == b""
+
+
 def test_a_node_that_lacks_data_takes_no_part() -> None:
     first, second = Replica(b""), Replica(large(count=1000).pack())
     second.local.replica.rebuilding = True

@@ -231,6 +231,24 @@ def test_writes_on_their_way_are_not_repaired() -> None:
     assert total(scene, "keys_repaired") == 0
 
 
+@pytest.mark.parametrize("begins", [True, False])
+def test_a_collection_is_repaired_while_it_is_written(*, begins: bool) -> None:
+    """It was skipped like a busy string, but its deltas lack the older elements. Earlier tests repaired only after the writes had ended."""
+    scene = Scene(nodes=2, directives={**NEVER, "replication-factor": "2", "read-quorum": "one", "write-quorum": "one"})
+    key = scene.key_of(primary=0)
+    assert scene.ask(0, f"SADD {key} old") == [1]
+    scene.run(2.0)
+    lose(scene.node(1), key)
+    writer = scene.send(0, "PING")
+    for number in range(600):
+        writer.send([[b"SADD", key.encode(), b"%d" % (number % 3)], [b"SREM", key.encode(), b"%d" % (number % 3)]])
+        scene.run(0.005)
+        if number == 10:
+            repair(scene, int(begins))
+    assert repair(scene, int(begins), "STATUS")["is_done"]
+    assert b"old" in held_record(scene.process(1), key.encode())
+
+
 def test_all_lost_keys_are_repaired_even_if_many_are_new(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exchange, "YOUNG_KEYS_MAX", 5)
     scene = Scene(nodes=2, directives=NEVER)

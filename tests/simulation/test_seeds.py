@@ -37,6 +37,8 @@ FOUND = {
     28101188: "After clocks were set back, the checks took old comparisons of hash trees for new ones, and began too early.",
     50666: "An expiry that was set on an earlier version hid the later version from those who compared: they never became equal.",
     31001985: "A group whose commands had all timed out went on comparing a stream, and the commands behind it were answered late.",
+    41000617: "A node that had deleted its copy of a moved collection adopted the floor of another copy, and kept it for ever.",
+    41000958: "A counter was written during each comparison, so a new replica never got the increments of an earlier leader.",
 }
 """Seeds that failed once, and why: what it was has a test of its own beside the code."""
 
