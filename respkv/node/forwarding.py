@@ -85,6 +85,8 @@ class Forwarding:
         leader = coordinator.table.first_live[job.partition]
         if leader == coordinator.me or job.hops_count >= HOPS_MAX:
             job.write_by = min(job.write_by, self._turn.now + PASSED_ON_TIMEOUTS * coordinator.request_timeout_s)
+            if job.held_since:
+                job.write_by = min(job.write_by, job.held_since + self._patience_s())
             coordinator.leading.submit(job)
         elif leader in coordinator.table.suspects:
             job.held_since = job.held_since or self._turn.now
@@ -131,9 +133,14 @@ class Forwarding:
         return True
 
     def _send(self, leader: NodeId, jobs: list[Job], *, wait_s: float) -> None:
-        leading = self._coordinator.leading
+        leading, table = self._coordinator.leading, self._coordinator.table
+        if leader not in self.live.links and (leader in table.suspects or table.first_live[jobs[0].partition] != leader):
+            # The link broke in this turn. Nothing would end the call before its timeout.
+            for job in jobs:
+                self._run(job)
+            return
         passed = [(job.words, job.joined, job.resp, job.quorum, job.seen, job.hops_count + 1, leading.testimony(job)) for job in jobs]
-        body = _encode((self._coordinator.table.ring.epoch, passed))
+        body = _encode((table.ring.epoch, passed))
         # Commands that have waited for a leader do not get their whole time once more.
         now, unit_s = self._turn.now, self._coordinator.request_timeout_s
         held_since = min([job.held_since for job in jobs if job.held_since], default=now)
@@ -169,11 +176,6 @@ class Forwarding:
         self._run(job)
 
     # --- leaders that do not answer
-
-    def on_peer_closed(self, peer: NodeId) -> None:
-        """The link to a peer broke. Find another way for the commands that were to leave for it in this turn."""
-        for job in self._opened.pop(peer, []) + self._waits.pop(peer, []):
-            self._run(job)
 
     def tick(self) -> None:
         """Send the commands whose leader is heard again, or has changed. Give up those that have waited for too long."""

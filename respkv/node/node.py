@@ -77,7 +77,6 @@ class Node(Parts):
                 self.subscriptions.link_opened(arrival[1])
             case turns.PEER_CLOSED:
                 self.topology.link_closed(arrival[1], refused=arrival[2] == "refused")
-                self.forwarding.on_peer_closed(arrival[1])
             case turns.PEER_BACKLOG:
                 self._turn.queue_is(arrival[1], arrival[2])
             case turns.LOG_DURABLE:

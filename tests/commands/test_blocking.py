@@ -216,9 +216,11 @@ def test_a_client_that_stops_sending_with_its_command_gets_one_reply(command: st
 
 
 def test_a_wait_goes_to_the_next_leader_if_the_link_breaks_before_it_is_sent() -> None:
-    """It was sent to the dead node, and repeated only 12 s later."""
+    """It was sent to the dead node, and repeated only 12 s later. Here the release of an older wait sends it before the end of the turn."""
     world = World(4)
     index = world.leader_of(b"q")
+    other = next(key for key in "abcdefgh" if world.leader_of(key.encode()) == (index + 2) % 4)
+    blocked(world, f"BLPOP q {other} 0", node=(index + 1) % 4)
     client, leader = world.connect((index + 1) % 4), world.processes[index]
     leader.is_alive = False
     world.arrive(
@@ -226,7 +228,7 @@ def test_a_wait_goes_to_the_next_leader_if_the_link_breaks_before_it_is_sent() -
     )
     world.crash(index)
     world.run(1)
-    assert world.connect(client.index).ask("RPUSH q 1") == b":1\r\n"
+    assert world.connect(client.index).ask("RPUSH q 1 1") == b":2\r\n"
     world.run(0.5)
     assert client.take() == bulks("q", "1")
 

@@ -138,6 +138,23 @@ def test_acknowledged_increments_survive_the_death_of_the_leader(seed: int) -> N
     assert len(numbers) <= int(told.split(b"\r\n")[1]) <= sent
 
 
+def test_a_command_that_has_waited_for_a_leader_does_not_get_its_whole_time_again() -> None:
+    """That was only tested for commands that are passed on, and not for those of the next leader's own clients."""
+    world = World(3)
+    coordinator = world.nodes[0].coordinator
+    replicas = coordinator.table.primaries(coordinator.store.partition(b"n"))
+    silent, leader, other = (world.processes.index(world.by_node[node]) for node in replicas)
+    world.slow_s = {pair: 100.0 for index in (leader, other) for pair in ((silent, index), (index, silent))} | {(other, leader): 0.9}
+    world.connect(leader).post("INCR n")
+    clients = [world.connect(leader) for _ in range(30)]
+    for step in range(80):
+        if step < len(clients):
+            clients[step].post("INCR n")
+        if 0 <= step - 36 < len(clients):
+            assert clients[step - 36].take(), step
+        world.run(0.1)
+
+
 def test_clients_and_their_commands_leave_no_reference_cycles() -> None:
     """A node never frees cycles of frozen objects (see `server.collector`). Closed connections and failed commands were such cycles."""
     world = with_slow_scripts(3)

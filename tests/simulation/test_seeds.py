@@ -39,6 +39,7 @@ FOUND = {
     31001985: "A group whose commands had all timed out went on comparing a stream, and the commands behind it were answered late.",
     41000617: "A node that had deleted its copy of a moved collection adopted the floor of another copy, and kept it for ever.",
     41000958: "A counter was written during each comparison, so a new replica never got the increments of an earlier leader.",
+    42001160: "A command waited for a silent leader until its own node led, and then had its whole time once more.",
 }
 """Seeds that failed once, and why: what it was has a test of its own beside the code."""
 
