@@ -20,10 +20,17 @@ os.environ.setdefault("RESPKV_COMPILED", "no")
 settings.register_profile("respkv", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize="CI" in os.environ)
 settings.load_profile("respkv")
 
+SHARES_CLUSTER = pytest.StashKey[bool]()
+"""Whether any test of the same file uses the shared cluster."""
+SHARED_CLUSTER = pytest.StashKey[Cluster]()
+
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Skip tests that need a missing program, and say what to install. Keep tests with real nodes on one worker."""
+    sharing = {item.path for item in items if "shared_cluster" in getattr(item, "fixturenames", ())}
+    items.sort(key=lambda item: item.path not in sharing)
     for item in items:
+        item.stash[SHARES_CLUSTER] = item.path in sharing
         if item.get_closest_marker("cluster"):
             item.add_marker(pytest.mark.xdist_group("cluster"))
         needed = [program for marker in item.iter_markers("stock") for program in marker.args]
@@ -36,10 +43,17 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
             item.add_marker(pytest.mark.skip(reason="redis-server 7.2 missing: install conda-forge's redis-server"))
 
 
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Stop the shared cluster after its tests, which come first. Even while it is idle, it takes a fifth of a core."""
+    if SHARED_CLUSTER in item.config.stash and not item.stash[SHARES_CLUSTER]:
+        item.config.stash[SHARED_CLUSTER].kill_all()
+
+
 @pytest.fixture(scope="session")
-def shared_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def shared_cluster(tmp_path_factory: pytest.TempPathFactory, pytestconfig: pytest.Config) -> Iterator[Cluster]:
     """Five nodes with default settings. Starting them takes seconds."""
     with running_cluster(tmp_path_factory.mktemp("cluster"), count=5) as found:
+        pytestconfig.stash[SHARED_CLUSTER] = found
         yield found
 
 

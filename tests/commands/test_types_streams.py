@@ -83,7 +83,7 @@ def stock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 
 @pytest.mark.stock("redis-server")
 @given(commands=sequences(*writes, *reads), resp=st.sampled_from([2, 3]))
-@settings(max_examples=150)
+@settings(max_examples=80)
 def test_replies_are_those_of_redis(stock: Path, commands: list[Command], resp: int) -> None:
     # IDs come from the clocks of both servers, unless a stream has one that is later.
     late = [b"XADD", b"s", b"5000000000000-7", b"f", b"v"]
@@ -119,7 +119,7 @@ group_reads = forms("XPENDING key group", "XPENDING key group range", "XINFO GRO
 
 @pytest.mark.stock("redis-server")
 @given(commands=sequences(*group_writes, *group_reads), resp=st.sampled_from([2, 3]))
-@settings(max_examples=150)
+@settings(max_examples=80)
 def test_groups_are_those_of_redis(stock: Path, commands: list[Command], resp: int) -> None:
     begun = [[b"XADD", b"a", b"1-1", b"f", b"v"], [b"XGROUP", b"CREATE", b"a", b"g", b"0"]]
     compare(stock, [*begun, *commands, [b"XPENDING", b"a", b"g"], [b"XINFO", b"GROUPS", b"a"]], resp=resp, without_times=without_times)

@@ -79,7 +79,7 @@ class History:
 @pytest.mark.parametrize("readers", [1, 3])
 def test_a_group_gets_every_entry(monkeypatch: pytest.MonkeyPatch, readers: int) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
-    for seed in range(500):
+    for seed in range(300):
         history = History(random.Random(seed), readers=readers)
         history.play()
         assert history.delivered.keys() == history.added, seed

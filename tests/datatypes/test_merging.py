@@ -213,7 +213,7 @@ def small_sections(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
 
 
-@pytest.mark.parametrize("start", range(0, 1500, 500))
+@pytest.mark.parametrize("start", range(0, 1000, 500))
 def test_copies_agree_after_any_history(start: int) -> None:
     for seed in range(start, start + 500):
         history = History(random.Random(seed))

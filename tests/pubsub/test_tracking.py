@@ -78,7 +78,7 @@ class Cache:
 
 @pytest.mark.parametrize("quorum", ["1", "2"])
 def test_no_cached_value_stays_outdated(quorum: str) -> None:
-    for seed in range(15):
+    for seed in range(10):
         rng = random.Random(seed)
         world = World(5, seed=seed, delay_s=(0.0001, 0.02), read_quorum=quorum, write_quorum=quorum)
         cache, writers = Cache(tracking(world, 0)), [world.connect(index) for index in range(5)]

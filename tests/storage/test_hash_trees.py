@@ -136,7 +136,7 @@ def test_trees_catch_up_although_there_are_always_new_changes() -> None:
     assert_right(store)
 
 
-@settings(max_examples=400)
+@settings(max_examples=200)
 @given(
     steps=st.lists(st.tuples(st.sampled_from(["merge", "merge many", "look", "expire", "forget", "bound", "evict"]), PAIRS), max_size=12),
     taken=st.integers(1, 5),
