@@ -145,7 +145,8 @@ def check_trees(world: World) -> Iterator[str]:
 def check_surveys(world: World) -> Iterator[str]:
     """Check that DBSIZE and SCAN return the keys of the whole cluster."""
     records = {key: newest_record(world, key) for key in all_keys(world)}
-    visible = {key for key, record in records.items() if is_visible(record, world.last_wall_ms())}
+    slowest_ms = min(process.clock.read(world.schedule.now) for process in world.processes)
+    visible = {key for key, record in records.items() if is_visible(record, slowest_ms)}
     surely = {key for key, record in records.items() if is_visible(record, world.furthest_wall_ms())}
     # An expired value that only the tables hold counts until somebody reads it, as in Redis.
     stored = sum(holds_value(record) for record in records.values())

@@ -88,6 +88,10 @@ class Story:
         added = self.added[name].invoked
         return any(each.name in {None, name} and each.request.invoked < by and added <= each.until for each in self.removals)
 
+    def may_be_undone(self, removal: Removal) -> bool:
+        """Return whether the copy with a removal may have expired. A later write across a cut then keeps the old elements."""
+        return any(each.request.arguments[0] in EXPIRING and removal.request.invoked <= each.until for each in self.removals)
+
 
 def stories(history: History, *, slack_s: float) -> dict[bytes, Story]:
     found: defaultdict[bytes, Story] = defaultdict(Story)
@@ -130,7 +134,9 @@ def _check_end(world: World, key: bytes, story: Story, held: set[bytes]) -> Iter
         if name not in held and request.outcome is Outcome.DONE and not story.may_be_removed(name) and not is_excused(world, request):
             yield f"{key!r}: an element is lost that nobody has removed: {name!r} of {request}"
     for removal in story.removals:
-        if removal.is_certain and removal.name in held and not may_be_lost(world, removal.request):
+        if not removal.is_certain or removal.name not in held or may_be_lost(world, removal.request):
+            continue
+        if world.scenario.is_healthy or not story.may_be_undone(removal):
             yield f"{key!r}: a removed element is back: {removal.name!r} after {removal.request}"
 
 

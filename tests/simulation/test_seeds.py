@@ -40,6 +40,8 @@ FOUND = {
     41000617: "A node that had deleted its copy of a moved collection adopted the floor of another copy, and kept it for ever.",
     41000958: "A counter was written during each comparison, so a new replica never got the increments of an earlier leader.",
     42001160: "A command waited for a silent leader until its own node led, and then had its whole time once more.",
+    43001191: "The only copy with a removal expired, and the other side wrote afterwards. The check did not allow for that rule.",
+    43001545: "A key had expired by the fastest clock only. The check did not allow SCAN to return it.",
 }
 """Seeds that failed once, and why: what it was has a test of its own beside the code."""
 
