@@ -31,6 +31,7 @@ Commands = dict[bytes, list[bytes]]
 """A command for each key."""
 TIMEOUT_S_MAX: Final = (1 << 63) / 1000
 ROUNDING_S: Final = 0.001
+"""Keeps a timeout of exactly `WAIT_MAX_S` from counting as a longer one because of rounding."""
 LOST: Final = (TIMED_OUT, ELSEWHERE)
 """The replies after which a wait goes to another leader."""
 
