@@ -42,7 +42,7 @@ _HOT_BY_ROOM: Final = {
     "commands": "entry client context counters elements expiry hashes keys lists long_scripts nested options scripting sets "
     "sorted_sets strings",
     "node": "turns expiry schedule resolution accounting session transaction forwarding dispatch late_calls call_server admission peers "
-    "persistence topology pulse clock_watch parts node",
+    "persistence takeovers topology pulse clock_watch parts node",
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",
 }

@@ -15,7 +15,7 @@ import random
 from collections.abc import Mapping, Sequence
 
 from respkv.cluster.clocks import PEERS_MIN, PeerClocks
-from respkv.cluster.detector import FANOUT_COUNT, Detector
+from respkv.cluster.detector import FANOUT_COUNT, NEVER, Detector
 from respkv.cluster.liveness import Liveness, Peer
 from respkv.cluster.members import (
     APPLICATION_KEY_LEN_MAX,
@@ -63,6 +63,8 @@ class Membership:
         self._greetings: dict[NodeId, None] = {}
         self._greeted_at = now
         self._is_waking = False
+        self.woke_at = NEVER
+        """When the last pause of at least `WAKING_S` ended."""
         self.statistics = liveness.statistics
         # These belong to the caller as well. `heard` runs once per frame, so it should not cost a second call.
         self.heard, self.late_answer = liveness.heard, liveness.late_answer
@@ -103,6 +105,7 @@ class Membership:
         self._clocks.distrust(since=now - seconds, until=now + STALL_MIN_S)
         if seconds >= WAKING_S:
             self._is_waking = True
+            self.woke_at = now
 
     def link_opened(self, node: NodeId, now: float) -> None:
         self.links.add(node)

@@ -87,6 +87,16 @@ class Blocked:
     def new_wait(self, commands: Commands, kind: int, token: bytes, *, needs_keys: bool = False) -> Wait:
         return Wait(commands, kind, token, self._since, 0, needs_keys)
 
+    def look(self, commands: Commands, kind: int) -> Steps:
+        """Try the keys one after the other, behind all older waits. Returns the first reply that is not null, or nothing."""
+        for key, words in commands.items():
+            wait, reply = self.new_wait({key: words}, kind, new_token(self._request)), ELSEWHERE
+            while reply in LOST and not self.is_gone:
+                (reply,) = yield Lead([wait.words()], self._request.resp)
+            if reply != AGAIN and reply not in LOST:
+                return reply
+        return b""
+
     def find(self, waits: list[Wait]) -> Generator[Step, Any, tuple[Wait, bytes]]:
         """Wait until a leader has found something. Returns its wait and its reply, which is null after the timeout."""
         request = self._request
@@ -151,17 +161,16 @@ def pop_across(request: Request, command: Command) -> Steps:
     before, after = ([*words[:count_at], b"1"], words[place + len(keys) :]) if count_at else (words[:1], words[-1:])
     commands = {key: [*before, key, *after] for key in keys}
     shares = shared_out(request, commands)
-    if len(shares) > 1 and not (command.blocks and request.may_wait and request.connection.has_left):
+    if not (command.blocks and request.may_wait):
         reply = b""
         for single in commands.values():
             (reply,) = yield Lead([single], request.resp)
             if reply not in NOTHING:
-                return bytes(reply)
-        if not (command.blocks and request.may_wait):
-            return reply
+                break
+        return bytes(reply)
     blocked = Blocked(request, parse_timeout(words[1] if count_at else words[-1]))
     if len(shares) > 1:
-        reply = yield from take_first(request, blocked, shares, kind=kind)
+        reply = (yield from blocked.look(commands, kind)) or (yield from take_first(request, blocked, shares, kind=kind))
     else:
         _, reply = yield from blocked.find([blocked.new_wait(commands, kind, new_token(request))])
     if blocked.is_gone and reply not in NOTHING and not reply.startswith(b"-"):

@@ -17,6 +17,8 @@ JOINED_MAX: Final = 64
 """How many calls one job can have. The leader runs them without a pause."""
 NO_ITEMS: Final[list[Any]] = []
 """Stands for a list that most jobs do not need. Nobody changes it. Three new lists for each command would take longer."""
+HOPS_MAX: Final = 3
+"""How often a command is passed on while nodes disagree about the leader. The last one runs it or refuses it."""
 
 
 class Witness:

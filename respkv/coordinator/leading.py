@@ -28,12 +28,12 @@ import msgspec
 from respkv.config.quorums import Quorums, strictest
 from respkv.coordinator.events import Event, Message
 from respkv.coordinator.groups import Group, Lane, Question
-from respkv.coordinator.jobs import Job
+from respkv.coordinator.jobs import HOPS_MAX, Job
 from respkv.coordinator.keyspace import Keyspace, Run
 from respkv.coordinator.reads import Reads
 from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import NO_REPLICA
-from respkv.coordinator.waits import WAIT, Waits
+from respkv.coordinator.waits import ELSEWHERE, WAIT, Waits
 from respkv.coordinator.writes import Writes
 from respkv.errors import (
     ClientError,
@@ -355,6 +355,8 @@ class Leading:
         keyspace = self.keyspace
         if keyspace.has_fragments and any(is_collection(self._store.get(key)) for key in job.keys):
             job.refuse(NoQuorumError(NO_REPLICA))
+        elif job.words[0] == WAIT and self._leaders[job.partition] != self._me and job.hops_count < HOPS_MAX:
+            job.reply = ELSEWHERE
         elif not ((keyspace.is_followed or job.words[0] == WAIT) and self.waits.holds(job)):
             try:
                 self.execute(job)

@@ -4,7 +4,8 @@ Some wait until a key holds something: BLPOP and the like. Others wait because a
 key for a moment.
 
 Rule 1: Waiting commands are served in the order in which they began to wait. Repeated waits (rule 3) arrive in any order. So a new leader
-collects them for a moment before it serves any, and a wait that is being renewed keeps its place for as long.
+collects them before it serves any: until all nodes see it as the leader, and a moment longer. A wait that is being renewed keeps its place
+for such a moment.
 Rule 2: Only the leader ends a wait, because it may have taken an element for it already.
 Rule 3: A leader ends a wait with AGAIN after some time, and with ELSEWHERE when another node leads the key. The node of the client then
 repeats it, unless the client is gone. So no wait is forgotten.
@@ -48,7 +49,7 @@ WAIT_MAX_S: Final = 10.0
 LOOK_S: Final = 0.1
 """How often a leader looks whether the streams of XREADGROUP still exist. FLUSHALL and a plain SET do not run here."""
 COLLECT_S: Final = 0.4
-"""How long a leader collects the waits for a key. Nodes give up a leader within about two rounds of gossip of each other."""
+"""How long a leader waits for the repetition of waits that are on their way."""
 _TAKING: Final = frozenset((b"XREADGROUP", b"XACK"))
 """Commands that write, but give nothing to those that wait. Each of a thousand consumers would make all others look again."""
 NOTHING: Final = (NULL_2, NULL_ARRAY_2, NULL_3)
@@ -92,7 +93,7 @@ class _Waiting:
         self.wait = wait
         self.due = math.inf
         self.is_away = False
-        """Whether the job has ended with AGAIN, and this only keeps the place for its repetition."""
+        """Whether this only keeps the place for a job that runs again, or for the repetition of one that has ended with AGAIN."""
 
     def __lt__(self, other: _Waiting) -> bool:
         return self.wait.since < other.wait.since
@@ -116,6 +117,8 @@ class Waits:
         """When to look for the keys of those that need them."""
         self._collecting: dict[bytes, float] = {}
         """Keys whose waits are being collected, and until when."""
+        self.disputed: frozenset[int] = frozenset()
+        """Partitions that this node has taken over, while other nodes may still have waits at the former leader."""
         self._held: list[Job] = []
         """Commands whose keys are reserved, and those behind them."""
         self._held_keys: set[bytes] = set()
@@ -130,6 +133,15 @@ class Waits:
     def concern(self, key: bytes) -> bool:
         """Return whether commands wait for this key, or it is reserved."""
         return key in self._by_key or key in self._keyspace.reserved or key in self._held_keys
+
+    def dispute(self, partitions: frozenset[int]) -> None:
+        """Collect the waits for these partitions, and no longer those for others (rule 1)."""
+        self.disputed = partitions
+        for key, until in self._collecting.items():
+            if self._keyspace.partition(key) in partitions:
+                self._collecting[key] = math.inf
+            elif until == math.inf:
+                self._collecting[key] = self._turn.now
 
     def holds(self, job: Job) -> bool:
         """Keep a command here if it has to wait for a reservation or for older waits. Returns whether it has to."""
@@ -154,13 +166,14 @@ class Waits:
         if wait.token in self._by_token:
             # It was renewed, or the link was broken.
             self._forget(self._by_token[wait.token])
-        if wait.has_lost_leader:
+        is_disputed = job.partition in self.disputed
+        if wait.has_lost_leader or is_disputed:
             wait = msgspec.structs.replace(wait, has_lost_leader=False)
             job.words = wait.words()
             for key in wait.commands:
-                self._collecting.setdefault(key, self._turn.now + COLLECT_S)
+                self._collecting.setdefault(key, math.inf if is_disputed else self._turn.now + COLLECT_S)
         if not self._collecting.keys().isdisjoint(wait.commands):
-            self._begin(job, seconds_min=COLLECT_S)
+            self._begin(job)
             return True
         firsts = [self._by_key.get(key) for key in wait.commands if self._keyspace.kind(key)]
         if firsts and all(others and others[0].is_away and others[0].wait.since < wait.since for others in firsts):
@@ -181,7 +194,11 @@ class Waits:
     def after(self, job: Job) -> list[Job]:
         """Let a command begin to wait if it has found nothing. Otherwise return the waiting commands that have ended because of it."""
         if job.words[0] == WAIT and job.reply in NOTHING:
-            self._begin(job)
+            wait = decode_wait(job.words[1])
+            if wait.milliseconds or wait.is_renewed:
+                self._begin(job)
+            else:
+                job.reply = AGAIN
             return []
         if not job.is_write or job.words[0].upper() in _TAKING:
             return []
@@ -224,7 +241,7 @@ class Waits:
         self._is_released = self._is_released or bool(freed)
         return freed
 
-    def _begin(self, job: Job, *, seconds_min: float = 0.0) -> None:
+    def _begin(self, job: Job) -> None:
         wait = decode_wait(job.words[1])
         job.reply = b""
         job.write_by = math.inf
@@ -232,7 +249,7 @@ class Waits:
             # Both were held, or are in one group.
             self._forget(self._by_token[wait.token])
         waiting = self._by_token[wait.token] = _Waiting(job, wait)
-        self._set_due(waiting, max(wait.milliseconds / 1000, seconds_min))
+        self._set_due(waiting, wait.milliseconds / 1000)
         if wait.needs_keys:
             self._look_at = min(self._look_at, self._turn.now + LOOK_S)
         for key in wait.commands:
@@ -318,14 +335,22 @@ class Waits:
             self._forget(waiting)
             self._run_again_on({key for key in waiting.wait.commands if self._keyspace.kind(key)})
             return
+        collected = [key for key in waiting.wait.commands if key in self._collecting]
+        if collected and (not self._keyspace.has_loaded(collected) or any(map(self._keyspace.kind, collected))):
+            # There may be something for it.
+            self._set_due(waiting, LOOK_S)
+            return
+        self._let_go(waiting, comes_back=waiting.wait.is_renewed)
+        waiting.job.reply = AGAIN
+        waiting.job.finish()
+
+    def _let_go(self, waiting: _Waiting, *, comes_back: bool) -> None:
         # All readers of a stream get its entries, so none has to wait for another.
-        if waiting.wait.is_renewed and waiting.wait.kind != STREAM:
+        if comes_back and waiting.wait.kind != STREAM:
             waiting.is_away = True
             self._set_due(waiting, COLLECT_S)
         else:
             self._forget(waiting)
-        waiting.job.reply = AGAIN
-        waiting.job.finish()
 
     def _look(self) -> None:
         """Run the commands again whose streams are gone."""
@@ -343,14 +368,16 @@ class Waits:
     def _run_again(self, waiting: list[_Waiting]) -> None:
         """Run commands as if they had just arrived, the one that has waited longest first."""
         for each in waiting:
-            self._forget(each)
             milliseconds = max(math.ceil((each.due - self._turn.now) * 1000), 0)
+            self._let_go(each, comes_back=each.job.is_wanted())
             each.job.words = msgspec.structs.replace(each.wait, milliseconds=milliseconds).words()
         self._resume([each.job for each in sorted(waiting) if each.job.is_wanted()])
 
     def follow_leaders(self, leads: Callable[[bytes], bool]) -> None:
-        """End the waits for keys that other nodes lead now."""
-        for waiting in [waiting for waiting in self._by_token.values() if not leads(waiting.job.keys[0])]:
+        """End the waits for keys that other nodes lead now, and those whose link has broken: it may be open again when they are served."""
+        for waiting in [each for each in self._by_token.values() if not (leads(each.job.keys[0]) and each.job.is_wanted())]:
             for job in self._end(waiting, ELSEWHERE):
                 job.finish()
+        # Held waits have to move as well, and the release of their reservation would go to the new leader.
+        self._is_released = self._is_released or bool(self._held)
         self.end_run()

@@ -15,6 +15,7 @@ Other nodes:
 `addresses`    decides which addresses are dialled.
 `joining`      finds the cluster of a fresh node. `newcomers` adds such nodes to the ring; `founding` makes the first ring.
 `topology`     follows which nodes can be reached, and updates the routes; `clock_watch` compares clocks.
+`takeovers`    keeps blocked clients in order while the leader of their keys changes.
 `peers`        receives frames, and builds those that are sent.
 `call_server`  serves calls; `scans` has those of KEYS and SCAN.
 `late_calls`   drops commands that arrive after their client was told of a timeout.

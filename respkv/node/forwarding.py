@@ -22,7 +22,7 @@ from respkv.commands.entry import Command
 from respkv.commands.table import INTERNAL, TABLE, find_with_subcommand
 from respkv.config.quorums import Quorums
 from respkv.coordinator.calls import TIMED_OUT, is_error
-from respkv.coordinator.jobs import Job, Witness
+from respkv.coordinator.jobs import HOPS_MAX, Job, Witness
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.routes import RouteTable
 from respkv.coordinator.waits import RELEASE, WAIT, WAIT_MAX_S
@@ -39,8 +39,6 @@ PASSED_ON_TIMEOUTS: Final = 2
 """How long to wait for the answer to a command that was passed on."""
 WAIT_TIMEOUTS: Final = 2.5
 """How long a command waits for a leader. By default another node leads three seconds after one has stopped."""
-HOPS_MAX: Final = 3
-"""How often a command is passed on while nodes disagree about the leader. The last one runs it or refuses it."""
 ANSWER_TIMEOUTS: Final = 3
 """How long a command takes at most that had to wait for a leader."""
 NOT_KNOWN: Final = b"-ERR this node does not know the command that was passed on to it\r\n"

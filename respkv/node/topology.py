@@ -20,6 +20,7 @@ from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import RouteTable, View
 from respkv.ids import NodeId
+from respkv.node.takeovers import Takeovers
 from respkv.repair.handoff import Handoff
 from respkv.repair.hint_survey import HintSurvey
 from respkv.storage.hints import HintBook
@@ -54,6 +55,7 @@ class Topology:
         self._cluster = cluster
         self._live = live
         self.survey = HintSurvey(me=cluster.me, turn=turn, operations=operations, hints=hints, on_change=self.plan_redraw)
+        self._takeovers = Takeovers(membership, operations.coordinator.leading.waits)
         self._is_held = False
         """Whether the hints of this node must not be delivered, because its data may be outdated."""
         self._serves_since = math.inf
@@ -104,6 +106,7 @@ class Topology:
             self._end_transition(now)
         if self._is_redraw_due:
             self.redraw()
+        self._takeovers.look(now)
 
     def has_met_enough(self) -> bool:
         """Return whether a starting node can serve clients. Before that, most commands would fail or be answered by fallbacks.
@@ -208,6 +211,7 @@ class Topology:
         while coordinator.seal():
             pass
         coordinator.use_routes(table)
+        self._takeovers.use_leaders(table.first_live, view, self._turn.now)
         self._replica.use_routes(table, me=view.me, distrusted=distrusted)
         self._hints.close(view.forgotten)
         self._handoff.use_members(usable=frozenset() if self._is_held else usable - {view.me}, set_aside=set_aside)

@@ -63,13 +63,14 @@ def test_hash_trees_take_in_changes_once_there_are_no_clients(nodes: int) -> Non
 def test_hash_trees_follow_clients_while_partitions_move() -> None:
     world = World(4, anti_entropy_interval="0")
     client = world.connect()
-    waiting = {False: -1, True: -1}
+    waiting: dict[bool, list[int]] = {False: [], True: []}
     for round_number in range(60):
         if round_number == 30:
             assert client.ask(f"RESPKV LEAVE {world.processes[3].address.node}").startswith(b"+OK")
         client.ask(*[f"SET {number} v" for number in range(500)])
         world.run(0.1)
         node = world.processes[0].node
-        waiting[bool(node.cluster.ring.stage)] = node.store.changes.count()
-    assert waiting[False] > 300
-    assert waiting[True] == 0
+        waiting[bool(node.cluster.ring.stage)].append(node.store.changes.count())
+    assert min(waiting[False][-3:]) > 300
+    # The trees are brought up to date in every second round.
+    assert min(waiting[True][-3:]) == 0

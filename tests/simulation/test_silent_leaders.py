@@ -5,8 +5,6 @@ from __future__ import annotations
 import math
 import sys
 
-import pytest
-
 from tests.simulation.scene import Scene, both_ways
 
 
@@ -42,41 +40,3 @@ def test_another_replica_leads_while_the_disk_of_the_leader_is_full() -> None:
             scene.world.primaries(key.encode())[leader].me
         }
         assert [scene.ask(index, f"INCR {key}")[0] for index in range(3)] == counts
-
-
-@pytest.mark.parametrize("hangs", [False, True])
-def test_the_next_leader_serves_waiting_clients_in_order(*, hangs: bool) -> None:
-    """It served them as their nodes repeated the waits. In earlier tests, the elements came long after the takeover."""
-    scene = Scene(nodes=5, delay_s=(0.001, 0.02))
-    key, clients = scene.key_of(primary=0), []
-    for number in range(8):
-        clients.append(scene.send(4 - number % 4, f"BLPOP {key} 0"))
-        scene.run(0.1)
-    if hangs:
-        scene.process(0).stop(60.0)
-        scene.wait_until(lambda: scene.node(1).coordinator.leader_of(key.encode()) != scene.process(0).me, step_s=0.01)
-    else:
-        scene.process(0).kill()
-        scene.wait_until(lambda: scene.process(0).me not in scene.node(1).live.links, step_s=0.00001)
-    assert scene.ask(1, f"RPUSH {key} 0 1 2 3 4 5 6 7") == [8]
-    scene.run(5.0)
-    assert [client.replies for client in clients] == [[[key.encode(), b"%d" % number]] for number in range(8)]
-
-
-def test_a_leader_that_returns_serves_waiting_clients_in_order() -> None:
-    """Only waits whose leader had not answered were collected, and not those that a leader had handed over."""
-    scene = Scene(nodes=5, delay_s=(0.001, 0.02))
-    key, clients = scene.key_of(primary=0), []
-    scene.process(0).kill()
-    scene.run(5.0)
-    for number in range(8):
-        clients.append(scene.send(4 - number % 4, f"BLPOP {key} 0"))
-        scene.run(0.1)
-    scene.process(0).start()
-    scene.wait_until(lambda: scene.node(4).coordinator.leader_of(key.encode()) == scene.process(0).me, step_s=0.001)
-    assert scene.ask(4, f"RPUSH {key} 0 1 2 3 4 5 6 7") == [8]
-    # A new client neither gets ahead of them, nor times out before its turn.
-    late = scene.send(2, f"BLPOP {key} 0.01")
-    assert scene.ask(1, f"RPUSH {key} 8")
-    scene.run(5.0)
-    assert [client.replies for client in [*clients, late]] == [[[key.encode(), b"%d" % number]] for number in range(9)]

@@ -1,0 +1,60 @@
+"""Keeps blocked clients in their order while this node takes partitions over. Pure.
+
+Nodes give up a silent leader up to seconds apart, and each one then repeats the waits of its clients at the next leader. So each node
+publishes which leaders it sees. Until all see the same, the partitions are *disputed*: their waits are collected, and none is served.
+"""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Sequence
+from typing import Final
+
+from respkv.cluster import published
+from respkv.cluster.detector import SLACK_MAX_S
+from respkv.cluster.gossip import Membership
+from respkv.coordinator.routes import View
+from respkv.coordinator.waits import COLLECT_S, Waits
+from respkv.ids import NodeId
+
+DISPUTE_MAX_S: Final = SLACK_MAX_S + 1.0
+"""How long a new leader waits for the agreement of all nodes. If some links are cut and others are not, they never agree."""
+
+
+class Takeovers:
+    """Tells the waiting commands which partitions are disputed."""
+
+    def __init__(self, membership: Membership, waits: Waits) -> None:
+        self._membership = membership
+        self._waits = waits
+        self._led: frozenset[int] = frozenset()
+        """The partitions that this node leads. A node that is alone has none, because the others have leaders of their own."""
+        self._disputed_since = 0.0
+        self._disagreed_at = 0.0
+
+    def use_leaders(self, leaders: Sequence[NodeId], view: View, now: float) -> None:
+        """Take note of the leader of each partition."""
+        self._membership.publish(published.LEADERS, zlib.crc32("".join([*leaders, *sorted(view.usable)]).encode()))
+        led = frozenset(partition for partition, leader in enumerate(leaders) if leader == view.me and len(view.usable) > 1)
+        if led - self._led:
+            self._dispute(led - self._led, now)
+        self._led = led
+
+    def look(self, now: float) -> None:
+        """End a dispute once all nodes have agreed for long enough to repeat their waits. Call it in each turn."""
+        membership, waits = self._membership, self._waits
+        if membership.woke_at == now and self._led:
+            # Others may have given this node up during its pause. What it took for their former waits would be lost.
+            waits.follow_leaders(lambda _: False)
+            self._dispute(self._led, now)
+        if waits.disputed:
+            if len({membership.application_value(node, published.LEADERS) for node in membership.up()}) > 1:
+                self._disagreed_at = now
+            if now >= min(self._disagreed_at + COLLECT_S, self._disputed_since + DISPUTE_MAX_S):
+                waits.dispute(frozenset())
+
+    def _dispute(self, partitions: frozenset[int], now: float) -> None:
+        if not self._waits.disputed:
+            self._disputed_since = now
+        self._disagreed_at = now
+        self._waits.dispute(self._waits.disputed | partitions)

@@ -1,0 +1,140 @@
+"""Blocked clients are served in the order of waiting while the leader of their key changes.
+
+Earlier tests pushed long after the takeover, or at one fixed moment. Their nodes all gave up the leader at the same time, no leader came
+back from a pause, and no client waited for several leaders.
+"""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from respkv.node.takeovers import DISPUTE_MAX_S
+from tests.simulation.scene import Scene, both_ways
+
+COMMANDS = ("BLPOP %s 0", "BLPOP %s 30", "BLMOVE %s moved LEFT LEFT 0", "BLPOP empty %s 0", "BLMPOP 0 1 %s LEFT")
+ELEMENTS = [b"%d" % number for number in range(6)]
+FAULTS = ("dies", "hangs", "is cut off", "pauses", "restarts", "returns", "wakes")
+
+
+def change_leader(scene: Scene, fault: str, *, rng: random.Random, others: range) -> None:
+    """Let something happen to node 0, and run until about the moment at which others notice it."""
+    leader = scene.process(0)
+    if fault in {"dies", "hangs", "is cut off"} and rng.random() < 0.6:
+        # A node that was slow itself is more patient with others.
+        pause_s = rng.uniform(0.2, 2.0)
+        scene.process(rng.choice(others)).stop(pause_s)
+        scene.run(pause_s + 0.1)
+    noticed_s = 0.0
+    match fault:
+        case "dies":
+            leader.kill()
+        case "hangs" | "pauses":
+            pause_s = 60.0 if fault == "hangs" else rng.uniform(2.3, 4.0)
+            leader.stop(pause_s)
+            noticed_s = rng.uniform(1.5, 2.5) if fault == "hangs" else pause_s - 0.3
+        case "is cut off":
+            scene.cut(*both_ways(0, *others))
+            noticed_s = rng.uniform(1.5, 2.5)
+        case "restarts":
+            leader.kill()
+            scene.run(rng.uniform(0.0, 0.5))
+            leader.start()
+        case "returns":
+            leader.start()
+        case _:
+            noticed_s = 1.0
+    scene.run(noticed_s + rng.uniform(0.0, 0.6))
+
+
+def served(seed: int) -> list[object]:
+    """Let five clients wait before the fault and one after it. Returns what they get of the elements 0 to 5."""
+    rng = random.Random(seed)
+    others = range(1, rng.choice((3, 5)))
+    scene = Scene(nodes=others.stop, delay_s=(0.001, rng.choice((0.002, 0.02, 0.06))))
+    key, fault = scene.key_of(primary=0), FAULTS[seed % len(FAULTS)]
+    command = rng.choice(COMMANDS) % key
+    if fault == "returns":
+        scene.process(0).kill()
+        scene.run(5.0)
+    if fault == "wakes":
+        scene.process(0).stop(8.0)
+        scene.run(5.0)
+    clients = []
+    for _ in range(5):
+        clients.append(scene.send(rng.choice(others), command))
+        scene.run(0.4)
+    change_leader(scene, fault, rng=rng, others=others)
+    index = rng.choice(others)
+    pushing = scene.send(index, f"RPUSH {key} 0 1 2 3 4 5")
+    clients.append(scene.send(index, command))
+    scene.wait_until(lambda: not any(client.waiting for client in clients) or pushing.replies[0] not in {None, 6}, within_s=8.0)
+    if pushing.replies != [6]:
+        pytest.skip("the push went to the former leader")
+    return [last_of(client.replies) for client in clients]
+
+
+def last_of(reply: object) -> object:
+    return last_of(reply[-1]) if isinstance(reply, list) else reply
+
+
+@pytest.mark.parametrize("seed", [9, 11, 22, 41, 45, 75, 111, 220, 228, 334, 389])
+def test_waiting_clients_are_served_in_order(seed: int) -> None:
+    assert served(seed) == ELEMENTS
+
+
+@pytest.mark.parametrize("is_cut_off", [False, True])
+def test_a_leader_that_was_given_up_takes_nothing_for_the_waits_that_it_had(*, is_cut_off: bool) -> None:
+    """It sent the element in answer to a call that had failed long ago."""
+    scene = Scene(nodes=3)
+    key = scene.key_of(primary=0)
+    client = scene.send(1, f"BLPOP {key} 0")
+    scene.run(0.1)
+    if is_cut_off:
+        scene.cut(*both_ways(0, 1, 2))
+    else:
+        scene.process(0).stop(5.0)
+    scene.run(4.5)
+    scene.ask(1, f"RPUSH {key} 0")
+    scene.wait_until(lambda: not client.waiting, step_s=0.01)
+    if is_cut_off:
+        scene.mend(*both_ways(0, 1, 2))
+    scene.run(3.0)
+    assert scene.ask(0, f"RPUSH {key} 0", f"LLEN {key}") == [1, 1]
+
+
+def test_waits_from_the_other_side_of_a_cut_are_served_in_order() -> None:
+    scene = Scene(nodes=5, delay_s=(0.001, 0.02))
+    key, clients = scene.key_of(primary=0), []
+    successor = successor_of(scene, key)
+    near = next(index for index in range(1, 5) if index != successor)
+    far = [index for index in range(1, 5) if index != near]
+    scene.cut(*both_ways(0, *far), *both_ways(near, *far))
+    scene.run(6.0)
+    for index in far * 2:
+        clients.append(scene.send(index, f"BLPOP {key} 0"))
+        scene.run(0.2)
+    assert scene.ask(0, f"RPUSH {key} 0 1 2 3 4 5") == [6]
+    scene.mend(*both_ways(0, *far), *both_ways(near, *far))
+    scene.run(5.0)
+    assert [last_of(client.replies) for client in clients] == ELEMENTS
+
+
+def successor_of(scene: Scene, key: str) -> int:
+    return scene.world.primaries(key.encode())[1].index
+
+
+def test_a_leader_with_which_others_never_agree_serves_waiting_clients_in_the_end() -> None:
+    scene = Scene(nodes=5)
+    key = scene.key_of(primary=0)
+    successor = successor_of(scene, key)
+    scene.cut(*both_ways(0, successor), breaks=True)
+    scene.wait_until(lambda: scene.node(successor).coordinator.leader_of(key.encode()) != scene.process(0).me, step_s=0.01)
+    # While there is nothing to take, a timeout ends in time.
+    early = scene.send(successor, f"BLPOP {key} 0.1")
+    scene.run(0.2)
+    assert not early.waiting
+    client = scene.send(successor, f"RPUSH {key} 0", f"BLPOP {key} 0.1")
+    scene.run(DISPUTE_MAX_S + 1.0)
+    assert client.replies == [1, [key.encode(), b"0"]]
