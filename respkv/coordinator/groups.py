@@ -65,11 +65,12 @@ class Group:
         for job in ended:
             job.fail(error)
 
-    def end_late(self, now: float) -> None:
-        """Reply to the commands that may do nothing any more, and forget their keys. No question may be under way."""
+    def take_late(self, now: float) -> list[Job]:
+        """Remove the commands that may do nothing any more, and forget their keys. No question may be under way."""
         if late := [job for job in self.jobs if now >= job.write_by]:
-            self._end(late, QuorumTimeoutError("the key's leader took too long, and did nothing"))
+            self.jobs = [job for job in self.jobs if now < job.write_by]
             self._list_keys()
+        return late
 
     def wait_for(self, writes: list[WriteBatch]) -> None:
         """Reply once all these writes have their quorum."""

@@ -258,7 +258,7 @@ class Leading:
         self._parking.when_loaded(group.keys, lambda: self._ask(group))
 
     def _ask(self, group: Group) -> None:
-        group.end_late(self._turn.now)
+        self._end_late(group)
         if not group.jobs:
             self._go_on(group)
             return
@@ -266,6 +266,10 @@ class Leading:
             self._reads.compare(Question(group, answered=self.answered, failed=self.fail), group.keys, group.partitions, group.quorum)
         except ClientError as error:
             self.fail(group, error)
+
+    def _end_late(self, group: Group) -> None:
+        if late := group.take_late(self._turn.now):
+            self.waits.give_up(late, QuorumTimeoutError("the key's leader took too long, and did nothing"))
 
     def answered(self, group: Group, found: list[bytes]) -> None:
         """Run a group once its keys are in memory. They may have left it while the replicas were asked."""
@@ -296,13 +300,13 @@ class Leading:
             self._ask_alone(group)
             return
         partition = group.lanes[0].partition
-        keyspace, now, route = self.keyspace, self._turn.now, self._routes[partition]
+        keyspace, route = self.keyspace, self._routes[partition]
         if not route.local_write:
             # Nobody would remove what this node took in now.
             self._go_on(group)
             self.redirect(group.jobs)
             return
-        group.end_late(now)
+        self._end_late(group)
         keyspace.has_fragments = self._me not in route.primary_set
         self._merge(found)
         write_error = self._write_error(group, partition)
@@ -460,10 +464,9 @@ class Leading:
         blind = list(takewhile(lambda job: job.is_blind, jobs[first:]))
         # The commands behind the blind ones ask again. What the blind ones write may be enough to answer them.
         self.resume(jobs[first + len(blind) :])
-        group.jobs = jobs[:first]
-        group.failed(error)
+        group.jobs = blind
+        self.waits.give_up(jobs[:first], error)
         if blind:
-            group.jobs = blind
             self._parking.when_loaded(group.keys, lambda: self._run(group, []))
         else:
             self._go_on(group)

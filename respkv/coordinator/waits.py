@@ -7,7 +7,7 @@ Rule 1: Waiting commands are served in the order in which they began to wait. Re
 collects them before it serves any: until all nodes see it as the leader, and a moment longer. A wait that is being renewed keeps its place
 for such a moment.
 Rule 2: Only the leader ends a wait, because it may have taken an element for it already.
-Rule 3: A leader ends a wait with AGAIN after some time, and with ELSEWHERE when another node leads the key. The node of the client then
+Rule 3: A leader ends a wait with AGAIN after some time, and with ELSEWHERE when another node may lead the key. The node of the client then
 repeats it, unless the client is gone. So no wait is forgotten.
 Rule 4: A reservation ends after a timeout, because the node that made it may have died.
 Rule 5: Several commands like LMOVE can move elements of one key at the same time. Each reserves its own. They join only as long as no other
@@ -26,7 +26,7 @@ import msgspec
 
 from respkv.coordinator.jobs import Job
 from respkv.coordinator.keyspace import Keyspace
-from respkv.errors import BusyScriptError
+from respkv.errors import BusyScriptError, ClientError, QuorumTimeoutError
 from respkv.resp.writer import NULL_2, NULL_3, NULL_ARRAY_2
 from respkv.transport import border
 from respkv.transport.turn import Turn
@@ -117,7 +117,7 @@ class Waits:
         """When to look for the keys of those that need them."""
         self._collecting: dict[bytes, float] = {}
         """Keys whose waits are being collected, and until when."""
-        self.disputed: frozenset[int] = frozenset()
+        self._disputed: frozenset[int] = frozenset()
         """Partitions that this node has taken over, while other nodes may still have waits at the former leader."""
         self._held: list[Job] = []
         """Commands whose keys are reserved, and those behind them."""
@@ -136,12 +136,24 @@ class Waits:
 
     def dispute(self, partitions: frozenset[int]) -> None:
         """Collect the waits for these partitions, and no longer those for others (rule 1)."""
-        self.disputed = partitions
+        self._disputed = partitions
         for key, until in self._collecting.items():
             if self._keyspace.partition(key) in partitions:
                 self._collecting[key] = math.inf
             elif until == math.inf:
                 self._collecting[key] = self._turn.now
+
+    def give_up(self, jobs: list[Job], error: ClientError) -> None:
+        """Reply to commands that have done nothing. After a timeout, waits are repeated instead, and later ones wait for that."""
+        for job in jobs:
+            if job.words[0] == WAIT and isinstance(error, QuorumTimeoutError):
+                self._keyspace.is_followed = True
+                for key in decode_wait(job.words[1]).commands:
+                    self._collecting[key] = max(self._collecting.get(key, 0.0), self._turn.now + COLLECT_S)
+                job.reply = ELSEWHERE
+                job.finish()
+            else:
+                job.fail(error)
 
     def holds(self, job: Job) -> bool:
         """Keep a command here if it has to wait for a reservation or for older waits. Returns whether it has to."""
@@ -166,7 +178,7 @@ class Waits:
         if wait.token in self._by_token:
             # It was renewed, or the link was broken.
             self._forget(self._by_token[wait.token])
-        is_disputed = job.partition in self.disputed
+        is_disputed = job.partition in self._disputed
         if wait.has_lost_leader or is_disputed:
             wait = msgspec.structs.replace(wait, has_lost_leader=False)
             job.words = wait.words()
@@ -303,7 +315,9 @@ class Waits:
             self._is_released = False
             held, self._held = self._held, []
             self._held_keys.clear()
-            self._resume(held)
+            # The waits among them may have been on their way for a while.
+            waits = iter(sorted([job for job in held if job.words[0] == WAIT], key=lambda job: decode_wait(job.words[1]).since))
+            self._resume([next(waits) if job.words[0] == WAIT else job for job in held])
         keyspace = self._keyspace
         keyspace.is_followed = bool(self._by_token or self._held or self._collecting or keyspace.reserved)
 
@@ -335,8 +349,8 @@ class Waits:
             self._forget(waiting)
             self._run_again_on({key for key in waiting.wait.commands if self._keyspace.kind(key)})
             return
-        collected = [key for key in waiting.wait.commands if key in self._collecting]
-        if collected and (not self._keyspace.has_loaded(collected) or any(map(self._keyspace.kind, collected))):
+        unserved = [key for key in waiting.wait.commands if key in self._collecting or self._by_key[key][0].is_away]
+        if unserved and (not self._keyspace.has_loaded(unserved) or any(map(self._keyspace.kind, unserved))):
             # There may be something for it.
             self._set_due(waiting, LOOK_S)
             return

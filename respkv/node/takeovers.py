@@ -29,7 +29,8 @@ class Takeovers:
         self._waits = waits
         self._led: frozenset[int] = frozenset()
         """The partitions that this node leads. A node that is alone has none, because the others have leaders of their own."""
-        self._disputed_since = 0.0
+        self._disputes: list[tuple[float, frozenset[int]]] = []
+        """Until when at the latest, and which partitions. The oldest is first."""
         self._disagreed_at = 0.0
 
     def use_leaders(self, leaders: Sequence[NodeId], view: View, now: float) -> None:
@@ -42,19 +43,23 @@ class Takeovers:
 
     def look(self, now: float) -> None:
         """End a dispute once all nodes have agreed for long enough to repeat their waits. Call it in each turn."""
-        membership, waits = self._membership, self._waits
+        membership = self._membership
         if membership.woke_at == now and self._led:
             # Others may have given this node up during its pause. What it took for their former waits would be lost.
-            waits.follow_leaders(lambda _: False)
+            self._waits.follow_leaders(lambda _: False)
             self._dispute(self._led, now)
-        if waits.disputed:
+        if self._disputes:
             if len({membership.application_value(node, published.LEADERS) for node in membership.up()}) > 1:
                 self._disagreed_at = now
-            if now >= min(self._disagreed_at + COLLECT_S, self._disputed_since + DISPUTE_MAX_S):
-                waits.dispute(frozenset())
+            if now >= self._disagreed_at + COLLECT_S:
+                self._use_disputes([])
+            elif now >= self._disputes[0][0]:
+                self._use_disputes(self._disputes[1:])
 
     def _dispute(self, partitions: frozenset[int], now: float) -> None:
-        if not self._waits.disputed:
-            self._disputed_since = now
         self._disagreed_at = now
-        self._waits.dispute(self._waits.disputed | partitions)
+        self._use_disputes([*self._disputes, (now + DISPUTE_MAX_S, partitions)])
+
+    def _use_disputes(self, disputes: list[tuple[float, frozenset[int]]]) -> None:
+        self._disputes = disputes
+        self._waits.dispute(frozenset(partition for _, partitions in disputes for partition in partitions))

@@ -259,9 +259,13 @@ def test_the_place_of_a_wait_that_does_not_come_back_is_given_up() -> None:
     world.slow_s[(index + 1) % 3, index] = 5.0
     world.run(0.2)
     assert world.connect(index).ask("RPUSH q 1") == b":1\r\n"
+    # A timeout does not end while there may be an element for it.
+    late = world.connect(index)
+    late.post("BLPOP q 0.01")
+    assert world.connect(index).ask("RPUSH q 2") == b":2\r\n"
     assert second.take() == b""
     world.run(COLLECT_S)
-    assert second.take() == bulks("q", "1")
+    assert [second.take(), late.take()] == [bulks("q", "1"), bulks("q", "2")]
 
 
 @pytest.mark.parametrize("command", ["BLMPOP 0 1 q RIGHT COUNT 2", "BLMPOP 0 2 p q RIGHT COUNT 2"])

@@ -121,6 +121,23 @@ def test_waits_from_the_other_side_of_a_cut_are_served_in_order() -> None:
     assert [last_of(client.replies) for client in clients] == ELEMENTS
 
 
+def test_waits_keep_their_order_if_the_replicas_do_not_answer_for_a_moment() -> None:
+    """The first client got an error. This happens to a leader that wakes just when its peers dial it again."""
+    scene = Scene(nodes=5)
+    key = scene.key_of(primary=0)
+    replicas = [primary.index for primary in scene.world.primaries(key.encode())[1:]]
+    index = next(index for index in range(1, 5) if index not in replicas)
+    assert scene.ask(index, f"RPUSH {key} 0 1") == [2]
+    silent = [(replica, 0) for replica in replicas]
+    scene.cut(*silent, breaks=True)
+    first = scene.send(index, f"BLPOP {key} 0")
+    scene.run(0.2)
+    scene.mend(*silent, breaks=True)
+    second = scene.send(index, f"BLPOP {key} 0")
+    scene.run(2.0)
+    assert [last_of(first.replies), last_of(second.replies)] == ELEMENTS[:2]
+
+
 def successor_of(scene: Scene, key: str) -> int:
     return scene.world.primaries(key.encode())[1].index
 
