@@ -32,6 +32,8 @@ Commands = dict[bytes, list[bytes]]
 TIMEOUT_S_MAX: Final = (1 << 63) / 1000
 ROUNDING_S: Final = 0.001
 """Keeps a timeout of exactly `WAIT_MAX_S` from counting as a longer one because of rounding."""
+LATE_TRIES_MAX: Final = 3
+"""How often a wait is sent after its timeout, as long as no leader has answered. The keys may have had elements all the time."""
 LOST: Final = (TIMED_OUT, ELSEWHERE)
 """The replies after which a wait goes to another leader."""
 
@@ -90,50 +92,56 @@ class Blocked:
     def look(self, commands: Commands, kind: int) -> Steps:
         """Try the keys one after the other, behind all older waits. Returns the first reply that is not null, or nothing."""
         for key, words in commands.items():
-            wait, reply = self.new_wait({key: words}, kind, new_token(self._request)), ELSEWHERE
-            while reply in LOST and not self.is_gone:
-                (reply,) = yield Lead([wait.words()], self._request.resp)
-            if reply != AGAIN and reply not in LOST:
+            _, reply = yield from self.find([self.new_wait({key: words}, kind, new_token(self._request))], until=-math.inf)
+            if reply not in NOTHING:
                 return reply
         return b""
 
-    def find(self, waits: list[Wait]) -> Generator[Step, Any, tuple[Wait, bytes]]:
-        """Wait until a leader has found something. Returns its wait and its reply, which is null after the timeout."""
+    def find(self, waits: list[Wait], *, until: float = math.inf) -> Generator[Step, Any, tuple[Wait, bytes]]:
+        """Wait until a leader has found something. Returns its wait and its reply, which is null after the timeout or `until`."""
         request = self._request
         context, client = request.context, request.connection
         self._waits = waits
         client.unblock, client.blocked_words = self._end, request.args
-        reply = b""
+        reply, late_count = b"", 0
         try:
             while True:
-                left_s = self._deadline - context.turn.now
-                if self._reply is not None or left_s <= 0 or self.is_gone:
+                left_s = max(min(self._deadline, until) - context.turn.now, 0.0)
+                late_count += not left_s
+                if self._reply is not None or self.is_gone or (not left_s and (reply == AGAIN or late_count > LATE_TRIES_MAX)):
                     return waits[0], self._reply or null_array(request.resp)
                 answer: Result[tuple[Wait, bytes]] = Result()
                 milliseconds, is_renewed = math.ceil(min(left_s, WAIT_MAX_S) * 1000), left_s > WAIT_MAX_S + ROUNDING_S
                 for wait in waits:
                     asked = msgspec.structs.replace(wait, milliseconds=milliseconds, is_renewed=is_renewed, has_lost_leader=reply in LOST)
-                    context.operations.lead(asked.words(), request.quorum, partial(_receive, answer, wait), request.resp, client=client)
+                    receive = partial(self._receive, answer, wait)
+                    context.operations.lead(asked.words(), request.quorum, receive, request.resp, client=client)
                 yield answer
                 first, reply = answer.value
                 for wait in waits:
-                    if wait is not first:
-                        release(request, next(iter(wait.commands)), wait.token)
+                    # A reply that was lost may have been a reservation.
+                    if wait is not first or (reply == TIMED_OUT and len(waits) > 1):
+                        self._release(wait)
                 if reply != AGAIN and reply not in LOST:
                     return first, reply
         finally:
             client.unblock = None
 
+    def _receive(self, answer: Result[tuple[Wait, bytes]], wait: Wait, reply: bytes) -> None:
+        if not answer.is_set:
+            answer.set((wait, reply))
+        elif not reply.startswith((b"+", b"-")):
+            # Another leader was first. This one may have reserved the key after the release, if the wait was held up there.
+            self._release(wait)
+
+    def _release(self, wait: Wait) -> None:
+        release(self._request, next(iter(wait.commands)), wait.token)
+
     def _end(self, reply: bytes) -> None:
         """End the wait with a reply. Only the leaders can do that, because they may have found something already."""
         self._reply = reply
         for wait in self._waits:
-            release(self._request, next(iter(wait.commands)), wait.token)
-
-
-def _receive(answer: Result[tuple[Wait, bytes]], wait: Wait, reply: bytes) -> None:
-    if not answer.is_set:
-        answer.set((wait, reply))
+            self._release(wait)
 
 
 def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes], list[bytes]]) -> Steps:

@@ -138,6 +138,28 @@ def test_waits_keep_their_order_if_the_replicas_do_not_answer_for_a_moment() -> 
     assert [last_of(first.replies), last_of(second.replies)] == ELEMENTS[:2]
 
 
+def test_a_short_timeout_does_not_end_before_a_leader_has_looked() -> None:
+    """It returned nil although the list had elements. Other tests of silent leaders wait for long, or for an empty list."""
+    scene = Scene(nodes=3)
+    key = scene.key_of(primary=0)
+    assert scene.ask(1, f"RPUSH {key} 0") == [1]
+    scene.process(0).stop(60.0)
+    assert scene.ask(1, f"BLPOP {key} 0.1") == [[key.encode(), b"0"]]
+
+
+def test_busy_consumers_of_several_queues_leave_no_key_reserved() -> None:
+    """A wait survived its release while it was held, and reserved its key for nobody. Other tests have one producer at a time."""
+    scene, rng = Scene(nodes=3, delay_s=(0.0005, 0.004)), random.Random(0)
+    keys = [scene.key_of(primary=index) for index in range(3)]
+    consumers = [scene.send(index % 3, *[f"BRPOP {' '.join(keys)} 0"] * 12) for index in range(10)]
+    for number in range(120):
+        scene.send(number % 3, f"LPUSH {rng.choice(keys)} {number}")
+        scene.run(rng.uniform(0.0, 0.008))
+    scene.run(1.0)
+    assert not any(consumer.waiting for consumer in consumers)
+    assert not any(node.coordinator.leading.keyspace.reserved for _, node in scene.world.nodes())
+
+
 def successor_of(scene: Scene, key: str) -> int:
     return scene.world.primaries(key.encode())[1].index
 
