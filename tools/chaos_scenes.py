@@ -72,6 +72,18 @@ def one_hangs(system: System, seconds: float) -> None:
 
 
 @scene
+def one_hangs_briefly(system: System, seconds: float) -> None:
+    """A machine stops again and again, each time for about as long as the others wait before they give it up."""
+    ends, random = time.monotonic() + seconds, Random(0)
+    while time.monotonic() < ends:
+        time.sleep(2.0)
+        signal_all(system.machines[0], signal.SIGSTOP)
+        time.sleep(random.uniform(2.6, 3.0))
+        signal_all(system.machines[0], signal.SIGCONT)
+    time.sleep(2.0)
+
+
+@scene
 def network_is_cut(system: System, seconds: float) -> None:
     """A minority is cut off, with clients on both sides."""
     _cut(system, seconds, is_one_way=False)
