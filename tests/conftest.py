@@ -20,6 +20,7 @@ os.environ.setdefault("RESPKV_COMPILED", "no")
 settings.register_profile("respkv", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize="CI" in os.environ)
 settings.load_profile("respkv")
 
+NICENESS = 10
 SHARES_CLUSTER = pytest.StashKey[bool]()
 """Whether any test of the same file uses the shared cluster."""
 SHARED_CLUSTER = pytest.StashKey[Cluster]()
@@ -44,7 +45,11 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Stop the shared cluster after its tests, which come first. Even while it is idle, it takes a fifth of a core."""
+    """Let real nodes have the processor first, because they have timeouts. Stop the shared cluster after its tests, which come first."""
+    if "PYTEST_XDIST_WORKER" in os.environ and not item.get_closest_marker("cluster"):
+        # This cannot be undone. The group with real nodes is the largest, so it is the first that its worker gets.
+        os.setpriority(os.PRIO_PROCESS, 0, max(NICENESS, os.getpriority(os.PRIO_PROCESS, 0)))
+    # Even while it is idle, it takes a fifth of a core.
     if SHARED_CLUSTER in item.config.stash and not item.stash[SHARES_CLUSTER]:
         item.config.stash[SHARED_CLUSTER].kill_all()
 

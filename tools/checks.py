@@ -16,8 +16,9 @@ STATIC_STEPS = {
     "lint": ["ruff", "check", "--quiet", "."],
     "import contracts": ["lint-imports"],
 }
-ON_TWO_WORKERS = ["-n", "2", "--dist", "loadgroup"]
-"""Options of pytest-xdist. `tests/conftest.py` puts all tests with real nodes into one group, which stays on one worker."""
+ON_WORKERS = ["-n", "3", "--dist", "loadgroup"]
+"""Options of pytest-xdist. `tests/conftest.py` puts all tests with real nodes into one group, which stays on one worker and mostly waits.
+The other two workers use what it leaves of two cores."""
 EXIT_INTERRUPTED = 130
 
 
@@ -38,7 +39,7 @@ def run_tests(arguments: list[str]) -> int:
     started = time.monotonic()
     # The tests start many nodes. From cached bytecode, each starts in less than half of the time.
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
-    code = subprocess.run([sys.executable, "-m", "pytest", *ON_TWO_WORKERS, *arguments], check=False, env=environment).returncode
+    code = subprocess.run([sys.executable, "-m", "pytest", *ON_WORKERS, *arguments], check=False, env=environment).returncode
     print(f"{'tests':<18}{'ok' if code == 0 else f'FAILED (exit code {code})'}  {time.monotonic() - started:.1f} s")
     return code
 
