@@ -187,7 +187,8 @@ class Scenario:
         if not {"max-hint-window", "max-downtime"}.isdisjoint(self.directives) or not {"power", "wipe"}.isdisjoint(self.faults):
             return True
         # If every node holds every key, a killed coordinator finds the writes in its own log and sends them again.
-        return not {"kill", "term", "away"}.isdisjoint(self.faults) and self.nodes > min(quorum.n for quorum in self.all_quorums)
+        kills = not {"kill", "term", "away", "returns"}.isdisjoint(self.faults)
+        return kills and self.nodes > min(quorum.n for quorum in self.all_quorums)
 
     @cached_property
     def counts_exactly(self) -> bool:

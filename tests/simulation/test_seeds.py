@@ -42,6 +42,7 @@ FOUND = {
     42001160: "A command waited for a silent leader until its own node led, and then had its whole time once more.",
     43001191: "The only copy with a removal expired, and the other side wrote afterwards. The check did not allow for that rule.",
     43001545: "A key had expired by the fastest clock only. The check did not allow SCAN to return it.",
+    44006075: "A coordinator was killed before it wrote a hint, without anti-entropy. The check allowed that only in other scenarios.",
 }
 """Seeds that failed once, and why: what it was has a test of its own beside the code."""
 
