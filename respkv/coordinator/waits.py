@@ -315,7 +315,7 @@ class Waits:
             self._is_released = False
             held, self._held = self._held, []
             self._held_keys.clear()
-            # The waits among them may have been on their way for a while.
+            # After a takeover, waits arrive in any order. Sort them by age, and leave the other commands in their places.
             waits = iter(sorted([job for job in held if job.words[0] == WAIT], key=lambda job: decode_wait(job.words[1]).since))
             self._resume([next(waits) if job.words[0] == WAIT else job for job in held])
         keyspace = self._keyspace
@@ -351,7 +351,7 @@ class Waits:
             return
         unserved = [key for key in waiting.wait.commands if key in self._collecting or self._by_key[key][0].is_away]
         if unserved and (not self._keyspace.has_loaded(unserved) or any(map(self._keyspace.kind, unserved))):
-            # There may be something for it.
+            # Do not time out while the key has elements and this wait has not had its turn.
             self._set_due(waiting, LOOK_S)
             return
         self._let_go(waiting, comes_back=waiting.wait.is_renewed)
@@ -392,6 +392,6 @@ class Waits:
         for waiting in [each for each in self._by_token.values() if not (leads(each.job.keys[0]) and each.job.is_wanted())]:
             for job in self._end(waiting, ELSEWHERE):
                 job.finish()
-        # Held waits have to move as well, and the release of their reservation would go to the new leader.
+        # Run the held commands again, so that waits among them move, too. The release that they wait for goes to the new leader.
         self._is_released = self._is_released or bool(self._held)
         self.end_run()

@@ -30,7 +30,7 @@ class Takeovers:
         self._led: frozenset[int] = frozenset()
         """The partitions that this node leads. A node that is alone has none, because the others have leaders of their own."""
         self._disputes: list[tuple[float, frozenset[int]]] = []
-        """Until when at the latest, and which partitions. The oldest is first."""
+        """(deadline, partitions) for each takeover that is disputed. The oldest is first."""
         self._disagreed_at = 0.0
 
     def use_leaders(self, leaders: Sequence[NodeId], view: View, now: float) -> None:

@@ -70,8 +70,7 @@ def served(seed: int) -> list[object]:
     pushing = scene.send(index, f"RPUSH {key} 0 1 2 3 4 5")
     clients.append(scene.send(index, command))
     scene.wait_until(lambda: not any(client.waiting for client in clients) or pushing.replies[0] not in {None, 6}, within_s=8.0)
-    if pushing.replies != [6]:
-        pytest.skip("the push went to the former leader")
+    assert pushing.replies == [6], "the push went to the former leader, so this seed tests nothing: choose another one"
     return [last_of(client.replies) for client in clients]
 
 
