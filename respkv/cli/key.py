@@ -15,6 +15,7 @@ from respkv.cli.connection import Address, connect, explained, report_of
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, new_table, print_json, print_parts
 from respkv.cli.units import show_bytes, show_duration
 from respkv.commands.reports import Replica, Whereabouts
+from respkv.config.quoting import printable
 
 ID_DIGITS_SHOWN = 8
 STYLES = {"in step": "green", "stale": "yellow", "missing": "yellow", "unreachable": "bold red"}
@@ -51,7 +52,7 @@ def exit_code(whereabouts: Whereabouts) -> int:
 def headline(whereabouts: Whereabouts) -> RenderableType:
     """Format slot, partition and preference list. `respkv status` shows the addresses of the nodes."""
     names = ", ".join(node[:ID_DIGITS_SHOWN] for node in whereabouts.preference_list)
-    return Text(f"{whereabouts.key}: slot {whereabouts.slot}   partition {whereabouts.partition}   preference list: {names}")
+    return Text(f"{printable(whereabouts.key)}: slot {whereabouts.slot}   partition {whereabouts.partition}   preference list: {names}")
 
 
 def table(whereabouts: Whereabouts) -> Table:
@@ -90,7 +91,7 @@ def gaps(whereabouts: Whereabouts) -> list[RenderableType]:
     ]
     if lines:
         lines.append("It gets them from hints and from comparisons in the background, or at once with `respkv repair`.")
-    return [Text("\n".join(lines))] if lines else []
+    return [Text(line) for line in lines]
 
 
 def vectors(whereabouts: Whereabouts) -> Table:
@@ -98,7 +99,10 @@ def vectors(whereabouts: Whereabouts) -> Table:
     grid = new_table(("Node",), ("Values",))
     grid.add_column("Has seen all writes")
     for replica in whereabouts.replicas:
-        grid.add_row(replica.id[:ID_DIGITS_SHOWN], str(replica.siblings), "\n".join(map(show_seen, replica.vector)) or "-")
+        first, *others = [show_seen(version) for version in replica.vector] or ["-"]
+        grid.add_row(replica.id[:ID_DIGITS_SHOWN], str(replica.siblings), first)
+        for seen in others:
+            grid.add_row("", "", seen)
     return grid
 
 

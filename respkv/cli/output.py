@@ -1,14 +1,19 @@
-"""Lines and tables for the user."""
+"""Lines and tables for the user.
+
+Everything that is printed here passes through `printable`, and is never read as markup. `say` and `complain` keep line breaks, so a name
+or a value that is part of their text has to be made `printable` by the caller.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 import typer
@@ -17,6 +22,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 from rich.text import Text
 
+from respkv.config.quoting import printable
 from respkv.errors import RespkvError
 
 # Wider than any table here. A pipe must not cut lines.
@@ -39,21 +45,43 @@ def own_command() -> str:
     return os.environ.get("RESPKV_COMMAND") or ("respkv" if installed else f"{sys.executable} -m respkv")
 
 
+def say(text: str) -> None:
+    """Print without delay, because a program may wait for the line."""
+    print(_printable_lines(text), flush=True)
+
+
 def complain(text: object) -> None:
-    print(f"respkv: {text}", file=sys.stderr, flush=True)
+    print(_printable_lines(f"respkv: {text}"), file=sys.stderr, flush=True)
+
+
+def _printable_lines(text: str) -> str:
+    return "\n".join(map(printable, text.split("\n")))
 
 
 def print_json(report: msgspec.Struct) -> None:
-    print(msgspec.json.format(msgspec.json.encode(report), indent=2).decode())
+    """Print a report. JSON allows DEL and the C1 controls in strings; here they are escaped, too."""
+    text = msgspec.json.format(msgspec.json.encode(report), indent=2).decode()
+    print("".join(each if each.isprintable() or each == "\n" else json.dumps(each)[1:-1] for each in text))
 
 
 def print_parts(*parts: RenderableType) -> None:
-    """Print sentences without line breaks, and tables as wide as the terminal. NO_COLOR is respected."""
+    """Print each sentence on one line, and tables as wide as the terminal. NO_COLOR is respected."""
     console = Console(highlight=False)
     if not console.is_terminal:
         console.width = PIPE_WIDTH
     for part in parts:
-        console.print(part, soft_wrap=isinstance(part, Text))
+        console.print(_plain(part), soft_wrap=isinstance(part, str | Text))
+
+
+def _plain(part: RenderableType) -> RenderableType:
+    if isinstance(part, Text):
+        return Text(printable(part.plain), style=part.style)
+    return Text(printable(part)) if isinstance(part, str) else part
+
+
+class _PlainTable(Table):
+    def add_row(self, *cells: RenderableType | None, **options: Any) -> None:
+        super().add_row(*(_plain(cell or "") for cell in cells), **options)
 
 
 def warning(sentence: str) -> Text:
@@ -62,7 +90,7 @@ def warning(sentence: str) -> Text:
 
 def new_table(left: Iterable[str], right: Iterable[str]) -> Table:
     """Return an empty table with these titles above texts and above numbers."""
-    table = Table(box=None, pad_edge=False, header_style="bold")
+    table = _PlainTable(box=None, pad_edge=False, header_style="bold")
     for title in left:
         table.add_column(title, no_wrap=True)
     for title in right:
@@ -73,7 +101,7 @@ def new_table(left: Iterable[str], right: Iterable[str]) -> Table:
 @contextmanager
 def progress_bar(title: str, *, total: int | None = None) -> Iterator[Callable[..., None]]:
     """Show a bar on standard error, if that is a terminal. The function takes `completed`, `total`, and the text `said` behind the bar."""
-    columns = (TextColumn(title), BarColumn(), TextColumn("{task.fields[said]}"), TimeElapsedColumn())
+    columns = (TextColumn(title), BarColumn(), TextColumn("{task.fields[said]}", markup=False), TimeElapsedColumn())
     console = Console(stderr=True)
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:
         yield partial(progress.update, progress.add_task(title, total=total, said=""))

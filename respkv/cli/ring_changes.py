@@ -16,7 +16,7 @@ from rich.console import RenderableType
 from rich.text import Text
 
 from respkv.cli.connection import LOOPBACK, Address, connect, explained, report_of
-from respkv.cli.output import EXIT_OK, RefusedError, new_table, own_command, print_parts, warning
+from respkv.cli.output import EXIT_OK, RefusedError, new_table, own_command, print_parts, say, warning
 from respkv.cli.status import progress
 from respkv.cli.units import show_bytes, show_share
 from respkv.commands.reports import Node, Plan, Status
@@ -56,7 +56,7 @@ def run_change(
         except redis.ResponseError as error:
             raise RefusedError(error) from None
     host = "" if address.host == LOOPBACK else f" -h {address.host}"
-    print(proposal.done.format(status=f"{own_command()} status{host} -p {address.port}"))
+    say(proposal.done.format(status=f"{own_command()} status{host} -p {address.port}"))
     return EXIT_OK
 
 

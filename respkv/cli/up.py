@@ -14,7 +14,7 @@ import typer
 from respkv.cli import processes
 from respkv.cli.compilation import compile_in_background
 from respkv.cli.local_cluster import LocalCluster, LocalNode, directives_of, held_by_this_process, how_to_stop, open_cluster
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, own_command
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, own_command, say
 from respkv.cli.readiness import problem_among
 from respkv.cli.units import show_nodes
 
@@ -61,11 +61,6 @@ def run_cluster(
 
 def server_line(node: LocalNode) -> str:
     return f"{own_command()} server {shlex.quote(str(node.conf_path))}"
-
-
-def say(text: str) -> None:
-    """Print without delay, because a program may wait for the banner."""
-    print(text, flush=True)
 
 
 class Supervisor:

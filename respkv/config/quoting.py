@@ -1,4 +1,7 @@
-r"""Words on a line, as Redis splits and quotes them: in configuration files, in requests that are typed by hand, and for MONITOR."""
+r"""Words on a line, as Redis splits and quotes them: in configuration files, in requests that are typed by hand, and for MONITOR.
+
+`printable` uses the same escapes for users' text that goes to a terminal or a log.
+"""
 
 from __future__ import annotations
 
@@ -54,3 +57,21 @@ def in_quotes(word: bytes) -> bytes:
 def _escaped(match: re.Match[bytes]) -> bytes:
     byte = match[0]
     return b"\\" + (_NAMED.get(byte) or b"x%02x" % byte[0])
+
+
+def printable(text: str | bytes) -> str:
+    """Return users' text as one line that a terminal only displays.
+
+    Control characters (also C1 and those that reorder text) and bytes that are not UTF-8 become escapes that redis-cli reads. Backslashes
+    stay as they are, so a second call changes nothing.
+    """
+    if isinstance(text, bytes):
+        text = text.decode("utf-8", "surrogateescape")
+    if text.isprintable():
+        return text
+    return "".join(character if character.isprintable() else _escaped_character(character) for character in text)
+
+
+def _escaped_character(character: str) -> str:
+    stands_for_byte = "\udc80" <= character <= "\udcff"
+    return _escape_all(_escaped, character.encode("utf-8", "surrogateescape" if stands_for_byte else "surrogatepass")).decode()

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.config.quoting import split_words
+from respkv.config.quoting import printable, split_words
 
 
 @pytest.mark.parametrize(
@@ -40,3 +40,22 @@ def test_words(line: bytes, words: list[bytes] | None) -> None:
 def test_quoting_is_reversible(words: list[bytes]) -> None:
     quoted = [b'"%b"' % b"".join(b"\\x%02x" % byte for byte in word) for word in words]
     assert split_words(b" ".join(quoted)) == words
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("café 東京 [red] \\n", "café 東京 [red] \\n"),
+        (b"\x1b]0;title\x07\r\n\x7f\x00", r"\x1b]0;title\a\r\n\x7f\x00"),
+        (b"caf\xc3\xa9 \x9b2J \xff", r"café \x9b2J \xff"),
+        ("\x9b2J \u202e \u2028 \ud800", r"\xc2\x9b2J \xe2\x80\xae \xe2\x80\xa8 \xed\xa0\x80"),
+    ],
+)
+def test_printable_escapes_what_a_terminal_would_obey(text: str | bytes, shown: str) -> None:
+    assert printable(text) == printable(shown) == shown
+
+
+@given(st.binary().filter(lambda name: b"\\" not in name and b'"' not in name))
+def test_printable_name_can_be_typed_into_redis_cli(name: bytes) -> None:
+    assert printable(name).isprintable()
+    assert split_words(f'"{printable(name)}"'.encode()) == [name]
