@@ -8,6 +8,7 @@ import os
 import sys
 import time
 
+from respkv.config.quoting import printable
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
 
@@ -65,7 +66,8 @@ class Journal:
     def _line(self, level: str, text: str) -> None:
         moment_ms = time.time_ns() // 1_000_000
         stamp = time.strftime("%d %b %Y %H:%M:%S", time.localtime(moment_ms // 1000)) + f".{moment_ms % 1000:03d}"
-        clean = text.replace("\r", " ").replace("\n", " | ")
+        # Any line may contain text of users, which must neither control a terminal nor look like a further line.
+        clean = printable(text.replace("\r", " ").replace("\n", " | "))
         self._logger.log(LEVELS[level], "%d:M %s %s %s", os.getpid(), stamp, MARKS[level], clean)
 
     def close(self) -> None:

@@ -37,3 +37,19 @@ def test_a_file_that_was_rotated_away_is_begun_again(tmp_path: Path) -> None:
         journal.write("notice", "after")
     assert (tmp_path / "log.1").read_text().endswith("before\n")
     assert (tmp_path / "log").read_text().endswith("after\n")
+
+
+@pytest.mark.parametrize(
+    ("text", "written"),
+    [
+        ("\x1b[2J\x1b]0;title\x07", r"\x1b[2J\x1b]0;title\a"),
+        ("a\n1:M 01 Jan 2030 00:00:00.000 # forged", "a | 1:M 01 Jan 2030 00:00:00.000 # forged"),
+        ("a\rb\x0bc\x0cd\x00", r"a b\x0bc\x0cd\x00"),
+        ("\x85\x9b\u2028\u202e", r"\xc2\x85\xc2\x9b\xe2\x80\xa8\xe2\x80\xae"),
+        ("not UTF-8: \udcff, größer", r"not UTF-8: \xff, größer"),
+    ],
+)
+def test_any_text_is_one_line_without_control_characters(tmp_path: Path, text: str, written: str) -> None:
+    with opened(tmp_path / "log") as journal:
+        journal.write("warning", text)
+    assert (tmp_path / "log").read_bytes().decode().partition(" # ")[2] == written + "\n"
