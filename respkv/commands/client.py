@@ -34,6 +34,7 @@ class Client(Waiter):
         "created",
         "has_ended",
         "has_fast_path",
+        "has_hung_up",
         "held",
         "id",
         "is_restricted",
@@ -72,8 +73,7 @@ class Client(Waiter):
         self.last_active = now
         self.last_command = "NULL"
         self.name = b""
-        self.lib_name = b""
-        self.lib_version = b""
+        self.lib_name = self.lib_version = b""
         self.resp = 2
         self.authenticated = False
         self.user = DEFAULT_USER
@@ -109,6 +109,8 @@ class Client(Waiter):
         """Whether the connection is closed after the replies that are pending."""
         self.has_ended = False
         """Whether the client has sent all that it will send. It may still read its replies."""
+        self.has_hung_up = False
+        """The same, but some of its input has not been read yet. Set by `server`."""
         self.backlog: deque[list[bytes]] = deque()
         self.out: list[bytes] = []
         self.out_bytes = 0

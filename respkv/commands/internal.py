@@ -18,6 +18,7 @@ from respkv.commands.streams import read_stream, write_stream
 from respkv.commands.table import INTERNAL, find, find_with_subcommand, internal
 from respkv.commands.transactions import EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS, TOO_LONG, has_changed
 from respkv.coordinator.keyspace import Keyspace
+from respkv.coordinator.scripts import ABANDONED_S
 from respkv.coordinator.waits import BUSY, BUSY_FUNCTION, COPY, INSIDE, ISOLATE, MOVE, NOTHING, RELEASE, WAIT, decode_wait
 from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import open_record
@@ -182,6 +183,7 @@ def execute(keys: Keyspace, words: list[bytes]) -> bytes:
     replies = []
     left = scripts.host.settings.client_output_buffer_limit.normal.hard_bytes or math.inf
     scripts.may_restart = False
+    end = scripts.clock() + ABANDONED_S
     try:
         for line in lines:
             keys.resp = resp
@@ -189,6 +191,8 @@ def execute(keys: Keyspace, words: list[bytes]) -> bytes:
                 command = find_with_subcommand(line)
                 if command is not None and command.run is not None:
                     scripts.host.check_room(command.run, command.keys.of(line))
+                    if command.group == "scripting" and scripts.clock() > end:
+                        raise ClientError(f"the scripts of this transaction have run for {ABANDONED_S:.0f} s; this one did nothing")
                 reply = _run(keys, line)
             except ClientError as error:
                 reply = error.reply()

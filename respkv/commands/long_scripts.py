@@ -7,6 +7,7 @@ Rule 1: Nobody sees what the script has written before it has ended. So it can b
 Rule 2: Other commands that the leader of its keys runs have to wait. Once the script is older than `lua-time-limit`, they get -BUSY.
 Rule 3: A plain SET needs no leader, so it does not wait. If a key of the script has changed, the script starts again.
 Rule 4: Keys that the script has not declared seem not to exist. If one of them does exist, the script starts again.
+Rule 5: Only the node of the client knows whether the client has left. So this node ends the script then, and logs how long it runs.
 """
 
 from __future__ import annotations
@@ -24,11 +25,12 @@ from respkv.commands.nested import RESERVED_S
 from respkv.commands.scripting import scripts_of, with_rights
 from respkv.commands.transactions import EXECUTE
 from respkv.coordinator.jobs import RESTARTS_MAX
-from respkv.coordinator.scripts import Beside
+from respkv.coordinator.scripts import ABANDONED_S, Beside, shown_name
 from respkv.coordinator.waits import BUSY, BUSY_FUNCTION, COPY, HOLD, INSIDE, ISOLATE
-from respkv.errors import BusyScriptError, ClientError, NotReadyError
+from respkv.errors import BusyScriptError, ClientError, NotReadyError, as_text
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2
+from respkv.scripting.machine import sha1_of
 from respkv.storage.store import Store
 from respkv.transport.steps import Lead, Step, Steps
 from respkv.transport.turn import Turn
@@ -38,12 +40,26 @@ from respkv.versions.records import ABSENT, identity, is_visible
 BESIDE_MAX: Final = 4
 """How many scripts may run beside a node. Each may take as much memory as all short ones together."""
 KILLED: Final = "Script killed by user with SCRIPT KILL..."
+ABANDONED: Final = f"the script was ended because its client has left, and it has run for {ABANDONED_S:.0f} s; nothing was done"
+LOG_INTERVAL_S: Final = 60.0
+_ANY_VERSION: Final = b"\xff" * 16
+"""Later than all versions. A key that is watched with it has changed only if it exists (see `transactions.has_changed`)."""
 
 
 def run_beside(request: Request, command: Command, reply: bytes) -> Steps:
     """Run a script beside this node, and return its reply. `reply` is that of the leader of its keys, which has reserved them."""
     (token,) = blobs_in(reply)
     script = _LongScript(request, command, token)
+    try:
+        reply = yield from _run_until_done(request, script)
+    except ClientError as error:
+        script.log_end("was ended", reason=f": {error}")
+        raise
+    script.log_end("has ended")
+    return reply
+
+
+def _run_until_done(request: Request, script: _LongScript) -> Steps:
     for _ in range(RESTARTS_MAX):
         try:
             run = yield from script.run()
@@ -71,6 +87,9 @@ class _LongScript:
         self.keys = list(dict.fromkeys(command.keys.of(request.args)))
         """All are in one partition."""
         self._last: _Run | None = None
+        self._log_at = self._started + min(request.context.settings.lua_time_limit / 1000, LOG_INTERVAL_S)
+        self._name = ""
+        """How the log calls it. Empty until it is logged."""
 
     def run(self) -> Generator[Step, Any, _Run]:
         """Run the script on copies of its keys, unless the last run was right. Raises ClientError if it was killed."""
@@ -91,13 +110,37 @@ class _LongScript:
             left_s = busy_at - context.turn.now
             run.ended.timeout_s = min(left_s, RESERVED_S / 5) if left_s > 0 else RESERVED_S / 5
             if not (yield run.ended):
+                self._watch(run)
                 yield from self._isolate(busy if context.turn.now >= busy_at else HOLD)
-        context.turn.events += run.turn.events
+        context.turn.events += run.take_log()
         if run.failure is not None:
             raise run.failure
         if run.is_killed:
             raise ClientError(KILLED)
         return run
+
+    def _watch(self, run: _Run) -> None:
+        """Log a script that is still running, and what it has logged. Raises ClientError if it is ended because its client has left."""
+        context, client = self._request.context, self._request.connection
+        context.turn.events += run.take_log()
+        seconds = context.turn.now - self._started
+        if context.turn.now >= self._log_at:
+            self._log_at = context.turn.now + LOG_INTERVAL_S
+            if not self._name:
+                word = sha1_of(run.words[1]) if self._command.name in {"EVAL", "EVAL_RO"} else run.words[1]
+                self._name = f"{shown_name(as_text(word), is_function=run.is_function)} of client {client.address}"
+            advice = f"{'FUNCTION' if run.is_function else 'SCRIPT'} KILL ends it"
+            context.turn.events.append(("warning", f"{self._name} has run for {seconds:.1f} s; {advice}"))
+        # A client that has sent QUIT still waits for the reply.
+        if seconds >= ABANDONED_S and (client.has_ended or client.has_hung_up or client.id not in context.clients):
+            run.kill()
+            raise ClientError(ABANDONED)
+
+    def log_end(self, how: str, *, reason: str = "") -> None:
+        """Log the end of a script that was logged while it ran."""
+        if self._name:
+            turn = self._request.context.turn
+            turn.events.append(("warning", f"{self._name} {how} after {turn.now - self._started:.1f} s{reason}"))
 
     def _isolate(self, step: bytes) -> Generator[Step, Any, list[bytes]]:
         """Reserve the keys for a while. Returns their records if the step is COPY."""
@@ -120,7 +163,11 @@ class _LongScript:
         changed = dict.fromkeys(keyspace.take()[::2])
         if not changed:
             return True
-        watched = [(key, identity(record), is_visible(record, keyspace.now_ms)) for key, record in run.records.items()]
+        # The script cannot tell why a key is missing. So FLUSHALL or a new tombstone does not make it start again.
+        watched = [
+            (key, identity(record), True) if is_visible(record, keyspace.now_ms) else (key, _ANY_VERSION, False)
+            for key, record in run.records.items()
+        ]
         lines = [[PUT, key, keyspace.whole(key), b"1"] if keyspace.exists(key) else [REMOVE, key, run.records[key]] for key in changed]
         payload = msgspec.msgpack.encode((watched, lines))
         (reply,) = yield from lead_or_raise([[INSIDE, keys[0], EXECUTE, b"%d" % len(keys), *keys, payload]])
@@ -159,6 +206,12 @@ class _Run(Beside):
         """What the script lacks."""
         self.failure: Exception | None = None
         """A bug."""
+
+    def take_log(self) -> list[tuple[str, str]]:
+        """Return the lines of `redis.log` since the last call. The thread may add further ones meanwhile."""
+        lines = self.turn.events[:]
+        del self.turn.events[: len(lines)]
+        return lines
 
     def is_complete(self) -> bool:
         """Return whether the script had all that it needed."""

@@ -178,7 +178,7 @@ class ScriptRun(Caller):
             if not self._needed:
                 return self._end(ended)
         finally:
-            self._scripts.note_time(self.clock() - self.started)
+            self._scripts.note_time(script, self.clock() - self.started)
         self._take_back()
         raise NotReadyError(keys=self._needed)
 

@@ -48,6 +48,11 @@ FIXED_S_MAX: Final = 0.5
 """How long a script may run that cannot run again, and how long the text of a library."""
 SHOWN_MAX: Final = 128
 """FUNCTION STATS shows so many words of a running command, and so many bytes of each."""
+ABANDONED_S: Final = 60.0
+"""A script that has run for this long is ended if its client has left. The scripts of a transaction have this time together."""
+LOG_LINES_MAX: Final = 1000
+LOG_LINE_BYTES_MAX: Final = 4096
+"""What scripts log waits in memory until the turn ends, or for a second if they run beside the node. The rest is dropped."""
 LEVELS: Final = ("debug", "verbose", "notice", "warning")
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = border.reader(list[bytes])
@@ -263,6 +268,7 @@ class Scripts:
         self._spent_s = 0.0
         """How long scripts have run in the turn `_timed_turn`, without the short ones."""
         self._last_s = 0.0
+        self._is_beside = False
         self.running: list[Beside] = []
         """The scripts that run beside this node."""
         self.may_restart = True
@@ -284,7 +290,8 @@ class Scripts:
         return self._machine
 
     def _log(self, level: int, text: bytes) -> None:
-        self._turn.events.append((LEVELS[level], text.decode("utf-8", "replace")))
+        if len(self._turn.events) < LOG_LINES_MAX:
+            self._turn.events.append((LEVELS[level], as_text(text[:LOG_LINE_BYTES_MAX])))
 
     def may_move(self, keys: list[bytes]) -> bool:
         """Return whether a script can run beside the node. Copying a large collection would stop the node for longer than the script."""
@@ -292,13 +299,16 @@ class Scripts:
 
     # --- time
 
-    def note_time(self, seconds: float) -> None:
-        """Note how long a script has run."""
+    def note_time(self, script: Script, seconds: float) -> None:
+        """Note how long a script has run, and log it if the node has served nobody else for long."""
         self._last_s = seconds
         if seconds > SHORT_S:
             if self._timed_turn != self._turn.number:
                 self._timed_turn, self._spent_s = self._turn.number, 0.0
             self._spent_s += seconds
+            if seconds > FIXED_S_MAX and not self._is_beside:
+                name = shown_name(script.name, is_function=self._functions.get(script.name.lower().encode()) is script)
+                self._turn.events.append(("warning", f"{name} has stopped this node for {seconds:.1f} s"))
 
     def take_last_s(self) -> float:
         """Return how long the last script has run, or 0 if this was called since."""
@@ -331,7 +341,7 @@ class Scripts:
         """Return the same scripts with an interpreter of their own, for a thread. It must not use what the node changes."""
         host = replace(self.host, ask_node=_refuse, elements=Elements(Garbage()))
         others = Scripts(turn=turn, texts=self.texts.copy(), host=host)
-        others.clock, others.may_restart = clock, False
+        others.clock, others.may_restart, others._is_beside = clock, False, True
         return others
 
     def close(self) -> None:
@@ -400,6 +410,11 @@ class Scripts:
     def loaded_libraries(self) -> list[Library]:
         """Return the libraries, or none if no function was called since they changed."""
         return list((self._loaded or {}).values())
+
+
+def shown_name(name: str, *, is_function: bool) -> str:
+    """Return how the log calls a function, or the script with this SHA1."""
+    return f"{'function' if is_function else 'script'} {name[:SHOWN_MAX]}"
 
 
 def _no_time() -> float:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import select
 import socket
 import struct
 import termios
@@ -252,6 +253,14 @@ class Clients:
             session = sessions.get(client.client_id)
             if session is None or (len(session.backlog) <= IN_FLIGHT_MAX // 2 and client.unpause()):
                 self.paused.discard(client)
+
+    def note_hang_ups(self) -> None:
+        """Tell the sessions of paused clients if these have closed their connections. Nobody reads up to the end of their input."""
+        for client in self.paused:
+            poll = select.poll()
+            poll.register(client.socket, select.POLLRDHUP)
+            if poll.poll(0) and (session := self.sockets.node.clients.get(client.client_id)) is not None:
+                session.has_hung_up = True
 
     def close_idle(self, now: float) -> None:
         """Close clients that have exceeded `timeout`, or `unauthenticated-timeout` before they gave the password."""

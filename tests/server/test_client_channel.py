@@ -95,3 +95,19 @@ def test_a_subscriber_that_reads_nothing_is_closed_at_its_own_limit() -> None:
         clients.sockets.node.clients[1].topics[0, b"news"] = None
         channel.send([message])
         assert clients.by_id == {}
+
+
+def test_a_paused_client_is_known_to_have_left() -> None:
+    """Otherwise an endless script with a long pipeline behind it would never be ended."""
+    with connected(authenticated=True) as (channel, clients, theirs):
+        session = clients.sockets.node.clients[1]
+        session.backlog, session.has_hung_up = deque([[b"PING"]] * (IN_FLIGHT_MAX + 1)), False
+        theirs.send(b"PING\r\n")
+        channel.ready(READ)
+        clients.throttle()
+        theirs.send(b"PING\r\n")
+        clients.note_hang_ups()
+        assert not session.has_hung_up
+        theirs.shutdown(socket.SHUT_WR)
+        clients.note_hang_ups()
+        assert session.has_hung_up

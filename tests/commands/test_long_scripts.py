@@ -1,0 +1,126 @@
+"""Scripts that take long: they work on copies of keys whatever happened before, are logged, and do not outlast their clients for long."""
+
+from __future__ import annotations
+
+import pytest
+
+from respkv.coordinator.scripts import ABANDONED_S, LOG_LINE_BYTES_MAX, LOG_LINES_MAX
+from respkv.node import turns
+from respkv.scripting.machine import sha1_of
+from tests.commands.harness import World
+from tests.commands.test_scripts import ENDLESS, decoded, with_slow_scripts
+
+SLOW = b"for _ = 1, 200 do redis.call('PING') end "
+WRITES = ["SET {k}s 1", "INCR {k}n", "HSET {k}h f 1", "RPUSH {k}l a", "XADD {k}x 1-1 f v"]
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("is_written_again", [False, True])
+def test_a_long_script_writes_after_flushdb(nodes: int, is_written_again: bool) -> None:  # noqa: FBT001
+    """A key that was missing counted as changed, because the flush was later than its empty version."""
+    client = with_slow_scripts(nodes).connect()
+    client.ask(*WRITES, "FLUSHDB", *(WRITES if is_written_again else []))
+    source = SLOW + (
+        b"return {redis.call('APPEND', KEYS[1], 'x'), redis.call('INCR', KEYS[2]), redis.call('HINCRBY', KEYS[3], 'f', 1), "
+        b"redis.call('RPUSH', KEYS[4], 'b'), redis.call('DEL', KEYS[5]) + 1, redis.call('INCR', '{k}undeclared')}"
+    )
+    count = 1 + is_written_again
+    assert client("EVAL", source, 6, "{k}s", "{k}n", "{k}h", "{k}l", "{k}x", "{k}never") == [count] * 5 + [1]
+    assert decoded(client.ask("STRLEN {k}s", "GET {k}n", "LLEN {k}l", "EXISTS {k}x")) == [count, b"%d" % count, count, 0]
+
+
+@pytest.mark.parametrize(("meanwhile", "expected"), [("FLUSHDB", b"0"), ("SET {k}missing 10", b"15")])
+def test_a_long_script_starts_again_if_a_key_is_flushed_or_created(meanwhile: str, expected: bytes) -> None:
+    world = with_slow_scripts(3)
+    world.thread_s = 1.0
+    client = world.connect()
+    client.ask("FLUSHDB", "SET {k}present 5")
+    source = SLOW + b"redis.call('SET', KEYS[3], (redis.call('GET', KEYS[1]) or 0) + (redis.call('GET', KEYS[2]) or 0))"
+    client.post([b"EVAL", source, b"3", b"{k}present", b"{k}missing", b"{k}sum"], "GET {k}sum")
+    world.run(0.5)
+    assert world.connect(1).ask(meanwhile) == b"+OK\r\n"
+    assert decoded(client.replies(2)) == [None, expected]
+
+
+def test_a_flush_makes_no_difference_to_other_commands_on_copies() -> None:
+    lines = [
+        *("SET s 1", "INCR n", "RPUSH l 2 1", "SADD set 1 2", "ZADD z 1 1", "HSET w1 f 7", "XADD x 1-1 f v", "XGROUP CREATE x g 0"),
+        *("XREADGROUP GROUP g c STREAMS x >", "XADD x 2-1 f v", "RENAME x x2", "XREADGROUP GROUP g c STREAMS x2 >", "XPENDING x2 g"),
+        *("RENAMENX n n2", "INCR n2", "COPY l l2", "LMOVE l2 l3 LEFT LEFT", "SMOVE set set2 2", "SUNIONSTORE u set set2 none"),
+        *("ZUNIONSTORE z2 2 z u", "SINTERSTORE u set none", "SORT l GET w*->f STORE l4", "BITOP OR b s none", "PFMERGE p none"),
+        *("MSETNX m1 1 m2 2", "WATCH none s", "MULTI", "INCR m1", "INCR m2", "EXEC", "WATCH none", "MULTI", "INCR none", "EXEC"),
+        *("EXISTS x n u", "LRANGE l4 0 -1", "ZRANGE z2 0 -1 WITHSCORES", "MGET b n2 m1 m2 none"),
+    ]
+    client = World(3).connect()
+    before = client.ask(*lines)
+    assert b"\r\n-" not in before
+    assert client.ask("FLUSHDB", *lines) == b"+OK\r\n" + before
+
+
+SOURCE = b"(%b)(KEYS)" % ENDLESS
+EVAL = [b"EVAL", SOURCE, b"1", b"a"]
+NAME = f"script {sha1_of(SOURCE).decode()}"
+ENDLESS_CALLS: dict[str, tuple[list[str | list[bytes]], str]] = {
+    "EVAL": ([EVAL], NAME),
+    "FCALL": (["FCALL f 1 a"], "function f"),
+    "EXEC": (["MULTI", "INCR b", EVAL, "EXEC"], NAME),
+}
+
+
+def lines_about(world: World, name: str) -> list[str]:
+    return [text for _, text in world.events if text.startswith(name)]
+
+
+@pytest.mark.parametrize("kind", ENDLESS_CALLS)
+@pytest.mark.parametrize("leaving", [turns.CLIENT_CLOSED, turns.CLIENT_ENDED])
+def test_a_script_whose_client_has_left_is_ended_after_a_minute(kind: str, leaving: int) -> None:
+    world = with_slow_scripts(2)
+    world.thread_s = 1000.0
+    commands, name = ENDLESS_CALLS[kind]
+    client, other = world.connect(1 - world.leader_of(b"a")), world.connect()
+    client.ask("SET a 1", [b"FUNCTION", b"LOAD", b"#!lua name=lib\nredis.register_function('f', %b)" % ENDLESS])
+    client.post(*commands)
+    world.run(1.0)
+    world.arrive(client.index, (leaving, client.client_id))
+    world.run(ABANDONED_S - 2.0)
+    assert other.ask("INCR a").startswith(b"-BUSY")
+    world.run(2.5)
+    assert other("INCR", "a") == 2
+    first, *_, last = lines_about(world, name)
+    assert first.startswith(f"{name} of client 127.0.0.1:50000 has run for 0.5 s")
+    assert "was ended after 60." in last
+    assert "its client has left" in last
+
+
+def test_a_script_runs_for_as_long_as_its_client_waits() -> None:
+    world = with_slow_scripts(1)
+    world.thread_s = 2.5 * ABANDONED_S
+    client = world.connect()
+    client.post([b"EVAL", SLOW + b"return redis.call('INCR', KEYS[1])", b"1", b"a"])
+    world.run(world.thread_s + 1.0)
+    assert client.take() == b":1\r\n"
+    assert [line.partition("50000 ")[2].partition(" s")[0] for line in lines_about(world, "script")] == [
+        "has run for 0.5",
+        "has run for 60.5",
+        "has run for 120.5",
+        "has ended after 150.0",
+    ]
+
+
+def test_the_scripts_of_a_transaction_have_a_minute_together() -> None:
+    """Each may stop its node for half a second."""
+    world = World(1)
+    ticks = iter(range(10**9))
+    world.nodes[0].scripts.clock = lambda: next(ticks) / 10
+    replies = decoded(world.connect().ask("MULTI", *[EVAL] * 200, "INCR a", "EXEC"))[-1]
+    assert "it took longer than 500 ms" in str(replies[0])
+    assert "the scripts of this transaction have run for 60 s" in str(replies[-2])
+    assert replies[-1] == 1
+    assert "stopped this node for" in lines_about(world, NAME)[0]
+
+
+def test_what_a_script_logs_has_a_limit() -> None:
+    world = World(1)
+    world.connect()("EVAL", "local text = ('x'):rep(1e5) for _ = 1, 3000 do redis.log(redis.LOG_WARNING, text) end", 0)
+    lengths = [len(line) for line in lines_about(world, "x")]
+    assert lengths == [LOG_LINE_BYTES_MAX] * LOG_LINES_MAX
