@@ -22,7 +22,9 @@ REPLY_S = 10.0
 def stock_server(folder: Path, *directives: str) -> Iterator[Path]:
     """Run redis-server without persistence. Yields the path of its socket."""
     path = folder / "redis.sock"
-    options = ["--unixsocket", str(path), "--dir", str(folder), "--save", "", *["--port", "0", "--appendonly", "no"], *directives]
+    # With a port and without `bind`, it would listen on all addresses of the machine.
+    network = ["--unixsocket", str(path), "--bind", "127.0.0.1", "--port", "0"]
+    options = [*network, "--dir", str(folder), "--save", "", "--appendonly", "no", *directives]
     process = subprocess.Popen(["redis-server", *options], stdout=subprocess.DEVNULL)
     try:
         deadline = time.monotonic() + START_S
