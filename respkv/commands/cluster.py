@@ -17,7 +17,7 @@ from respkv.cluster.members import MemberState, MemberView
 from respkv.commands.context import Context, Request
 from respkv.commands.members import members_by_id, ports_for
 from respkv.commands.table import command, container
-from respkv.config.checks import is_wildcard
+from respkv.config.founders import is_wildcard
 from respkv.ids import NodeId
 from respkv.placement.slots import SLOT_COUNT, key_slot
 from respkv.resp.writer import array, bulk, encode, integer, mapping, verbatim

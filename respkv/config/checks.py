@@ -8,12 +8,9 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from itertools import combinations
 
-from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX
+from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, is_loopback, is_wildcard
 from respkv.config.quorums import Quorums, configured_quorums
 from respkv.config.settings import Settings
-
-_LOOPBACK_NAMES = frozenset({"localhost", "::1"})
-_WILDCARDS = frozenset({"*", "::*", "0.0.0.0", "::"})
 
 
 def culprit(problem: str, given: Container[str]) -> str:
@@ -69,17 +66,3 @@ def start_problems(settings: Settings) -> Iterator[str]:
             )
     if settings.cluster_nodes and not settings.cluster_announce_ip and is_wildcard(settings.bind[0]):
         yield f"bind {settings.bind[0]} is no address at which other nodes can reach this one: set cluster-announce-ip"
-
-
-def is_loopback(address: str) -> bool:
-    """Return whether only this machine can reach an address of `bind`."""
-    bare = address.removeprefix("-")
-    parts = bare.split(".")
-    # 127.evil.example is a host name.
-    is_loopback_v4 = len(parts) == 4 and parts[0] == "127" and all(part.isascii() and part.isdigit() for part in parts)
-    return is_loopback_v4 or bare in _LOOPBACK_NAMES
-
-
-def is_wildcard(address: str) -> bool:
-    """Return whether an address of `bind` stands for all addresses of the machine."""
-    return address.removeprefix("-") in _WILDCARDS

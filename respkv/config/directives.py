@@ -19,7 +19,7 @@ from respkv.config.directive import (
     Words,
     YesNo,
 )
-from respkv.config.founders import founder_problem, zone_problem
+from respkv.config.founders import founder_problem, host_problem, zone_problem
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
@@ -55,8 +55,9 @@ class Network:
 
     bind = Words("127.0.0.1", minimum=1, maximum=16, at_start=True)
     """The addresses to listen on, for clients and for other nodes. Write `-` before an address that may be missing on this machine.
-    `*` stands for all IPv4 addresses and `::*` for all IPv6 addresses. The node announces the first address to other nodes and
-    clients, unless cluster-announce-ip is set. Nobody can join a node that announces `*`.
+    `*` stands for all IPv4 addresses and `::*` for all IPv6 addresses. Unless cluster-announce-ip is set, the node announces the first
+    address to other nodes and clients. It skips a loopback address if cluster-nodes names a later address, or other machines. Nobody
+    can join a node that announces `*`.
 
     A node refuses to listen beyond the loopback interface without a cluster-secret.
     """
@@ -185,7 +186,7 @@ class Cluster:
     """The zone, rack or room of this node, unless cluster-nodes names it. Replicas are placed in different zones as far as possible."""
     cluster_port = Integer("0", maximum=65535, at_start=True)
     """The port for other nodes. 0: the port for clients + 10000, or a free one if that port is 0 as well."""
-    cluster_announce_ip = Text("", at_start=True)
+    cluster_announce_ip = Text("", at_start=True, check=host_problem)
     """The address or name at which others reach this node, if it is not the first one of bind: behind NAT, in containers, with `bind *`."""
     cluster_announce_port = Integer("0", maximum=65535, at_start=True)
     """The port at which clients reach this node. 0: the value of port, or of tls-port if port is 0."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import ipaddress
+import re
 from dataclasses import dataclass
 
 from respkv.config.directive import is_decimal
@@ -12,6 +14,11 @@ PORT_MAX = 65535
 
 _NAME_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.")
 _HOST_CHARACTERS = _NAME_CHARACTERS | frozenset(":%")
+_LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
+"""A part of a host name. Docker allows underscores."""
+_NAME_LEN_MAX = 253
+_LOOPBACK_NAMES = frozenset({"localhost", "::1"})
+_WILDCARDS = frozenset({"*", "::*", "0.0.0.0", "::"})
 _FORM = "argument must be HOST:PORT[@CLUSTER-PORT][/ZONE]"
 
 
@@ -64,6 +71,38 @@ def founder_problem(text: str) -> str:
     except ValueError as error:
         return str(error)
     return ""
+
+
+def is_loopback(address: str) -> bool:
+    """Return whether only this machine can reach an address of `bind`."""
+    bare = address.removeprefix("-")
+    parts = bare.split(".")
+    # 127.evil.example is a host name.
+    is_loopback_v4 = len(parts) == 4 and parts[0] == "127" and all(part.isascii() and part.isdigit() for part in parts)
+    return is_loopback_v4 or bare in _LOOPBACK_NAMES
+
+
+def is_wildcard(address: str) -> bool:
+    """Return whether an address of `bind` stands for all addresses of the machine."""
+    return address.removeprefix("-") in _WILDCARDS
+
+
+def is_ip_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True
+
+
+def host_problem(text: str) -> str:
+    """Refuse what is neither empty, an IP address, nor a host name. A name is not looked up: it may only exist on other machines."""
+    name = text.removesuffix(".")
+    labels = name.split(".")
+    # 10.0.0.256 is a mistyped address. The names that Docker gives to containers may consist of digits.
+    is_name = len(name) <= _NAME_LEN_MAX and all(map(_LABEL.fullmatch, labels)) and not (len(labels) > 1 and labels[-1].isdigit())
+    is_address = is_ip_address(text) and _HOST_CHARACTERS.issuperset(text)
+    return "" if not text or is_name or is_address else "argument must be an IP address or a host name, without a port or brackets"
 
 
 def zone_problem(text: str) -> str:

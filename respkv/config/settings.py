@@ -11,7 +11,7 @@ from typing import Any
 
 from respkv.config.directive import AnyDirective
 from respkv.config.directives import BY_NAME, DIRECTIVES, AllGroups, lookup
-from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, parse_founder
+from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, is_loopback, is_wildcard, parse_founder
 from respkv.errors import ConfigurationError
 
 _GLOB_CHARACTERS = frozenset(b"*?[")
@@ -88,9 +88,20 @@ class Settings(AllGroups):  # The groups tell the type checker which attributes 
 
     def announced_address(self, *, port: int, cluster_port: int) -> MemberAddress:
         """Return this node's address for others. The arguments are the ports that it listens on. Raises ConfigurationError."""
-        host, cluster_port = self.cluster_announce_ip or self.bind[0].removeprefix("-"), self.cluster_announce_bus_port or cluster_port
+        host, cluster_port = self.cluster_announce_ip or self._reachable_host(), self.cluster_announce_bus_port or cluster_port
         listed = next((founder.zone for founder in self.founders() if founder.place == (host, cluster_port)), "")
         zone = self.availability_zone or listed
         if listed not in {"", zone}:
             raise ConfigurationError(f"availability-zone is {zone!r}, but cluster-nodes puts this node into zone {listed!r}")
         return MemberAddress(host=host, port=self.cluster_announce_port or port, cluster_port=cluster_port, zone=zone)
+
+    def _reachable_host(self) -> str:
+        """Return the first address of `bind`. If it is a loopback address, `cluster-nodes` may show that the nodes use another one."""
+        hosts = [address.removeprefix("-") for address in self.bind]
+        if not is_loopback(hosts[0]):
+            return hosts[0]
+        listed = {founder.host for founder in self.founders()}
+        fitting = [host for host in hosts if host in listed]
+        if not all(map(is_loopback, listed)):
+            fitting += [host for host in self.bind if not (host.startswith("-") or is_loopback(host) or is_wildcard(host))]
+        return (fitting or hosts)[0]

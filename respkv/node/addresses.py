@@ -2,6 +2,7 @@
 
 Rule 1: seeds are only a way to find others. Once a node knows the ring, it learns the addresses of the members by gossip.
 Rule 2: links go in one direction, so a node also dials guests: nodes that ask to join, and nodes that have just left.
+Rule 3: if all members have new addresses, none can tell the others. So a node also dials the addresses that CLUSTER MEET names.
 """
 
 from __future__ import annotations
@@ -18,6 +19,9 @@ ADDRESSES_FILE = "addresses"
 """A node without a cluster has this file after CLUSTER MEET, which names where to join. It is empty after CLUSTER RESET."""
 GUEST_S = 10.0
 """How long a guest is dialled."""
+MEET_S = 60.0
+MEETINGS_MAX = 256
+"""How long, and how many, addresses of CLUSTER MEET are dialled."""
 
 
 def encode_addresses(addresses: Iterable[MemberAddress]) -> bytes:
@@ -57,10 +61,13 @@ class Addresses:
         """Whether this node has left its cluster, and was told of no other one."""
         self._guests: dict[NodeId, tuple[MemberAddress, float]] = {}
         """The address of each guest, and until when it is dialled."""
+        self._meetings: dict[MemberAddress, float] = {}
+        """The addresses of CLUSTER MEET, the oldest first, and until when they are dialled."""
 
     def to_dial(self) -> list[MemberAddress]:
         """Return the addresses to which this node should have a link."""
-        found = self._membership.addresses() + self._present_guests()
+        self._meetings = {address: until for address, until in self._meetings.items() if until > self._cluster.turn.now}
+        found = [*self._meetings, *self._membership.addresses(), *self._present_guests()]
         # A node without a cluster is the only member of its ring.
         if self._cluster.members_count == 1 or not self._knows_all() or not self._live.has_majority():
             found += self.seeds
@@ -79,6 +86,17 @@ class Addresses:
         is_new = address.node not in self._guests
         self._guests[address.node] = (address, self._cluster.turn.now + GUEST_S)
         return is_new
+
+    def look_for_member(self, address: MemberAddress) -> bool:
+        """Dial an address for a while, where a member may be now. Returns False if all members are reached, and at other addresses."""
+        places = {member.place for member in (self._me, *self._membership.addresses())}
+        if self._cluster.members <= self._live.usable() and address.place not in places:
+            return False
+        self._meetings.pop(address, None)
+        if len(self._meetings) >= MEETINGS_MAX:
+            del self._meetings[next(iter(self._meetings))]
+        self._meetings[address] = self._cluster.turn.now + MEET_S
+        return True
 
     def follow_ring(self) -> None:
         """Tell membership who is in the ring. Those that have left become guests, so that they hear of it."""

@@ -22,9 +22,8 @@ from msgspec import Meta
 
 from respkv.cluster.messages import Host, Port, Zone
 from respkv.cluster.state import ClusterState
-from respkv.config.checks import is_loopback, is_wildcard
 from respkv.config.cluster_value import ClusterValue
-from respkv.config.founders import MemberAddress, host_and_port
+from respkv.config.founders import MemberAddress, host_and_port, is_loopback, is_wildcard
 from respkv.errors import ClientError, RespkvError
 from respkv.ids import NodeId
 from respkv.placement.ring import Member, first_ring

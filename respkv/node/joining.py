@@ -19,8 +19,7 @@ import msgspec
 from respkv.cluster.choosing import Choosing
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
-from respkv.config.checks import is_wildcard
-from respkv.config.founders import MemberAddress
+from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError
 from respkv.ids import NodeId
@@ -34,7 +33,8 @@ from respkv.transport.steps import Ask, Call, Steps
 
 CALL = "join"
 ASK_S = 0.5
-ANSWER_S = 1.0
+ANSWER_S = 2.5
+"""Long enough for far nodes. Questions overlap, so one that is lost delays nothing."""
 PATIENCE_S = 5.0
 """After this time the log says why a node still belongs to no cluster. Before it, others may just be starting."""
 
@@ -149,12 +149,15 @@ class Joining:
     # --- Leaving.
 
     def meet(self, host: str, port: int, cluster_port: int) -> None:
-        """Join the cluster of the node at this address. Raises ClientError if that is impossible."""
+        """Join the cluster of the node at this address, or look there for a member of this one. Raises ClientError if it can do neither."""
         if is_wildcard(self._me.host):
             raise ClientError(f"others cannot reach this node at {self._me.host}: set cluster-announce-ip")
+        address = MemberAddress(host=host, port=port, cluster_port=cluster_port)
+        if self._cluster.members_count > 1 and self._addresses.look_for_member(address):
+            return
         if self._cluster.members_count > 1 or self._has_keys():
             raise ClientError("this node belongs to a cluster or holds keys, so it cannot join another one")
-        self._addresses.start_again_with([MemberAddress(host=host, port=port, cluster_port=cluster_port)])
+        self._addresses.start_again_with([address])
 
     def leave(self) -> None:
         """Forget the cluster, and wait for CLUSTER MEET. Raises ClientError if this node still holds data."""

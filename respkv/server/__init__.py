@@ -5,7 +5,7 @@
 `reactor`       runs the turns of the node.
 `sockets`       watches all sockets, from one epoll object.
 `clients`       has the connections of clients, with their limits.
-`peers`         has the connections between nodes; `links` dials them.
+`peers`         has the connections between nodes; `links` dials them, and `names` looks up their hosts.
 `tls`           reads certificates and encrypts connections; `tls_port` accepts them.
 `disk`          writes, syncs and reads what the node wants.
 `housekeeping`  closes idle clients and collects facts for INFO, twice a second.

@@ -1,24 +1,32 @@
-"""Keeps a link to each known address: connects, authenticates, hands over the socket, and connects again when the link breaks."""
+"""Keeps a link to each known address: connects, authenticates, hands over the socket, and connects again when the link breaks.
+
+Rule 1: attempts overlap. An attempt has enough time for a far node, and new ones begin often enough to find a node soon after its return.
+Rule 2: only one attempt sends its proof, because the listener replaces the link of a node with each newer one.
+"""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import socket
-from functools import partial
+from typing import NamedTuple
 
 import trio
 
-from respkv.config.founders import MemberAddress, host_and_port
+from respkv.config.founders import MemberAddress, host_and_port, is_loopback
 from respkv.errors import PeerProtocolError
+from respkv.ids import NodeId
 from respkv.node import turns
+from respkv.server.names import Host
 from respkv.server.peers import OutgoingLink, Peers
+from respkv.server.sockets import HANDSHAKE_S
 from respkv.server.tls import TlsSocket, reason_of
 from respkv.transport.delay import Delay
 from respkv.transport.handshake import CHALLENGE_BYTES, NONCE_BYTES, Dialler, NamesakeError, OtherClusterError
 
-# The kernel repeats a lost SYN after a second. A new attempt notices sooner that the network works again.
-HANDSHAKE_S = 0.9
+ATTEMPT_INTERVAL_S = 0.9
+"""The kernel repeats a lost SYN after a second, then ever more slowly. A new attempt notices sooner that the network works again."""
+FIRST_ADDRESSES_MAX = 4
 PAUSE_MIN_S = 0.05
 PAUSE_MAX_S = 0.3
 REFUSALS_SHOWN = 20
@@ -27,10 +35,29 @@ LOOK_S = 0.2
 """How soon new addresses are dialled."""
 ALIAS_S = 2.0
 """When to try again an address that led to this node itself, or to one with another link. It may belong to a new node soon."""
+IP_BIND_ADDRESS_NO_PORT = 24
+"""From <linux/in.h>: choose the port when connecting, so that connections to different places can share one."""
+_FAILURES = (OSError, PeerProtocolError, trio.TooSlowError)
 
 
-async def keep_links(peers: Peers, *, source_host: str) -> None:
-    """Keep a link to each address that the node names, while it names it. `source_host` is the local address, or empty."""
+class Origin(NamedTuple):
+    """How this node appears to those that it dials."""
+
+    source_host: str
+    """The first address of `bind`."""
+    announced_host: str
+
+
+class _Greeted(NamedTuple):
+    """A connection whose listener has proved who it is, and waits for this node's proof."""
+
+    connection: socket.socket
+    peer: NodeId
+    proof: bytes
+
+
+async def keep_links(peers: Peers, origin: Origin) -> None:
+    """Keep a link to each address that the node names, while it names it."""
     node = peers.sockets.node
     dialled: dict[tuple[str, int], trio.CancelScope] = {}
     async with trio.open_nursery() as nursery:
@@ -40,29 +67,29 @@ async def keep_links(peers: Peers, *, source_host: str) -> None:
                 dialled.pop(place).cancel()
             for place in wanted.keys() - dialled.keys():
                 scope = dialled[place] = trio.CancelScope()
-                nursery.start_soon(partial(_keep_link, peers, wanted[place], scope=scope, source_host=source_host))
+                target = _Target(peers, wanted[place], origin, host=Host(wanted[place].host, nursery))
+                nursery.start_soon(_keep_link, peers, target, scope)
             await trio.sleep(LOOK_S)
 
 
-async def _keep_link(peers: Peers, address: MemberAddress, *, scope: trio.CancelScope, source_host: str) -> None:
-    pause = Delay(PAUSE_MIN_S, PAUSE_MAX_S)
+async def _keep_link(peers: Peers, target: _Target, scope: trio.CancelScope) -> None:
+    pause, address = Delay(PAUSE_MIN_S, PAUSE_MAX_S), target.address
     node, complaint, refusals = address.node, "", 0
     with scope:
         while True:
             try:
-                link = await _dial(peers, address, source_host=source_host)
-            except (OSError, PeerProtocolError, trio.BrokenResourceError, trio.TooSlowError) as error:
-                cause = cause_of(error)
-                refusals = refusals + 1 if isinstance(cause, ConnectionRefusedError) else 0
+                link = await target.dial()
+            except _FAILURES as error:
+                refusals = refusals + 1 if isinstance(error, ConnectionRefusedError) else 0
                 if refusals:
                     peers.refused(node)
-                reason = reason_of(cause) or "timed out"
+                reason = reason_of(error) or "timed out"
                 if reason != complaint and refusals in {0, REFUSALS_SHOWN}:
                     complaint = reason
                     peers.sockets.on_event("warning", f"no link to {address.host}:{address.cluster_port}: {reason}")
-                if isinstance(cause, NamesakeError):
+                if isinstance(error, NamesakeError):
                     peers.sockets.post((turns.ID_TAKEN,))
-                elif isinstance(cause, OtherClusterError):
+                elif isinstance(error, OtherClusterError):
                     peers.sockets.post((turns.OTHER_CLUSTER, host_and_port(address.host, address.port)))
             else:
                 complaint, refusals = "", 0
@@ -81,20 +108,98 @@ async def _keep_link(peers: Peers, address: MemberAddress, *, scope: trio.Cancel
             await trio.sleep(pause.failed())
 
 
-def cause_of(error: Exception) -> Exception:
-    """Return why there is no connection. It is a refusal only if all addresses of a name refuse. Trio groups their errors."""
-    group = error.__cause__
-    if not isinstance(group, ExceptionGroup):
-        return error
-    return next((each for each in group.exceptions if not isinstance(each, ConnectionRefusedError)), group.exceptions[0])
+class _Target:
+    """An address that is dialled."""
 
+    def __init__(self, peers: Peers, address: MemberAddress, origin: Origin, *, host: Host) -> None:
+        self._peers = peers
+        self.address = address
+        self._origin = origin
+        self._host = host
 
-async def _dial(peers: Peers, address: MemberAddress, *, source_host: str) -> OutgoingLink | None:
-    """Return a new link, the present one if another address has led to the same node, or None if the address is that of this node."""
-    node = peers.sockets.node
-    with trio.fail_after(HANDSHAKE_S):
-        connection = await _connect(peers, address, source_host=source_host)
+    async def dial(self) -> OutgoingLink | None:
+        """Return a new link, the present one if another address has led to the same node, or None if the address is this node's."""
+        peers = self._peers
+        connection, peer, proof = await self._first_greeted()
+        if peer == peers.sockets.node.me or peer in peers.links:
+            connection.close()
+            return peers.links.get(peer)
         try:
+            connection.send(proof)
+        except OSError:
+            connection.close()
+            raise
+        return OutgoingLink(peers, connection, peer=peer)
+
+    async def _first_greeted(self) -> _Greeted:
+        """Begin attempts until one of them ends, and return its result or raise its error."""
+        ended: list[_Greeted | Exception] = []
+
+        async def attempt(hosts: list[str]) -> None:
+            try:
+                with trio.fail_after(HANDSHAKE_S):
+                    ended.append(await self._greet(await self._connect(hosts)))
+            except _FAILURES as error:
+                ended.append(error)
+            nursery.cancel_scope.cancel()
+
+        try:
+            async with trio.open_nursery() as nursery:
+                try:
+                    while True:
+                        hosts = await self._host.addresses()
+                        # Attempts begin with different addresses of a name, because one of them may drop all packets.
+                        firsts = range(min(len(hosts), FIRST_ADDRESSES_MAX))
+                        for first in firsts:
+                            nursery.start_soon(attempt, hosts[first:] + hosts[:first])
+                            await trio.sleep(ATTEMPT_INTERVAL_S / len(firsts))
+                except OSError as error:
+                    ended.append(error)
+                    nursery.cancel_scope.cancel()
+            outcome = ended.pop(0)
+        finally:
+            for other in ended:
+                if isinstance(other, _Greeted):
+                    other.connection.close()
+        if isinstance(outcome, Exception):
+            raise outcome
+        return outcome
+
+    async def _connect(self, hosts: list[str]) -> socket.socket:
+        """Return a connection to the first of these addresses that accepts one. It is a refusal only if all of them refuse."""
+        errors: list[OSError] = []
+        for host in hosts:
+            try:
+                return await self._connect_to(host)
+            except OSError as error:
+                errors.append(error)
+        raise next((error for error in errors if not isinstance(error, ConnectionRefusedError)), errors[0])
+
+    async def _connect_to(self, host: str) -> socket.socket:
+        source, announced = self._origin
+        with trio.socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as opened:
+            # Nodes on one machine can be told apart by their loopback addresses. Such a source reaches no other kind of address.
+            if all(each.startswith("127.") and is_loopback(each) for each in (source, host)):
+                opened.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
+                await opened.bind((source, 0))
+            await opened.connect((host, self.address.cluster_port))
+            if is_loopback(announced) and not is_loopback(host) and opened.getsockname()[0] != opened.getpeername()[0]:
+                # The cluster would add a member that it cannot reach, and move no data until that one is removed.
+                raise PeerProtocolError(f"this node announces {announced}, which other machines cannot reach: set cluster-announce-ip")
+            opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            # The reactor's epoll will watch the socket instead of trio.
+            connection = socket.socket(fileno=opened.detach())
+        connection.setblocking(False)
+        return connection
+
+    async def _greet(self, connection: socket.socket) -> _Greeted:
+        """Do the handshakes of TLS and of the nodes, except for the proof. The connection is closed if that fails."""
+        peers, node = self._peers, self._peers.sockets.node
+        try:
+            if peers.sockets.settings.tls_cluster:
+                connection = encrypted = TlsSocket(connection, peers.certificates.contexts.links, is_server=False)
+                while not encrypted.shake_hands():
+                    await trio.lowlevel.wait_readable(encrypted)
             nonce = os.urandom(NONCE_BYTES)
             dialler = Dialler(secret=peers.secret, cluster=node.cluster.id, me=node.me, nonce=nonce, process=peers.process())
             connection.send(dialler.hello())
@@ -107,31 +212,7 @@ async def _dial(peers: Peers, address: MemberAddress, *, source_host: str) -> Ou
                         raise PeerProtocolError("refused in the handshake: the nodes differ in cluster-secret or tls-cluster")
                     challenge += data
             proof = dialler.answer(challenge)
-            if dialler.peer == node.me or dialler.peer in peers.links:
-                connection.close()
-                return peers.links.get(dialler.peer)
-            connection.send(proof)
         except BaseException:
             connection.close()
             raise
-    return OutgoingLink(peers, connection, peer=dialler.peer)
-
-
-async def _connect(peers: Peers, address: MemberAddress, *, source_host: str) -> socket.socket:
-    """Return a connection, with TLS if the nodes use it."""
-    stream = await trio.open_tcp_stream(address.host, address.cluster_port, local_address=source_host or None)
-    # The reactor's epoll will watch the socket instead of trio.
-    connection = socket.socket(fileno=os.dup(stream.socket.fileno()))
-    await trio.aclose_forcefully(stream)
-    connection.setblocking(False)
-    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    if not peers.sockets.settings.tls_cluster:
-        return connection
-    encrypted = TlsSocket(connection, peers.certificates.contexts.links, is_server=False)
-    try:
-        while not encrypted.shake_hands():
-            await trio.lowlevel.wait_readable(encrypted)
-    except BaseException:
-        encrypted.close()
-        raise
-    return encrypted
+        return _Greeted(connection, dialler.peer, proof)

@@ -16,12 +16,10 @@ import signal
 import socket
 import sys
 import traceback
-from functools import partial
 from pathlib import Path
 
 import trio
 
-from respkv.config.checks import is_loopback
 from respkv.config.conf_file import Start, configure
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError, StorageError
@@ -32,7 +30,7 @@ from respkv.server.config_file import read_files
 from respkv.server.disk import Disk
 from respkv.server.housekeeping import keep_house, process_facts
 from respkv.server.journal import Journal
-from respkv.server.links import keep_links
+from respkv.server.links import Origin, keep_links
 from respkv.server.peers import Peers
 from respkv.server.reactor import Reactor
 from respkv.server.sockets import Sockets
@@ -171,7 +169,7 @@ def _run(start: Start, journal: Journal) -> int:
         tls = f" and with TLS on {settings.tls_port}" if settings.port and settings.tls_port else ""
         where = f"clients on port {port}{tls}, nodes on {me.cluster_port}; data in {directory.path}"
         journal.write("notice", f"node {node.me[:8]} ({facts['code']} code) serves {where}")
-        _serve(reactor)
+        _serve(reactor, Origin(source_host=settings.bind[0].removeprefix("-"), announced_host=me.host))
         journal.write("notice", "stopped")
         return reactor.exit_code or EXIT_STOPPED
     finally:
@@ -199,11 +197,11 @@ def _open_ports(
             sockets.listen(listener, accept)
 
 
-def _serve(reactor: Reactor) -> None:
+def _serve(reactor: Reactor, origin: Origin) -> None:
     """Run the node until it stops. If the disk fails, raise its first error: closing the files may cause others."""
     failures: list[BaseException] = []
     try:
-        trio.run(_shells, reactor)
+        trio.run(_shells, reactor, origin)
     except* StorageError as group:
         failures.append(_first_of(group))
     finally:
@@ -224,14 +222,12 @@ def _first_of(error: BaseException) -> BaseException:
     return error
 
 
-async def _shells(reactor: Reactor) -> None:
+async def _shells(reactor: Reactor, origin: Origin) -> None:
     """Run all tasks of a node until the reactor stops or a task fails."""
-    host = reactor.sockets.settings.bind[0].removeprefix("-")
-    source = host if is_loopback(host) else ""
     async with trio.open_nursery() as nursery:
         await nursery.start(reactor.disk.run)
         await nursery.start(_watch_signals, reactor.sockets)
-        nursery.start_soon(partial(keep_links, reactor.peers, source_host=source))
+        nursery.start_soon(keep_links, reactor.peers, origin)
         nursery.start_soon(keep_house, reactor)
         nursery.start_soon(collect_garbage)
         await reactor.run()

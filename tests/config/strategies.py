@@ -12,6 +12,7 @@ TEXTS = st.text(st.characters(codec="utf-8", exclude_categories=["Cc", "Cs"]), m
 SPECIAL = {
     "ring-size": st.integers(4, 14).map(lambda exponent: str(1 << exponent)),
     "availability-zone": st.text("abcXYZ019-_.", max_size=8),
+    "cluster-announce-ip": st.sampled_from(["", "10.0.0.1", "::1", "node-1.example"]),
     "cluster-secret": st.just("") | st.text(st.characters(codec="utf-8", exclude_categories=["Cs"]), min_size=16, max_size=40),
     "bind": st.lists(st.sampled_from(["127.0.0.1", "-::1", "*", "10.1.2.3"]), min_size=1, max_size=4).map(" ".join),
     "cluster-nodes": st.lists(

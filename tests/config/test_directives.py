@@ -247,3 +247,51 @@ def test_the_port_for_nodes_is_free_if_that_for_clients_is() -> None:
     assert settings.peer_port == 17001
     settings.update({"cluster-port": "8"})
     assert settings.peer_port == 8
+
+
+@pytest.mark.parametrize(
+    ("bind", "listed", "announced"),
+    [
+        ("127.0.0.1 10.0.0.1", "10.0.0.1:1 10.0.0.2:1", "10.0.0.1"),
+        ("127.0.0.1 -::1 -10.9.9.9 10.0.0.4", "10.0.0.1:1 10.0.0.2:1", "10.0.0.4"),
+        ("::1 127.0.0.1", "127.0.0.1:1 127.0.0.1:2", "127.0.0.1"),
+        ("127.0.0.1 10.0.0.1", "127.0.0.2:1", "127.0.0.1"),
+        ("127.0.0.1 10.0.0.1", "", "127.0.0.1"),
+        ("10.1.0.1 10.0.0.1", "10.0.0.1:1", "10.1.0.1"),
+        ("::1 *", "10.0.0.1:1", "::1"),
+    ],
+)
+def test_a_loopback_address_is_not_announced_if_the_nodes_use_another_one(bind: str, listed: str, announced: str) -> None:
+    settings = Settings()
+    settings.update({"bind": bind, "cluster-nodes": listed})
+    assert settings.announced_address(port=1, cluster_port=10001).host == announced
+
+
+@pytest.mark.parametrize(
+    "host", ["", "10.0.0.1", "::1", "fe80::1%eth0", "node1", "app_db_1", "respkv-0.respkv", "a.example.", "012345678901"]
+)
+def test_addresses_and_names_can_be_announced(host: str) -> None:
+    assert configure(["--cluster-announce-ip", host], read=lambda _: []).settings.cluster_announce_ip == host
+
+
+@pytest.mark.parametrize(
+    "host",
+    [
+        "10.0.0.1:6379",
+        "10.0.0.256",
+        "10.0.0",
+        "[::1]",
+        "*",
+        "a b",
+        "a,b",
+        "$(POD_NAME).respkv",
+        ".respkv",
+        "a..b",
+        "a-",
+        "x" * 64,
+        "::1%a b",
+    ],
+)
+def test_a_node_does_not_start_with_anything_else_to_announce(host: str) -> None:
+    with pytest.raises(ConfigurationError, match=r"cluster-announce-ip .*\nargument must be an IP address or a host name"):
+        configure(["--cluster-announce-ip", host], read=lambda _: [])

@@ -16,7 +16,7 @@ from respkv.config import cluster_value
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.node import turns
-from respkv.node.addresses import ADDRESSES_FILE, GUEST_S, decode_addresses
+from respkv.node.addresses import ADDRESSES_FILE, GUEST_S, MEET_S, MEETINGS_MAX, decode_addresses
 from respkv.node.founding import Application, NotYetError
 from respkv.node.joining import PATIENCE_S
 from respkv.node.node import Node
@@ -38,6 +38,19 @@ def test_only_an_empty_node_without_others_meets_a_cluster() -> None:
     assert client.ask("CLUSTER MEET 127.0.0.1 7009") == b"+OK\r\n"
     assert world.run_until(lambda: world.processes[0].stopped == turns.START_AGAIN)
     assert World(3).connect().ask("CLUSTER MEET 127.0.0.1 7009").startswith(b"-ERR this node belongs to a cluster")
+
+
+def test_a_member_that_misses_another_one_dials_the_addresses_that_it_is_told_for_a_while() -> None:
+    world = World(3)
+    node, client = world.nodes[0], world.connect()
+    assert client.ask("CLUSTER MEET 127.0.0.1 7002") == b"+OK\r\n"
+    world.crash(2)
+    for port in range(1, MEETINGS_MAX + 2):
+        assert client.ask(f"CLUSTER MEET 127.0.0.9 {port}") == b"+OK\r\n"
+    assert [each.port for each in node.addresses.to_dial() if each.host == "127.0.0.9"] == list(range(2, MEETINGS_MAX + 2))
+    world.run(MEET_S)
+    assert node.addresses.to_dial() == node.membership.addresses()
+    assert world.processes[0].is_alive
 
 
 def test_a_node_stops_if_another_one_has_its_id() -> None:
