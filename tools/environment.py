@@ -1,4 +1,4 @@
-"""Create or update the `.venv` of the checkout. environment.sh runs this with any Python from 3.11 on.
+"""Create or update the `.venv` of the checkout. With the argument `check`, only say by the exit code whether this Python will do.
 
 Rule 1: The stamp is written last, so an interrupted run is repeated.
 Rule 2: A lock lets one process work at a time. The next one finds nothing left to do.
@@ -10,8 +10,10 @@ from __future__ import annotations
 import fcntl
 import json
 import platform
+import re
 import subprocess
 import sys
+import sysconfig
 import time
 import tomllib
 import venv
@@ -68,11 +70,23 @@ def reason_to_install(old_fingerprint: str) -> str:
     return "pyproject.toml has changed" if json.dumps(str(ROOT)) in old_fingerprint else "the clone was moved or copied"
 
 
+def read_project() -> dict[str, Any]:
+    """Return the contents of pyproject.toml."""
+    return tomllib.loads((ROOT / "pyproject.toml").read_text())
+
+
+def is_supported() -> bool:
+    """Return whether the libraries have wheels for the Python that runs this."""
+    first, beyond = map(int, re.findall(r"3\.(\d+)", read_project()["project"]["requires-python"]))
+    is_usual = sys.implementation.name == "cpython" and not sysconfig.get_config_var("Py_GIL_DISABLED")
+    return is_usual and (3, first) <= sys.version_info[:2] < (3, beyond)
+
+
 def is_usable() -> bool:
-    """Return whether the environment has a Python that is new enough and has pip."""
-    probe = "import pip, sys; sys.exit(sys.version_info < (3, 11))"
+    """Return whether the environment has a supported Python and pip."""
+    probes = ([__file__, "check"], ["-c", "import pip"])
     try:
-        return subprocess.run([PYTHON, "-c", probe], capture_output=True, check=False).returncode == 0
+        return all(subprocess.run([PYTHON, *probe], capture_output=True, check=False).returncode == 0 for probe in probes)
     except OSError:
         return False
 
@@ -102,7 +116,7 @@ def update(kind: str, mark: str) -> None:
     """Bring the environment up to date. The caller holds the lock."""
     if read_stamp(kind)[0] == mark and PYTHON.exists():
         return
-    project = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    project = read_project()
     fingerprint = fingerprint_of(project, kind)
     usable = is_usable()
     if not usable or read_stamp(kind)[1] != fingerprint:
@@ -121,6 +135,8 @@ def update(kind: str, mark: str) -> None:
 
 def main() -> None:
     """Take the lock and update. This file itself is locked, so that no lock file is left behind."""
+    if sys.argv[1:] == ["check"]:
+        raise SystemExit(0 if is_supported() else 1)
     kind, mark = sys.argv[1:]
     with Path(__file__).open("rb") as lock:
         try:

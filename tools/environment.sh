@@ -13,13 +13,16 @@ ensure_environment() {
     fi
 }
 
-# Sets $found to a Python that can create the environment. Each candidate is run, because it may be a shim of pyenv for a
-# version that is not active.
+# Sets $found to a Python that can create the environment and install the libraries. Each candidate is run, because it may be a
+# shim of pyenv for a version that is not active.
 find_python() {
     bare=
-    for candidate in ${RESPKV_PYTHON:-} python3 python3.13 python3.12 python3.11 python3.14 python3.15 python \
+    for candidate in ${RESPKV_PYTHON:+"$RESPKV_PYTHON"} python3 python3.13 python3.12 python3.11 python3.14 python \
         "${PYENV_ROOT:-${HOME:-}/.pyenv}"/versions/3.*/bin/python3 /usr/local/bin/python3; do
-        "$candidate" -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1 || continue
+        if ! "$candidate" "$root/tools/environment.py" check >/dev/null 2>&1; then
+            [ "$candidate" != "${RESPKV_PYTHON:-}" ] || echo "respkv: RESPKV_PYTHON=$candidate is not $(python_needed)." >&2
+            continue
+        fi
         if "$candidate" -c 'import ensurepip, venv' >/dev/null 2>&1; then
             found=$candidate
             return
@@ -29,7 +32,11 @@ find_python() {
     if [ -n "$bare" ]; then
         echo "respkv: $bare cannot make virtual environments; on Debian, install python3-venv." >&2
     else
-        echo "respkv needs Python 3.11 or newer and found none; RESPKV_PYTHON may name one." >&2
+        echo "respkv needs $(python_needed) and found none; RESPKV_PYTHON may name one." >&2
     fi
     exit 1
+}
+
+python_needed() {
+    echo "CPython $(sed -n 's/^requires-python = "\(.*\)"/\1/p' "$root/pyproject.toml") with the GIL"
 }
