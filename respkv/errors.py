@@ -83,6 +83,23 @@ class NoQuorumError(ClientError):
     code = "NOQUORUM"
 
 
+class ClusterDownError(ClientError):
+    """This node cannot serve, but others may. Nothing was done."""
+
+    code = "CLUSTERDOWN"
+    text = "The cluster is down for this node, which reaches no other node"
+
+
+class MovedError(ClientError):
+    """Another node has a copy of the keys, and this one has none. Nothing was done."""
+
+    code = "MOVED"
+
+    def __init__(self, slot: int, *, host: str, port: int) -> None:
+        """As in Redis, an IPv6 address has no brackets."""
+        super().__init__(f"{slot} {host}:{port}")
+
+
 class QuorumTimeoutError(ClientError):
     """Too few replicas answered in time. A write may still take effect."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, TypeVar
 
@@ -50,11 +50,21 @@ def connect(address: Address, *, timeout_s: float = REPLY_TIMEOUT_S) -> Any:
         "socket_connect_timeout": min(timeout_s, CONNECT_TIMEOUT_S),
         "socket_timeout": timeout_s,
         "retry": Retry(NoBackoff(), 0),
+        "redis_connect_func": _log_in,
     }
     options = {**usual, **address.options, "host": address.host, "port": address.port, "protocol": 2}
     client = redis.Redis.from_pool(redis.ConnectionPool(**options))
     client.response_callbacks.clear()
     return client
+
+
+def _log_in(connection: Any) -> None:
+    """Begin a connection. The node has to answer for all keys, even with `cluster-redirect`."""
+    connection.on_connect()
+    connection.send_command("RESPKV", "REDIRECT", "NO")
+    # Redis and older nodes do not know the command.
+    with suppress(redis.ResponseError):
+        connection.read_response()
 
 
 @contextmanager

@@ -24,6 +24,9 @@ _LOOPBACK: Final = ("127.", "[::1]:")
 class Client(Waiter):
     """A client connection: what commands show and change of it."""
 
+    is_admitted = False
+    """Whether the commands may not be refused or delayed, because they belong to a transaction that has begun."""
+
     __slots__ = (
         "address",
         "authenticated",
@@ -52,6 +55,7 @@ class Client(Waiter):
         "resp",
         "shard_channels_count",
         "silent",
+        "takes_redirects",
         "topics",
         "tracking",
         "transaction",
@@ -84,6 +88,8 @@ class Client(Waiter):
         self.silent = False
         """Whether the reply of the current command is suppressed."""
         self.readonly = False
+        self.takes_redirects = True
+        """False after RESPKV REDIRECT NO."""
         self.quorum: Quorums | None = None
         """The quorums that RESPKV QUORUM has chosen. None: those of the cluster. See `quorum_of`."""
         self.transaction: Queued | None = None

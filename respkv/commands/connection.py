@@ -147,6 +147,7 @@ def reset(request: Request) -> bytes:
     client.set_reply_mode("on")
     client.readonly = False
     client.quorum = None
+    client.takes_redirects = True
     users = request.context.users
     client.set_user(users.default, authenticated=users.is_open)
     return RESET

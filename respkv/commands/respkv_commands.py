@@ -217,6 +217,16 @@ def _parse_quorums(quorum: Quorums, words: list[bytes]) -> Quorums:
     return quorum
 
 
+@command("RESPKV|REDIRECT <YES | NO>", flags=f"{_FLAGS} noscript no_auth", waits=True)
+def respkv_redirect(request: Request) -> bytes:
+    """Chooses whether cluster-redirect applies to this connection. After NO it gets neither MOVED nor CLUSTERDOWN."""
+    choice = request.args[2].upper()
+    if choice not in {b"YES", b"NO"}:
+        raise SyntaxProblemError
+    request.connection.takes_redirects = choice == b"YES"
+    return OK
+
+
 @command("RESPKV|LAST", flags=_FLAGS)
 def respkv_last(request: Request) -> bytes:
     """Returns how the last read or write of this connection went.

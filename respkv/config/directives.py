@@ -223,6 +223,11 @@ class Cluster:
     node gets a hint instead; if a read does not fit, it is refused with -BUSY. When the queue is full the connection is closed. It
     must be at least proto-max-bulk-len. Raise it if short pauses of a node cause hints.
     """
+    cluster_redirect = YesNo("no")
+    """Reply -MOVED for keys of which this node has no copy, and -CLUSTERDOWN instead of -NOQUORUM while it reaches no other node. Cluster
+    clients then find new nodes, and leave those that are cut off. Set it on all nodes if all your clients are cluster clients. Other
+    clients do not follow -MOVED, unless they send RESPKV REDIRECT NO first. With `no`, every node answers for every key.
+    """
     cluster_enabled = Choice("yes", choices=("yes",), at_start=True)
     """Always yes: a single node is a cluster of one."""
 

@@ -6,7 +6,7 @@
 Clients:
 `admission`    accepts and closes them.
 `session`      runs the commands of one client and sends the replies in order; `schedule` decides which sessions go on.
-`resolution`   finds the command that a client has sent.
+`resolution`   finds the command that a client has sent; `redirects` sends cluster clients to other nodes.
 `dispatch`     runs a command here or on the leader of its key; `forwarding` carries it there.
 `transaction`  runs the commands of one EXEC.
 `accounting`   counts commands and errors, and reports slow commands.

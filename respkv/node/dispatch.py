@@ -13,9 +13,10 @@ from respkv.commands.scripting import with_rights
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, Cell
 from respkv.coordinator.jobs import NO_ITEMS
-from respkv.errors import ClientError, OverloadedError
+from respkv.errors import ClientError, OverloadedError, error_from
 from respkv.node.accounting import Accounting
 from respkv.node.forwarding import CommandJob, Forwarding
+from respkv.node.redirects import as_cluster_down, is_cut_off
 from respkv.node.schedule import Schedule
 from respkv.node.session import Session
 from respkv.placement.slots import key_slot
@@ -31,7 +32,7 @@ WAITING_MAX: Final = 100_000
 class Dispatcher:
     """Runs commands for sessions."""
 
-    __slots__ = ("accounting", "context", "coordinator", "forwarding", "overloaded", "runs_plain", "schedule")
+    __slots__ = ("accounting", "context", "coordinator", "forwarding", "overloaded", "redirects", "runs_plain", "schedule")
 
     def __init__(self, context: Context, *, accounting: Accounting, schedule: Schedule, forwarding: Forwarding) -> None:
         self.context = context
@@ -43,6 +44,8 @@ class Dispatcher:
         """Why commands with keys are refused in this turn, or empty."""
         self.runs_plain = True
         """Whether sessions may run commands without the general path in this turn."""
+        self.redirects = False
+        """The value of `cluster-redirect` at the beginning of this turn."""
 
     @property
     def notifies(self) -> bool:
@@ -58,9 +61,26 @@ class Dispatcher:
             is_overloaded = coordinator.accounts.waiting_count > WAITING_MAX
             self.overloaded = OVERLOADED if is_overloaded else ""
         self.runs_plain = not (self.overloaded or self.context.monitors or self.notifies) and self.context.pause.until is None
+        self.redirects = self.context.settings.cluster_redirect
+        if self.redirects and is_cut_off(self.context):
+            self.runs_plain = False
+
+    def is_plain(self, key: bytes) -> bool:
+        """Return whether commands on a key may skip the general path, which keeps siblings and redirects clients."""
+        coordinator = self.coordinator
+        if self.redirects and not coordinator.table.holds[coordinator.store.partition(key)]:
+            return False
+        policy = coordinator.succession.policy
+        return not (policy.is_used and policy.keeps_siblings(key))
 
     def start(self, command: Command, request: Request, keys: list[bytes], session: Session) -> bytes | Cell | None:
         """Run a command. Returns its reply, or a cell that will receive it, or None for no reply. Raises ClientError."""
+        try:
+            return self._start(command, request, keys, session)
+        except ClientError as error:
+            raise as_cluster_down(self.context, session, command, error) from None
+
+    def _start(self, command: Command, request: Request, keys: list[bytes], session: Session) -> bytes | Cell | None:
         if self.overloaded and keys and not session.is_admitted:
             raise OverloadedError(self.overloaded)
         if self.context.monitors and "skip_monitor" in command.flags:
@@ -173,6 +193,8 @@ class _Waiting:
             quorum = session.quorum_of(context, is_write=command.is_write)
             request = Request(context, self._words, client=session.subject, resp=session.resp, quorum=quorum)
             context.operations.start(run_beside(request, command, reply), on_done=self.end, quorum=quorum, client=session.subject)
+        elif self._dispatcher.redirects and reply.startswith(b"-NOQUORUM"):
+            self.end_calls(NO_ITEMS, as_cluster_down(self._dispatcher.context, session, command, error_from(reply)).reply())
         else:
             self.end_calls(NO_ITEMS, reply)
 

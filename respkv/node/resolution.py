@@ -10,6 +10,7 @@ from respkv.commands.context import Context
 from respkv.commands.entry import Command
 from respkv.commands.table import unknown_command, unknown_subcommand
 from respkv.errors import ArgumentCountError, ClientError
+from respkv.node.redirects import check_place, is_redirected
 
 SUBSCRIBING: Final = frozenset(("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"))
 """Commands that are confirmed even after CLIENT REPLY OFF."""
@@ -37,4 +38,6 @@ def resolve(command: Command | None, arguments: list[bytes], client: Client, con
     if client.is_only_subscriber and command.name not in FOR_SUBSCRIBERS:
         allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"
         raise ClientError(f"Can't execute '{command.shown_name}': only {allowed} are allowed in this context")
+    if is_redirected(context, client):
+        check_place(context, client, command, arguments)
     return command

@@ -46,9 +46,6 @@ replicas would send them before the client gets the first byte."""
 class Session(Client):
     """A client with its commands and replies."""
 
-    is_admitted = False
-    """Whether the commands may not be refused or delayed, because they belong to a transaction that has begun."""
-
     __slots__ = (
         "_barrier",
         "_dispatcher",
@@ -134,8 +131,8 @@ class Session(Client):
         may_be_plain = dispatcher.runs_plain and not schedule.is_starting
         long_bytes_max = schedule.long_bytes_max()
         in_memory = coordinator.parking.is_unneeded()
-        policy = coordinator.succession.policy
-        last_wins = not policy.is_used
+        last_wins = not coordinator.succession.policy.is_used
+        all_plain = last_wins and not dispatcher.redirects
         may_be_quick = may_be_plain and in_memory and last_wins
         position = sets = gets = quick = 0
         self._schedule.touch(self)
@@ -149,7 +146,7 @@ class Session(Client):
                 if (
                     len(arguments) == (3 if is_set else 2)
                     and (in_memory or coordinator.is_ready(arguments[1]))
-                    and (last_wins or not policy.keeps_siblings(arguments[1]))
+                    and (all_plain or dispatcher.is_plain(arguments[1]))
                 ):
                     key, user = arguments[1], BLIND_WRITES if is_set else READS
                     if pending and busy.get(key, user) != user:
@@ -202,6 +199,8 @@ class Session(Client):
                 return False
             key = arguments[3]
         dispatcher, reply = self._dispatcher, None
+        if dispatcher.redirects and not dispatcher.is_plain(key):
+            return False
         user = self.busy.get(key) if self.busy else None
         if user is not None and self._is_taken(key, dispatcher.coordinator.leader_of(key), is_write=is_write):
             return False

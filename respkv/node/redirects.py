@@ -1,0 +1,73 @@
+"""MOVED and CLUSTERDOWN, which make cluster clients read the map of slots again (`cluster-redirect`). Pure.
+
+Any node can run any command. So a redirect is only advice, and in doubt the command runs here.
+
+Rule 1: MOVED names a replica that has this node's ring or a later one. That node either runs the command, or redirects by a later ring.
+So redirects cannot loop.
+Rule 2: A command with keys of several slots is never redirected. Of a transaction, only the first keys decide.
+Rule 3: CLUSTERDOWN only replaces NOQUORUM, so it also means that nothing was done.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.cluster.published import RING_EPOCH
+from respkv.commands.client import Client
+from respkv.commands.context import Context, Request
+from respkv.commands.entry import Command
+from respkv.commands.members import members_by_id, ports_for
+from respkv.errors import ClientError, ClusterDownError, MovedError, NoQuorumError
+from respkv.placement.slots import key_slot
+
+MAPS: Final = frozenset(("CLUSTER|SLOTS", "CLUSTER|SHARDS"))
+"""The commands with which clients read the map."""
+
+
+def is_redirected(context: Context, client: Client) -> bool:
+    """Return whether a client gets MOVED and CLUSTERDOWN. The commands of an EXEC that has begun never do."""
+    return context.settings.cluster_redirect and client.takes_redirects and not client.is_admitted
+
+
+def is_cut_off(context: Context) -> bool:
+    """Return whether this node needs other nodes, and reaches none."""
+    cluster = context.cluster
+    if cluster.is_founded and cluster.members_count == 1:
+        return False
+    return len(context.live.usable()) == 1
+
+
+def check_place(context: Context, client: Client, command: Command, arguments: list[bytes]) -> None:
+    """Raise MovedError if another node should run a command, or ClusterDownError if another one should return the map."""
+    table = context.coordinator.table
+    # The map of such a node gives all slots to itself. A client that took it would forget the other nodes.
+    if command.name in MAPS and is_cut_off(context) and not any(route.has_quorum() for route in table.routes):
+        raise ClusterDownError
+    # Every node serves all shard channels, and has no copy of any.
+    slots = {key_slot(key) for key in command.keys.of(arguments)} if command.group != "pubsub" else set()
+    if len(slots) != 1:
+        return
+    slot = slots.pop()
+    partition = slot >> context.store.shift
+    if table.holds[partition] or _continues_transaction(client):
+        return
+    leader = table.first_live[partition]
+    epoch = context.membership.application_value(leader, RING_EPOCH)
+    knows_ring = isinstance(epoch, int) and epoch >= table.ring.epoch
+    if knows_ring and leader in table.stored(partition) and leader not in table.suspects:
+        members = members_by_id(context)
+        if leader in members:
+            ports = ports_for(Request(context, arguments, client=client, resp=client.resp, quorum=None), members)
+            raise MovedError(slot, host=members[leader].address.host, port=ports[leader])
+
+
+def _continues_transaction(client: Client) -> bool:
+    """Return whether this node has accepted keys of the client's open transaction. A WATCH that is still pending is in `busy`."""
+    queued = client.transaction
+    return queued is not None and (bool(client.watched or client.busy) or any(entry.keys.of(words) for entry, words in queued))
+
+
+def as_cluster_down(context: Context, client: Client, command: Command, error: ClientError) -> ClientError:
+    """Return the error that a redirected client gets: CLUSTERDOWN instead of NOQUORUM if this node is cut off."""
+    is_down = error.code == NoQuorumError.code and command.needs_others and is_redirected(context, client) and is_cut_off(context)
+    return ClusterDownError() if is_down else error
