@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
@@ -53,6 +54,9 @@ def connect(address: Address, *, timeout_s: float = REPLY_TIMEOUT_S) -> Any:
         "redis_connect_func": _log_in,
     }
     options = {**usual, **address.options, "host": address.host, "port": address.port, "protocol": 2}
+    if options.get("connection_class") is redis.SSLConnection:
+        # Like the nodes and redis-cli, accept a CA without keyUsage. Python refuses it from 3.13 on.
+        options["ssl_exclude_verify_flags"] = [ssl.VERIFY_X509_STRICT]
     client = redis.Redis.from_pool(redis.ConnectionPool(**options))
     client.response_callbacks.clear()
     return client

@@ -71,10 +71,8 @@ class Client(Waiter):
     def __init__(self, client_id: int, *, address: str, local_address: str, now: float) -> None:
         super().__init__(NULL_2)
         self.id = client_id
-        self.address = address
-        self.local_address = local_address
-        self.created = now
-        self.last_active = now
+        self.address, self.local_address = address, local_address
+        self.created = self.last_active = now
         self.last_command = "NULL"
         self.name = b""
         self.lib_name = self.lib_version = b""

@@ -199,10 +199,9 @@ class Session(Client):
                 return False
             key = arguments[3]
         dispatcher, reply = self._dispatcher, None
-        if dispatcher.redirects and not dispatcher.is_plain(key):
-            return False
         user = self.busy.get(key) if self.busy else None
-        if user is not None and self._is_taken(key, dispatcher.coordinator.leader_of(key), is_write=is_write):
+        is_taken = user is not None and self._is_taken(key, dispatcher.coordinator.leader_of(key), is_write=is_write)
+        if is_taken or (dispatcher.redirects and not dispatcher.is_plain(key)):
             return False
         try:
             if user is None or user == READS:

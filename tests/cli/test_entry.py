@@ -69,7 +69,7 @@ def test_the_launcher_says_why_it_installs_again() -> None:
 
 
 def test_the_launcher_passes_over_a_python_that_is_too_new(tmp_path: Path) -> None:
-    """pip found no rocksdict for it, although another Python was installed."""
+    """The installation of rocksdict failed, although another Python was installed."""
     as_315 = "import runpy, sys; sys.version_info = (3, 15, 0); del sys.argv[0]; runpy.run_path(sys.argv[0], run_name='__main__')"
     for name, options in (("python3", f'-c "{as_315}"'), ("python3.12", "")):
         (tmp_path / name).write_text(f'#!/bin/sh\nexec "{sys.executable}" {options} "$@"\n')

@@ -34,7 +34,8 @@ class Authority:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         folder.mkdir()
-        self._openssl("req", "-x509", *EC, "-nodes", "-subj", "/CN=CA", "-keyout", "ca.key", "-out", "ca.crt")
+        usage = "keyUsage=critical,keyCertSign,cRLSign"
+        self._openssl("req", "-x509", *EC, "-nodes", "-subj", "/CN=CA", "-addext", usage, "-keyout", "ca.key", "-out", "ca.crt")
 
     def issue(self, name: str, *, days: int = 2, passphrase: str = "") -> None:
         """Make a certificate and its key. With -1 day it has expired."""
@@ -145,6 +146,13 @@ def test_cluster_clients_learn_the_ports_with_tls(secure: Cluster, authority: Au
         for number in range(100):
             assert client.set(f"key:{number}", number)
         assert [int(client.get(f"key:{number}")) for number in range(100)] == list(range(100))
+
+
+def test_certificates_of_the_manual_pass_the_strict_check_of_python_3_13(tmp_path: Path) -> None:
+    (commands,) = [block for block in (ROOT / "conf/README.md").read_text().split("```") if block.startswith("sh\nopenssl req")]
+    check = "openssl verify -x509_strict -CAfile ca.crt node.crt client.crt"
+    done = subprocess.run(["sh", "-ec", commands.removeprefix("sh") + check], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert done.stdout == "node.crt: OK\nclient.crt: OK\n", done.stderr
 
 
 def test_the_command_line_connects_with_tls(secure: Cluster, authority: Authority) -> None:
