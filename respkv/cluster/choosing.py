@@ -169,9 +169,14 @@ class Choosing:
         """Ask some voters. Returns the votes of those whose directory the ring knows."""
         disks = {member.node: member.disk for member in self._cluster.ring.members}
         # Operators wait for the two rounds of an attempt, and get an error after about twice the timeout of other commands.
-        timeout_s = min(self._cluster.settings.request_timeout / 2000 * self._patience, ANSWER_S_MAX)
-        answers = yield Ask(voters, CALL, _encode(question), timeout_s, _decode_votes)
-        self._patience = min(2 * self._patience, PATIENCE_MAX) if None in answers.values() else 1
+        turn, usual_s = self._cluster.turn, self._cluster.settings.request_timeout / 2000
+        asked_at = turn.now
+        answers = yield Ask(voters, CALL, _encode(question), min(usual_s * self._patience, ANSWER_S_MAX), _decode_votes)
+        if None in answers.values():
+            self._patience = min(2 * self._patience, PATIENCE_MAX)
+        elif turn.now - asked_at < usual_s / 2:
+            # Only after quick answers. Otherwise the second round with far voters would always time out.
+            self._patience = 1
         found = {node: votes for node, votes in answers.items() if isinstance(votes, Votes) and votes.epoch == question.epoch}
         self._highest = max(self._highest, *(votes.promised[0] for votes in found.values()), 0)
         return {node: votes for node, votes in found.items() if disks.get(node) in {"", votes.disk}}

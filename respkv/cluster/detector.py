@@ -54,7 +54,7 @@ NEVER = -math.inf
 class Health:
     """What this node knows about one peer. All times are of this node's monotonic clock."""
 
-    __slots__ = ("down_heartbeat", "heard_at", "intervals_s", "late_at", "link_open", "news_at", "refused_at", "sampled_at")
+    __slots__ = ("distance_s", "down_heartbeat", "heard_at", "intervals_s", "late_at", "link_open", "news_at", "refused_at", "sampled_at")
 
     def __init__(self, *, now: float) -> None:
         self.heard_at = now  # the last frame from the peer
@@ -63,6 +63,7 @@ class Health:
         self.late_at = NEVER  # the first late answer since the last frame
         self.refused_at = NEVER  # the first refused connection since the link closed
         self.link_open = False
+        self.distance_s = 0.0  # the round trip to a far peer
         self.down_heartbeat = 0  # the last one before the peer went DOWN; only clearly later ones revive it
         self.intervals_s: deque[float] = deque(maxlen=WINDOW_LEN)  # between signs of life
 
@@ -146,7 +147,7 @@ class Detector:
         if health.late_at <= health.heard_at:
             return False
         now -= self.slack_s(now)
-        return now - health.heard_at >= LATE_SILENCE * self._beat_s and now - health.late_at >= self._interval_s
+        return now - health.heard_at >= LATE_SILENCE * self._beat_s and now - health.late_at >= self._interval_s + health.distance_s
 
     def is_unheard(self, health: Health, *, now: float) -> bool:
         """Return whether this node has evidence of its own that the peer is down. Only then does it confirm the suspicion of others."""

@@ -16,7 +16,7 @@ from collections.abc import Mapping, Sequence
 
 from respkv.cluster.clocks import PEERS_MIN, PeerClocks
 from respkv.cluster.detector import FANOUT_COUNT, NEVER, Detector
-from respkv.cluster.liveness import Liveness, Peer
+from respkv.cluster.liveness import ROUND_TRIPS_LEN, Liveness, Peer
 from respkv.cluster.members import (
     APPLICATION_KEY_LEN_MAX,
     APPLICATION_KEYS_MAX,
@@ -66,6 +66,7 @@ class Membership:
         self.woke_at = NEVER
         """When the last pause of at least `WAKING_S` ended."""
         self.statistics = liveness.statistics
+        self.far_peers = liveness.far_peers
         # These belong to the caller as well. `heard` runs once per frame, so it should not cost a second call.
         self.heard, self.late_answer = liveness.heard, liveness.late_answer
         self.changes, self.mute_links = liveness.changes, liveness.mute_links
@@ -138,6 +139,8 @@ class Membership:
                 # Refute it: the next message carries a heartbeat that the accuser has not seen.
                 self.statistics.refutations_total += 1
                 self._me.heartbeat += 1
+        if isinstance(message, Reply) and 0 < message.digest_wall_ms <= self._wall_ms(now):
+            self._liveness.measured(source, (self._wall_ms(now) - message.digest_wall_ms) / 1000)
         news = News()
         answer = self._answer(message, news, now)
         self._take_news(news, source, now)
@@ -147,7 +150,7 @@ class Membership:
         reconciler = self._reconciler
         if isinstance(message, Digest):
             newer, deltas, requests = reconciler.compare(message.entries, news)
-            return Reply(self._wall_ms(now), newer, self._liveness.accusations(now), deltas, requests)
+            return Reply(self._wall_ms(now), newer, self._liveness.accusations(now), deltas, requests, message.wall_ms)
         if isinstance(message, Reply):
             reconciler.absorb(message.deltas, news)
             reconciler.compare(message.entries, news)
@@ -219,6 +222,10 @@ class Membership:
     def state_of(self, node: NodeId) -> MemberState:
         member = self._members.get(node)
         return MemberState.UNKNOWN if member is None else member.state
+
+    def is_distance_known(self, node: NodeId) -> bool:
+        """Return whether enough round trips to a peer were measured. The first ones may show only that it was busy with its start."""
+        return len(self._peers[node].round_trips_s) == ROUND_TRIPS_LEN
 
     def members(self, now: float) -> list[MemberView]:
         """Return all members, including this node."""

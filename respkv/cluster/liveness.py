@@ -8,6 +8,7 @@ Rule 3: a node suspects a peer only on its own evidence. Other nodes can only sp
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Sequence
 
 from respkv.cluster.detector import NEVER, Detector, Health
@@ -21,19 +22,24 @@ Change = tuple[NodeId, MemberState, MemberState, str]
 CHECK_INTERVAL_S = 0.1
 """How often suspects are judged, whatever the gossip interval is."""
 ACCUSATION_AGE_MAX_S = 2.0
+ROUND_TRIPS_LEN = 64
+"""The shortest of so many round trips is the distance of a peer. So a peer that is busy for some seconds is slow, and not far."""
+NEAR_S = 0.005
+"""A shorter round trip needs no allowance."""
 _REACHABLE = (MemberState.UP, MemberState.SUSPECT)
 
 
 class Peer(Health):
     """A member other than this node."""
 
-    __slots__ = ("accused", "accused_at", "member")
+    __slots__ = ("accused", "accused_at", "member", "round_trips_s")
 
     def __init__(self, member: Member, *, now: float) -> None:
         super().__init__(now=now)
         self.member = member
         self.accused: frozenset[Accusation] = frozenset()
         self.accused_at = NEVER
+        self.round_trips_s: deque[float] = deque(maxlen=ROUND_TRIPS_LEN)
 
     def is_reachable(self) -> bool:
         return self.link_open and self.member.state in _REACHABLE
@@ -47,6 +53,8 @@ class Liveness:
         self._detector = detector
         self.peers: dict[NodeId, Peer] = {}
         """Only this class changes them."""
+        self.far_peers: dict[NodeId, float] = {}
+        """The round trip in seconds to each peer that is not near."""
         self._checked_at = NEVER
         self._changes: list[Change] = []
         self._suspects_len = 0
@@ -56,6 +64,7 @@ class Liveness:
         self.peers[member.node] = Peer(member, now=now)
 
     def remove(self, node: NodeId) -> None:
+        self.far_peers.pop(node, None)
         self._suspects_len -= self.peers.pop(node).member.state is MemberState.SUSPECT
 
     def heard(self, node: NodeId, now: float) -> None:
@@ -99,6 +108,17 @@ class Liveness:
         elif peer.member.state is MemberState.UP and self._detector.is_late(peer, now=now):
             self._move(peer, MemberState.SUSPECT, "answers are late and nothing else is heard")
 
+    def measured(self, node: NodeId, round_trip_s: float) -> None:
+        """Record how long a peer took to answer a message of gossip."""
+        peer = self.peers[node]
+        peer.round_trips_s.append(round_trip_s)
+        shortest_s = min(peer.round_trips_s)
+        if shortest_s >= NEAR_S:
+            peer.distance_s = self.far_peers[node] = shortest_s
+        else:
+            peer.distance_s = 0.0
+            self.far_peers.pop(node, None)
+
     def heartbeat_passed_on(self, member: Member, now: float) -> None:
         """Record that another node knows a newer heartbeat of this member, so it was alive a moment ago."""
         peer = self.peers[member.node]
@@ -108,7 +128,10 @@ class Liveness:
 
     def restarted(self, member: Member) -> None:
         """Record a newer incarnation of a member. It is not a sign of life: the new process may have died since."""
-        self.peers[member.node].down_heartbeat = member.heartbeat
+        peer = self.peers[member.node]
+        peer.down_heartbeat = member.heartbeat
+        # It may run at another place.
+        peer.round_trips_s.clear()
         if member.state is MemberState.UP:
             self._changes.append((member.node, MemberState.UP, MemberState.UP, "restarted"))
 

@@ -90,6 +90,8 @@ class Reply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
     accusations: Accusations
     deltas: DeltaList
     requests: Requests
+    digest_wall_ms: WallMs = 0
+    """Repeats the clock in the digest, so that its sender can measure the round trip. 0 from nodes that do not know this field."""
 
 
 class Deltas(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):

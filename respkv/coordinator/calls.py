@@ -118,9 +118,9 @@ class Calls:
         return [sequence for sequence, call in self._pending.items() if call.node == peer and self._turn.now < call.due]
 
     def late_peers(self) -> set[NodeId]:
-        """Return the peers that have not answered a call for longer than `speculative-retry`."""
-        sent_by = self._turn.now - self._deadlines.speculative_retry_s
-        return {call.node for call in self._pending.values() if call.sent_at <= sent_by}
+        """Return the peers that have not answered a call for longer than `speculative-retry`, beside their round trip."""
+        sent_by, far = self._turn.now - self._deadlines.speculative_retry_s, self._deadlines.far_peers
+        return {call.node for call in self._pending.values() if call.sent_at + far.get(call.node, 0.0) <= sent_by}
 
     def next_due(self) -> float:
         if not self._pending:

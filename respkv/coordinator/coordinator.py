@@ -175,8 +175,8 @@ class Coordinator:
 
     def expire(self) -> None:
         """Ask further nodes about slow batches, and give up late ones."""
-        for batch in self.deadlines.take_slow():
-            self._on_slow(batch)
+        for slow, nodes in self.deadlines.take_slow():
+            self._on_slow(slow, [node for node in nodes if node != self.me])
         for batch in self.deadlines.take_late():
             if isinstance(batch, ReadBatch):
                 self.reads.give_up(batch)
@@ -186,13 +186,12 @@ class Coordinator:
             self.repairs.expire()
         self.leading.expire()
 
-    def _on_slow(self, batch: Batch) -> None:
-        for peer in batch.waiting:
-            if peer != self.me:
-                self.deadlines.on_late(peer)
+    def _on_slow(self, batch: Batch, peers: list[NodeId]) -> None:
+        for peer in peers:
+            self.deadlines.on_late(peer)
         if batch.open and self.deadlines.may_speculate():
             if isinstance(batch, WriteBatch):
-                self.writes.speculate(batch)
+                self.writes.speculate(batch, peers)
             elif isinstance(batch, ReadBatch):
                 self.reads.speculate(batch)
 

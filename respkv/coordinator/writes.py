@@ -423,9 +423,9 @@ class Writes:
             if not batch.waiting:
                 self._retire(batch)
 
-    def speculate(self, batch: WriteBatch) -> None:
-        """A batch is slow: ask fallbacks to stand in for the nodes that have not acknowledged."""
-        for peer in sorted(batch.waiting - {self._me}):
+    def speculate(self, batch: WriteBatch, peers: list[NodeId]) -> None:
+        """A batch is slow: ask fallbacks to stand in for the peers that should have acknowledged it by now."""
+        for peer in peers:
             if self._fallbacks.stand_in_for(batch, peer):
                 self._accounts.statistics.speculative_writes_total += batch.count
 

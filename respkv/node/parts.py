@@ -347,6 +347,7 @@ class Parts:
         )
         self.coordinator.leading.align = partial(self._align, is_urgent=True)
         self.coordinator.deadlines.on_late = lambda peer: self.membership.late_answer(peer, self._turn.now)
+        self.coordinator.deadlines.far_peers = self.membership.far_peers
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         self.coordinator.accounts.on_ended = self.accounting.plain_ended
         self.machines: tuple[Machine, ...] = (

@@ -23,6 +23,8 @@ from respkv.versions.records import HEADER_BYTES, holds_value
 INTERVAL_S = 1.0
 LATE_MS = 50
 """A node whose event loop is delayed by this much considers itself slow."""
+ROUND_TRIPS_PER_COMMAND = 3
+"""To the leader of a key, from there to read the replicas, and to write them."""
 KEYS_PER_SAMPLE = 200
 SAMPLED_KEYS_MAX = 20_000
 
@@ -53,6 +55,8 @@ class Pulse:
         self._turn = coordinator.turn
         self._background = background
         self._size = SizeEstimate(coordinator.store)
+        self._warned_timeout_ms = 0
+        """The `request-timeout` that the log has called too short."""
         self.due = coordinator.turn.now
         self.busy_s = 0.0
         """How long turns that answered clients took since the last beat. The shell adds it up, because only the shell has a clock."""
@@ -61,6 +65,7 @@ class Pulse:
         self.due = self._turn.now + INTERVAL_S
         self._publish()
         self._check_lag()
+        self._check_distance()
         self._divide_time()
 
     def next_due(self) -> float:
@@ -81,6 +86,16 @@ class Pulse:
         self._background.beat(loop_is_late=is_late)
         if 0 < threshold_ms <= lag_ms:
             self._slow_events.record("loop-lag", unix_s=self._turn.wall_ms // 1000, milliseconds=lag_ms)
+
+    def _check_distance(self) -> None:
+        """Say once if commands cannot reach far nodes in time."""
+        timeout_ms = self._settings.request_timeout
+        for node, round_trip_s in self._membership.far_peers.items():
+            needed_ms = round(ROUND_TRIPS_PER_COMMAND * round_trip_s * 1000)
+            if needed_ms >= timeout_ms and timeout_ms != self._warned_timeout_ms and self._membership.is_distance_known(node):
+                self._warned_timeout_ms = timeout_ms
+                text = f"a round trip to node {node[:8]} takes {round_trip_s * 1000:.0f} ms, so some commands need {needed_ms} ms"
+                self._turn.events.append(("warning", f"{text}: raise request-timeout, which is {timeout_ms}"))
 
     def _divide_time(self) -> None:
         spent_us, self.busy_s = int(self.busy_s * 1_000_000), 0.0

@@ -390,3 +390,8 @@ def test_false_claims_change_nothing_about_this_node(conversation: list[tuple[st
     assert (own.generation, own.heartbeat) >= (before.generation, before.heartbeat)
     assert own.application == {}
     assert machine.state_of(ME) is MemberState.UP
+
+
+def test_a_reply_without_the_clock_of_the_digest_is_read_and_so_is_one_with_further_fields() -> None:
+    assert decode(msgspec.msgpack.encode([2, 7, [], [], [], []])) == Reply(7, [], [], [], [], digest_wall_ms=0)
+    assert decode(msgspec.msgpack.encode([2, 7, [], [], [], [], 5, "later"])) == Reply(7, [], [], [], [], digest_wall_ms=5)
