@@ -60,6 +60,14 @@ class LiveNodes:
         """Return whether another node is being rebuilt, or must be rebuilt and may not know it yet."""
         return bool(self._membership.application_value(node, published.REBUILDING)) or bool(mark_of(self._cluster.value, node))
 
+    def may_have_old_copies(self, node: NodeId) -> bool:
+        """Return whether a member may hold copies from before it was removed from the ring. It may not know of that removal yet."""
+        ring = self._cluster.ring
+        if node not in ring.places or not ring.is_outsider(node):
+            return False
+        epoch, _, count = str(self._membership.application_value(node, published.LEFTOVERS)).partition(".")
+        return not (count == "0" and epoch.isdecimal() and int(epoch) >= ring.members[ring.places[node]].since)
+
     def hints_outstanding(self) -> dict[NodeId, int]:
         """Return for each member that lacks writes how many hints all nodes that can be reached hold for it."""
         digits, members = published.ID_DIGITS, self._cluster.members

@@ -5,6 +5,8 @@ Rule 2: while quorums change, the stricter one of the old and the new quorum app
 Rule 3: a fresh node, which belongs to no cluster yet, follows the first one that it meets. Any other node stays in its cluster.
 Rule 4: a node that was removed from the ring while it was away, and was not told to leave before, uses no ring without itself. It asks to
 join again.
+Rule 5: tombstones are reaped without a node that was removed. So its copies are neither read nor written until `repair.leftovers` has
+deleted all of them.
 """
 
 from __future__ import annotations
@@ -83,6 +85,8 @@ class ClusterState:
         """When the value or the ring was last sent to a peer, by the kind of section."""
         self.was_removed = False
         """Whether the others removed this node from the ring while it was away, and have not added it again."""
+        self.has_old_copies = self.is_founded and ring.is_outsider(me)
+        """Whether this node may hold copies from before it was removed from the ring."""
         self.is_leaving = False
         """Whether this node is about to start again without a cluster."""
         self.is_founding = False
@@ -273,8 +277,15 @@ class ClusterState:
             self._use_ring(ring, f"learnt from {peer[:8]}")
         elif self.is_founded and not self.was_removed:
             # With its old ring it gets no quorum. The present one would let it serve clients, although nobody sends it anything.
-            self.was_removed = True
+            self.was_removed = self.has_old_copies = True
+            self._on_change()
             self.turn.events.append(("warning", "this node was removed from the ring while it was away, so it asks to join again"))
+
+    def note_no_leftovers(self, epoch: int) -> None:
+        """Take note that this node has only the copies that the ring of an epoch gives it."""
+        if self.has_old_copies and epoch == self.ring.epoch and not self.was_removed:
+            self.has_old_copies = False
+            self._on_change()
 
     def is_to_stay(self) -> bool:
         """Return whether this node is a member that was not told to leave, as far as it knows."""
@@ -306,7 +317,11 @@ class ClusterState:
         has_other_size = ring.size != self.ring.size
         member = _member_of(ring, self.me)
         if self.is_founded and (member is None or member.since > self.ring.epoch):
+            self.has_old_copies = True
             self._on_removed()
+        if self.me in ring.holders:
+            # It gets partitions only when no copies are left, except those of partitions whose replicas are all lost.
+            self.has_old_copies = False
         self.was_removed = False
         self._ring_file.write(ring.encoded)
         news = ring.news(self.ring) if self.is_founded else ""

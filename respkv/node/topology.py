@@ -56,6 +56,7 @@ class Topology:
         self._live = live
         self.survey = HintSurvey(me=cluster.me, turn=turn, operations=operations, hints=hints, on_change=self.plan_redraw)
         self._takeovers = Takeovers(membership, operations.coordinator.leading.waits)
+        self._lacks_data = False
         self._is_held = False
         """Whether the hints of this node must not be delivered, because its data may be outdated."""
         self._serves_since = math.inf
@@ -75,10 +76,9 @@ class Topology:
 
     def set_state(self, *, lacks_data: bool, is_held: bool) -> None:
         """Say whether this node is being rebuilt, and whether its hints may be too old to be delivered."""
-        self._replica.rebuilding = lacks_data
+        self._lacks_data = lacks_data
         self._is_held = is_held
-        self._membership.publish(published.REBUILDING, int(lacks_data))
-        self._is_redraw_due = True
+        self.plan_redraw()
 
     def link_opened(self, peer: NodeId) -> None:
         self._membership.link_opened(peer, self._turn.now)
@@ -152,7 +152,8 @@ class Topology:
 
     def _view(self, usable: frozenset[NodeId]) -> View:
         membership, me = self._membership, self._cluster.me
-        rebuilding = {node for node in usable if node != me and self._live.lacks_data(node)}
+        outdated = {node for node in usable if node != me and self._live.may_have_old_copies(node)}
+        rebuilding = {node for node in usable if node != me and self._live.lacks_data(node)} | outdated
         if self._replica.rebuilding:
             rebuilding.add(me)
         suspects = usable - membership.prompt()
@@ -161,7 +162,7 @@ class Topology:
             usable=usable,
             rebuilding=frozenset(rebuilding),
             forgotten=self._forgotten(usable) | (marked_nodes(self._cluster.value) - usable),
-            hint_holders=self.survey.holders,
+            hint_holders={owner: holders - outdated for owner, holders in self.survey.holders.items()},
             suspects=suspects,
             refusing=frozenset(node for node in usable if membership.application_value(node, published.REFUSES)),
             stale=suspects.union(self._live.hints_outstanding()),
@@ -187,7 +188,9 @@ class Topology:
         return frozenset(node for node, since in self._away_since.items() if now - since >= window_s)
 
     def plan_redraw(self) -> None:
-        """Update the routes before the next request is coordinated."""
+        """Update the routes before the next request is coordinated. If this node must not be read any more, that applies at once."""
+        self._replica.rebuilding = self._lacks_data or self._cluster.has_old_copies
+        self._membership.publish(published.REBUILDING, int(self._replica.rebuilding))
         self._is_redraw_due = True
 
     def redraw(self) -> None:
@@ -198,8 +201,10 @@ class Topology:
         self.survey.see(frozenset(cluster.members), usable)
         view, set_aside = self._view(usable), self._set_aside(usable)
         distrusted = self._distrusted()
+        # A hint delivers the whole copy of its key, including what is old.
+        closed = frozenset(cluster.members) if cluster.has_old_copies else view.forgotten
         rule = cluster.value.settings, cluster.value.transition
-        drawn = (view, rule, cluster.ring.epoch, cluster.ring.cluster, self._is_held, set_aside, distrusted)
+        drawn = (view, rule, cluster.ring.epoch, cluster.ring.cluster, self._is_held, set_aside, distrusted, closed)
         if drawn == self._drawn:
             return
         former = coordinator.table if self._drawn else None
@@ -213,5 +218,5 @@ class Topology:
         coordinator.use_routes(table)
         self._takeovers.use_leaders(table.first_live, view, self._turn.now)
         self._replica.use_routes(table, me=view.me, distrusted=distrusted)
-        self._hints.close(view.forgotten)
+        self._hints.close(closed)
         self._handoff.use_members(usable=frozenset() if self._is_held else usable - {view.me}, set_aside=set_aside)

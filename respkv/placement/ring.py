@@ -138,6 +138,16 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         """The members that have not left: they hold partitions, or are to get some."""
         return self.holders.union(member.node for member in self.members if member.weight)
 
+    def is_outsider(self, node: NodeId) -> bool:
+        """Return whether a node is no member, or has held no partition since it joined. It may have been a member before, and forgotten.
+
+        Only nodes that hold partitions vote, so the ring names no disk of an outsider.
+        """
+        if node not in self.places:
+            return True
+        member = self.members[self.places[node]]
+        return member.since > 0 and not member.disk and node not in self.holders
+
     def nodes(self, places: Iterable[int]) -> frozenset[NodeId]:
         return frozenset(self.members[place].node for place in places)
 

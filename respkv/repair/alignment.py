@@ -125,7 +125,9 @@ def align(
         try:
             for delta in comparison.outgoing():
                 yield from ask("keep", _encode([key, delta]))
-            yield from ask("large-equal", _encode((key, mine.identity)))
+            # The peer may drop some deltas of a node that does not count (rule 4 of `leftovers`). Then it must not adopt this floor.
+            if not local.replica.rebuilding:
+                yield from ask("large-equal", _encode((key, mine.identity)))
         except AlignmentFailedError:
             return False
     return gives

@@ -369,7 +369,8 @@ class ExchangeCalls:
 
     def _is_unable(self, source: NodeId) -> bool:
         """Return whether this node lacks data, or must not merge what the other one holds."""
-        return self._local.replica.rebuilding or source in self._local.replica.distrusted
+        local = self._local
+        return local.replica.rebuilding or source in local.replica.distrusted or local.cluster.ring.is_outsider(source)
 
     def _roots(self, call: Call) -> None:
         request, local = _decode_roots_request(call.argument), self._local

@@ -6,13 +6,15 @@ Rule 1: a copy is only deleted when a node that holds the partition has the same
 is sent first.
 Rule 2: a copy with a hint stays until the hint was delivered.
 Rule 3: a deleted value must not return. So a version that the other node may have deleted and forgotten counts as replaced.
+Rule 4: tombstones are reaped without a node that was removed from the ring, and their keys may be used again. So a copy from such a node is
+dropped if it has any write below the reaped stamp that the other node has not seen, whether the key exists there or not.
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from typing import Any
 
 import msgspec
@@ -20,6 +22,9 @@ import msgspec
 from respkv.cluster.published import LEFTOVERS
 from respkv.coordinator.calls import is_error
 from respkv.coordinator.replica import decode_pairs
+from respkv.datatypes.cells import entries_of
+from respkv.datatypes.collection import open_record
+from respkv.datatypes.context import context_of
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.repair.alignment import AlignmentFailedError, align
@@ -30,7 +35,8 @@ from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.rows import Rows
 from respkv.transport import border
 from respkv.transport.steps import Call, Pause, Step, Steps
-from respkv.versions.records import identity, is_identity, is_plain, newest_stamp_of
+from respkv.versions.records import NO_EXPIRY, VERSION_BYTES, identity, is_collection, is_identity, is_plain, newest_stamp_of
+from respkv.versions.vectors import take_apart
 
 LOOK_S = 0.5
 ANSWER_S = 5.0
@@ -42,6 +48,30 @@ KEPT = b"+OK\r\n"
 _encode = msgspec.msgpack.Encoder().encode
 _decode_listing = border.reader(Listing)
 _decode_indices = border.reader(list[int])
+
+
+def may_be_reaped(record: bytes, *, held: bytes, below: bytes) -> bool:
+    """Return whether a record has a write that may have been deleted, given the record that a replica holds and its reaped stamp."""
+    if held and is_plain(held) and is_plain(record):
+        # Only a later version replaces the one that is held, and a deletion of that version would have replaced it as well.
+        return False
+    seen = context_of(held) if is_collection(held) or is_collection(record) else take_apart(held)
+    return any(version < below and not seen.has_seen(version) for version in _writes_in(record))
+
+
+def _writes_in(record: bytes) -> Iterator[bytes]:
+    """Yield the versions of the values and the expiry in a record. A total stands for the first increment that it includes."""
+    if not is_collection(record):
+        yield from take_apart(record).siblings
+        return
+    collection = open_record(record, is_divisible=False)
+    if collection.expiry != NO_EXPIRY:
+        yield collection.expiry[:VERSION_BYTES]
+    for part in collection.parts.values():
+        for name in part.cells:
+            values, totals = entries_of(part.cells[name])
+            yield from [value[:VERSION_BYTES] for value in values]
+            yield from [total[16:24] + total[8:16] for total in totals]
 
 
 class Leftovers:
@@ -65,7 +95,7 @@ class Leftovers:
         local = self._local
         epoch = local.cluster.ring.epoch
         self._look_at = local.turn.now + LOOK_S
-        if local.replica.rebuilding or not local.cluster.is_founded:
+        if (local.replica.rebuilding and not local.cluster.has_old_copies) or not local.cluster.is_founded:
             return
         store = local.store
         found = [
@@ -90,6 +120,7 @@ class Leftovers:
     def _end(self, epoch: int) -> None:
         self._clean_epoch = epoch
         self._local.membership.publish(LEFTOVERS, f"{epoch}.0")
+        self._local.cluster.note_no_leftovers(epoch)
 
     def _ended(self, _: bytes) -> None:
         self._is_running = False
@@ -216,5 +247,16 @@ class Leftovers:
         replica, partition = local.replica, local.store.partition
         if call.source in replica.distrusted or replica.writes_disabled or not all(replica.holds[partition(key)] for key in pairs[::2]):
             call.answer(b"-ERR this node cannot keep these records\r\n")
+        elif local.cluster.ring.is_outsider(call.source):
+            local.parking.when_loaded(pairs[::2], lambda: self._keep_unreaped(call, pairs))
         else:
             keep(local.coordinator, pairs, lambda: call.answer(KEPT))
+
+    def _keep_unreaped(self, call: Call, pairs: list[bytes]) -> None:
+        store = self._local.store
+        rows = zip(pairs[::2], pairs[1::2], strict=True)
+        kept = [word for row in rows if not may_be_reaped(row[1], held=store.get(row[0]), below=store.reaped_below) for word in row]
+        if kept:
+            keep(self._local.coordinator, kept, lambda: call.answer(KEPT))
+        else:
+            call.answer(KEPT)

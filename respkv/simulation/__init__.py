@@ -7,6 +7,7 @@
 `world`     the cluster: processes, network and clocks
 `scenario`  what a seed means: the size and settings of the cluster, the faults and the load
 `faults`    what goes wrong, and how it is healed
+`forgetting`  a node is forgotten, the names of its keys are used again, and it returns
 `workload`  the commands that clients send
 `clients`   the connections that send them and record the replies
 `history`   the recorded requests, and what they tell about each key

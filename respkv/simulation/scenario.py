@@ -67,6 +67,8 @@ class Scenario:
     """How many of the nodes are started during the load, and join the others."""
     leavers: int = 0
     """How many of the first nodes clients may tell to leave. They also rebalance the ring, and take changes back."""
+    forgets: bool = False
+    """Whether an operator forgets a node that is away, which returns with its old directory (see `forgetting`)."""
 
     def settings(self) -> Settings:
         settings = Settings()
@@ -123,7 +125,7 @@ class Scenario:
     @property
     def moves(self) -> bool:
         """Whether partitions move during the load."""
-        return bool(self.newcomers or self.leavers)
+        return bool(self.newcomers or self.leavers or self.forgets)
 
     @cached_property
     def may_speculate(self) -> bool:
@@ -198,7 +200,7 @@ class Scenario:
     def title(self) -> str:
         features = [
             name
-            for name in ("bursts", "echoes", "factors", "flushes", "groups", "moves", "operates", "reaps", "rules")
+            for name in ("bursts", "echoes", "factors", "flushes", "forgets", "groups", "moves", "operates", "reaps", "rules")
             if getattr(self, name)
         ]
         directives = [f"{name}={text}" for name, text in self.directives.items()]
@@ -407,6 +409,29 @@ def _with_moves(scenario: Scenario, rng: random.Random) -> Scenario:
     return replace(scenario, nodes=nodes, newcomers=newcomers, leavers=leavers, load_s=7.0, fault_pause_s=2.0, factors=())
 
 
+def _with_forgetting(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Let a forgotten node return. Tombstones are removed while it is away, so other faults are few and mild."""
+    if "returns" in scenario.faults:
+        return scenario
+    return replace(
+        scenario.configured({**MAJORITIES, "tombstone-grace": "1", "anti-entropy-interval": "3"}, without=HINT_LIMITS),
+        nodes=rng.randint(3, 5),
+        forgets=True,
+        skew_ms=min(scenario.skew_ms, 1500.0),
+        reaps=True,
+        faults=tuple(rng.sample(("reset", "slow-disk", "stop", "term"), rng.randint(0, 2))),
+        fault_pause_s=12.0,
+        clients=3,
+        think_s=0.3,
+        rules=(),
+        factors=(),
+        flushes=False,
+        operates=False,
+        newcomers=0,
+        leavers=0,
+    )
+
+
 def _with_all_siblings(scenario: Scenario, rng: random.Random) -> Scenario:
     """Let all keys keep concurrent values, including keys whose clients use plain SET."""
     return scenario.configured({"conflict-resolution": "siblings"}, without={"conflict-resolution-prefix"})
@@ -421,6 +446,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "moves": (0.1, _with_moves),
     "groups": (0.2, lambda scenario, _: replace(scenario, groups=True)),
     "bursts": (0.1, lambda scenario, _: replace(scenario, bursts=True)),
+    "forgetting": (0.02, _with_forgetting),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

@@ -14,6 +14,7 @@ from respkv.ids import NodeId
 from respkv.simulation import copies, elements, groups, promises
 from respkv.simulation.clients import Client, Reader
 from respkv.simulation.faults import Faults
+from respkv.simulation.forgetting import Forgetting
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import World
@@ -100,6 +101,9 @@ def _play(world: World) -> list[str]:
     faults = Faults(world, random.Random(world.rng.random()))
     faults.start()
     world.grow()
+    forgetting = Forgetting(world, random.Random(f"forgetting {scenario.seed}"))
+    if scenario.forgets:
+        forgetting.play()
     schedule.run_until(schedule.now + scenario.load_s)
     world.trace.note("healing")
     faults.end()
@@ -121,7 +125,7 @@ def _play(world: World) -> list[str]:
     # Wait again: a tombstone that is removed right now is still on some of the replicas.
     if unrest := _wait(world, world.unrest, REST_S):
         return [f"not at rest {REST_S} s after the last value expired: {unrest}"]
-    return _unanswered(clients) + [violation for check in CHECKS for violation in check(world)]
+    return _unanswered(clients) + [violation for check in CHECKS for violation in check(world)] + list(forgetting.check())
 
 
 def _wait_for_exchanges(world: World) -> str:

@@ -9,11 +9,12 @@ from typing import Any
 import msgspec
 
 from respkv.cluster.choosing import Choosing, Votes
+from respkv.cluster.live_nodes import LiveNodes
 from respkv.config.cluster_value import quorums_among
 from respkv.node import founding, peers, topology
 from respkv.node.topology import Topology
 from respkv.placement.ring import Placement, Ring
-from respkv.repair import copying, downtime
+from respkv.repair import copying, downtime, leftovers
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.leftovers import Leftovers
 from respkv.repair.moving import Moving
@@ -59,6 +60,25 @@ def leftovers_lost() -> list[Patch]:
         return True
 
     return [(Leftovers, "_hand_over", taken)]
+
+
+@bug("reused names get old data", rare="forgetting", faults=(), directives={"anti-entropy-interval": "3"})
+def reused_names_get_old_data() -> list[Patch]:
+    """A replica checks the copies of a forgotten node against its reaped stamp only if it has no record of the key."""
+    may_be_reaped = leftovers.may_be_reaped
+    return [(leftovers, "may_be_reaped", lambda record, *, held, below: not held and may_be_reaped(record, held=held, below=below))]
+
+
+@bug("forgotten node is read", rare="forgetting", faults=(), directives={"anti-entropy-interval": "3"})
+def forgotten_node_is_read() -> list[Patch]:
+    """A forgotten node is asked for hinted writes, and stands in for others, as soon as it has joined again."""
+    plan_redraw = Topology.plan_redraw
+
+    def trusting(self: Topology) -> None:
+        self._cluster.has_old_copies = False
+        plan_redraw(self)
+
+    return [(LiveNodes, "may_have_old_copies", lambda self, node: False), (Topology, "plan_redraw", trusting)]
 
 
 @bug("reaped while moving", rare="moves", faults=("stop",), directives={**STRICT, "tombstone-grace": "1"}, reaps=True, **CALM)

@@ -19,6 +19,7 @@ SHOWN_BY = {
     "refused yet done": 3,
     "replaced value comes back": 1,
     "replies overtake": 1,
+    "reused names get old data": 1,
     "sibling dropped by a merge": 1,
     "total counted twice": 1,
     "tree misses repairs": 1,
