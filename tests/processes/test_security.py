@@ -16,6 +16,7 @@ from respkv.server.sockets import HANDSHAKE_S
 from respkv.transport.handshake import CHALLENGE_BYTES, HELLO_BYTES, MAGIC, NONCE_BYTES, VERSION, Dialler
 from respkv.transport.namesakes import Process
 from tests.processes.harness import HOST, Cluster, NodeProcess, running_cluster, wait_until
+from tests.processes.namespaces import ip, needs_namespace, run_in_namespace
 from tests.processes.wire import Wire, is_error, packed, wire_to
 
 pytestmark = pytest.mark.cluster
@@ -156,8 +157,8 @@ def test_a_node_with_another_secret_cannot_join(tmp_path: Path) -> None:
         assert is_error(wrong.ask("SET", "k", "x"), "NOQUORUM")
 
 
-def test_without_a_secret_only_loopback_is_allowed(tmp_path: Path) -> None:
-    with running_cluster(tmp_path, count=1, start=False) as cluster:
+def all_addresses_without_a_secret(folder: Path) -> None:
+    with running_cluster(folder, count=1, start=False) as cluster:
         node = cluster[0]
         node.start("--bind", "0.0.0.0")
         assert node.wait_ended() == EXIT_REFUSED
@@ -165,23 +166,11 @@ def test_without_a_secret_only_loopback_is_allowed(tmp_path: Path) -> None:
         assert not node.folder.exists()
 
 
-def foreign_address() -> str:
-    """Return an address of this machine outside the loopback interface, if there is one. This sends no packet."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        try:
-            probe.connect(("192.0.2.1", 9))
-            address = str(probe.getsockname()[0])
-        except OSError:
-            return ""
-    return "" if address.startswith("127.") else address
-
-
-def test_protected_mode(tmp_path: Path) -> None:
-    address = foreign_address()
-    if not address:
-        pytest.skip("this machine has no address but its loopback interface's")
+def protected_mode(folder: Path) -> None:
+    address = "192.0.2.1"
+    ip(f"address add {address} dev lo")
     directives = ["--bind", HOST, address, "--cluster-secret", SECRET]
-    with running_cluster(tmp_path, count=1, directives=directives) as cluster:
+    with running_cluster(folder, count=1, directives=directives) as cluster:
         node = cluster[0]
         with wire_to(node.port, host=address) as wire:
             said = wire.bytes_until_close()
@@ -195,6 +184,16 @@ def test_protected_mode(tmp_path: Path) -> None:
             assert wire.ask("CONFIG", "SET", "requirepass", "", "protected-mode", "no") == b"OK"
         with wire_to(node.port, host=address) as wire:
             assert wire.ask("PING") == b"PONG"
+
+
+@needs_namespace
+def test_without_a_secret_only_loopback_is_allowed(tmp_path: Path) -> None:
+    run_in_namespace(all_addresses_without_a_secret, tmp_path)
+
+
+@needs_namespace
+def test_protected_mode(tmp_path: Path) -> None:
+    run_in_namespace(protected_mode, tmp_path)
 
 
 @pytest.fixture(scope="module")

@@ -1,16 +1,19 @@
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
 from respkv.server.main import _listen
+from tests.processes.namespaces import needs_namespace, run_in_namespace
 
 ELSEWHERE = "192.0.2.1"
 """An address of no machine (RFC 5737)."""
 
 
-def test_an_address_with_a_dash_may_be_missing_but_not_all() -> None:
+def missing_addresses(_folder: Path) -> None:
     settings = Settings()
     settings.update({"bind": f"-{ELSEWHERE} 127.0.0.1"})
     (listener,) = _listen(settings, 0)
@@ -22,3 +25,8 @@ def test_an_address_with_a_dash_may_be_missing_but_not_all() -> None:
     settings.update({"bind": ELSEWHERE})
     with pytest.raises(ConfigurationError, match=f"cannot listen on {ELSEWHERE}:0: Cannot assign requested address$"):
         _listen(settings, 0)
+
+
+@needs_namespace
+def test_an_address_with_a_dash_may_be_missing_but_not_all(tmp_path: Path) -> None:
+    run_in_namespace(missing_addresses, tmp_path)
