@@ -28,6 +28,9 @@ CELLS_PACKED_PER_TURN: Final = 2000
 """Packing them takes about 0.3 ms."""
 PACK_PAUSE_S: Final = 0.005
 """How long to wait between two such turns."""
+EVICTING_S: Final = 0.1
+"""An idle node whose memory is full goes on evicting as long as it has found something within this time."""
+COUNT_INTERVAL_S: Final = 0.2
 FULL: Final = "the disk is nearly full (min-free-disk)"
 STALLED: Final = "the disk is stalled, and unwritten data fills memory far beyond maxmemory"
 
@@ -58,6 +61,9 @@ class Persistence:
         self._next_sync = coordinator.turn.now
         self._pack_at = coordinator.turn.now
         self._is_packing = False
+        self._count_at = coordinator.turn.now
+        """When to check again whether memory is full of changes."""
+        self._evicted_at = -math.inf
         self._must_log = False
         """Whether the next turn has something to log even if nothing arrives."""
 
@@ -65,9 +71,15 @@ class Persistence:
         """Write what memory holds to the tables as soon as possible, so that older log segments can be deleted."""
         self._log_bytes = FREEZE_NOW
 
+    def count_replayed(self, log_bytes: int) -> None:
+        """Count the log that the node has started with. Its records cannot leave memory, nor can it be deleted, before a freeze."""
+        self._log_bytes += log_bytes
+
     def next_due(self) -> float:
         if self._must_log:
             return self._turn.now
+        if self._turn.now - self._evicted_at < EVICTING_S and 0 < self._settings.maxmemory < self._store.used_bytes:
+            return self._turn.now + PACK_PAUSE_S
         return self._pack_at if self._is_packing else math.inf
 
     def depart(self, out: Departures) -> None:
@@ -101,10 +113,23 @@ class Persistence:
 
     def _freeze(self, out: Departures) -> None:
         store = self._store
-        if store.frozen is None and self._log_bytes > memtable_bytes(self._settings):
+        if store.frozen is None and (self._log_bytes > memtable_bytes(self._settings) or self._is_full_of_changes()):
             self._log_bytes = 0
             out.freeze = store.freeze(self._hints.changes())
             self._must_log = True
+
+    def _is_full_of_changes(self) -> bool:
+        """Return whether records that the tables lack keep memory above its limit, although the log is short.
+
+        Expiry changes records without logging them, and a short delta can change a long collection.
+        """
+        if self._turn.now < self._count_at:
+            return False
+        self._count_at = self._turn.now + COUNT_INTERVAL_S
+        store, settings = self._store, self._settings
+        # Large collections stay in memory in any case.
+        limit = max(settings.maxmemory, store.elements.large_bytes) + memtable_bytes(settings)
+        return settings.maxmemory > 0 and store.used_bytes > limit and any(store.dirty)
 
     def _evict(self) -> None:
         store, memory_bytes_max = self._store, self._settings.maxmemory
@@ -114,9 +139,10 @@ class Persistence:
         store.elements.limit_large(memory_bytes_max)
         store.drop_absent(keep=self._parking.keys)
         if 0 < memory_bytes_max < store.used_bytes:
-            self._statistics.evicted_records_total += store.evict(
-                memory_bytes_max, keep=self._parking.keys.keys() | self._reads.compared_keys()
-            )
+            count = store.evict(memory_bytes_max, keep=self._parking.keys.keys() | self._reads.compared_keys())
+            self._statistics.evicted_records_total += count
+            if count:
+                self._evicted_at = self._turn.now
 
 
 def _size(entries: list[tuple[int, bytes]]) -> int:

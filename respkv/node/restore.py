@@ -42,7 +42,7 @@ class Restoration:
         self.store.bound(memory_bytes_max)
         self.hints = HintBook(bytes_max=hints_bytes_max)
         self.clock = HybridClock()
-        self.log_records_count = self.rows_count = 0
+        self.log_records_count = self.log_bytes = self.rows_count = 0
         self._memory_bytes_max = memory_bytes_max
         self._now = now
         self._tail: deque[tuple[int, list[bytes]]] = deque()
@@ -57,6 +57,7 @@ class Restoration:
         """Read the log, oldest record first. Raises DamageError for a record that no release writes."""
         for kind, body, position in log:
             self.log_records_count += 1
+            self.log_bytes += len(body)
             try:
                 self._replay_one(kind, body, position)
             except msgspec.MsgspecError as error:

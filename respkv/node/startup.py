@@ -168,6 +168,7 @@ class Startup:
         )
         node.context.users.configured = self._users
         follow_users(node.context)
+        node.persistence.count_replayed(restoration.log_bytes)
         node.context.turn.log += owed
         node.context.turn.events += self._events
         node.rebuild.set_aside = self._set_aside_mark

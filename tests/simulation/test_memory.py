@@ -1,0 +1,40 @@
+"""`maxmemory` holds even if nothing is written to the log."""
+
+from __future__ import annotations
+
+from tests.simulation.scene import Scene
+
+MAXMEMORY = 100_000
+MEMTABLE_BYTES = 1 << 14
+
+
+def test_log_that_a_node_starts_with_counts_towards_the_next_freeze() -> None:
+    scene = Scene(nodes=1, memtable_bytes=MEMTABLE_BYTES)
+    process = scene.process(0)
+    for _ in range(8):
+        scene.ask(0, f"SET k {'v' * (MEMTABLE_BYTES // 2)}")
+        scene.run(2.0)
+        process.kill()
+        process.start()
+        scene.wait_for_rest()
+    assert sum(len(item[1]) for item in process.disk.log) < 2 * MEMTABLE_BYTES
+
+
+def test_keys_that_expire_in_the_tables_do_not_fill_memory() -> None:
+    scene = Scene(nodes=1, directives={"maxmemory": str(MAXMEMORY), "tombstone-grace": "100000"}, memtable_bytes=MEMTABLE_BYTES)
+    for hundred in range(30):
+        scene.ask(0, *(f"SET k{hundred}.{number} v EX 20" for number in range(100)))
+    scene.run(30.0)
+    assert scene.ask(0, "DBSIZE") == [0]
+    assert scene.node(0).store.used_bytes <= MAXMEMORY + MEMTABLE_BYTES
+
+
+def test_small_changes_of_long_collections_do_not_fill_memory() -> None:
+    scene = Scene(nodes=1, directives={"maxmemory": str(MAXMEMORY)}, memtable_bytes=MEMTABLE_BYTES)
+    for number in range(40):
+        scene.ask(0, f"HSET k{number} long {'v' * 20_000}")
+        scene.run(0.5)
+    for number in range(40):
+        assert scene.ask(0, f"HSET k{number} short v") == [1]
+    scene.run(20.0)
+    assert scene.node(0).store.used_bytes <= MAXMEMORY + MEMTABLE_BYTES
