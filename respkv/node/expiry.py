@@ -1,4 +1,6 @@
-"""Delete the values of expired records: frequently in memory, and gradually in the tables. Pure.
+"""Delete the values of expired records, in the order of the timetables of the store. Pure.
+
+If the timetable of keys that are not in memory has left some out, the tables are read for them before they expire.
 
 Rule 1: a record that is only in the tables is loaded before it changes, like for any other write. So its value leaves the tables, too.
 Rule 2: a node whose clock is ahead of its peers' uses the median of their clocks. A value that expired too early would be lost, because
@@ -11,6 +13,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from functools import partial
 
 from respkv.cluster.gossip import Membership
 from respkv.commands.context import NodeStatistics
@@ -20,21 +23,31 @@ from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError
 from respkv.pubsub.notifications import EXPIRED, Notifications
 from respkv.pubsub.tracking import Tracking
+from respkv.repair.background import Arrears
 from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import ONE, ZERO
+from respkv.storage.census import first_expiry_ms
+from respkv.storage.timetables import NEVER_MS, tick_of
 from respkv.transport.steps import Pause, Steps
-from respkv.versions.records import is_collection, is_visible, will_expire, without_expired_value
+from respkv.versions.records import is_collection, will_expire
 
-INTERVAL_S = 0.1
+INTERVAL_S = 0.03
 KEYS_PER_TURN = 200
-"""Keys in memory that one turn checks. If all of them have expired, this takes about half a millisecond."""
-BACKLOG_KEYS = KEYS_PER_TURN // 100
-BACKLOG_INTERVAL_S = 0.01
-"""The interval after a check that found more than `BACKLOG_KEYS` expired keys, because many more are likely to wait."""
+"""Keys that one turn checks, unless clients write more. If all of them have expired, this takes about half a millisecond."""
+BACKLOG_INTERVAL_S = 0.002
+UNDER_WAY_MAX = 4000
+"""Keys that are being loaded, and collections that are being deleted. Clients wait behind them."""
+RETRY_MS_MIN, RETRY_MS_MAX = 250, 60_000
+"""A collection that this node cannot delete is checked again after a quarter of the time since its expiry, within these limits."""
 ROWS_PER_CYCLE = 250
+CYCLE_S = 0.1
 COST_OF_A_SCAN = 10
 """In rows, because partitions may be small or empty."""
-PAUSE_AFTER_SWEEP_S = 10.0
+SWEEP_LEAD_MS = 10_000
+"""Keys should be in the timetable so long before they expire."""
+URGENT_SHARE = 10
+"""A sweep does not pause while one in so many rows is later than that. So a backlog ends at this share of the tables."""
+PAUSE_AFTER_SWEEP_S = 1.0
 CLOCKS_KNOWN_AFTER_S = 1.0
 """A node that has just started may not know yet that its clock is ahead of its peers'."""
 
@@ -84,102 +97,118 @@ class Expiry:
         """When the next sweep may begin. Infinite during a sweep."""
         self._deleting: set[bytes] = set()
         """Expired collections that are being deleted."""
-        self._dropped_checked = 0
-        """How many records with an expiry had left memory before the last sweep that found none still to expire. The tables need not be
-        read again until more have left."""
+        self._loading_count = 0
+        census = self._census = coordinator.store.census
+        self._arrears = Arrears(lambda: census.volatile_total, step_min=KEYS_PER_TURN)
 
     def tick(self) -> None:
-        turn, store = self._turn, self._store
+        turn = self._turn
         if turn.now < self.due:
             return
         self.due = turn.now + INTERVAL_S
-        expired = self._expire(store.census.next_volatile(KEYS_PER_TURN))
-        if expired > BACKLOG_KEYS:
-            self.due = turn.now + BACKLOG_INTERVAL_S
-        if store.census.expiries_dropped > self._dropped_checked and turn.now >= self._sweep_at:
+        if self._first_ms() <= turn.wall_ms:
+            self._step()
+        else:
+            self._arrears.clear()
+        if turn.now >= self._sweep_at and self._next_sweep_ms() <= turn.wall_ms:
             self._sweep_at = math.inf
             self._operations.start(self._sweep(), on_done=self._swept)
 
     def next_due(self) -> float:
         """Return when it needs the next turn: never, as long as nothing expires."""
-        census = self._store.census
-        return self.due if census.has_volatile or census.expiries_dropped > self._dropped_checked else math.inf
+        if self._census.cold_timetable.complete_before_ms < NEVER_MS:
+            return self.due
+        first_ms = self._first_ms()
+        return max(self.due, self._turn.now + (first_ms - self._turn.wall_ms) / 1000) if first_ms < NEVER_MS else math.inf
+
+    def figures(self) -> dict[str, int | str]:
+        cold = self._census.cold_timetable
+        return {
+            "expiry_behind_ms": max(self._wall_ms() - min(self._first_ms(), cold.complete_before_ms), 0),
+            "expiry_timetable_bytes": cold.used_bytes,
+        }
+
+    def _first_ms(self) -> int:
+        return min(self._census.timetable.first_ms(), self._census.cold_timetable.first_ms())
+
+    def _step(self) -> None:
+        """Check some of the keys whose time has come, and decide when to go on."""
+        census, arrears, wall_ms = self._census, self._arrears, self._wall_ms()
+        size = arrears.step_size()
+        keys = census.timetable.take(wall_ms, size if len(self._deleting) < UNDER_WAY_MAX else 0)
+        self._expire(keys)
+        cold = census.cold_timetable.take(wall_ms, min(size, UNDER_WAY_MAX - self._loading_count - len(self._deleting)))
+        if cold:
+            self._loading_count += len(cold)
+            self._coordinator.parking.when_loaded(cold, partial(self._loaded, cold))
+        arrears.pay(len(keys) + len(cold))
+        if self._first_ms() > wall_ms:
+            arrears.clear()
+        else:
+            self.due = self._turn.now + (0.0 if arrears.owed and (keys or cold) else BACKLOG_INTERVAL_S)
+
+    def _loaded(self, keys: list[bytes]) -> None:
+        self._loading_count -= len(keys)
+        self._expire(keys)
 
     def _wall_ms(self) -> int:
         """Return this node's time, or the median of its peers' if that is behind."""
         turn = self._turn
         return turn.wall_ms - max(self._membership.clock_skew_ms(turn.wall_ms, turn.now) or 0, 0)
 
-    def _sweep(self) -> Steps:
-        """Read all rows of the tables, `ROWS_PER_CYCLE` in each interval."""
-        dropped, pending_count, budget = self._store.census.expiries_dropped, 0, ROWS_PER_CYCLE
-        for partition in range(self._store.ring_size):
-            first_hash: int | None = 0
-            while first_hash is not None:
-                if budget <= 0:
-                    yield Pause(self._turn.now + INTERVAL_S)
-                    budget = ROWS_PER_CYCLE
-                rows, first_hash = yield from self._rows.fetch_tables(partition, first_hash, budget)
-                pending_count += self._expire_rows(partition, rows)
-                budget -= len(rows) + COST_OF_A_SCAN
-        if not pending_count:
-            self._dropped_checked = dropped
-        return b""
+    # --- keys whose time has come
 
-    def _swept(self, _: bytes) -> None:
-        self._sweep_at = self._turn.now + PAUSE_AFTER_SWEEP_S
-
-    def _expire_rows(self, partition: int, rows: Rows) -> int:
-        """Load and expire the rows that are only in the tables and have expired. Returns how many others will expire later."""
-        shard, wall_ms = self._store.records(partition), self._wall_ms()
-        expiring = [(key, record) for key, record in rows if key not in shard and will_expire(record)]
-        expired = [
-            key for key, record in expiring if not is_visible(record, wall_ms) or without_expired_value(record, wall_ms) is not record
-        ]
-        if expired:
-            self._coordinator.parking.when_loaded(expired, lambda: self._expire(expired))
-        return len(expiring) - len(expired)
-
-    def _expire(self, keys: list[bytes]) -> int:
-        """Remove the values of these keys that have expired. Returns how many."""
+    def _expire(self, keys: list[bytes]) -> None:
+        """Remove the values of these keys that have expired, and enter those that keep a value into the timetable again."""
         if not keys:
-            return 0
-        store, wall_ms = self._store, self._wall_ms()
-        collections = 0
-        for key in keys:
-            record = store.get(key)
-            if is_collection(record) and not is_visible(record, wall_ms) and key not in self._deleting:
-                collections += self._delete_collection(key)
+            return
+        store, coordinator, wall_ms = self._store, self._coordinator, self._wall_ms()
         expired = store.expire_keys(keys, wall_ms)
         self._statistics.expired_keys += len(expired)
         self._tracking.expired(expired)
         if self._notifications.is_on:
-            coordinator = self._coordinator
             # All replicas see that a string has expired. Its leader says so.
             self._notifications.publish([("expired", key) for key in expired if coordinator.leader_of(key) == coordinator.me])
-        return len(expired) + collections
+        for key in keys:
+            partition = store.partition(key)
+            if key in self._census.volatile[partition]:
+                self._check_later(partition, key, wall_ms)
 
-    def _delete_collection(self, key: bytes) -> bool:
-        """Delete an expired collection if this node leads its key. Returns whether it does."""
-        coordinator = self._coordinator
+    def _check_later(self, partition: int, key: bytes, wall_ms: int) -> None:
+        record = self._store.held(partition, key)
+        if not record:
+            # It lies below the floor of FLUSHALL. If it is written again before it is swept, that keeps its place.
+            self._census.postpone(partition, key, wall_ms + RETRY_MS_MIN, now_ms=wall_ms)
+            return
+        at_ms = first_expiry_ms(record)
+        if at_ms <= wall_ms:
+            at_ms = _retry_ms(at_ms, wall_ms)
+            if is_collection(record) and key not in self._deleting:
+                self._delete_collection(partition, key)
+        self._census.postpone(partition, key, at_ms, now_ms=wall_ms)
+
+    def _delete_collection(self, partition: int, key: bytes) -> None:
+        """Delete an expired collection if this node leads its key."""
+        if not self._leads(partition):
+            return
+        if self._may_miss_writes(partition):
+            # The other side of a network cut may have changed the expiry. Clients do not see the key meanwhile, nor may they cache it.
+            self._tracking.expired([key])
+            return
         try:
-            if coordinator.leader_of(key) != coordinator.me:
-                return False
-            if self._may_miss_writes(key):
-                # The other side of a network cut may have changed the expiry. Clients do not see the key meanwhile, nor may they cache it.
-                self._tracking.expired([key])
-                return False
-            coordinator.leading.submit(_Deletion(key, self._deleted))
+            self._coordinator.leading.submit(_Deletion(key, self._deleted))
         except ClientError:
-            # It is tried again in the next round.
-            return False
+            # It is tried again when the key comes up next.
+            return
         self._deleting.add(key)
-        return True
 
-    def _may_miss_writes(self, key: bytes) -> bool:
-        """Return whether a read quorum may lack acknowledged writes of a key, because replicas are away or wait for hints."""
+    def _leads(self, partition: int) -> bool:
+        return self._coordinator.table.first_live[partition] == self._coordinator.me
+
+    def _may_miss_writes(self, partition: int) -> bool:
+        """Return whether a read quorum may lack acknowledged writes, because replicas are away or wait for hints."""
         table = self._coordinator.table
-        route = table.routes[self._store.partition(key)]
+        route = table.routes[partition]
         if not table.sloppy and route.quorum.r + route.quorum.w > route.quorum.n:
             return False
         return route.spread_count + route.local_confirms < route.quorum.n or bool(route.consulted)
@@ -187,3 +216,52 @@ class Expiry:
     def _deleted(self, key: bytes, reply: bytes) -> None:
         self._deleting.discard(key)
         self._statistics.expired_keys += reply == ONE
+
+    # --- keys that the timetable has left out
+
+    def _next_sweep_ms(self) -> int:
+        """Return when a sweep has to begin, so that it ends before the first key expires that was left out."""
+        left_out_ms = self._census.cold_timetable.complete_before_ms
+        if left_out_ms == NEVER_MS:
+            return NEVER_MS
+        rows = self._store.keys_count() + sum(self._census.remains_dropped) + COST_OF_A_SCAN * self._store.ring_size
+        return left_out_ms - SWEEP_LEAD_MS - int(1000 * CYCLE_S * rows / ROWS_PER_CYCLE)
+
+    def _sweep(self) -> Steps:
+        """Read all rows of the tables, `ROWS_PER_CYCLE` in each cycle, or faster if many of them are urgent."""
+        cold = self._census.cold_timetable
+        left_out_ms, budget = cold.begin_refill(), ROWS_PER_CYCLE
+        for partition in range(self._store.ring_size):
+            first_hash: int | None = 0
+            while first_hash is not None:
+                # Keys that are found faster than they can be loaded would only overflow the timetable.
+                while budget <= 0 or cold.first_ms() < self._wall_ms() - 1000 * CYCLE_S:
+                    yield Pause(self._turn.now + CYCLE_S)
+                    budget = ROWS_PER_CYCLE
+                rows, first_hash = yield from self._rows.fetch_tables(partition, first_hash, ROWS_PER_CYCLE)
+                urgent_count = self._enter_rows(partition, rows, left_out_ms)
+                budget = min(budget - len(rows) - COST_OF_A_SCAN + URGENT_SHARE * urgent_count, ROWS_PER_CYCLE)
+        return b""
+
+    def _swept(self, _: bytes) -> None:
+        self._sweep_at = self._turn.now + PAUSE_AFTER_SWEEP_S
+
+    def _enter_rows(self, partition: int, rows: Rows, left_out_ms: int) -> int:
+        """Add the rows that it may lack to the timetable. Returns how many of them have expired, or expire soon."""
+        shard, wall_ms = self._store.records(partition), self._wall_ms()
+        can_delete = self._leads(partition) and not self._may_miss_writes(partition)
+        urgent_count = 0
+        for key, record in rows:
+            if key in shard or record < self._store.floor or not will_expire(record):
+                continue
+            at_ms = first_expiry_ms(record)
+            if at_ms <= wall_ms and is_collection(record) and not can_delete:
+                self._census.cold_timetable.add(key, wall_ms + RETRY_MS_MAX)
+            elif at_ms <= wall_ms or tick_of(at_ms) >= left_out_ms:
+                self._census.cold_timetable.add(key, max(at_ms, wall_ms))
+                urgent_count += at_ms < wall_ms + SWEEP_LEAD_MS
+        return urgent_count
+
+
+def _retry_ms(expired_ms: int, wall_ms: int) -> int:
+    return wall_ms + min(max((wall_ms - expired_ms) // 4, RETRY_MS_MIN), RETRY_MS_MAX)

@@ -22,6 +22,7 @@ Refilling a node:
 
 Deleting tombstones:
 `reaping`  deletes them once all replicas have them; `remains` explains when that is safe.
+`calm`     counts the time in which all members are up, for which tombstones wait.
 
 Shared by all of them:
 `local_node`  has the parts of this node that they use, and reads its hash trees and records in small steps.

@@ -6,6 +6,8 @@ After each piece of work its owner rests for as long as the common pace of all n
 
 `Foreground` finds out whether clients wait longer than usual, and `Pace` is a rate that follows from it. A beat is about one second.
 One request in a hundred may be slow, as with any 99th percentile. This allowance is what background work can spend.
+
+Work that clients make all the time, expiry and reaping, cannot always yield to them. `Arrears` tells when it has to go on.
 """
 
 from __future__ import annotations
@@ -44,6 +46,11 @@ CALM_BEATS, BUSY_BEATS, WORKING_BEATS = 10, 120, 1200
 """How long it takes until a lower latency is the usual one, a higher one, and a higher one while background work is running."""
 GROWTH = 1.1
 """How much the rate can rise from one beat to the next."""
+KEEPING_UP = 2
+OWED_STEPS = 16
+"""A step pays off this part of the arrears."""
+OWED_MAX = 400_000
+"""So a step is at most about as long as a turn of clients that fill all their pipelines."""
 
 
 class Foreground:
@@ -210,6 +217,34 @@ class Background:
 
     def _published(self, name: str) -> list[object]:
         return [self._membership.application_value(node, name) for node in self._live.usable()]
+
+
+class Arrears:
+    """How much background work of one kind is owed to clients, whose writes make more of it all the time.
+
+    A backlog that stays the same is worked off in steps of the least size, with pauses. While clients add to it, the steps grow and the
+    pauses end, until the work is done `KEEPING_UP` times as fast as they add it.
+    """
+
+    def __init__(self, made_total: Callable[[], int], *, step_min: int) -> None:
+        """`made_total` counts the units of work that clients have made."""
+        self._made_total = made_total
+        self._seen = made_total()
+        self._step_min = step_min
+        self.owed = 0
+
+    def clear(self) -> None:
+        """Note that nothing is left to do at present."""
+        self._seen, self.owed = self._made_total(), 0
+
+    def step_size(self) -> int:
+        """Return how many units the next step should do."""
+        seen, self._seen = self._seen, self._made_total()
+        self.owed = min(self.owed + KEEPING_UP * (self._seen - seen), OWED_MAX)
+        return self._step_min + self.owed // OWED_STEPS
+
+    def pay(self, count: int) -> None:
+        self.owed = max(self.owed - count, 0)
 
 
 class Backoff(Delay):

@@ -1,7 +1,7 @@
 """Delete tombstones and other remains once all replicas have them. `remains` explains when that is safe. Pure.
 
-A leader reaps only while the whole cluster has been calm for `tombstone-grace`: all members are up and have their data, and nobody holds
-hints. Members that were away for too long do not count, because they are rebuilt when they return.
+A leader reaps only while the cluster is calm: all members are up and have their data. Members that were away for too long do not count,
+because they are rebuilt when they return. `tombstone-grace` and the rest between two steps are measured in calm time (see `calm`).
 
 All replicas delete only what is still exactly what the leader asked about, and log each deletion.
 """
@@ -9,7 +9,9 @@ All replicas delete only what is still exactly what the leader asked about, and 
 from __future__ import annotations
 
 import math
+from collections import deque
 from collections.abc import Callable, Generator, Iterable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
@@ -19,27 +21,57 @@ from respkv.config.cluster_value import marked_nodes
 from respkv.coordinator.calls import is_error
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair import remains
+from respkv.repair.background import Arrears
+from respkv.repair.calm import LOOK_S, Calm
 from respkv.repair.differences import record_hash
 from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.remains import KEEP, KEYS_PER_BATCH, REAP, SETTLE, Candidate, Look, Reap
 from respkv.transport import border
-from respkv.transport.steps import Ask, Call, Rest, Step, Steps, Until
+from respkv.transport.steps import Ask, Call, Pause, Rest, Step, Steps, Until
+from respkv.versions.clock import milliseconds
 from respkv.versions.records import is_collection, is_remains
 from respkv.versions.vectors import settled
 
-LOOK_S = 0.5
 ANSWER_S = 5.0
 REST_S = 6.0
 """Links that are silent for this long are closed, and messages that were still on their way there are lost."""
 PASS_PAUSE_S = 5.0
-KEYS_PER_STEP = 250
-BATCHES_MAX = 400
-"""Batches under way. Most of them are resting, so a leader reaps up to 13,000 keys per second. Clients may delete as many."""
+LONG_PASS_S = 60.0
+BATCH_BYTES_MAX = 256 << 10
+ASKING_MAX = 32
+"""Batches about which the members are being asked. They may have to load the keys, and their clients wait behind that."""
+UNDER_WAY_BYTES_MAX = 256 << 20
+KEY_OVERHEAD_BYTES = 200
+"""Most batches under way are resting. These limits let a leader reap 200,000 short keys a second."""
+LISTED_PER_KEY = 50
+SCANNED_PER_KEY = 2
+"""Listing so many keys in memory, or reading so many rows of the tables, counts as reaping one key."""
 SCAN_ROWS = 500
 SCAN_PAUSE_S = 0.05
+RESTS = b"rests"
+"""The result of a look after which the batch goes on."""
+HINTS_ARE_HELD = "hints are held"
 _encode = msgspec.msgpack.Encoder().encode
 _decode_look = border.reader(Look)
 _decode_reap = border.reader(Reap)
+
+
+@dataclass(slots=True)
+class _Batch:
+    """Keys on their way through the steps of `remains`."""
+
+    candidates: list[Candidate]
+    """Those on which all members have agreed so far."""
+    keys: list[bytes]
+    """Those with which it began."""
+    size: int
+    members: list[NodeId]
+    epoch: int
+    living: list[bytes] | None = None
+    """The actors of the members at the first look."""
+    disturbances: int = 0
+    rested_at_s: float = 0.0
+    """In calm time."""
 
 
 class Reaping:
@@ -48,15 +80,25 @@ class Reaping:
     def __init__(self, local: LocalNode) -> None:
         self._local = local
         self._look_at = 0.0
-        self._calm_since: float | None = None
-        self._is_passing = False
-        """Whether a pass through the partitions is under way."""
+        self._calm = Calm()
+        self._hinted_count = 0
+        """How many times hints were seen in the cluster."""
+        self._arrears = Arrears(lambda: local.store.census.remains_total, step_min=KEYS_PER_BATCH)
+        self._step_left = 0
+        self._pass_began: float | None = None
+        """When the present pass through the partitions began."""
+        self._pass_members: list[NodeId] = []
+        self._pass_epoch = 0
         self._pass_at = 0.0
-        self._found: list[Candidate] = []
+        self._found: deque[Candidate] = deque()
         self._scan_at: dict[int, float] = {}
         """When the tables may be scanned again, by partition."""
-        self._batches_count = 0
+        self._asking_count = 0
+        self._resting: deque[_Batch] = deque()
         self._keys_under_way: set[bytes] = set()
+        self._bytes_under_way = 0
+        self._obstacle = self._last_obstacle = ""
+        """Why some keys could not be reaped in this pass, and in the last one."""
         self.unrest = "a node is away"
         """Why nothing may be reaped now, or "" if the cluster is calm."""
         self.reaped_total = 0
@@ -67,30 +109,50 @@ class Reaping:
         """Keys that it asked about as their leader, and whose replicas were not all equal."""
 
     def tick(self) -> None:
-        """Start a pass if the cluster has been calm for long enough."""
+        """Observe the cluster, finish batches that have rested, and start a pass if it is time."""
         now = self._local.turn.now
-        self._look_at = now + LOOK_S
-        self.unrest = self._find_unrest()
-        if self.unrest:
-            self._calm_since = None
-        elif self._calm_since is None:
-            self._calm_since = now
-        if not self._is_passing and now >= self._pass_at and self._is_calm():
-            self._is_passing = True
+        if now >= self._look_at:
+            self._look_at = now + LOOK_S
+            self.unrest = self._find_unrest()
+            self._calm.observe(now, is_calm=not self.unrest)
+            self._hinted_count += self._are_hints_held()
+        while self._rested_at() <= now:
+            self._start(self._reap, self._resting.popleft())
+        if self._pass_began is None and now >= self._pass_at and self._age_ms() is not None:
+            self._pass_began = now
             self._local.operations.start(self._pass(), on_done=self._pass_ended)
 
     def next_due(self) -> float:
-        return self._look_at
+        return min(self._look_at, self._rested_at()) if self._resting else self._look_at
+
+    def _rested_at(self) -> float:
+        """Return when the next batch can be finished."""
+        now = self._local.turn.now
+        if not self._resting or self._asking_count >= ASKING_MAX or not self._calm.is_running(now):
+            return math.inf
+        return now + self._resting[0].rested_at_s - self._calm.seconds(now)
 
     def figures(self) -> dict[str, int | str]:
+        census = self._local.store.census
+        in_memory, on_disk = sum(map(len, census.remains)), sum(census.remains_dropped)
         return {
             "tombstones_reaped": self.reaped_total,
             "siblings_settled": self.settled_total,
             "reaping_unconfirmed": self.unconfirmed_total,
-            "reaping_waits": self.unrest,
-            "remains": sum(map(len, self._local.store.census.remains)),
-            "remains_on_disk": sum(self._local.store.census.remains_dropped),
+            "reaping_waits": self.unrest or (self._find_delay() if in_memory or on_disk else ""),
+            "reaping_under_way": len(self._keys_under_way),
+            "remains": in_memory,
+            "remains_on_disk": on_disk,
         }
+
+    def _find_delay(self) -> str:
+        """Return why tombstones stay for longer than `tombstone-grace` although the cluster is calm, or nothing."""
+        now, grace_s = self._local.turn.now, self._grace_s()
+        if self._calm.age_s(grace_s, now) > 2 * grace_s + REST_S:
+            return "all nodes have to be up for tombstone-grace"
+        if self._pass_began is not None and now - self._pass_began > LONG_PASS_S:
+            return "a backlog is being worked off"
+        return self._obstacle or self._last_obstacle
 
     # --- is the cluster calm?
 
@@ -105,8 +167,6 @@ class Reaping:
             return "a node is away"
         if self._local.replica.rebuilding or any(self._local.live.lacks_data(member) for member in members if member != me):
             return "a node lacks data"
-        if not self._local.live.hints_outstanding().keys().isdisjoint(members):
-            return "hints are held"
         if self._local.cluster.ring.stage:
             return "partitions are moving"
         return "this node is short of room" if self._local.replica.writes_disabled else ""
@@ -115,35 +175,74 @@ class Reaping:
         settings = self._local.cluster.settings
         return float(max(settings.tombstone_grace, 2 * settings.request_timeout / 1000))
 
-    def _is_calm(self) -> bool:
-        return self._calm_since is not None and self._local.turn.now - self._calm_since >= self._grace_s()
+    def _age_ms(self) -> int | None:
+        """Return how old remains have to be, or None if none may be reaped now."""
+        now = self._local.turn.now
+        age_s = self._calm.age_s(self._grace_s(), now)
+        return math.ceil(age_s * 1000) if self._calm.is_running(now) and age_s < math.inf else None
+
+    def _is_current(self, members: list[NodeId], epoch: int) -> bool:
+        """Return whether nothing has changed that decides which node leads a partition."""
+        return epoch == self._local.cluster.ring.epoch and members == self._members()
+
+    def _are_hints_held(self) -> bool:
+        return not self._local.live.hints_outstanding().keys().isdisjoint(self._members())
+
+    def _disturbances(self) -> int:
+        """Return a number that changes whenever a node was away or hints were held."""
+        return self._calm.interruptions_total + self._hinted_count
 
     # --- find what can be reaped
 
     def _pass_ended(self, _: bytes) -> None:
-        self._is_passing = False
+        self._pass_began = None
         self._pass_at = self._local.turn.now + PASS_PAUSE_S
 
     def _pass(self) -> Steps:
-        store = self._local.store
-        visited = 0
+        local, census = self._local, self._local.store.census
+        self._last_obstacle, self._obstacle = self._obstacle, ""
+        self._arrears.clear()
+        self._pass_members, self._pass_epoch = self._members(), local.cluster.ring.epoch
         for partition in self._led_partitions():
-            keys = list(store.census.remains[partition])
-            for start in range(0, len(keys), KEYS_PER_STEP):
-                step_keys = keys[start : start + KEYS_PER_STEP]
-                self._select(step_keys)
-                yield from self._begin_batches(KEYS_PER_BATCH)
-                visited += len(step_keys)
-                if visited >= KEYS_PER_STEP:
-                    visited = 0
-                    yield from self._local.background.step()
-            if store.census.remains_dropped[partition] and self._local.turn.now >= self._scan_at.get(partition, 0.0):
+            if not census.remains[partition] and partition not in census.unscanned:
+                continue
+            age_ms = yield from self._wait_for_calm()
+            if not self._is_current(self._pass_members, self._pass_epoch):
+                break
+            before_ms = milliseconds(local.coordinator.clock.last) - age_ms
+            keys = [key for key, since_ms in census.remains[partition].items() if since_ms <= before_ms]
+            yield from self._spend(len(census.remains[partition]) // LISTED_PER_KEY)
+            for start in range(0, len(keys), KEYS_PER_BATCH):
+                some = keys[start : start + KEYS_PER_BATCH]
+                self._select(some)
+                yield from self._spend(len(some))
+            if partition in census.unscanned and local.turn.now >= self._scan_at.get(partition, 0.0):
                 yield from self._scan(partition)
-            if not self._is_calm():
-                self._found.clear()
-                return b""
         yield from self._begin_batches(1)
         return b""
+
+    def _wait_for_calm(self) -> Generator[Step, Any, int]:
+        """Return `_age_ms`. A pass that ended at each interruption might never reach the last partitions."""
+        while (age_ms := self._age_ms()) is None:
+            yield Pause(self._local.turn.now + LOOK_S)
+            self._arrears.clear()
+        return age_ms
+
+    def _spend(self, keys_count: int) -> Generator[Step, Any, None]:
+        """Begin the batches that are full, and leave the node to its clients if this step has done enough."""
+        local, arrears = self._local, self._arrears
+        yield from self._begin_batches(KEYS_PER_BATCH)
+        arrears.pay(keys_count)
+        self._step_left -= keys_count
+        if self._step_left > 0:
+            return
+        if arrears.owed:
+            yield Pause(local.turn.now)
+        elif local.background.foreground.is_strained:
+            yield Pause(local.turn.now + SCAN_PAUSE_S)
+        else:
+            yield from local.background.step()
+        self._step_left = arrears.step_size()
 
     def _led_partitions(self) -> list[int]:
         """Return the partitions whose first primary is this node, not counting members that will be rebuilt."""
@@ -153,78 +252,119 @@ class Reaping:
 
     def _select(self, keys: Iterable[bytes]) -> None:
         """Add the keys that are ripe to those that were found."""
+        store, hints, age_ms = self._local.store, self._local.hints, self._age_ms()
         for key in keys:
-            record = self._local.store.get(key)
-            decided = self._decide(record)
-            if decided != KEEP and key not in self._keys_under_way and not self._local.hints.is_held(key):
+            if key in self._keys_under_way or age_ms is None:
+                continue
+            record = store.get(key)
+            decided = self._decide(record, age_ms)
+            if decided != KEEP and hints.rows and hints.is_held(key):
+                self._obstacle = HINTS_ARE_HELD
+            elif decided != KEEP:
                 self._found.append(Candidate(key, record_hash(key, record), decided))
+                self._keys_under_way.add(key)
 
-    def _decide(self, record: bytes) -> int:
+    def _decide(self, record: bytes, age_ms: int) -> int:
         """Return what to do with a record now: KEEP, REAP or SETTLE."""
-        wall_ms, grace_ms = self._local.turn.wall_ms, int(self._grace_s() * 1000)
+        wall_ms = self._local.turn.wall_ms
         decided = remains.plan(record, wall_ms=wall_ms)
-        if decided != KEEP and remains.is_ripe(record, clock=self._local.coordinator.clock.last, wall_ms=wall_ms, grace_ms=grace_ms):
+        if decided != KEEP and remains.is_ripe(record, clock=self._local.coordinator.clock.last, wall_ms=wall_ms, grace_ms=age_ms):
             return decided
         return KEEP
 
     def _scan(self, partition: int) -> Generator[Step, Any, None]:
         """Find ripe remains that are only in the tables."""
-        store = self._local.store
-        self._scan_at[partition] = self._local.turn.now + self._grace_s()
-        store.census.count_dropped_remains(partition, 0, anew=True)
+        local, store = self._local, self._local.store
+        self._scan_at[partition] = local.turn.now + self._grace_s() / 2
+        store.census.begin_scan(partition)
+        has_left_some = False
         first_hash: int | None = 0
         while first_hash is not None:
-            rows, first_hash = yield from self._local.rows.fetch_tables(partition, first_hash, SCAN_ROWS)
-            cold = [(key, record) for key, record in rows if is_remains(record) and key not in store.records(partition)]
-            ripe = [key for key, record in cold if self._decide(record) != KEEP]
-            store.census.count_dropped_remains(partition, len(cold) - len(ripe))
+            rows, first_hash = yield from local.rows.fetch_tables(partition, first_hash, SCAN_ROWS)
+            age_ms = yield from self._wait_for_calm()
+            shard = store.records(partition)
+            cold = [(key, record) for key, record in rows if key not in shard and record >= store.floor and is_remains(record)]
+            ripe = [key for key, record in cold if self._decide(record, age_ms) != KEEP]
+            has_left_some |= len(ripe) < len(cold)
             # Load them before they are judged, because the tables may lack later writes.
-            self._local.parking.when_loaded(ripe, partial(self._select, ripe))
-            yield from self._begin_batches(KEYS_PER_BATCH)
-            yield Rest(self._local.turn.now + SCAN_PAUSE_S)
+            yield from local.when_loaded(ripe, partial(self._select, ripe))
+            yield from self._spend(len(ripe) + len(rows) // SCANNED_PER_KEY)
+            # Most of a large table may be of no use here, so it is read slowly unless there is much to reap.
+            if not self._arrears.owed and SCANNED_PER_KEY * len(ripe) <= len(rows):
+                yield Rest(local.turn.now + SCAN_PAUSE_S * max(len(rows), 1) / SCAN_ROWS)
+        store.census.end_scan(partition, has_left_some=has_left_some)
 
-    # --- reap
+    # --- look, rest, reap: see `remains`
 
     def _begin_batches(self, size_min: int) -> Generator[Step, Any, None]:
-        """Reap what was found in batches, as long as there are at least `size_min` keys."""
+        """Begin with what was found, as long as there are at least `size_min` keys."""
         while len(self._found) >= size_min:
-            if self._batches_count >= BATCHES_MAX:
-                yield Until(lambda: self._batches_count < BATCHES_MAX, math.inf)
-            batch, self._found = self._found[:KEYS_PER_BATCH], self._found[KEYS_PER_BATCH:]
-            keys = {candidate.key for candidate in batch}
-            self._keys_under_way |= keys
-            self._batches_count += 1
-            self._local.operations.start(self._reap(batch), on_done=partial(self._batch_ended, keys))
-            # Start one batch per turn, and fewer while clients wait longer than usual.
-            yield Rest(self._local.turn.now + (LOOK_S if self._local.background.foreground.is_strained else 0.0))
+            if not self._has_room():
+                yield Until(self._has_room, math.inf)
+            candidates: list[Candidate] = []
+            size = 0
+            while self._found and len(candidates) < KEYS_PER_BATCH and size < BATCH_BYTES_MAX:
+                candidates.append(self._found.popleft())
+                size += len(candidates[-1].key) + KEY_OVERHEAD_BYTES
+            self._bytes_under_way += size
+            keys = [each.key for each in candidates]
+            self._start(self._look, _Batch(candidates, keys, size, self._pass_members, self._pass_epoch))
 
-    def _batch_ended(self, keys: set[bytes], _: bytes) -> None:
-        self._keys_under_way -= keys
-        self._batches_count -= 1
+    def _has_room(self) -> bool:
+        """Return whether another batch may begin. Those that have rested go first."""
+        return 2 * self._asking_count < ASKING_MAX and self._bytes_under_way < UNDER_WAY_BYTES_MAX and not self.unrest
 
-    def _reap(self, batch: list[Candidate]) -> Steps:
-        """Look, rest, reap: see `remains`."""
-        members, calm_since = self._members(), self._calm_since
-        epoch = self._local.cluster.ring.epoch
-        answers = yield Ask(members, "reap-look", _encode(Look(epoch, batch)), timeout_s=ANSWER_S)
+    def _start(self, step: Callable[[_Batch], Steps], batch: _Batch) -> None:
+        self._asking_count += 1
+        self._local.operations.start(step(batch), on_done=partial(self._step_ended, batch))
+
+    def _step_ended(self, batch: _Batch, result: bytes) -> None:
+        self._asking_count -= 1
+        if result == RESTS:
+            self._resting.append(batch)
+        else:
+            self._keys_under_way.difference_update(batch.keys)
+            self._bytes_under_way -= batch.size
+
+    def _look(self, batch: _Batch) -> Steps:
+        batch.disturbances = self._disturbances()
+        if not (yield from self._find_agreement(batch)):
+            return b""
+        batch.rested_at_s = self._calm.seconds(self._local.turn.now) + REST_S
+        return RESTS
+
+    def _find_agreement(self, batch: _Batch) -> Generator[Step, Any, bool]:
+        """Ask all members, and keep the candidates on which they agree. Returns whether any are left."""
+        candidates = batch.candidates
+        answers = yield Ask(batch.members, "reap-look", _encode(Look(batch.epoch, candidates)), timeout_s=ANSWER_S)
         agreements = list(answers.values())
-        if any(answer is None or is_error(answer) or len(answer) != len(batch) + ACTOR_BYTES for answer in agreements):
+        for node, answer in answers.items():
+            if answer is None or is_error(answer) or len(answer) != len(candidates) + ACTOR_BYTES:
+                self._obstacle = f"node {node[:8]} " + ("does not answer" if answer is None else "lacks data or disk space")
+                return False
+        living = [answer[-ACTOR_BYTES:] for answer in agreements]
+        if batch.living is not None and batch.living != living:
+            return False
+        batch.living = living
+        batch.candidates = [each for each, *votes in zip(candidates, *agreements, strict=False) if all(votes)]
+        if len(batch.candidates) < len(candidates):
+            self.unconfirmed_total += len(candidates) - len(batch.candidates)
+            self._obstacle = HINTS_ARE_HELD if self._are_hints_held() else "replicas differ"
+        return bool(batch.candidates)
+
+    def _reap(self, batch: _Batch) -> Steps:
+        local = self._local
+        if not self._is_current(batch.members, batch.epoch):
             return b""
-        agreed = [each for index, each in enumerate(batch) if all(answer[index] for answer in agreements)]
-        self.unconfirmed_total += len(batch) - len(agreed)
-        if not agreed:
-            return b""
-        yield Rest(self._local.turn.now + REST_S)
-        if calm_since is None or self._calm_since != calm_since or epoch != self._local.cluster.ring.epoch:
+        if batch.disturbances != self._disturbances() and not (yield from self._find_agreement(batch)):
             return b""
         # What this node has written since, even in this turn, may reach the others after the request.
-        get = self._local.store.get
-        records = yield from self._local.when_loaded([each.key for each in agreed], lambda: {each.key: get(each.key) for each in agreed})
-        agreed = [each for each in agreed if record_hash(each.key, records[each.key]) == each.hash]
+        get, keys = local.store.get, [each.key for each in batch.candidates]
+        records = yield from local.when_loaded(keys, lambda: {key: get(key) for key in keys})
+        agreed = [each for each in batch.candidates if record_hash(each.key, records[each.key]) == each.hash]
         if agreed:
             below = max(remains.stamp_above(records[each.key]) for each in agreed)
-            living = [answer[-ACTOR_BYTES:] for answer in agreements]
-            yield Ask(members, "reap", _encode(Reap(epoch, below, agreed, living)), timeout_s=ANSWER_S)
+            yield Ask(batch.members, "reap", _encode(Reap(batch.epoch, below, agreed, batch.living or [])), timeout_s=ANSWER_S)
         return b""
 
     # --- the part of all members

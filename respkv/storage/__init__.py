@@ -5,6 +5,7 @@
 `garbage`         frees dropped records and elements little by little. Pure
 `section_rows`    large collections in the tables, in several rows. Pure
 `census`          counts of the keys in memory and in the tables. Pure
+`timetables`      the keys that expire, in the order of their times. Pure
 `hints`           keys that have to be sent to other nodes. Pure
 `hash_trees`      hashes of all records, with which two replicas find their differences. Pure
 `tree_changes`    which keys the hash trees have yet to take in. Pure

@@ -7,32 +7,53 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from respkv.storage.timetables import TICK_MS, ColdTimetable, Slot, Timetable
+from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     ABSENT,
     HOLDS_SIBLINGS,
     HOLDS_VALUE,
     IS_REMAINS,
+    SIBLINGS,
+    VALUE_EXPIRING,
     WILL_EXPIRE,
+    expiry_of,
     holds_value,
     is_remains,
+    siblings_in,
+    stamp_of,
     traits,
     will_expire,
 )
+
+
+def first_expiry_ms(record: bytes) -> int:
+    """Return when the first value of a record expires. It has one that will."""
+    if record[16] == SIBLINGS:
+        return min([expiry_of(sibling) or 0 for sibling in siblings_in(record) if will_expire(sibling)], default=0)
+    return expiry_of(record) or 0
+
+
+def _remains_since_ms(record: bytes) -> int:
+    """Return when a record became remains, or an earlier time."""
+    written_ms = milliseconds(stamp_of(record))
+    return max(written_ms, expiry_of(record) or 0) if record[16] == VALUE_EXPIRING else written_ms
 
 
 class Census:
     """Counts and lists of the keys of a store."""
 
     __slots__ = (
-        "_expiring",
-        "_partition",
+        "cold_timetable",
         "conflicted",
-        "expiries_dropped",
-        "has_volatile",
         "live",
         "remains",
         "remains_dropped",
+        "remains_total",
+        "timetable",
+        "unscanned",
         "volatile",
+        "volatile_total",
     )
 
     def __init__(self, *, ring_size: int) -> None:
@@ -40,86 +61,100 @@ class Census:
         """The number of keys with a value, including those that are only in the tables."""
         self.conflicted: list[int] = [0] * ring_size
         """The number of keys with several values."""
-        self.volatile: list[dict[bytes, None]] = [{} for _ in range(ring_size)]
-        """Keys in memory that expire."""
-        self.has_volatile = False
-        """Whether there may be any."""
-        self.expiries_dropped = 0
-        """How many records with an expiry were evicted. `next_volatile` does not find them."""
-        self.remains: list[dict[bytes, None]] = [{} for _ in range(ring_size)]
-        """Keys in memory that can be deleted or shortened once all replicas have them."""
+        self.volatile: list[dict[bytes, Slot]] = [{} for _ in range(ring_size)]
+        """Keys in memory that expire, with their places in `timetable`."""
+        self.timetable = Timetable()
+        self.cold_timetable = ColdTimetable()
+        self.remains: list[dict[bytes, int]] = [{} for _ in range(ring_size)]
+        """Keys in memory that can be deleted or shortened once all replicas have them, and since when at the earliest (unix ms)."""
         self.remains_dropped: list[int] = [0] * ring_size
         """About how many more of them are only in the tables."""
-        self._partition = 0
-        self._expiring: list[bytes] = []
-        """Keys of this partition that `next_volatile` has not returned yet."""
+        self.unscanned: set[int] = set()
+        """Partitions whose tables may have such keys."""
+        self.volatile_total = 0
+        self.remains_total = 0
+        """How many records with an expiry were written, and how many became remains. Background work has to keep up with these counts."""
 
     def replace(self, partition: int, key: bytes, old: bytes, new: bytes, *, floor: bytes) -> None:
         """Note that a record in memory was replaced. If the old one lies below `floor`, it is not counted any more."""
         before, now = 0, traits(new)
+        if now & WILL_EXPIRE:
+            self._expect(partition, key, new)
+            self.volatile_total += 1
         if old >= floor:
             before = traits(old)
             if before == now:
                 return
         self.live[partition] += bool(now & HOLDS_VALUE) - bool(before & HOLDS_VALUE)
         self.conflicted[partition] += bool(now & HOLDS_SIBLINGS) - bool(before & HOLDS_SIBLINGS)
-        if now & WILL_EXPIRE:
-            self.volatile[partition][key] = None
-            self.has_volatile = True
-        elif old:
-            self.volatile[partition].pop(key, None)
+        if old and not now & WILL_EXPIRE:
+            self._drop_volatile(partition, key)
         if now & IS_REMAINS:
-            self.remains[partition][key] = None
+            self.remains[partition][key] = _remains_since_ms(new)
+            self.remains_total += 1
         elif old:
             self.remains[partition].pop(key, None)
+
+    def _expect(self, partition: int, key: bytes, record: bytes) -> None:
+        """Let a key come up in the timetable when it expires, unless it does so before."""
+        slot, at_ms = self.volatile[partition].get(key), first_expiry_ms(record)
+        if slot is not None:
+            if slot.at_ms < at_ms + TICK_MS:
+                return
+            slot.remove(key)
+        self.volatile[partition][key] = self.timetable.add(key, at_ms, now_ms=milliseconds(stamp_of(record)))
+
+    def _drop_volatile(self, partition: int, key: bytes) -> Slot | None:
+        slot = self.volatile[partition].pop(key, None)
+        if slot is not None:
+            slot.remove(key)
+        return slot
+
+    def postpone(self, partition: int, key: bytes, at_ms: int, *, now_ms: int) -> None:
+        """Enter a key into the timetable again. Do this for each key that was taken from it, and is still volatile."""
+        self._drop_volatile(partition, key)
+        self.volatile[partition][key] = self.timetable.add(key, at_ms, now_ms=now_ms)
 
     def load(self, partition: int, key: bytes, record: bytes) -> None:
         """Note that a record came into memory from the tables. It is counted already."""
         now = traits(record)
         if now & WILL_EXPIRE:
-            self.volatile[partition][key] = None
-            self.has_volatile = True
+            self._expect(partition, key, record)
         if now & IS_REMAINS:
-            self.remains[partition][key] = None
+            self.remains[partition][key] = _remains_since_ms(record)
+            self.remains_dropped[partition] = max(self.remains_dropped[partition] - 1, 0)
 
-    def evict(self, partition: int, key: bytes) -> None:
+    def evict(self, partition: int, key: bytes, record: bytes) -> None:
         """Note that only the tables have a record now."""
-        if key in self.volatile[partition]:
-            del self.volatile[partition][key]
-            self.expiries_dropped += 1
-        if key in self.remains[partition]:
-            del self.remains[partition][key]
-            self.remains_dropped[partition] += 1
+        slot = self._drop_volatile(partition, key)
+        if slot is not None:
+            self.cold_timetable.add(key, max(slot.at_ms, first_expiry_ms(record)))
+        if self.remains[partition].pop(key, None) is not None:
+            self._count_dropped(partition)
 
-    def count_row(self, partition: int, record: bytes) -> None:
+    def count_row(self, partition: int, key: bytes, record: bytes) -> None:
         """Count a record that a starting node leaves in the tables."""
         now = traits(record)
         self.live[partition] += bool(now & HOLDS_VALUE)
         self.conflicted[partition] += bool(now & HOLDS_SIBLINGS)
-        self.expiries_dropped += bool(now & WILL_EXPIRE)
-        self.remains_dropped[partition] += bool(now & IS_REMAINS)
+        if now & WILL_EXPIRE:
+            self.cold_timetable.add(key, first_expiry_ms(record))
+        if now & IS_REMAINS:
+            self._count_dropped(partition)
 
-    def count_dropped_remains(self, partition: int, count: int, *, anew: bool = False) -> None:
-        """Add to `remains_dropped`, or begin to count a partition anew."""
-        self.remains_dropped[partition] = count + (0 if anew else self.remains_dropped[partition])
+    def _count_dropped(self, partition: int) -> None:
+        self.remains_dropped[partition] += 1
+        self.unscanned.add(partition)
 
-    def next_volatile(self, keys_max: int) -> list[bytes]:
-        """The next keys that expire, partition by partition."""
-        found: list[bytes] = []
-        if not self._expiring and not any(self.volatile):
-            self.has_volatile = False
-            return found
-        for _ in range(len(self.volatile)):
-            if not self._expiring:
-                self._expiring = list(self.volatile[self._partition])
-            left = keys_max - len(found)
-            found += self._expiring[-left:]
-            del self._expiring[-left:]
-            if not self._expiring:
-                self._partition = (self._partition + 1) % len(self.volatile)
-            if len(found) == keys_max:
-                break
-        return found
+    def begin_scan(self, partition: int) -> None:
+        """Note that the tables of a partition are being searched for remains. `end_scan` has to follow."""
+        self.unscanned.discard(partition)
+
+    def end_scan(self, partition: int, *, has_left_some: bool) -> None:
+        if has_left_some:
+            self.unscanned.add(partition)
+        elif partition not in self.unscanned:
+            self.remains_dropped[partition] = 0
 
     def forget_values(self) -> None:
         """Begin to count values anew after FLUSHALL."""
@@ -130,13 +165,20 @@ class Census:
         """Note that the store is empty."""
         self.forget_values()
         self.volatile = [{} for _ in self.live]
+        self.timetable = Timetable()
+        self.cold_timetable.clear()
         self.remains = [{} for _ in self.live]
         self.remains_dropped = [0] * len(self.live)
+        self.unscanned.clear()
 
     def recount(self, partition: int, shard: Mapping[bytes, bytes], elsewhere: Iterable[bytes], *, is_whole: bool) -> None:
         """Count a partition anew: what is in memory, and keys with a value that are in the tables. `is_whole` if those have no others."""
         self.live[partition] = sum(map(holds_value, shard.values())) + sum(key not in shard for key in elsewhere)
         self.conflicted[partition] = sum(bool(traits(record) & HOLDS_SIBLINGS) for record in shard.values())
-        self.volatile[partition] = {key: None for key in self.volatile[partition] if will_expire(shard.get(key, ABSENT))}
-        self.remains[partition] = {key: None for key in self.remains[partition] if is_remains(shard.get(key, ABSENT))}
-        self.remains_dropped[partition] += not is_whole
+        for key in [key for key in self.volatile[partition] if not will_expire(shard.get(key, ABSENT))]:
+            self._drop_volatile(partition, key)
+        self.remains[partition] = {key: since for key, since in self.remains[partition].items() if is_remains(shard.get(key, ABSENT))}
+        # FLUSHALL has removed most remains of the tables. The others are counted when they are evicted again.
+        self.remains_dropped[partition] = 0
+        if not is_whole:
+            self.unscanned.add(partition)

@@ -339,7 +339,7 @@ class Store:
         self._came_unchanged(record)
         if memory_bytes_max and self.used_bytes > memory_bytes_max:
             self.resident = False
-            self.census.count_row(partition, record)
+            self.census.count_row(partition, key, record)
             return
         shard[key] = record
         self._record_bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
@@ -364,6 +364,7 @@ class Store:
         if not self.bounded:
             self._checked_count = 0
         self.bounded = bool(memory_bytes_max) or not self.resident
+        self.census.cold_timetable.limit(memory_bytes_max)
 
     def evict(self, memory_bytes_max: int, *, keep: Container[bytes], partitions_max: int = 8) -> int:
         """Remove some records that the tables have if memory is full, but not `keep`, for which requests wait. Returns how many."""
@@ -407,7 +408,7 @@ class Store:
         self.changes.settle(partition, key, now)
         self._record_bytes -= len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         self.removals[partition] += 1
-        self.census.evict(partition, key)
+        self.census.evict(partition, key, record)
 
     def begin_count(self, partition: int) -> None:
         """Keep the records of a partition in memory until `sweep` is given the keys that only the tables have."""

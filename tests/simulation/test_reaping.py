@@ -247,3 +247,95 @@ def test_resolved_siblings_become_plain_records() -> None:
     assert held.pop()[16] == records.VALUE
     assert remains(scene) == 0
     assert [node.reaping.settled_total for _, node in scene.world.nodes()] == [1, 1, 1]
+
+
+def test_short_pauses_do_not_stop_reaping() -> None:
+    scene = Scene(directives={"tombstone-grace": "10"})
+    keys = [f"k{number}" for number in range(20)]
+    scene.ask(0, *(f"SET {key} v PX 100" for key in keys))
+    for _ in range(10):
+        scene.process(2).stop(4.0)
+        scene.wait_until(lambda: scene.node(0).reaping.unrest == "a node is away", within_s=4.0, step_s=0.1)
+        scene.run(5.0)
+    assert all(is_gone(scene, key) for key in keys)
+
+
+def test_time_in_which_a_node_is_away_does_not_count_as_grace() -> None:
+    scene = Scene(directives={"tombstone-grace": "20"})
+    scene.run(30.0)
+    scene.ask(0, "SET k v", "DEL k")
+    scene.process(2).stop(60.0)
+    scene.run(60.0)
+    scene.run(18.0)
+    assert [node.reaping.figures()["reaping_waits"] for _, node in scene.world.nodes()] == [
+        "all nodes have to be up for tombstone-grace"
+    ] * 3
+    assert not any(node.reaping.figures()["reaping_under_way"] for _, node in scene.world.nodes())
+    scene.wait_until(lambda: is_gone(scene, "k"), within_s=20.0)
+    assert [node.reaping.figures()["reaping_waits"] for _, node in scene.world.nodes()] == [""] * 3
+
+
+def hold_hint(scene: Scene, index: int, key: str) -> None:
+    """Give a node a hint with an old value for the first node, which is not delivered."""
+    node, name, old = scene.node(index), key.encode(), records.string(b"old", stamp=1, actor=bytes(8))
+    handoff: Any = node.handoff
+    handoff.tick, handoff.next_due = lambda: None, lambda: math.inf
+    node.hints.add(scene.process(0).me, [name, old], 0.0)
+    node.store.merge(node.store.partition(name), name, old)
+
+
+def test_hint_keeps_only_the_tombstone_of_its_own_key() -> None:
+    scene = Scene(nodes=4, directives=GRACE)
+    key = scene.key_of(primary=0, without=3)
+    scene.ask(0, f"SET {key} v", f"DEL {key}", "SET other v", "DEL other")
+    hold_hint(scene, 3, key)
+    scene.run(REAPED_S)
+    assert is_gone(scene, "other")
+    assert remains(scene) == 3
+    assert scene.node(0).reaping.figures()["reaping_waits"] == "hints are held"
+
+
+def test_hint_that_arises_during_the_rest_keeps_the_tombstone() -> None:
+    scene = Scene(nodes=4, directives=GRACE)
+    key = scene.key_of(primary=0, without=3)
+    scene.ask(0, f"SET {key} v", f"DEL {key}")
+    scene.wait_until(lambda: scene.node(0).reaping.figures()["reaping_under_way"])
+    scene.run(1.0)
+    hold_hint(scene, 3, key)
+    scene.run(REAPED_S)
+    assert remains(scene) == 3
+
+
+def test_info_names_replicas_that_differ() -> None:
+    scene = Scene(nodes=3, directives={**GRACE, "anti-entropy-interval": "0"})
+    key = scene.key_of(primary=0)
+    scene.ask(0, f"SET {key} v", f"DEL {key}")
+    scene.run(1.0)
+    scene.node(2).store.forget(scene.node(2).store.partition(key.encode()), key.encode())
+    scene.run(REAPED_S)
+    (info,) = scene.ask(0, "INFO repair")
+    assert isinstance(info, bytes)
+    assert b"respkv_reaping_waits:replicas differ\r\n" in info
+
+
+@pytest.mark.parametrize("maxmemory", ["0", "100kb"])
+def test_reaping_keeps_up_with_clients_that_find_the_node_slow(maxmemory: str) -> None:
+    scene = Scene(nodes=1, directives={"tombstone-grace": "1", "maxmemory": maxmemory}, memtable_bytes=1 << 15)
+    scene.node(0).context.facts["loop_lag_ms"] = 1000
+    per_s, counts = 1200, []
+    for second in range(30):
+        for tenth in range(10):
+            scene.send(0, *(f"SET k{second}.{tenth}.{number} v PX 100" for number in range(per_s // 10)))
+            scene.run(0.1)
+        counts.append(remains(scene))
+    assert scene.node(0).background.foreground.is_strained
+    # The grace period, the pause between two passes, and the rest.
+    assert max(counts) < per_s * (2 + 5 + 6 + 3)
+
+
+def test_long_keys_are_reaped() -> None:
+    scene = Scene(nodes=3, directives={**GRACE, "proto-max-bulk-len": "1mb", "peer-queue-limit": "2mb"})
+    for number in range(40):
+        key = f"{{k}}{number}" + "k" * 200_000
+        assert scene.ask(0, f"SET {key} v", f"DEL {key}") == [b"OK", 1]
+    scene.wait_until(lambda: not remains(scene))

@@ -13,6 +13,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from respkv.storage import store as storage
 from respkv.storage.freeze import BATCH_ROWS, Row
 from respkv.storage.store import ENTRY_OVERHEAD_BYTES, Store
+from respkv.storage.timetables import tick_of
 from respkv.versions import records
 from respkv.versions.records import ABSENT, pack_stamp
 from respkv.versions.vectors import successor
@@ -21,6 +22,16 @@ RING_SIZE = 16
 KEYS = [b"key:%d" % number for number in range(12)]
 NAMES = st.sampled_from(KEYS)
 ACTOR = b"actor-aa"
+
+
+def expire_some(store: Store, now_ms: int, keys_max: int) -> int:
+    """Check some keys as a node does, but without waiting for the end of the tick. Returns how many have expired."""
+    keys = store.census.timetable.take(tick_of(now_ms), keys_max)
+    expired = store.expire_keys(keys, now_ms)
+    for key in keys:
+        if key in store.census.volatile[store.partition(key)]:
+            store.census.postpone(store.partition(key), key, now_ms, now_ms=now_ms)
+    return len(expired)
 
 
 class StoreAgainstModel(RuleBasedStateMachine):
@@ -132,7 +143,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
     @rule(milliseconds=st.integers(0, 8), keys_max=st.integers(1, 20))
     def expire(self, milliseconds: int, keys_max: int) -> None:
         self.now_ms += milliseconds
-        assert len(self.store.expire_keys(self.store.census.next_volatile(keys_max), self.now_ms)) <= keys_max
+        assert expire_some(self.store, self.now_ms, keys_max) <= keys_max
 
     @rule(back=st.integers(0, 6), knows=st.booleans())
     def flush_all(self, back: int, knows: bool) -> None:  # noqa: FBT001
@@ -189,6 +200,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
         assert store.used_bytes == held_bytes
         for partition in range(RING_SIZE):
             assert store.census.live[partition] + self.uncounted[partition] == self.held(partition)
+            volatile = store.census.volatile[partition]
+            assert volatile.keys() == {key for key, record in store.shards[partition].items() if records.will_expire(record)}
+            assert all(key in slot.keys for key, slot in volatile.items())
 
 
 TestStore = StoreAgainstModel.TestCase
@@ -302,7 +316,7 @@ def test_a_start_counts_all_records_and_keeps_those_that_fit() -> None:
 def test_expiry_removes_the_value_and_keeps_the_version() -> None:
     store = Store(ring_size=RING_SIZE)
     store.merge_pairs([b"k", records.string(b"value", stamp=5, actor=ACTOR, expire_at_ms=100)])
-    assert [len(store.expire_keys(store.census.next_volatile(1000), now_ms)) for now_ms in (99, 100, 200)] == [0, 1, 0]
+    assert [expire_some(store, now_ms, 1000) for now_ms in (99, 100, 200)] == [0, 1, 0]
     assert (records.stamp_of(store.get(b"k")), store.keys_count()) == (5, 0)
     # A late write of an older version does not bring the key back.
     assert store.merge_pairs([b"k", records.string(b"older", stamp=4, actor=ACTOR)]) == [0]
@@ -315,7 +329,7 @@ def test_many_keys_that_expire_at_once_are_removed_in_limited_steps(name: bytes)
     for number in range(1000):
         store.merge_pairs([name % number, records.string(b"value", stamp=5, actor=ACTOR, expire_at_ms=100)])
         store.merge_pairs([b"later" + name % number, records.string(b"value", stamp=5, actor=ACTOR, expire_at_ms=200)])
-    steps = [len(store.expire_keys(store.census.next_volatile(60), 100)) for _ in range(2000 // 60 + 1)]
+    steps = [expire_some(store, 100, 60) for _ in range(1000 // 60 + 1)]
     assert sum(steps) == 1000
     assert max(steps) <= 60
     assert store.keys_count() == 1000
