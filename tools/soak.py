@@ -1,0 +1,208 @@
+"""Write short-lived keys for a long time, and check that expiry and reaping keep up.
+
+python tools/soak.py                                     # 30 minutes, 10,000 keys a second, three nodes
+python tools/soak.py --directives '--maxmemory 64mb'
+
+One node after the other is paused with SIGSTOP. The exit code is 1 if memory, disk or tombstones do not level off, if a key stays, or if
+an `expired` event comes late outside the pauses.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import itertools
+import os
+import shlex
+import signal
+import sys
+import tempfile
+import threading
+import time
+from dataclasses import dataclass, field
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+
+from tests.processes.harness import Cluster, NodeProcess, running_cluster
+from tests.processes.wire import errors_in, packed
+
+BURST_S = 0.02
+BURST_KEYS_MAX = 500
+VALUE = b"v" * 64
+COUNTER_EVERY = 10
+"""One key in so many is a counter with an expiry, as rate limiters write them. The others are strings."""
+LATE_MS = 1000
+RECOVERY_MS = 2000
+"""Keys that expire up to this long after a pause belong to it: the node has to meet the others again."""
+SAMPLE_S = 5.0
+GROWTH_MAX = 1.2
+"""A figure has levelled off if its peak in the last third of the run is at most this times its peak in the middle third."""
+RATE_MIN = 0.99
+LEVELS = ("memory MB", "disk MB", "tombstones", "keys")
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+@dataclass
+class Soak:
+    """What the threads of a run share."""
+
+    options: argparse.Namespace
+    ended: threading.Event = field(default_factory=threading.Event)
+    written: list[int] = field(default_factory=list)
+    """By node."""
+    errors: list[int] = field(default_factory=list)
+    pauses: list[tuple[int, int]] = field(default_factory=list)
+    """From when to when (unix ms) keys that expire belong to a pause."""
+    events_count: int = 0
+    latest_ms: int = 0
+    """The longest delay of an event outside the pauses, since the last line was printed."""
+    late_count: int = 0
+
+    def write(self, node: NodeProcess, index: int) -> None:
+        """Write this node's share of the keys, and catch up after a pause. The name of a key begins with the time of its expiry."""
+        began, rate = time.monotonic(), self.options.rate / self.options.nodes
+        with node.connect(timeout_s=60.0) as wire:
+            while not self.ended.wait(BURST_S):
+                first, at = self.written[index], b"%d" % (now_ms() + int(1000 * self.options.ttl))
+                end = min(int((time.monotonic() - began) * rate), first + BURST_KEYS_MAX)
+                commands: list[bytes] = []
+                for number in range(first, end):
+                    key = b"%b:%d:%x" % (at, index, number)
+                    if number % COUNTER_EVERY:
+                        commands.append(packed(b"SET", key, VALUE, b"PXAT", at))
+                    else:
+                        commands += (packed(b"INCR", key), packed(b"PEXPIREAT", key, at))
+                wire.send(b"".join(commands))
+                self.errors[index] += len(errors_in([wire.reply() for _ in commands]))
+                self.written[index] = end
+
+    def listen(self, node: NodeProcess) -> None:
+        """Count the `expired` events, and how late they come. Ends with the node."""
+        with node.connect(timeout_s=3600.0) as wire, contextlib.suppress(OSError):
+            wire.ask("SUBSCRIBE", "__keyevent@0__:expired")
+            while True:
+                at_ms = int(wire.reply()[2].partition(b":")[0])
+                delay_ms = now_ms() - at_ms
+                self.events_count += 1
+                if delay_ms > min(self.latest_ms, LATE_MS) and not any(first <= at_ms <= last for first, last in self.pauses[-3:]):
+                    self.latest_ms = max(self.latest_ms, delay_ms)
+                    self.late_count += delay_ms > LATE_MS
+
+    def pause(self, nodes: list[NodeProcess]) -> None:
+        pause_s = self.options.pause
+        for node in itertools.cycle(nodes):
+            if self.ended.wait(self.options.pause_every - pause_s):
+                return
+            self.pauses.append((now_ms() - LATE_MS, now_ms() + int(1000 * pause_s) + RECOVERY_MS))
+            node.signal(signal.SIGSTOP)
+            time.sleep(pause_s)
+            node.signal(signal.SIGCONT)
+
+
+def disk_bytes(node: NodeProcess) -> int:
+    size = 0
+    for path in node.folder.rglob("*"):
+        # The node may delete a file meanwhile.
+        with contextlib.suppress(FileNotFoundError):
+            size += path.stat().st_size
+    return size
+
+
+def measure(cluster: Cluster) -> tuple[list[int], set[str]]:
+    """Return the highest of each of `LEVELS` among the nodes, and what reaping waits for."""
+    rows, waits = [], set()
+    for node in cluster.nodes:
+        info = node.info("repair", "keyspace")
+        tombstones = int(info["respkv_remains"]) + int(info["respkv_remains_on_disk"])
+        keys = int(info.get("db0", "keys=0").split(",")[0].removeprefix("keys="))
+        rows.append((node.rss_bytes() >> 20, disk_bytes(node) >> 20, tombstones, keys))
+        waits.add(info["respkv_reaping_waits"])
+    return [max(column) for column in zip(*rows, strict=True)], waits - {""}
+
+
+def watch(soak: Soak, cluster: Cluster) -> list[list[int]]:
+    """Print the peaks of each interval until the time is over. Returns all samples."""
+    options, began = soak.options, time.monotonic()
+    samples: list[list[int]] = []
+    shown, waits = 0, set[str]()
+    print("".join(f"{title:>12}" for title in ("seconds", "written", *LEVELS, "event ms")), " reaping waits", flush=True)
+    for number in range(1, int(60 * options.minutes / SAMPLE_S) + 1):
+        time.sleep(max(began + number * SAMPLE_S - time.monotonic(), 0.0))
+        levels, reasons = measure(cluster)
+        samples.append(levels)
+        waits |= reasons
+        if (number - shown) * SAMPLE_S >= options.show_every:
+            peaks = [max(column) for column in zip(*samples[shown:], strict=True)]
+            row = (round(time.monotonic() - began), sum(soak.written), *peaks, soak.latest_ms)
+            print("".join(f"{figure:>12,}" for figure in row), "", ", ".join(sorted(waits)), flush=True)
+            shown, waits, soak.latest_ms = number, set(), 0
+    return samples
+
+
+def judge(soak: Soak, samples: list[list[int]], *, keys_left: int) -> list[str]:
+    """Print the result, and return what has failed."""
+    options, third, written = soak.options, len(samples) // 3, sum(soak.written)
+    failures = []
+    for name, column in zip(LEVELS, zip(*samples, strict=True), strict=True):
+        middle, last = max(column[third : 2 * third]), max(column[2 * third :])
+        print(f"{name}: at most {middle:,} in the middle third, {last:,} in the last")
+        if last > GROWTH_MAX * middle:
+            failures.append(f"{name} did not level off")
+    print(f"{written:,} keys, {sum(soak.errors):,} errors, {len(soak.pauses)} pauses, {keys_left:,} keys left")
+    print(f"{soak.events_count:,} events, {soak.late_count:,} of them later than {LATE_MS} ms outside the pauses")
+    if written < RATE_MIN * options.rate * 60 * options.minutes:
+        failures.append("the nodes did not take all writes")
+    if soak.late_count or not soak.events_count:
+        failures.append("events came late")
+    # After an error, a counter may lack its expiry.
+    if keys_left > sum(soak.errors):
+        failures.append("keys did not expire")
+    return failures
+
+
+def run(options: argparse.Namespace, folder: Path) -> list[str]:
+    soak = Soak(options, written=[0] * options.nodes, errors=[0] * options.nodes)
+    directives = ["--notify-keyspace-events", "Ex", *shlex.split(options.directives)]
+    with running_cluster(folder, count=options.nodes, directives=directives) as cluster:
+        print(f"{options.nodes} nodes, {cluster[0].info('respkv')['respkv_code']}, on {len(os.sched_getaffinity(0))} cores", flush=True)
+        threading.Thread(target=soak.listen, args=(cluster[0],), daemon=True).start()
+        threads = [threading.Thread(target=soak.write, args=(node, index)) for index, node in enumerate(cluster.nodes)]
+        threads += [threading.Thread(target=soak.pause, args=(cluster.nodes,))] if options.pause else []
+        for thread in threads:
+            thread.start()
+        try:
+            samples = watch(soak, cluster)
+        finally:
+            soak.ended.set()
+            for thread in threads:
+                thread.join()
+        time.sleep(options.ttl + 2 * LATE_MS / 1000)
+        return judge(soak, samples, keys_left=measure(cluster)[0][LEVELS.index("keys")])
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--minutes", type=float, default=30.0, help="how long to write (default: 30)")
+    parser.add_argument("--rate", type=int, default=10_000, help="keys a second (default: 10000)")
+    parser.add_argument("--ttl", type=float, default=20.0, help="how many seconds a key lives (default: 20)")
+    parser.add_argument("--nodes", type=int, default=3, help="default: 3")
+    parser.add_argument("--pause", type=float, default=1.3, help="seconds of a pause, or 0 for none (default: 1.3)")
+    parser.add_argument("--pause-every", type=float, default=30.0, help="seconds from one pause to the next (default: 30)")
+    parser.add_argument("--show-every", type=float, default=60.0, help="seconds from one line to the next (default: 60)")
+    parser.add_argument("--directives", default="", help="other settings of the nodes, such as '--maxmemory 64mb'")
+    parser.add_argument("--keep", type=Path, help="keep data and logs in this directory")
+    options = parser.parse_args()
+    if 60 * options.minutes < 3 * SAMPLE_S:
+        parser.error(f"a run takes at least {3 * SAMPLE_S:g} seconds")
+    with tempfile.TemporaryDirectory() as name:
+        failures = run(options, options.keep or Path(name))
+    print("FAILED: " + "; ".join(failures) if failures else "ok")
+    return int(bool(failures))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
