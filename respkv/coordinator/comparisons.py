@@ -1,4 +1,7 @@
-"""The answers of replicas that were asked only for what this node lacks. Pure."""
+"""The answers of replicas that were asked only for what this node lacks. Pure.
+
+Of a collection that travels in pieces they tell only what they have seen. This shows which are ahead of this node, and which behind.
+"""
 
 from __future__ import annotations
 
@@ -10,21 +13,60 @@ from respkv.transport import frames
 from respkv.versions.records import ABSENT, is_identity
 
 
-def completed(batch: ReadBatch, peer: NodeId, records: list[bytes], *, store: Store, unequal: dict[bytes, set[NodeId]]) -> list[bytes]:
+class Inequality:
+    """How the other copies of a collection differ from that of this node."""
+
+    __slots__ = ("ahead", "behind", "lacking_count")
+
+    def __init__(self) -> None:
+        self.ahead: set[NodeId] = set()
+        """Nodes that have seen writes that this one has not."""
+        self.behind: set[NodeId] = set()
+        """Replicas that only lack something."""
+        self.lacking_count = 0
+        """How many of these have to catch up before a client sees the key, so that no later read quorum misses what it saw."""
+
+
+def travels_in_pieces(store: Store, key: bytes) -> bool:
+    """Return whether a key in memory holds a collection that is too large or too long to be sent whole."""
+    return store.elements.travels_in_pieces(key, store.held(store.partition(key), key))
+
+
+def completed(batch: ReadBatch, peer: NodeId, records: list[bytes], *, store: Store, unequal: dict[bytes, Inequality]) -> list[bytes]:
     """Put this node's own records in the places of an answer that say SAME. Where it differs, all records of collections are whole."""
     own = batch.answers[0][1] if batch.local else [ABSENT] * len(records)
+    if unequal:
+        for key in unequal.keys() & batch.keys:
+            unequal[key].ahead.discard(peer)
+            unequal[key].behind.discard(peer)
     for index, record in enumerate(records):
         if record == frames.SAME:
             continue
         key = batch.keys[index]
-        if is_identity(record) or store.elements.is_divided(key):
-            # A stand-in has only what it took in for others, so it usually knows less.
-            if peer in batch.route.primary_set or not context_of(record).is_within(context_of(own[index])):
-                unequal.setdefault(key, set()).add(peer)
+        if is_identity(record) or travels_in_pieces(store, key):
+            if not context_of(record).is_within(context_of(own[index])):
+                unequal.setdefault(key, Inequality()).ahead.add(peer)
+            elif peer in batch.route.primary_set:
+                # A stand-in has only what it took in for others, so it usually knows less.
+                unequal.setdefault(key, Inequality()).behind.add(peer)
             records[index] = frames.SAME
         elif is_identity(own[index]):
             whole = store.get_whole(key)
             for known in (batch.best, *(answer for _, answer in batch.answers)):
                 if is_identity(known[index]):
                     known[index] = whole
+    if unequal and batch.open:
+        _count_lacking(batch, peer, [unequal[key] for key in unequal.keys() & batch.keys])
     return [own[index] if record == frames.SAME else record for index, record in enumerate(records)]
+
+
+def _count_lacking(batch: ReadBatch, peer: NodeId, found: list[Inequality]) -> None:
+    """Find out whether the replicas that are not behind are a quorum. If not, ask one more, which is faster than waiting for a repair."""
+    route = batch.route
+    answered = route.primary_set & {peer, *[node for node, _ in batch.answers]}
+    needed = min(max(batch.quorum.r, batch.quorum.pr), len(answered))
+    for each in found:
+        each.lacking_count = max(needed - len(answered - each.behind), 0)
+    is_last = batch.need == 1
+    if is_last and any(each.lacking_count for each in found) and route.primary_set.intersection(route.read_peers) - answered:
+        batch.need, batch.asks_all = 2, True

@@ -72,6 +72,12 @@ class Group:
             self._list_keys()
         return late
 
+    def keep_first(self, count: int) -> list[Job]:
+        """Remove all commands but the first ones, and return them. No question may be under way."""
+        self.jobs, others = self.jobs[:count], self.jobs[count:]
+        self._list_keys()
+        return others
+
     def wait_for(self, writes: list[WriteBatch]) -> None:
         """Reply once all these writes have their quorum."""
         self._writes_left = len(writes)

@@ -26,6 +26,7 @@ from typing import Any, Final
 import msgspec
 
 from respkv.config.quorums import Quorums, strictest
+from respkv.coordinator.comparisons import Inequality
 from respkv.coordinator.events import Event, Message
 from respkv.coordinator.groups import Group, Lane, Question
 from respkv.coordinator.jobs import HOPS_MAX, Job
@@ -49,6 +50,7 @@ from respkv.resp.writer import INTERNAL_ERROR
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.parking import Parking
 from respkv.storage.store import Store
+from respkv.transport.bounds import bytes_in
 from respkv.transport.turn import Turn
 from respkv.versions.records import identity, is_collection
 
@@ -57,7 +59,7 @@ WAITING_MAX: Final = 100_000
 RUN_BYTES_MAX: Final = 1 << 20
 """After this many bytes of replies, the rest of a group waits for another question. A long turn would look like a dead node."""
 WRITTEN_RATIO: Final = 32
-"""This many bytes of written strings count as one byte of replies: what a group writes has to fit into the queues to the replicas."""
+"""This many bytes of written values count as one byte of replies: what a group writes has to fit into the queues to the replicas."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 TESTIMONY_S: Final = 0.02
 """The maximum age of a testimony (rule 6). A command may miss writes that other nodes have made in this time."""
@@ -82,8 +84,10 @@ class Leading:
         """Brings commands to another leader. Set by the owner."""
         self.publish: Callable[[list[Event | Message]], None] = lambda _: None
         """Publishes events. Set by the owner."""
-        self.align: Callable[[dict[bytes, set[NodeId]], Callable[[bool], None]], None]
-        """Merges large collections with those of some replicas, and tells whether it has got everything from them. Set by the owner."""
+        self.hold: Callable[[Group, dict[bytes, Inequality]], None]
+        """Takes over a group that cannot run because copies of large collections differ (see `node.catching_up`). Set by the owner."""
+        self.repair: Callable[[dict[bytes, Inequality]], None] = lambda _: None
+        """Makes such copies equal while commands go on. Set by the owner."""
         self._lanes = [Lane(partition) for partition in range(store.ring_size)]
         self._routes: list[Route] = []
         self._epoch = 0
@@ -210,9 +214,9 @@ class Leading:
             if is_witnessed:
                 self._run(group, [])
             elif scripts:
-                self.fetch(scripts, partial(self._load, group))
+                self.fetch(scripts, partial(self.load_and_ask, group))
             else:
-                self._load(group)
+                self.load_and_ask(group)
         return True
 
     def _sharing_key(self, lane: Lane) -> tuple[Any, Quorums | None, bool, bool]:
@@ -254,13 +258,14 @@ class Leading:
         """Return whether commands wait for the next turn, because scripts have taken too much of this one."""
         return self._resting_turn == self._turn.number
 
-    def _load(self, group: Group) -> None:
+    def load_and_ask(self, group: Group) -> None:
+        """Ask the replicas about the keys of a group, once they are in memory."""
         self._parking.when_loaded(group.keys, lambda: self._ask(group))
 
     def _ask(self, group: Group) -> None:
         self._end_late(group)
         if not group.jobs:
-            self._go_on(group)
+            self.go_on(group)
             return
         try:
             self._reads.compare(Question(group, answered=self.answered, failed=self.fail), group.keys, group.partitions, group.quorum)
@@ -276,21 +281,15 @@ class Leading:
         reads = self._reads
         if reads.unequal and not reads.unequal.keys().isdisjoint(group.keys):
             unequal = {key: reads.unequal.pop(key) for key in group.keys if key in reads.unequal}
-            if len(group.lanes) > 1:
-                self._ask_alone(group)
+            if group.alignments_count < ALIGNMENTS_MAX and any(each.ahead or each.lacking_count for each in unequal.values()):
+                if len(group.lanes) > 1:
+                    self._ask_alone(group)
+                else:
+                    group.alignments_count += 1
+                    self.hold(group, unequal)
                 return
-            if group.alignments_count < ALIGNMENTS_MAX:
-                group.alignments_count += 1
-                self.align(unequal, partial(self._aligned, group))
-                return
+            self.repair(unequal)
         self._parking.when_loaded(group.keys, lambda: self._run(group, found))
-
-    def _aligned(self, group: Group, is_complete: bool) -> None:  # noqa: FBT001
-        if is_complete:
-            # Replicas that agreed with this node before may lack what it has just got. They have to get it before a client sees it.
-            self._load(group)
-        else:
-            self.fail(group, QuorumTimeoutError("a replica did not send what it knows of a large collection; nothing was done"))
 
     def _run(self, group: Group, found: list[bytes]) -> None:
         """Merge what the replicas knew, then run the commands in order, and send what they have changed."""
@@ -303,7 +302,7 @@ class Leading:
         keyspace, route = self.keyspace, self._routes[partition]
         if not route.local_write:
             # Nobody would remove what this node took in now.
-            self._go_on(group)
+            self.go_on(group)
             self.redirect(group.jobs)
             return
         self._end_late(group)
@@ -321,14 +320,14 @@ class Leading:
                 group.jobs[place : place + 1] = calls = self._run_joined(job, left_bytes)
                 replies = [call.reply for call in calls if call.reply]
                 place += len(replies)
-                left_bytes -= sum(map(len, replies))
+                left_bytes -= sum(map(len, replies)) + sum(map(bytes_in, job.joined)) // WRITTEN_RATIO
                 continue
             elif left_bytes <= 0 or not self._run_job(job, served):
                 self.resume(group.jobs[place:])
                 del group.jobs[place:]
                 break
             written = keyspace.pairs[-1] if job.is_write and keyspace.pairs else b""
-            left_bytes -= len(job.reply) + len(written) // WRITTEN_RATIO
+            left_bytes -= len(job.reply) + max(len(written), bytes_in(job.words)) // WRITTEN_RATIO
             place += 1
         if keyspace.is_followed:
             # A command that began to wait in this group may have been served in it, too.
@@ -349,7 +348,7 @@ class Leading:
             group.wait_for(before)
         else:
             group.written()
-        self._go_on(group)
+        self.go_on(group)
 
     def _run_job(self, job: Job, served: list[Job]) -> bool:
         """Run a command unless it has to wait. Waiting commands that can end because of it are added to `served`.
@@ -384,7 +383,7 @@ class Leading:
                 job.words = call
                 self.execute(job)
                 replies.append(job.reply)
-                bytes_max -= len(job.reply)
+                bytes_max -= len(job.reply) + bytes_in(call) // WRITTEN_RATIO
                 if bytes_max <= 0:
                     break
             job.words = words
@@ -469,16 +468,16 @@ class Leading:
         if blind:
             self._parking.when_loaded(group.keys, lambda: self._run(group, []))
         else:
-            self._go_on(group)
+            self.go_on(group)
 
     def _ask_alone(self, group: Group) -> None:
         """Ask again for each partition alone, because a command has to wait or fails, which must not harm those on other partitions."""
         for lane in group.lanes:
             lane.is_alone = True
         self.resume(group.jobs)
-        self._go_on(group)
+        self.go_on(group)
 
-    def _go_on(self, group: Group) -> None:
+    def go_on(self, group: Group) -> None:
         """Let the commands ask that have arrived since the last question."""
         for lane in group.lanes:
             lane.group = None

@@ -8,7 +8,7 @@ from functools import partial
 from respkv.config.quorums import Quorums
 from respkv.coordinator.accounts import Accounts
 from respkv.coordinator.batches import LONG_VALUE_BYTES, NOBODY, READS, Cell, ReadBatch, Reading, Waiter, fail_reader
-from respkv.coordinator.comparisons import completed
+from respkv.coordinator.comparisons import Inequality, completed
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.replica import check_records, decode_keys
@@ -51,7 +51,7 @@ class Reads:
         self._told_bytes = 0
         """The part of `Accounts.long_bytes` that was answered at once. It is on its way when the turn ends."""
         self.routes: list[Route] = []
-        self.unequal: dict[bytes, set[NodeId]] = {}
+        self.unequal: dict[bytes, Inequality] = {}
         """Large collections, and the replicas that hold something else than this node."""
 
     def __len__(self) -> int:

@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.routes import RouteTable
 from respkv.datatypes.validity import is_answer, is_well_formed
 from respkv.errors import PeerProtocolError
@@ -221,7 +222,7 @@ class Replica:
         """Answer with the records of some keys. As a `stand_in` this node may not be their primary.
 
         If it `compares`, the peer sends the identities of its records, and gets only those that differ. Then collections are whole, except
-        for large ones.
+        for large and long ones.
         """
         keys, identities = decode_keys(body), None
         if compares:
@@ -247,7 +248,7 @@ class Replica:
             for index, key in enumerate(keys):
                 if identity(records[index]) == identities[index]:
                     records[index] = frames.SAME
-                elif not self._store.elements.is_divided(key):
+                elif not travels_in_pieces(self._store, key):
                     records[index] = self._store.get_whole(key)
         size = bytes_in(records)
         if size <= LONG_BYTES or self._may_answer(peer, sequence, records, size):

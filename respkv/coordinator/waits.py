@@ -239,6 +239,18 @@ class Waits:
                     break
         return served
 
+    def after_deputy(self, jobs: list[Job]) -> list[Job]:
+        """Do the same for commands that another replica has run. Returns those that have ended. Waits for their keys have to run again."""
+        for job in jobs:
+            if job.words[0] == WAIT and job.reply == AGAIN:
+                self._keyspace.is_followed = True
+                job.reply = NULL_2
+                self.after(job)
+        ended = [job for job in jobs if job.reply]
+        writes = [job for job in ended if job.is_write and job.reply != AGAIN and job.words[0].upper() not in _TAKING]
+        self._run_again_on({key for job in writes for key in job.keys} - self._collecting.keys())
+        return ended
+
     def _release(self, is_over: Callable[[bytes, float], bool]) -> list[bytes]:
         """End some reservations, given their tokens and ends. Returns the keys that nobody has reserved any more."""
         reserved = self._keyspace.reserved

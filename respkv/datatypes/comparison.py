@@ -21,7 +21,7 @@ from respkv.datatypes.cells import Cell, entries_of, joined
 from respkv.datatypes.collection import Collection, identity_of
 from respkv.datatypes.context import STAMP_MAX, Context
 from respkv.datatypes.parts import first_kind
-from respkv.datatypes.sections import Section, hash_of
+from respkv.datatypes.sections import Section, bytes_in, hash_of
 from respkv.versions.records import NO_EXPIRY, ORDERED, STRING, VERSION_BYTES
 
 RANGES_MAX: Final = 32
@@ -102,14 +102,14 @@ class Snapshot:
         return [total % _DIGESTS for total in sums]
 
     def divide(self, kind: int, start: bytes, end: bytes, *, cells_max: int) -> tuple[list[bytes], dict[bytes, Cell]]:
-        """Return the places at which to divide a range, or the cells of a range with at most `cells_max`."""
+        """Return the places at which to divide a range, or its cells if they are short and at most `cells_max`, or only one."""
         sections = self._overlapping(kind, start, end)
         if len(sections) > 1:
             step = -(-len(sections) // RANGES_MAX)
             return [start, *[low for low, _, _ in sections[step::step]]], {}
         cells = self.cells(kind, start, end)
         places = sorted([place for place, _, _ in _placed(kind, cells)])
-        if len(cells) <= cells_max or places[0] == places[-1]:
+        if (len(cells) <= cells_max and bytes_in(cells) <= BYTES_PER_DELTA) or not cells or places[0] == places[-1]:
             return [], cells
         step = -(-len(places) // RANGES_OF_SECTION)
         return [start, *sorted({place for place in places[step::step] if place > places[0]})], {}

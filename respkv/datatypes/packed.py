@@ -11,6 +11,7 @@ from typing import Any, Final
 import msgspec
 from librt.strings import read_u64_be
 
+from respkv.datatypes import sections
 from respkv.datatypes.cells import NO_VERSION, TOTAL_HEADER_BYTES, decode, entries_of, joined, take_body, value_of, versions_in, without
 from respkv.datatypes.context import ONE_INTERVAL
 from respkv.datatypes.parts import COLLECTION_FORMS, first_kind
@@ -190,6 +191,8 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
     if replaces(record, delta, floor=floor):
         return delta
     if delta[16:17] != COLLECTION_FORM or delta[66:68] != ONE_INTERVAL or delta[18:34] != NO_FLOOR:
+        return None
+    if len(elements) + len(delta) > sections.BYTES_MAX:
         return None
     changed, gone = take_body(delta)
     expiry = delta[34:66]

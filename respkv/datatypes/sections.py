@@ -1,4 +1,4 @@
-"""The cells of one type, which are divided into sections once there are many. Pure.
+"""The cells of one type, which are divided into sections once they are many or long. Pure.
 
 The cells of a section follow one another in the order of their places: the place of an element of a list or a stream is its name, that
 of any other cell is the hash of its name. So a section can be packed, written to the tables and copied alone, and a change of a collection
@@ -24,10 +24,14 @@ from respkv.datatypes.cells import Cell
 CELLS_MAX = 256
 """With more cells a section is split. When a quarter of it is left in all sections, they become a single one. It is not `Final`, because
 the simulator changes it in compiled files, too."""
+BYTES_MAX = 1 << 20
+"""A longer section of divided cells is split, unless it has a single cell. A longer collection is repaired in pieces."""
+UNDIVIDED_SECTIONS: Final = 64
+"""Few cells stay together until they would fill so many sections, because divided collections cannot leave memory."""
+FRAMING_BYTES: Final = 4
+"""About what packing adds to a name and its cell."""
 CELL_BYTES: Final = 110
 """What a cell takes in memory beside its packed bytes."""
-GUESSED_CELL_BYTES: Final = 48
-"""How many packed bytes it is assumed to have before it is packed for the first time."""
 SECTION_BYTES: Final = 200
 _digest: Final = xxh64_digest
 """Compiled code finds constants without a dictionary."""
@@ -48,8 +52,8 @@ class Section:
         """Sums up the cells, to compare them with those of other replicas. 0 if it is not known."""
         self.cells = cells
         self.packed = packed
-        self.packed_bytes = len(packed)
-        """How long the cells were when they were packed last."""
+        self.packed_bytes = len(packed) if cells is None else bytes_in(cells)
+        """About how long the cells are when they are packed."""
         self.count = count if cells is None else len(cells)
         self.names: list[bytes] = []
         """The names in order, if that matters and they were needed."""
@@ -93,13 +97,12 @@ class Section:
     def copy(self) -> Section:
         copied = Section(dict(self.open()))
         copied.names = list(self.names)
-        copied.packed_bytes = self.packed_bytes
         return copied
 
     def memory_bytes(self) -> int:
         if self.cells is None:
             return SECTION_BYTES + self.packed_bytes
-        return SECTION_BYTES + (self.packed_bytes or GUESSED_CELL_BYTES * self.count) + CELL_BYTES * self.count
+        return SECTION_BYTES + self.packed_bytes + CELL_BYTES * self.count
 
 
 class Cells:
@@ -117,7 +120,7 @@ class Cells:
         """The place at which each section begins."""
         self._hashes = b""
         """Those places joined, if they are hashes. Searching a single object causes fewer cache misses."""
-        if self._count > CELLS_MAX and is_divisible:
+        if is_divisible and (self._count > CELLS_MAX or self._is_too_long(self._sections[0].packed_bytes, count=self._count)):
             self._split(0)
 
     # --- single cells
@@ -165,11 +168,11 @@ class Cells:
         section = self._own(index)
         cells = section.open()
         old = cells.get(name)
+        size = section.packed_bytes + size_of(cell) + (len(name) + FRAMING_BYTES if old is None else -size_of(old))
+        count = section.count + 1 if old is None else section.count
+        must_split = count > CELLS_MAX or self._is_too_long(size, count=count)
         if old is None:
-            if section.count >= CELLS_MAX:
-                if not self._extend(index, name, cell):
-                    self._split(index)
-                    self.put(name, cell)
+            if must_split and self._extend(index, name, cell):
                 return None
             self._count += 1
             section.count += 1
@@ -182,7 +185,14 @@ class Cells:
                 else:
                     insort(names, name)
         cells[name] = cell
+        section.packed_bytes = size
+        if must_split:
+            self._split(index)
         return old
+
+    def _is_too_long(self, size: int, *, count: int) -> bool:
+        """Return whether a section with so many bytes and cells has to be split because of its length."""
+        return size > BYTES_MAX and count > 1 and (len(self._sections) > 1 or size > UNDIVIDED_SECTIONS * BYTES_MAX)
 
     def remove(self, name: bytes) -> Cell | None:
         index = self._index(name)
@@ -192,6 +202,7 @@ class Cells:
         cell = section.open().pop(name)
         self._count -= 1
         section.count -= 1
+        section.packed_bytes -= len(name) + size_of(cell) + FRAMING_BYTES
         names = section.names
         if names:
             if names[-1] == name:
@@ -201,7 +212,7 @@ class Cells:
         if len(self._sections) > 1:
             if not section.count:
                 self._delete(index)
-            if self._count <= CELLS_MAX // 4:
+            if self._count <= CELLS_MAX // 4 and self.packed_bytes() <= UNDIVIDED_SECTIONS * BYTES_MAX // 4:
                 self._join()
         return cell
 
@@ -215,7 +226,7 @@ class Cells:
 
     def _extend(self, index: int, name: bytes, cell: Cell) -> bool:
         """Begin a new section for the first or the last element. Return False if the name stands between others."""
-        if not self._is_ordered:
+        if not self._is_ordered or (self._sections[index].packed_bytes > BYTES_MAX and self._sections[index].count > 1):
             return False
         if index == len(self._sections) - 1 and name > self._sections[index].order()[-1]:
             self._insert(index + 1, name, {name: cell})
@@ -228,17 +239,24 @@ class Cells:
         return True
 
     def _split(self, index: int) -> None:
-        """Divide a section into sections of half the maximum."""
-        section = self._own(index)
-        cells, half = section.open(), CELLS_MAX // 2
+        """Divide a section into sections of about half the maximum."""
+        cells = self._sections[index].open()
         names = sorted(cells) if self._is_ordered else sorted(cells, key=_digest)
-        for start in range(half, len(names), half):
+        halves: list[dict[bytes, Cell]] = [{}]
+        size = 0
+        for name in names:
+            cell = cells[name]
+            length = len(name) + size_of(cell) + FRAMING_BYTES
+            if halves[-1] and (len(halves[-1]) > CELLS_MAX // 2 or size + length > BYTES_MAX // 2):
+                halves.append({})
+                size = 0
+            halves[-1][name] = cell
+            size += length
+        self._sections[index] = Section(halves[0])
+        for half in halves[1:]:
             index += 1
-            place = names[start] if self._is_ordered else _digest(names[start])
-            self._insert(index, place, {name: cells[name] for name in names[start : start + half]})
-        section.cells = {name: cells[name] for name in names[:half]}
-        section.count = half
-        section.names = []
+            first = next(iter(half))
+            self._insert(index, first if self._is_ordered else _digest(first), half)
 
     def _delete(self, index: int) -> None:
         del self._sections[index]
@@ -284,6 +302,9 @@ class Cells:
             elif section.cells is not None:
                 section.close()
                 yield section.count
+
+    def packed_bytes(self) -> int:
+        return sum([section.packed_bytes for section in self._sections])
 
     def memory_bytes(self) -> int:
         return sum([section.memory_bytes() for section in self._sections])
@@ -366,6 +387,20 @@ class Cells:
             before = end
             index += 1
         return found
+
+
+def size_of(cell: Cell) -> int:
+    if isinstance(cell, bytes):
+        return len(cell)
+    return sum([len(entry) for entries in cell for entry in entries])
+
+
+def bytes_in(cells: dict[bytes, Cell]) -> int:
+    """Return about how long some cells are when they are packed."""
+    size = 0
+    for name, cell in cells.items():
+        size += len(name) + size_of(cell) + FRAMING_BYTES
+    return size
 
 
 def hash_of(name: bytes, cell: Cell) -> int:

@@ -16,6 +16,7 @@ Other nodes:
 `joining`      finds the cluster of a fresh node. `newcomers` adds such nodes to the ring; `founding` makes the first ring.
 `topology`     follows which nodes can be reached, and updates the routes; `clock_watch` compares clocks.
 `takeovers`    keeps blocked clients in order while the leader of their keys changes.
+`catching_up`  lets another replica run commands while their leader gets a large collection.
 `peers`        receives frames, and builds those that are sent.
 `call_server`  serves calls; `scans` has those of KEYS and SCAN.
 `late_calls`   drops commands that arrive after their client was told of a timeout.

@@ -130,6 +130,10 @@ class Forwarding:
                 self._send(leader, jobs, wait_s=WAIT_MAX_S)
         return True
 
+    def send(self, replica: NodeId, jobs: list[Job]) -> None:
+        """Let a replica run commands that this node leads. The link to it is open."""
+        self._send(replica, jobs, wait_s=0.0)
+
     def _send(self, leader: NodeId, jobs: list[Job], *, wait_s: float) -> None:
         leading, table = self._coordinator.leading, self._coordinator.table
         if leader not in self.live.links and (leader in table.suspects or table.first_live[jobs[0].partition] != leader):

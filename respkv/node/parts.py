@@ -25,12 +25,12 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.scripts import Scripts, Texts
-from respkv.ids import NodeId
 from respkv.node import forwarding, joining, turns
 from respkv.node.accounting import Accounting
 from respkv.node.addresses import Addresses
 from respkv.node.admission import Admission
 from respkv.node.call_server import CallServer
+from respkv.node.catching_up import CatchingUp
 from respkv.node.clock_watch import ClockWatch
 from respkv.node.dispatch import Dispatcher
 from respkv.node.expiry import Expiry
@@ -53,7 +53,7 @@ from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL
 from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking
 from respkv.repair import hint_survey
-from respkv.repair.alignment import AlignmentCalls, align_all
+from respkv.repair.alignment import AlignmentCalls, Alignments
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.background import Background, Foreground
 from respkv.repair.copying import CopyCalls
@@ -199,6 +199,7 @@ class Parts:
 
     def _build_repair(self, rng: random.Random) -> None:
         """Build what makes replicas equal, deletes tombstones, and moves partitions between nodes."""
+        self.alignments = Alignments(self.local)
         self.handoff = Handoff(
             me=self.me,
             turn=self._turn,
@@ -207,7 +208,7 @@ class Parts:
             parking=self.parking,
             replicas=self.coordinator.replicas,
             pause_s=self.background.pause_s,
-            align=partial(self._align, is_urgent=False),
+            align=self.alignments.repair,
         )
         self.topology = Topology(
             cluster=self.cluster,
@@ -345,7 +346,8 @@ class Parts:
         self.coordinator.leading.growing = frozenset(
             command.run for command in COMMANDS.values() if "denyoom" in command.flags and command.run is not None
         )
-        self.coordinator.leading.align = partial(self._align, is_urgent=True)
+        catching_up = CatchingUp(self.local, self.alignments, self.forwarding)
+        self.coordinator.leading.hold, self.coordinator.leading.repair = catching_up.hold, catching_up.repair
         self.coordinator.deadlines.on_late = lambda peer: self.membership.late_answer(peer, self._turn.now)
         self.coordinator.deadlines.far_peers = self.membership.far_peers
         self.coordinator.writes.on_long_hinted = self.handoff.expect
@@ -392,6 +394,7 @@ class Parts:
             **Scans(local, rng=self.context.rng).table(),
             **exchange_calls.table(),
             **self.alignment_calls.table(),
+            **self.alignments.table(),
             joining.CALL: self.joining.serve,
             choosing.CALL: self.choosing.serve,
             "rows": CopyCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside).serve,
@@ -407,9 +410,6 @@ class Parts:
 
     def _has_keys(self) -> bool:
         return self.store.keys_count() > 0
-
-    def _align(self, unequal: dict[bytes, set[NodeId]], then: Callable[[bool], None], *, is_urgent: bool) -> None:
-        self.operations.start(align_all(self.local, unequal, is_urgent=is_urgent), on_done=lambda error: then(not error))
 
     def _fetch_scripts(self, wanted: list[bytes], then: Callable[[], None]) -> None:
         self.operations.start(self.scripts.texts.fetch(wanted), on_done=lambda _: then())

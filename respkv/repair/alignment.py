@@ -1,4 +1,4 @@
-"""Bring a large collection to the same state on two replicas, by sending only what they lack of each other. Pure.
+"""Bring a large or long collection to the same state on two replicas, by sending only what they lack of each other. Pure.
 
 Replica A has found that its copy is not the same as that of replica B:
 
@@ -8,6 +8,13 @@ Replica A has found that its copy is not the same as that of replica B:
     large-equal    what A has seen                             B raises its floor, now that it has everything below
 
 `datatypes.comparison` finds the differences. B keeps its copy as it was at the first call until nobody has asked for a while.
+
+Usually the node that has more gives it to the other one. In two cases it lets the other one take instead:
+
+    large-take   a key   ->  +OK, once the other node has taken and logged all that it lacked
+
+A stand-in would have to read the owner's whole collection only to compare it with its fragment. And what one command has written is one
+delta, which may be too long for a frame, while a node that takes reads it range by range.
 """
 
 from __future__ import annotations
@@ -21,15 +28,18 @@ import msgspec
 
 from respkv.coordinator.calls import is_error
 from respkv.coordinator.replica import check_pairs, check_records
-from respkv.datatypes.cells import Cell
-from respkv.datatypes.collection import open_record
+from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.comparison import Comparison, Snapshot
 from respkv.datatypes.parts import ORDER
+from respkv.datatypes.sections import bytes_in
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode
+from respkv.resp.writer import OK
 from respkv.transport import border
+from respkv.transport.bounds import transfer_s
 from respkv.transport.steps import Ask, Call, Rest, Steps
+from respkv.versions.records import VERSION_BYTES
 
 ANSWER_S: Final = 5.0
 KEPT_S: Final = 30.0
@@ -40,6 +50,11 @@ CELLS_LISTED: Final = 16
 """Ranges with so few cells are sent as they are ..."""
 CELLS_LISTED_TO_EMPTY: Final = 256
 """... or with so many, if A has none."""
+TAKE: Final = "large-take"
+UNKNOWN_CALL: Final = b"-ERR unknown call\r\n"
+"""What nodes of an earlier release answer."""
+TAKE_S: Final = 600.0
+"""How long a node may take for one collection. If it dies, the broken link ends the call earlier."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _NOTHING: Final = _encode(({}, []))
 
@@ -87,7 +102,7 @@ def align(
     """Take over what a peer has of a large collection, and give it what it lacks. Returns whether both have the same now.
 
     Without `gives`, this node only takes. A peer that is being rebuilt refuses, unless it `may_lack_data`. Raises AlignmentFailedError if
-    this node could not even take everything by the time `until`. What it has taken by then stays, so the next attempt has less to do.
+    this node could not even take everything by the time `until`. It takes nothing before it has compared all.
     """
     ask = partial(_ask, local, peer, until)
     theirs: Seen = yield from ask("large", _encode((key, may_lack_data)), _decode_seen)
@@ -120,7 +135,7 @@ def align(
         if not (yield from local.when_loaded([key], partial(_take_in, local, key, delta))):
             break
         yield Rest(local.turn.now)
-    yield from local.when_loaded([key], partial(_raise_floor, local, key, other.context.floor))
+    yield from local.when_loaded([key], partial(_raise_floor, local, key, other))
     if gives:
         try:
             for delta in comparison.outgoing():
@@ -133,28 +148,11 @@ def align(
     return gives
 
 
-def align_all(local: LocalNode, unequal: dict[bytes, set[NodeId]], *, is_urgent: bool) -> Steps:
-    """Align keys with some replicas. Returns an error if one of them did not send what it has, or did not take what it lacks.
-
-    If it `is_urgent`, because clients wait, only the former counts, and that within `request-timeout`.
-    """
-    until = local.turn.now + local.coordinator.request_timeout_s if is_urgent else math.inf
-    for key, peers in unequal.items():
-        replicas = local.table.primaries(local.store.partition(key))
-        for peer in sorted(peers):
-            try:
-                # Stand-ins keep only what they were sent for others.
-                if not (yield from align(local, peer, key, gives=peer in replicas, until=until)) and not is_urgent:
-                    return b"-ERR it did not take everything\r\n"
-            except (AlignmentFailedError, PeerProtocolError) as error:
-                return b"-ERR %b\r\n" % str(error).encode()
-    return b""
-
-
 def _ask(  # noqa: PLR0917
     local: LocalNode, peer: NodeId, until: float, name: str, argument: bytes, decode: Callable[[bytes], Any] = bytes
 ) -> Generator[Ask, Any, Any]:
-    timeout_s = min(ANSWER_S, until - local.turn.now)
+    # A single element may be as long as a record.
+    timeout_s = min(ANSWER_S + transfer_s(local.turn.record_bytes_max), until - local.turn.now)
     if timeout_s <= 0:
         raise AlignmentFailedError("it takes too long")
     answers = yield Ask([peer], name, argument, timeout_s, decode)
@@ -198,15 +196,87 @@ def _take_in(local: LocalNode, key: bytes, delta: bytes) -> bool:
     return True
 
 
-def _raise_floor(local: LocalNode, key: bytes, floor: bytes) -> None:
+def _raise_floor(local: LocalNode, key: bytes, other: Collection) -> None:
     """Adopt the floor of a copy whose elements this node has. It need not be logged: without it, the copies are compared again."""
     store, partition = local.store, local.store.partition(key)
     if not local.replica.holds[partition]:
         return
     collection = store.open(partition, key)
-    if collection.context.floor < floor:
+    floor = other.context.floor
+    # Settling gives the expiry the version of the floor. No delta can tell that version, and a lower one would be dropped.
+    lacks_expiry = other.expiry[:VERSION_BYTES] == floor and other.expiry > collection.expiry and not other.had_expired_before(collection)
+    if lacks_expiry or collection.context.floor < floor:
+        if lacks_expiry:
+            collection.expiry = other.expiry
         collection.raise_floor(floor)
         store.update(partition, key, collection)
+
+
+class Alignments:
+    """The alignments that hints and leaders ask for. Only one repair of a key runs with each peer."""
+
+    def __init__(self, local: LocalNode) -> None:
+        self._local = local
+        self._repairing: set[tuple[NodeId, bytes]] = set()
+        self._taking: set[bytes] = set()
+
+    def align(self, peer: NodeId, key: bytes, *, gives: bool, until: float = math.inf) -> Generator[Any, Any, bool]:
+        """Take what a peer has, and perhaps give it what it lacks. Returns whether all that was done by the time `until`."""
+        try:
+            return (yield from align(self._local, peer, key, gives=gives, until=until)) or not gives
+        except (AlignmentFailedError, PeerProtocolError):
+            return False
+
+    def repair(self, peer: NodeId, key: bytes, then: Callable[[bool], None] = lambda _: None) -> None:
+        """Align a key with a peer in the background. `then` is told whether the peer has all that this node has now."""
+        if (peer, key) in self._repairing:
+            then(False)
+            return
+        self._repairing.add((peer, key))
+        self._local.operations.start(self._repair(peer, key), on_done=partial(self._repaired, peer, key, then))
+
+    def _repaired(self, peer: NodeId, key: bytes, then: Callable[[bool], None], answer: bytes) -> None:
+        self._repairing.discard((peer, key))
+        then(answer == OK)
+
+    def _repair(self, peer: NodeId, key: bytes) -> Steps:
+        local = self._local
+        partition = local.store.partition(key)
+        if peer not in local.table.stored(partition):
+            # Stand-ins keep only what they were sent for others.
+            yield from self.align(peer, key, gives=False)
+            return b""
+        is_replica = local.replica.holds[partition]
+        if is_replica and (yield from self.align(peer, key, gives=True)):
+            return OK
+        answer = (yield Ask([peer], TAKE, key, TAKE_S))[peer] if peer in local.live.links else None
+        if answer == UNKNOWN_CALL and not is_replica and (yield from self.align(peer, key, gives=True)):
+            return OK
+        return answer or b""
+
+    def table(self) -> dict[str, Callable[[Call], None]]:
+        return {TAKE: self._serve_take}
+
+    def _serve_take(self, call: Call) -> None:
+        key = call.argument
+        if key in self._taking or not self._may_take(call.source, key):
+            call.answer(b"-ERR this node cannot take this collection now\r\n")
+        else:
+            self._taking.add(key)
+            self._local.operations.start(self._take(call.source, key), on_done=partial(self._taken, call))
+
+    def _may_take(self, source: NodeId, key: bytes) -> bool:
+        local, replica = self._local, self._local.replica
+        is_trusted = source not in replica.distrusted and not local.cluster.ring.is_outsider(source)
+        return is_trusted and replica.holds[local.store.partition(key)] and not replica.writes_disabled
+
+    def _take(self, source: NodeId, key: bytes) -> Steps:
+        is_taken = yield from self.align(source, key, gives=False)
+        return OK if is_taken and self._may_take(source, key) else b"-ERR this node could not take everything\r\n"
+
+    def _taken(self, call: Call, answer: bytes) -> None:
+        self._taking.discard(call.argument)
+        self._local.turn.when_logged(partial(call.answer, answer))
 
 
 class AlignmentCalls:
@@ -266,7 +336,7 @@ class AlignmentCalls:
         for each in ranges:
             starts, cells = snapshot.divide(each.kind, each.start, each.end, cells_max=min(each.cells_max, CELLS_LISTED_TO_EMPTY))
             divisions.append(Division(starts, snapshot.digests(each.kind, starts, each.end) if starts else [], cells))
-            size += 20 * len(starts) + sum([len(name) + _size(cell) for name, cell in cells.items()])
+            size += 20 * len(starts) + bytes_in(cells)
             if size >= ANSWER_BYTES:
                 break
             yield Rest(self._local.turn.now)
@@ -278,10 +348,5 @@ class AlignmentCalls:
         if self._snapshots.pop((call.source, key), None) is None:
             call.answer(b"-ERR it has forgotten what was compared\r\n")
             return
-        floor = open_record(identity + _NOTHING).context.floor
-        self._local.parking.when_loaded([key], partial(_raise_floor, self._local, key, floor))
-        call.answer(b"+OK\r\n")
-
-
-def _size(cell: Cell) -> int:
-    return len(cell) if isinstance(cell, bytes) else sum(len(entry) for entries in cell for entry in entries)
+        self._local.parking.when_loaded([key], partial(_raise_floor, self._local, key, open_record(identity + _NOTHING)))
+        call.answer(OK)

@@ -17,6 +17,7 @@ import msgspec
 
 from respkv.cluster.published import REFUSES
 from respkv.coordinator.calls import is_error
+from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_pairs
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
@@ -277,7 +278,7 @@ class Exchange:
             if size >= REPLY_BYTES_MAX:
                 break
             used += 1
-            if self._local.store.elements.is_divided(difference.key):
+            if travels_in_pieces(self._local.store, difference.key):
                 self._large[difference.key] = None
                 continue
             offer = offer_of(difference, self._local.store.get_whole(difference.key), gives=self.gives)
@@ -465,7 +466,7 @@ class ExchangeCalls:
             before = record_hash(key, store.get(key))
             if (before != offer.expected and is_plain(store.get(key))) or not holds[partition]:
                 continue
-            if store.elements.is_divided(key):
+            if travels_in_pieces(store, key):
                 large.append(key)
                 continue
             if record:

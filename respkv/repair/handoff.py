@@ -19,6 +19,7 @@ from itertools import islice
 
 import msgspec
 
+from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.ids import NodeId
 from respkv.repair.background import Backoff
 from respkv.repair.local_node import delete_copies, is_sendable
@@ -91,12 +92,12 @@ class Handoff:
         parking: Parking,
         replicas: Callable[[int], Sequence[NodeId]],
         pause_s: Callable[[int, float], float],
-        align: Callable[[dict[bytes, set[NodeId]], Callable[[bool], None]], None],
+        align: Callable[[NodeId, bytes, Callable[[bool], None]], None],
     ) -> None:
         """`replicas` returns the replicas of a partition.
 
-        `pause_s` returns how long to rest after a number of bytes that were sent at some time. `align` makes large collections equal to
-        those of some replicas, and tells whether that was possible.
+        `pause_s` returns how long to rest after a number of bytes that were sent at some time. `align` gives a node what it lacks of a
+        large or long collection, and tells whether that was possible.
         """
         self._me = me
         self._pause_s = pause_s
@@ -111,7 +112,6 @@ class Handoff:
         self.set_aside: frozenset[NodeId] = frozenset()
         """Owners that are away, and will be rebuilt or have left the ring. Their hints go to the present replicas."""
         self.batches_total = 0
-        self._aligning: set[tuple[NodeId, bytes]] = set()
 
     def use_members(self, *, usable: frozenset[NodeId], set_aside: frozenset[NodeId]) -> None:
         """Follow a change of the members. The hints of nodes that are `set_aside` go to the present replicas."""
@@ -180,8 +180,8 @@ class Handoff:
             if size >= BATCH_BYTES_MAX:
                 break
             is_moved = owner in self.set_aside or not self._is_replica(owner, key)
-            if not is_moved and self._store.elements.is_divided(key) and self._is_replica(self._me, key):
-                large.append(key)
+            if travels_in_pieces(self._store, key):
+                (moved if is_moved else large).append(key)
                 continue
             record = self._store.get_whole(key)
             size += len(key) + len(record)
@@ -222,17 +222,13 @@ class Handoff:
 
     def _send_large(self, owner: NodeId, key: bytes, delivery: int) -> None:
         """Make a large collection equal to the owner's copy, and drop the hint then."""
-        if (owner, key) in self._aligning:
-            return
-        self._aligning.add((owner, key))
         batch = _Batch(delivery, {key: identity(self._store.get(key))})
 
         def end(is_complete: bool) -> None:  # noqa: FBT001
-            self._aligning.discard((owner, key))
             if is_complete:
                 self._parking.when_loaded([key], partial(self._settle, owner, batch))
 
-        self._align({key: {owner}}, end)
+        self._align(owner, key, end)
 
     def _await(self, flow: _Flow, sequence: int, batch: _Batch, *, size: int) -> None:
         now = self._turn.now

@@ -19,6 +19,7 @@ from xxhash import xxh64_intdigest
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
+from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
@@ -33,7 +34,7 @@ from respkv.storage.parking import Parking
 from respkv.storage.store import Store
 from respkv.transport.steps import Rest, Result, Step
 from respkv.transport.turn import Turn
-from respkv.versions.records import is_identity
+from respkv.versions.records import identity, is_collection, is_identity
 
 CHANGES_PER_STEP = 200
 CHANGES_PER_READ = 500
@@ -181,13 +182,19 @@ class LocalNode:
     def whole(self, rows: Rows) -> Generator[Step, Any, Rows]:
         """Return rows that can be sent to another node. Rows from memory lack the elements of open collections.
 
-        Those of large collections stay as they are, because `alignment` has to send them.
+        Of large and long collections it returns the identity, because `alignment` has to send them.
         """
-        keys = [key for key, record in rows if is_identity(record) and not self.store.elements.is_divided(key)]
+        is_long = self.store.elements.travels_in_pieces
+        keys = [key for key, record in rows if is_identity(record) and not is_long(key, record)]
+        rows = [(key, identity(record) if is_collection(record) and is_long(key, record) else record) for key, record in rows]
         if not keys:
             return rows
-        found = yield from self.when_loaded(keys, lambda: {key: self.store.get_whole(key) for key in keys})
+        found = yield from self.when_loaded(keys, lambda: {key: self._sendable(key) for key in keys})
         return [(key, whole) for key, record in rows if (whole := found.get(key, record))]
+
+    def _sendable(self, key: bytes) -> bytes:
+        """Return the whole record of a key in memory, or the identity of a collection that travels in pieces."""
+        return self.store.get(key) if travels_in_pieces(self.store, key) else self.store.get_whole(key)
 
     def log_writes(self, pairs: list[bytes]) -> None:
         """Append [key, record, ...] to the log, in the turn that has merged them."""

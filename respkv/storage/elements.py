@@ -13,11 +13,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
+from respkv.datatypes import sections
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.packed import SMALL_CELLS_MAX
 from respkv.storage.freeze import Row
 from respkv.storage.garbage import Garbage
 from respkv.storage.section_rows import delete_sections, write_sections
+from respkv.versions.records import is_collection
 
 OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
@@ -122,7 +124,7 @@ class Elements:
     def close(self, key: bytes, pack: Pack) -> None:
         """Pack a small collection after its use. Most keys are small, and as objects they would take five times the memory."""
         collection = self._open.get(key)
-        if collection is not None and _entries_count(collection) <= SMALL_CELLS_MAX and not collection.is_divided():
+        if collection is not None and _entries_count(collection) <= SMALL_CELLS_MAX and not _is_long(collection):
             pack(key, self._close(key, collection))
             self._used.pop(key, None)
 
@@ -136,6 +138,13 @@ class Elements:
         """Return whether a key holds a large collection."""
         collection = self._open.get(key)
         return collection is not None and collection.is_divided()
+
+    def travels_in_pieces(self, key: bytes, record: bytes) -> bool:
+        """Return whether a key holds a collection that is too large or too long to be sent whole, given what the store holds."""
+        collection = self._open.get(key)
+        if collection is not None:
+            return _is_long(collection)
+        return len(record) > sections.BYTES_MAX and is_collection(record)
 
     def section_rows(self, partition: int, key: bytes, record: bytes | None) -> Iterator[Row] | None:
         """Return the rows for a collection that is large or was it, or None for all other keys.
@@ -194,6 +203,16 @@ class Elements:
         self._garbage.add_dictionaries([self._open])
         self._open, self._used, self._unused = {}, {}, []
         self.bytes = self.large_bytes = 0
+
+
+def _is_long(collection: Collection) -> bool:
+    """Return whether it is large, or has a few long elements."""
+    size = 0
+    for part in collection.parts.values():
+        if part.cells.is_divided:
+            return True
+        size += part.cells.packed_bytes()
+    return size > sections.BYTES_MAX
 
 
 def _entries_count(collection: Collection) -> int:

@@ -99,7 +99,7 @@ class Machine(Bench):
             parking=self.parking,
             replicas=self.coordinator.replicas,
             pause_s=lambda _size, _since: 0.0,
-            align=lambda _unequal, then: then(False),
+            align=lambda _owner, _key, then: then(False),
         )
         self.cut: set[str] = set()
         """Peers that this node has no link to."""

@@ -7,10 +7,11 @@ from typing import Any
 import msgspec
 import pytest
 
+from respkv.coordinator.comparisons import Inequality
 from respkv.coordinator.jobs import Job
 from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.leading import RUN_BYTES_MAX, Leading
-from respkv.errors import NoQuorumError
+from respkv.errors import NoQuorumError, QuorumTimeoutError
 from respkv.resp.writer import OK
 from respkv.transport import frames
 from respkv.versions.records import identity
@@ -146,7 +147,7 @@ def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_w
     questions: list[Any] = []
     ended: list[Any] = []
     monkeypatch.setattr(leading._reads, "compare", lambda question, *_: questions.append(question))
-    leading.align = lambda unequal, then: ended.append(then)
+    leading.hold = lambda group, _: ended.append(group)
     large, other = b"large{k}", b"other{k}"
 
     def write(keyspace: Keyspace, words: list[bytes]) -> bytes:
@@ -158,11 +159,11 @@ def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_w
         leading.submit(job)
     leading.ask()
     parking.loaded(1, [None, None])
-    leading._reads.unequal[large] = {node_id("b")}
+    leading._reads.unequal.setdefault(large, Inequality()).ahead.add(node_id("b"))
     for index in range(2):
         questions[0].receive(index, b"")
     lab.store._remove(lab.store.partition(other), other)
-    ended[0](False)
+    leading.fail(ended[0], QuorumTimeoutError("a replica did not send it"))
     assert [job.reply for job in jobs] == [b"", b""]
     parking.loaded(2, [None])
     assert [job.reply for job in jobs] == [OK, OK]
@@ -179,7 +180,7 @@ def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_s
     lab = Lab("abc")
     leading = lab.coordinator.leading
     aligning: list[Any] = []
-    leading.align = lambda unequal, then: aligning.append(then)
+    leading.hold = lambda group, _: aligning.append(group)
     late, behind = (_Count(lambda *_: OK, [key], [key], is_write=False, is_blind=False, resp=2, quorum=None) for key in (large, other))
     late.write_by = lab.turn.now + 0.1
     leading.submit(late)
@@ -190,7 +191,7 @@ def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_s
     lab.coordinator.reads.on_records(node_id("b"), 1, msgspec.msgpack.encode([identity(collection), *[frames.SAME] * is_same_group]))
     lab.run("wait 200")
     lab.out.clear()
-    aligning.pop()(True)
+    leading.load_and_ask(aligning.pop())
     lab.run("wait 0")
     assert late.reply.startswith(b"-TIMEOUT")
     assert [line.partition(" compare ")[2] for line in lab.out] == ["m"]

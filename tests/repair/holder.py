@@ -39,7 +39,7 @@ class Holder:
             parking=self.parking,
             replicas=lambda _partition: self.replicas,
             pause_s=lambda _size, _since: self.pause_s,
-            align=lambda _unequal, then: then(False),
+            align=lambda _owner, _key, then: then(False),
         )
         self.handoff.usable = frozenset((B, C))
 

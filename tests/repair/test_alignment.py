@@ -46,11 +46,11 @@ class Replica:
             store.merge_pairs([KEY, record])
         self.store = store
         self.log: list[bytes] = []
-        self.bytes_answered = 0
+        self.bytes_answered = self.longest_answer_bytes = 0
         self.local: Any = SimpleNamespace(
             store=store,
             parking=Parking(store),
-            turn=SimpleNamespace(now=0.0, wall_ms=NOW_MS),
+            turn=SimpleNamespace(now=0.0, wall_ms=NOW_MS, record_bytes_max=1 << 20),
             replica=SimpleNamespace(holds=[True] * 16, rebuilding=False, distrusted=()),
             operations=SimpleNamespace(start=_run_to_end),
             log_writes=self.log.extend,
@@ -84,6 +84,7 @@ class Replica:
                 other.calls[step.name](Call("a", step.name, step.argument, answers.append, came_at=0.0))
                 (answer,) = answers
                 other.bytes_answered += len(answer) + len(step.argument)
+                other.longest_answer_bytes = max(other.longest_answer_bytes, len(answer))
                 found = {"b": answer if answer.startswith(b"-") else step.decode(answer)}
 
 
@@ -126,6 +127,26 @@ def test_a_replica_without_the_collection_gets_it_in_pieces() -> None:
     first, second = Replica(b""), Replica(large(kind=LIST).pack())
     assert first.align_with(second)
     assert first.contents() == second.contents()
+
+
+def test_no_answer_has_more_than_one_long_element() -> None:
+    collection = Collection(Context())
+    for number in range(20):
+        collection.part(HASH, pack_stamp((1 << 50) + number) + b"an actor").put(b"%d" % number, bytes(200_000))
+    first, second = Replica(b""), Replica(collection.pack())
+    assert first.align_with(second)
+    assert first.contents() == second.contents()
+    assert second.longest_answer_bytes < 201_000
+
+
+def test_an_expiry_reaches_a_replica_that_has_missed_the_settling() -> None:
+    collection = large(count=300)
+    collection.set_expiry(pack_stamp(1 << 51) + b"an actor", 1 << 41)
+    older = collection.pack()
+    collection.settle(frozenset())
+    for first, second in ((Replica(older), Replica(collection.pack())), (Replica(collection.pack()), Replica(b""))):
+        assert first.align_with(second)
+        assert first.contents() == second.contents() == contents(collection.pack())
 
 
 @pytest.mark.parametrize("begins", [True, False])

@@ -1,0 +1,168 @@
+"""Keeps commands running while the copies of a large collection differ. Pure.
+
+A leader that has returned may need minutes to get what it has missed. Meanwhile it passes the commands on to a replica that has it (its
+deputy). All nodes still send them to the leader, so there is one order, and nobody has to agree on when the leader has caught up.
+
+Rule 1: The partition runs nothing else until the deputy has replied. Then the next group asks the replicas again.
+Rule 2: Nothing waits at the deputy, because later commands may run here. A wait that finds nothing there waits here, and a command that
+reserves a key waits until this node has caught up.
+Rule 3: Commands wait for a replica that is behind only if there is no read quorum without it.
+"""
+
+from __future__ import annotations
+
+from itertools import takewhile
+from typing import Final
+
+import msgspec
+
+from respkv.commands.across import RESERVE
+from respkv.coordinator.comparisons import Inequality
+from respkv.coordinator.groups import Group
+from respkv.coordinator.jobs import HOPS_MAX, Job
+from respkv.coordinator.waits import INSIDE, ISOLATE, MOVE, RELEASE, WAIT, decode_wait
+from respkv.errors import QuorumTimeoutError
+from respkv.ids import NodeId
+from respkv.node.forwarding import Forwarding
+from respkv.repair.alignment import Alignments
+from respkv.repair.local_node import LocalNode
+from respkv.transport.steps import Pause, Result, Steps
+
+PATIENCE_S: Final = 0.1
+"""How long commands wait for this node to catch up, if a deputy could run them."""
+FAR_BEHIND_S: Final = 5.0
+"""If that was not enough, commands on the partition go to the deputy at once for so long."""
+_RESERVING: Final = frozenset((RESERVE, MOVE, ISOLATE, INSIDE, RELEASE))
+_NOT_SENT: Final = "a replica did not send what it knows of a large collection; nothing was done"
+
+
+class CatchingUp:
+    """Decides what becomes of a group whose question has found unequal copies."""
+
+    def __init__(self, local: LocalNode, alignments: Alignments, forwarding: Forwarding) -> None:
+        self._local = local
+        self._turn = local.turn
+        self._leading = local.coordinator.leading
+        self._alignments = alignments
+        self._forwarding = forwarding
+        self._far_behind_until: dict[int, float] = {}
+        """By partition."""
+
+    def repair(self, unequal: dict[bytes, Inequality]) -> None:
+        """Make copies equal while commands go on. This is left to hints if there may be some, or all would be sent twice."""
+        local = self._local
+        for key, found in unequal.items():
+            if not local.table.routes[local.store.partition(key)].consulted:
+                for peer in sorted(found.ahead)[:1] or sorted(found.behind):
+                    self._alignments.repair(peer, key)
+
+    def hold(self, group: Group, unequal: dict[bytes, Inequality]) -> None:
+        """Take over a group on a single partition that cannot run yet."""
+        ahead = {key: found for key, found in unequal.items() if found.ahead}
+        self._local.operations.start(self._take(group, ahead) if ahead else self._give(group, unequal))
+
+    def _in_order(self, group: Group, nodes: set[NodeId]) -> list[NodeId]:
+        """Return those of some nodes that are replicas, first those that lack no hinted writes."""
+        route = self._local.table.routes[group.lanes[0].partition]
+        return [node for node in route.read_peers if node in nodes and node in route.primary_set]
+
+    def _give(self, group: Group, unequal: dict[bytes, Inequality]) -> Steps:
+        until = self._turn.now + self._local.coordinator.request_timeout_s
+        for key, found in unequal.items():
+            for peer in self._in_order(group, found.behind)[: found.lacking_count]:
+                if not (yield from self._alignments.align(peer, key, gives=True, until=until)):
+                    self.repair({key: found})
+        self._leading.load_and_ask(group)
+        return b""
+
+    def _take(self, group: Group, ahead: dict[bytes, Inequality]) -> Steps:
+        now, partition = self._turn.now, group.lanes[0].partition
+        has_deputy = self._deputy(group, ahead) is not None
+        if not has_deputy or now >= self._far_behind_until.get(partition, 0.0):
+            until = now + (PATIENCE_S if has_deputy else self._local.coordinator.request_timeout_s)
+            for key, peer in [(key, peer) for key, found in ahead.items() for peer in sorted(found.ahead)]:
+                if not (yield from self._alignments.align(peer, key, gives=False, until=until)):
+                    break
+            else:
+                # Replicas that agreed with this node before may lack what it has just got.
+                self._leading.load_and_ask(group)
+                return b""
+            self._far_behind_until[partition] = self._turn.now + FAR_BEHIND_S
+        deputy = self._deputy(group, ahead)
+        if deputy is None:
+            self.repair(ahead)
+            self._leading.fail(group, QuorumTimeoutError(_NOT_SENT))
+        elif own := list(takewhile(lambda job: ahead.keys().isdisjoint(job.keys), group.jobs)):
+            self._leading.resume(group.keep_first(len(own)))
+            self._leading.load_and_ask(group)
+        else:
+            # The deputy's own question finds that this node is behind, and starts the repair.
+            yield from self._pass_on(group, deputy, ahead)
+        return b""
+
+    def _deputy(self, group: Group, ahead: dict[bytes, Inequality]) -> NodeId | None:
+        """Return the replica that can run the commands. A deputy has none of its own."""
+        local = self._local
+        if local.table.first_live[group.lanes[0].partition] != local.me or any(job.hops_count >= HOPS_MAX for job in group.jobs):
+            return None
+        able = self._in_order(group, {node for found in ahead.values() for node in found.ahead})
+        return next((node for node in able if node in local.live.links), None)
+
+    def _pass_on(self, group: Group, deputy: NodeId, ahead: dict[bytes, Inequality]) -> Steps:
+        """Let the deputy run the commands up to the first one that has to run here."""
+        leading, waits = self._leading, self._leading.waits
+
+        def is_passed(job: Job) -> bool:
+            is_free = job.words[0] != WAIT and not _reserves(job) and not any(map(waits.concern, job.keys))
+            return is_free or not ahead.keys().isdisjoint(job.keys)
+
+        waits.give_up(group.take_late(self._turn.now), QuorumTimeoutError(_NOT_SENT))
+        leading.resume(group.keep_first(len(list(takewhile(is_passed, group.jobs)))))
+        jobs: list[Job] = []
+        postponed: list[Job] = []
+        for job in group.jobs:
+            if _reserves(job):
+                postponed.append(job)
+            elif not waits.holds(job):
+                jobs.append(job)
+            elif job.reply:
+                job.finish()
+        if jobs:
+            passed = [_Passed(job) for job in jobs]
+            self._forwarding.send(deputy, [*passed])
+            for each in passed:
+                yield each.ended
+            for job in waits.after_deputy(jobs):
+                job.last = deputy
+                job.finish()
+        leading.go_on(group)
+        if postponed:
+            yield Pause(self._turn.now + PATIENCE_S)
+            leading.resume(postponed)
+        return b""
+
+
+def _reserves(job: Job) -> bool:
+    """Return whether a command makes, uses or ends a reservation."""
+    commands = decode_wait(job.words[1]).commands.values() if job.words[0] == WAIT else [job.words]
+    return any(not _RESERVING.isdisjoint(words[:1]) for words in commands)
+
+
+class _Passed(Job):
+    """A command as the deputy gets it: it does not wait there, and is not passed on again."""
+
+    __slots__ = ("_job", "ended")
+
+    def __init__(self, job: Job) -> None:
+        words = job.words
+        if words[0] == WAIT:
+            words = msgspec.structs.replace(decode_wait(words[1]), milliseconds=0, is_renewed=False).words()
+        super().__init__(job.run, words, job.keys, is_write=job.is_write, is_blind=job.is_blind, resp=job.resp, quorum=job.quorum)
+        self.partition, self.joined, self.seen, self.held_since = job.partition, job.joined, job.seen, job.held_since
+        self.hops_count = HOPS_MAX
+        self._job = job
+        self.ended: Result[None] = Result()
+
+    def finish(self) -> None:
+        self._job.reply, self._job.has_replaced = self.reply, self.has_replaced
+        self.ended.set(None)
