@@ -4,6 +4,8 @@ Rule 1: the master of a partition is the first live node of its preference list.
 replica, and to another one when it dies.
 Rule 2: all nodes that see the same ring and the same live members return the same map, except for the flag `myself`.
 Rule 3: CLUSTER SLOTS lists each node as a master before it lists it as a replica, because redis-py keeps the first role that it sees.
+Rule 4: CLUSTER SHARDS lists a node that is down in the shard of a live one, as Redis lists a former master after a failover. go-redis sends
+commands such as PING, DBSIZE and FLUSHALL to the master of every shard, even of one without slots, and fails if that is down.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from typing import TypeVar
 
 from respkv.cluster.members import MemberState, MemberView
 from respkv.commands.context import Context, Request
-from respkv.commands.members import members_by_id, ports_for
+from respkv.commands.members import members_by_id, ports_for, state_name
 from respkv.commands.table import command, container
 from respkv.config.founders import is_wildcard
 from respkv.ids import NodeId
@@ -113,21 +115,29 @@ def cluster_nodes(request: Request) -> bytes:
 @command("CLUSTER|SHARDS", flags="loading stale", since="7.0.0")
 def cluster_shards(request: Request) -> bytes:
     """Returns the mapping of cluster slots to shards."""
-    shards = []
+    shards: dict[NodeId, list[dict[str, object]]] = {}
+    failed = []
     members = members_by_id(request.context)
     ports, slots = ports_for(request, members), _slots_of_masters(request.context)
     for node, member in members.items():
-        description = {
+        is_down = state_name(member) == "down"
+        description: dict[str, object] = {
             "id": node,
             "port": ports[node],
             "ip": _host(member),
             "endpoint": _host(member),
             "role": "master",
             "replication-offset": 0,
-            "health": "fail" if member.state is MemberState.DOWN else "online",
+            "health": "fail" if is_down else "online",
         }
-        shards.append({"slots": [slot for ends in slots[node] for slot in ends], "nodes": [description]})
-    return encode(shards, request.resp)
+        if is_down and not slots[node]:
+            failed.append(description)
+        else:
+            shards[node] = [description]
+    if shards:
+        next(iter(shards.values())).extend(failed)
+    reply = [{"slots": [slot for ends in slots[node] for slot in ends], "nodes": nodes} for node, nodes in shards.items()]
+    return encode(reply, request.resp)
 
 
 @command("CLUSTER|SLOTS", flags="loading stale", since="3.0.0")
