@@ -188,8 +188,9 @@ class Background:
         now = self._turn.now
         self.has_worked = True
         pause_s = self.pace().pause_s(size * sharers, took_s=now - since)
-        # The transfer of a record that is longer than a piece takes time, too.
-        if is_prompt and now - since > PROMPT_S * max(size / PIECE_BYTES, 1.0):
+        # The transfer of a record that is longer than a piece takes time, too, and so does the way to a far node.
+        round_trip_s = max(self._membership.far_peers.values(), default=0.0)
+        if is_prompt and now - since > PROMPT_S * max(size / PIECE_BYTES, 1.0) + round_trip_s:
             pause_s = size * sharers / self._settings.handoff_rate_min
         return pause_s * self._rng.uniform(0.5, 1.5)
 

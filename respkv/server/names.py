@@ -58,4 +58,5 @@ def resolve(name: str) -> list[str]:
     """Ask the resolver of the system, and wait for it."""
     # As text, a malformed name would raise a UnicodeError.
     found = socket.getaddrinfo(name.encode(), None, type=socket.SOCK_STREAM)
-    return list(dict.fromkeys(socket.getnameinfo(place, socket.NI_NUMERICHOST)[0] for *_, place in found))
+    # This adds the interface to a link-local address, and asks nobody.
+    return list(dict.fromkeys(socket.getnameinfo(place, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0] for *_, place in found))

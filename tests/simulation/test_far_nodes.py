@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.repair.background import PIECE_BYTES
 from tests.commands.harness import World
 from tests.simulation.scene import Scene, both_ways
 
@@ -51,3 +52,10 @@ def test_the_log_says_once_that_the_timeout_is_too_short_for_the_distance() -> N
     world.run(30.0)
     (text,) = [text for _, text in world.processes[0].events if "request-timeout" in text]
     assert text.endswith("takes 500 ms, so some commands need 1500 ms: raise request-timeout, which is 1000")
+
+
+def test_background_work_does_not_take_a_far_node_for_a_busy_one() -> None:
+    scene = apart(0.08, nodes=3)
+    background, now = scene.node(0).background, scene.node(0).context.turn.now
+    assert background.pause_s(PIECE_BYTES, now - 0.085) == 0
+    assert background.pause_s(PIECE_BYTES, now - 0.2) > 0
