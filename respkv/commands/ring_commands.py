@@ -189,7 +189,7 @@ def _holdings(ring: Ring) -> Counter[int]:
 @command("RESPKV|JOIN ip port:integer [cluster-port:integer]", flags=_ADMIN)
 @command("CLUSTER|MEET ip port:integer [cluster-bus-port:integer]", flags="admin stale no_async_loading", since="3.0.0")
 def cluster_meet(request: Request) -> bytes:
-    """Lets this node join the cluster of another one. It must hold no keys."""
+    """Lets an empty node join the cluster of another one, or tells a member where to look for one that it misses."""
     context, words = request.context, request.args[2:]
     host, port = words[0].decode("utf-8", "replace"), parse_integer(words[1])
     cluster_port = parse_integer(words[2]) if len(words) > 2 else port + CLUSTER_PORT_OFFSET

@@ -187,7 +187,9 @@ class Cluster:
     cluster_port = Integer("0", maximum=65535, at_start=True)
     """The port for other nodes. 0: the port for clients + 10000, or a free one if that port is 0 as well."""
     cluster_announce_ip = Text("", at_start=True, check=host_problem)
-    """The address or name at which others reach this node, if it is not the first one of bind: behind NAT, in containers, with `bind *`."""
+    """The address or name at which others reach this node, if it is not the first one of bind: behind NAT, in containers, with `bind *`.
+    It has no port and no brackets.
+    """
     cluster_announce_port = Integer("0", maximum=65535, at_start=True)
     """The port at which clients reach this node. 0: the value of port, or of tls-port if port is 0."""
     cluster_announce_bus_port = Integer("0", maximum=65535, at_start=True)
@@ -269,11 +271,11 @@ class QuorumRules:
     """
     request_timeout = Integer("1000", minimum=10, maximum=600000, unit="milliseconds", is_shared=True)
     """How long a command waits for its quorum before it is answered with -TIMEOUT. Keep it well below the timeout of the clients (5
-    seconds in redis-py), or they repeat commands that are still running. Raise it if nodes are far apart.
+    seconds in redis-py), or they repeat commands that are still running. If nodes are far apart, raise it to six round trips.
     """
     speculative_retry = Integer("50", maximum=600000, unit="milliseconds", is_shared=True)
     """If a replica has not answered after this time, ask another one as well. 0 never does. Lower it to shorten the slowest answers, at
-    the price of more requests; raise it if nodes are far apart.
+    the price of more requests. A replica that is far away gets the round trip to it in addition.
     """
     readonly_consistency = Choice("one", choices=("one", "configured"), is_shared=True)
     """What READONLY does to a connection until READWRITE. `one`: its reads ask one replica, as clients expect in Redis Cluster; commands
