@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Iterator
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.processes.harness import Cluster, running_cluster, wait_until
-from tools.programs import PACKAGES, redis_version
+from tools.programs import PACKAGES, SERVERS, find, redis_version
 
 # Nodes run their sources here, so tracebacks are complete. `RESPKV_COMPILED=yes ./tools/test` tests compiled nodes.
 os.environ.setdefault("RESPKV_COMPILED", "no")
@@ -35,8 +34,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         if item.get_closest_marker("cluster"):
             item.add_marker(pytest.mark.xdist_group("cluster"))
         needed = [program for marker in item.iter_markers("stock") for program in marker.args]
-        missing = [program for program in needed if shutil.which(program) is None]
-        if missing:
+        missing = [program for program in needed if find(program) is None]
+        if servers := [program for program in missing if program in SERVERS]:
+            item.add_marker(
+                pytest.mark.skip(reason=f"{', '.join(servers)} missing: run `python -m tools.programs`, which needs micromamba")
+            )
+        elif missing:
             # Chromium is not among them: installing it would take too long for every run.
             packages = sorted({PACKAGES.get(program, program) for program in missing})
             item.add_marker(pytest.mark.skip(reason=f"{', '.join(missing)} missing: install Debian's {', '.join(packages)}"))

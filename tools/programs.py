@@ -1,4 +1,7 @@
-"""Install the programs that tests need: Redis to compare with, iptables to cut the network, and openssl to make certificates."""
+"""Install the programs that tests need: Redis to compare with, iptables and ip for networks, and openssl to make certificates.
+
+`python -m tools.programs` also installs Redis 8 and Valkey 9 with micromamba, and exits with 1 if any program stays missing.
+"""
 
 from __future__ import annotations
 
@@ -6,18 +9,35 @@ import functools
 import os
 import shutil
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-PACKAGES = {"redis-cli": "redis", "redis-benchmark": "redis", "redis-server": "redis", "iptables": "iptables", "openssl": "openssl"}
+PACKAGES = {
+    "redis-cli": "redis",
+    "redis-benchmark": "redis",
+    "redis-server": "redis",
+    "iptables": "iptables",
+    "ip": "iproute2",
+    "openssl": "openssl",
+}
 """The Debian package of each program."""
+SERVERS = {"redis-8": ("redis-server", 8), "valkey-9": ("valkey-server", 9)}
+"""Servers that are newer than Debian's: the name of the program and of its package in conda-forge, and the major version."""
+SERVERS_FOLDER = Path(__file__).resolve().parents[1] / ".programs"
+"""It is not on PATH, because replies are compared with Debian's redis-server. Each server has a folder, as both have a redis-server."""
 POLICY = Path("/usr/sbin/policy-rc.d")
 
 
 def missing() -> list[str]:
     """Return the programs that are not on PATH."""
     return [program for program in PACKAGES if shutil.which(program) is None]
+
+
+def find(program: str) -> str | None:
+    """Return the path of one of `SERVERS`, or of a program on PATH."""
+    return shutil.which(SERVERS_FOLDER / program / "bin" / SERVERS[program][0] if program in SERVERS else program)
 
 
 @functools.cache
@@ -72,3 +92,24 @@ def provide() -> None:
     if absent:
         packages = sorted({PACKAGES[program] for program in absent})
         print(f"{', '.join(absent)} missing: the tests that need them are skipped. On Debian: apt-get install {' '.join(packages)}.")
+
+
+def provide_servers() -> None:
+    """Install the missing ones of `SERVERS`, or print why that is impossible."""
+    for name, (package, version) in SERVERS.items():
+        if find(name):
+            continue
+        if not shutil.which("micromamba"):
+            print(f"{name} missing: it is installed with micromamba, which is not on PATH")
+            continue
+        print(f"{name} missing: installing conda-forge's {package} {version}", flush=True)
+        # An interrupted installation may have left the folder.
+        shutil.rmtree(SERVERS_FOLDER / name, ignore_errors=True)
+        options = ["--yes", "--quiet", "--prefix", str(SERVERS_FOLDER / name), "--override-channels", "--channel", "conda-forge"]
+        subprocess.run(["micromamba", "create", *options, f"{package}={version}"], stdin=subprocess.DEVNULL, check=False)
+
+
+if __name__ == "__main__":
+    provide()
+    provide_servers()
+    sys.exit(0 if all(map(find, [*PACKAGES, *SERVERS])) else 1)

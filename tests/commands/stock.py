@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.commands.harness import count_replies, packed, split_replies
+from tools.programs import find
 
 Command = list[bytes]
 
@@ -19,13 +20,13 @@ REPLY_S = 10.0
 
 
 @contextmanager
-def stock_server(folder: Path, *directives: str) -> Iterator[Path]:
-    """Run redis-server without persistence. Yields the path of its socket."""
+def stock_server(folder: Path, *directives: str, program: str = "redis-server") -> Iterator[Path]:
+    """Run redis-server, or one of `tools.programs.SERVERS`, without persistence. Yields the path of its socket."""
     path = folder / "redis.sock"
     # With a port and without `bind`, it would listen on all addresses of the machine.
     network = ["--unixsocket", str(path), "--bind", "127.0.0.1", "--port", "0"]
     options = [*network, "--dir", str(folder), "--save", "", "--appendonly", "no", *directives]
-    process = subprocess.Popen(["redis-server", *options], stdout=subprocess.DEVNULL)
+    process = subprocess.Popen([find(program) or program, *options], stdout=subprocess.DEVNULL)
     try:
         deadline = time.monotonic() + START_S
         while not answers(path):
