@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import random
 import resource
+import shlex
 import sys
 import time
 from dataclasses import replace
@@ -33,6 +34,7 @@ from respkv.storage.log import CommitLog
 from respkv.storage.tables import Tables, TablesOptions
 
 DAMAGES_KEPT_MAX = 1000
+REDIS_FILE = "dump.rdb"
 
 
 def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAddress) -> tuple[Node, CommitLog, Tables]:
@@ -53,6 +55,7 @@ def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAd
         directory.set_aside_data(*startup.obsolete_files)
         text = "the data of this node is now in log.set-aside and tables.set-aside, is no longer used, and may be deleted"
         journal.write("warning", f"{text}: {startup.set_aside_reason}")
+    _mention_redis_file(directory.path, journal, port=me.port)
     for name, content in startup.new_files.items():
         directory.keep(name, content)
     if directory.is_copied:
@@ -78,6 +81,14 @@ def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAd
     log = recovery.open_log()
     node.context.facts["damages"] = _remember_damages(directory, damages)
     return node, log, recovery.tables
+
+
+def _mention_redis_file(folder: Path, journal: Journal, *, port: int) -> None:
+    """Tell an operator who expects the node to load the file of Redis, as redis-server would, how to do that."""
+    path = (folder / REDIS_FILE).absolute()
+    if path.exists():
+        command = f"respkv restore {shlex.quote(str(path))} --port {port}"
+        journal.write("warning", f"{REDIS_FILE} is not loaded at the start. To load its keys once the cluster runs: {command}")
 
 
 def _read_users(start: Start) -> dict[str, bytes]:

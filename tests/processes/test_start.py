@@ -53,6 +53,18 @@ def test_signals_and_shutdown_stop_a_node_and_keep_its_data(tmp_path: Path) -> N
         assert node.ask("GET", "k") == b"kept"
 
 
+def test_the_log_says_how_to_load_a_file_of_redis_in_the_directory(tmp_path: Path) -> None:
+    node = lone_node(tmp_path)
+    node.folder.mkdir(parents=True)
+    (node.folder / "dump.rdb").write_bytes(b"REDIS0003\xff")
+    node.start()
+    try:
+        wait_until("the node serves", lambda: "serves clients" in node.log())
+    finally:
+        node.kill()
+    assert f"respkv restore {node.folder}/dump.rdb --port {node.port}" in node.log()
+
+
 @pytest.mark.parametrize(
     ("directives", "sentence"),
     [
