@@ -90,9 +90,10 @@ def run_with_address(
     key_file: Annotated[str | None, typer.Option("--key", envvar="RESPKV_KEY", help="Its private key.")] = None,
 ) -> int:
     """Run a command that asks a node."""
+    files = {name: path for name, path in (("ssl_ca_certs", ca_file), ("ssl_certfile", cert_file), ("ssl_keyfile", key_file)) if path}
     # Like redis-cli, check who signed the certificate, but not the name in it.
-    files = {"ssl_ca_certs": ca_file, "ssl_certfile": cert_file, "ssl_keyfile": key_file, "ssl_check_hostname": False}
-    return command(address=Address(host, port, password, {"connection_class": redis.SSLConnection, **files} if tls else {}))
+    options = {"connection_class": redis.SSLConnection, "ssl_check_hostname": False, **files} if tls else {}
+    return command(address=Address(host, port, password, options, tls_files=files))
 
 
 def server(arguments: Annotated[list[str] | None, typer.Argument(metavar="[CONF_FILE] [--directive value ...]")] = None) -> None:

@@ -14,17 +14,21 @@ from typing import Annotated, Final, cast
 
 import typer
 
-from respkv.cli.connection import Address
+from respkv.cli.connection import Address, UnreachableError
 from respkv.cli.output import RefusedError, progress_bar
-from respkv.cli.redis_source import GROUP_BYTES_MAX, RAISE_LIMITS, Item, Large, RedisNode, Tally, Writer, grouped, show_keys
+from respkv.cli.redis_masters import Masters
+from respkv.cli.redis_node import RedisNode, grouped
+from respkv.cli.redis_source import GROUP_BYTES_MAX, Item, Large, LeftOutError
+from respkv.cli.redis_target import RAISE_LIMITS, Writer
+from respkv.cli.tally import Tally, show_keys
 from respkv.cli.units import show_bytes
 from respkv.config.settings import Settings
 from respkv.datatypes import rdb_files
-from respkv.datatypes.dumps import dumped_elements
+from respkv.datatypes.dumps import dumped_elements, restored, why_refused
 from respkv.datatypes.parts import pack_score
-from respkv.errors import ClientError
+from respkv.errors import ClientError, MalformedDumpError
 from respkv.storage.files import replace_file
-from respkv.versions.records import HASH, LIST, SET, SORTED_SET
+from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
 
 PAYLOAD_BYTES_DEFAULT_MAX: Final = Settings().proto_max_bulk_len
 """The longest RESTORE that a new cluster accepts."""
@@ -40,53 +44,64 @@ def run_backup(
     cluster are not saved.
 
     The backup ends at the first key that cannot be read, after half a minute of retries if nodes are down. FILE then stays as it was.
+    The format has no place for concurrent values: FILE gets the newest one, and such keys are named.
 
-    Exit code 0: everything was saved; 1: nothing was, and the reason was shown; 2: the node did not answer.
+    Exit code 0: everything was saved, whole; 1: something was not, and the reason was shown; 2: the node did not answer.
     """
     if path.exists() and not path.is_file():
         raise RefusedError(f"cannot write {path}: it exists, and is not a regular file")
     node, tally = RedisNode(address), Tally("saved")
+    masters = Masters(node)
     long_keys: list[bytes] = []
-    with progress_bar("saving", total=node.count()) as show:
+    with progress_bar("saving", total=masters.count()) as show:
 
         def records() -> Iterator[bytes]:
             yield rdb_files.packed_libraries(node.demand(b"FUNCTION", b"DUMP"))
-            for items in node.read(None, tally, expiry=b"PEXPIRETIME"):
-                if tally.failed:
-                    raise RefusedError(f"the backup has failed, and {path} was not changed. {'; '.join(tally.failures())}")
-                for key, expire_at_ms, value in items:
-                    if payload := _payload_of(value):
-                        yield rdb_files.packed_entry(key, expire_at_ms, payload)
+            for items in masters.read(None, tally, expiry=b"PEXPIRETIME"):
+                for item in items:
+                    if whole := _whole(item, tally):
+                        yield rdb_files.packed_entry(*whole)
                         tally.count += 1
-                    if isinstance(value, bytes) and len(value) > PAYLOAD_BYTES_DEFAULT_MAX:
-                        long_keys.append(key)
+                    if isinstance(item, Item) and len(item.payload) > PAYLOAD_BYTES_DEFAULT_MAX:
+                        long_keys.append(item.key)
+                if tally.has_gaps:
+                    break
                 show(advance=len(items), said=f"{tally.count} keys")
+            if tally.has_gaps:
+                raise RefusedError(f"the backup has failed, and {path} was not changed. {'; '.join(tally.failures())}")
 
         try:
             replace_file(path.resolve(), rdb_files.packed_file(records()))
         except OSError as error:
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
-    warning = f"warning: {show_keys(long_keys)} can only be restored after `{RAISE_LIMITS}`: too long for the default limits"
+    warning = (
+        f"warning: {show_keys(long_keys, len(long_keys))} can only be restored after `{RAISE_LIMITS}`: too long for the default limits"
+    )
     return tally.report(f"in {path} ({show_bytes(path.stat().st_size)})", *([warning] if long_keys else []))
 
 
-def _payload_of(value: bytes | Large) -> bytes | None:
-    """Return what DUMP would return: None for a collection that is gone."""
-    if isinstance(value, bytes):
-        return value
+def _whole(item: Item | Large, tally: Tally) -> Item | None:
+    """Return a key with what DUMP would return: None for a collection that is gone or cannot be read."""
+    if isinstance(item, Item):
+        return item
     elements: list[bytes] | dict[bytes, bytes]
-    if value.kind == LIST:
-        elements = [word for (word,) in value.elements]
-    elif value.kind == SET:
-        elements = {name: b"" for (name,) in value.elements}
-    else:
-        elements = {name: pack_score(float(text)) if value.kind == SORTED_SET else text for name, text in value.elements}
-    return dumped_elements(value.kind, elements) if elements else None
+    try:
+        if item.kind == LIST:
+            elements = [word for (word,) in item.elements]
+        elif item.kind == SET:
+            elements = {name: b"" for (name,) in item.elements}
+        else:
+            elements = {name: pack_score(float(text)) if item.kind == SORTED_SET else text for name, text in item.elements}
+        expiry = item.expiry()
+    except LeftOutError as error:
+        tally.fail(item.key, str(error))
+        return None
+    return Item(item.key, expiry, dumped_elements(item.kind, elements)) if elements and expiry is not None else None
 
 
 def run_restore(
     address: Address,
-    path: Annotated[Path, typer.Argument(metavar="FILE", help="A file of `respkv backup`, or a dump.rdb of Redis.")],
+    path: Annotated[Path, typer.Argument(metavar="FILE", help="A file of `respkv backup`, or a dump.rdb of Redis or Valkey.")],
     *,
     may_replace: Annotated[
         bool, typer.Option("--replace", help="Allow it in a cluster that holds keys. Those in the file replace them.")
@@ -95,11 +110,12 @@ def run_restore(
     """Write the keys of a file into the running cluster. It has to be empty, because deleted keys would return.
 
     Restored keys are new writes: nodes that were away, and return with older data, do not undo them. The command can be run again.
+    What respkv cannot hold, such as the values of modules and hashes whose fields expire, is named, and the rest is restored.
 
-    Exit code 0: everything was restored; 1: something was not, and the reason was shown; 2: the node did not answer.
+    Exit code 0: everything was restored, whole; 1: something was not, and the reason was shown; 2: the node did not answer.
     """
     cluster, tally = RedisNode(address), Tally("restored")
-    held_count = cluster.count()
+    held_count = Masters(cluster).count()
     if held_count and not may_replace:
         raise RefusedError(
             f"the cluster holds {held_count} keys. Keys that were deleted since the backup would return, and others would become "
@@ -112,33 +128,48 @@ def run_restore(
         with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
             file = rdb_files.File(cast("bytes", data))
             with progress_bar("restoring", total=len(data)) as show:
-                for entries in grouped(file.entries(), lambda entry: len(entry.payload), GROUP_BYTES_MAX):
-                    writer.write(_items(entries, tally))
+                for items in grouped(_items(file.records(), writer, tally), lambda item: len(item.payload), GROUP_BYTES_MAX):
+                    writer.write(_in_pieces(items, tally))
                     show(completed=file.position, said=f"{tally.count} keys")
     except OSError as error:
         raise RefusedError(f"cannot read {path}: {error.strerror}") from None
     except (ClientError, ValueError) as error:
         raise RefusedError(f"{path}: {error}; {tally.count} keys were restored") from None
-    for reply in cluster.ask(*[[b"FUNCTION", b"RESTORE", library, b"REPLACE"] for library in file.libraries]):
-        if isinstance(reply, Exception):
-            tally.failed[f"the cluster answered: {reply}"].append(b"a library of functions")
+    except UnreachableError:
+        tally.report(f"from {path}", "the restore has not come to its end")
+        raise
     return tally.report(f"from {path}")
 
 
-def _items(entries: Iterable[rdb_files.Entry], tally: Tally) -> Iterator[Item]:
-    for entry in entries:
-        if entry.database:
-            tally.failed[f"it is in database {entry.database}, and respkv has only one"].append(entry.key)
+def _items(records: Iterable[rdb_files.Entry | rdb_files.Library | rdb_files.Omission], writer: Writer, tally: Tally) -> Iterator[Item]:
+    """Yield the keys of the first database. Libraries are written at once, and everything else is noted as not restored."""
+    for record in records:
+        if isinstance(record, rdb_files.Library):
+            writer.write_library(record.source)
+        elif isinstance(record, rdb_files.Omission):
+            tally.fail(record.name, record.reason)
+        elif record.database:
+            tally.fail(record.key, f"it is in database {record.database}, and respkv has only one")
         else:
-            yield Item(entry.key, entry.expire_at_ms, _value_of(entry))
+            yield Item(record.key, record.expire_at_ms, record.payload)
 
 
-def _value_of(entry: rdb_files.Entry) -> bytes | Large:
-    kind, elements = entry.value
-    if len(entry.payload) > GROUP_BYTES_MAX:
-        if kind in {LIST, SET} and isinstance(elements, list | dict):
-            return Large(kind, zip(elements))
-        if isinstance(elements, dict):
-            pairs = elements.items()
-            return Large(kind, pairs if kind == HASH else ((name, b"%r" % struct.unpack(">d", score)) for name, score in pairs))
-    return entry.payload
+def _in_pieces(items: list[Item], tally: Tally) -> Iterator[Item | Large]:
+    for item in items:
+        try:
+            yield _divided(item) if len(item.payload) > GROUP_BYTES_MAX else item
+        except MalformedDumpError:
+            tally.fail(item.key, why_refused(item.payload))
+
+
+def _divided(item: Item) -> Item | Large:
+    kind, elements = restored(item.payload)
+    if kind in {STRING, STREAM}:
+        return item
+    pieces: Iterable[tuple[bytes, ...]]
+    if isinstance(elements, dict) and kind != SET:
+        pieces = elements.items() if kind == HASH else ((name, b"%r" % struct.unpack(">d", score)) for name, score in elements.items())
+    else:
+        assert isinstance(elements, list | dict)
+        pieces = zip(elements)
+    return Large(item.key, kind, pieces, lambda: item.expiry)

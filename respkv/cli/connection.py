@@ -6,7 +6,7 @@ import os
 import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, TypeVar
 
 import msgspec
@@ -38,9 +38,16 @@ class Address:
     options: Mapping[str, Any] = field(default_factory=dict, compare=False)
     """Further options for a connection of redis-py: those for TLS, or those in a URL."""
     password_advice: str = "Give it with -a, or in REDISCLI_AUTH."
+    tls_files: Mapping[str, str] = field(default_factory=dict, compare=False)
+    """The CA, certificate and key on the command line, as options of redis-py. They are also here if this server has no TLS."""
 
     def __str__(self) -> str:
-        return host_and_port(self.host, self.port)
+        return str(self.options.get("path") or host_and_port(self.host, self.port))
+
+    def at(self, host: str, port: int) -> Address:
+        """Return the address of another node of the same cluster, with the same login."""
+        of_socket = {"path", "connection_class"} if "path" in self.options else set()
+        return replace(self, host=host, port=port, options={name: each for name, each in self.options.items() if name not in of_socket})
 
 
 def connect(address: Address, *, timeout_s: float = REPLY_TIMEOUT_S) -> Any:
@@ -53,7 +60,8 @@ def connect(address: Address, *, timeout_s: float = REPLY_TIMEOUT_S) -> Any:
         "retry": Retry(NoBackoff(), 0),
         "redis_connect_func": _log_in,
     }
-    options = {**usual, **address.options, "host": address.host, "port": address.port, "protocol": 2}
+    place = {} if "path" in address.options else {"host": address.host, "port": address.port}
+    options = {**usual, **address.options, **place, "protocol": 2}
     if options.get("connection_class") is redis.SSLConnection:
         # Like the nodes and redis-cli, accept a CA without keyUsage. Python refuses it from 3.13 on.
         options["ssl_exclude_verify_flags"] = [ssl.VERIFY_X509_STRICT]

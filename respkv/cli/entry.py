@@ -17,7 +17,7 @@ EXIT_REFUSED = 1
 
 _BEFORE_PASSWORDS: Final = rb"(?<=\0)(?:-a|--pass|--requirepass|--cluster-secret|--tls-key-file-pass)[\0= ]?"
 _BEFORE_USER_PASSWORDS: Final = rb"(?<=[\0 ])>"
-_BEFORE_LOGINS: Final = rb"(?<=\0)rediss?://(?=[^\0]*@)"
+_BEFORE_LOGINS: Final = rb"(?<=\0)(?:rediss?|unix)://(?=[^\0]*@)|[?&](?:ssl_)?password="
 _PASSWORDS: Final = re.compile(b"(%b|%b|%b)([^\0]+)" % (_BEFORE_PASSWORDS, _BEFORE_USER_PASSWORDS, _BEFORE_LOGINS))
 _ARGUMENTS_AT: Final = 45
 """The place of `arg_start` among the fields of /proc/PID/stat that follow the name of the command. See proc(5)."""

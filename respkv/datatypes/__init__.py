@@ -18,6 +18,7 @@ Values as DUMP returns them:
 `dumps`        values of each type, to and from bytes
 `rdb`          lengths, strings and checksums of these bytes
 `rdb_files`    files with many keys
+`rdb_layouts`  where each value in such a file ends
 `rdb_streams`  streams in Redis's own format
 `rdb_packed`   the packed forms that Redis uses for small collections
 

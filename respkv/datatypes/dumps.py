@@ -4,7 +4,7 @@ Redis has several types for each kind of collection, because it saves small ones
 oldest ones, which every Redis reads: a count, then the elements as strings, with the scores of a sorted set as numbers. Streams are an
 exception, because the oldest type lacks some of their counters.
 
-To add a kind: a line in `_READERS`, and its form in `dumped`.
+To add a kind: a line in `_READERS`, its layout in `rdb_layouts`, and its form in `dumped`.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from typing import Final, NamedTuple
 
 from respkv.datatypes.parts import List, Part, Stream, pack_score
 from respkv.datatypes.rdb import Reader, length, opened, sealed, string
-from respkv.datatypes.rdb_packed import intset_elements, listpack_elements, ziplist_elements
+from respkv.datatypes.rdb_layouts import MODULE_VALUE, module_name
+from respkv.datatypes.rdb_packed import intset_elements, listpack_elements, ziplist_elements, zipmap_elements
 from respkv.datatypes.rdb_streams import packed_stream, read_stream
 from respkv.errors import MalformedDumpError
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
@@ -28,6 +29,9 @@ _TYPES: Final = {STRING: b"\x00", LIST: b"\x01", SET: b"\x02", HASH: b"\x04", SO
 _PLAIN_NODE: Final = 1
 """A node of a list that is a single long element, rather than a listpack."""
 _TEXTS_OF_SCORES: Final = {253: "nan", 254: "inf", 255: "-inf"}
+_WITH_FIELD_EXPIRY: Final = frozenset((22, 24, 25))
+"""The types of hashes whose fields expire: that of Valkey, and two of Redis."""
+FIELDS_EXPIRE: Final = "fields of the hash expire, and respkv can only let whole keys expire"
 
 
 class Value(NamedTuple):
@@ -76,19 +80,25 @@ def dumped_elements(kind: int, elements: list[bytes] | dict[bytes, bytes]) -> by
 def restored(payload: bytes) -> Value:
     """Return what a payload holds. Raises ClientError with Redis's text if it is damaged."""
     reader = Reader(opened(payload))
-    value = read_value(reader.byte(), reader)
+    try:
+        kind, read = _READERS[reader.byte()]
+        value = Value(kind, read(reader))
+    except (KeyError, IndexError, ValueError, struct.error):
+        raise MalformedDumpError from None
     if not value.elements:
         raise MalformedDumpError
     return value
 
 
-def read_value(number: int, reader: Reader) -> Value:
-    """Read a value of one of Redis's types. Raises MalformedDumpError if it is damaged or of an unknown type."""
-    try:
-        kind, read = _READERS[number]
-        return Value(kind, read(reader))
-    except (KeyError, IndexError, ValueError, struct.error):
-        raise MalformedDumpError from None
+def why_refused(payload: bytes) -> str:
+    """Explain why `restored` has refused a payload. RESTORE itself only says what Redis says."""
+    number = payload[0]
+    if number in _WITH_FIELD_EXPIRY:
+        return FIELDS_EXPIRE
+    if number in _READERS:
+        return "the value is damaged or too large, or a node is too old to read it"
+    what = f"module {module_name(Reader(payload, 1).length())}" if number == MODULE_VALUE else f"type {number} of the RDB format"
+    return f"respkv cannot hold values of this type ({what})"
 
 
 # --- what follows each of Redis's types
@@ -114,6 +124,27 @@ def _old_nodes(reader: Reader) -> list[bytes]:
 
 def _pairs(reader: Reader) -> list[bytes]:
     return [reader.string() for _ in range(2 * reader.length())]
+
+
+def _lasting_pairs(reader: Reader) -> list[bytes]:
+    """Read a hash with an expiry before each field. It is refused unless they are all 0, as after HPERSIST."""
+    reader.skip(8)  # The earliest expiry.
+    words: list[bytes] = []
+    for _ in range(reader.length()):
+        if reader.length():
+            raise MalformedDumpError
+        words += (reader.string(), reader.string())
+    return words
+
+
+def _lasting_listpack(reader: Reader) -> list[bytes]:
+    """Do the same with a listpack that has an expiry after each value."""
+    reader.skip(8)
+    words = listpack_elements(reader.string())
+    if len(words) % 3 or set(words[2::3]) != {b"0"}:
+        raise MalformedDumpError
+    del words[2::3]
+    return words
 
 
 def _scores(reader: Reader) -> dict[bytes, bytes]:
@@ -163,6 +194,7 @@ _READERS: Final[dict[int, tuple[int, Callable[[Reader], Elements]]]] = {
     3: (SORTED_SET, _old_scores),
     4: (HASH, lambda reader: _hash(_pairs(reader))),
     5: (SORTED_SET, _scores),
+    9: (HASH, lambda reader: _hash(zipmap_elements(reader.string()))),
     10: (LIST, lambda reader: ziplist_elements(reader.string())),
     11: (SET, lambda reader: _set(intset_elements(reader.string()))),
     12: (SORTED_SET, lambda reader: _sorted_set(ziplist_elements(reader.string()))),
@@ -175,5 +207,9 @@ _READERS: Final[dict[int, tuple[int, Callable[[Reader], Elements]]]] = {
     19: (STREAM, lambda reader: read_stream(reader, 2)),
     20: (SET, lambda reader: _set(listpack_elements(reader.string()))),
     21: (STREAM, lambda reader: read_stream(reader, 3)),
+    24: (HASH, lambda reader: _hash(_lasting_pairs(reader))),
+    25: (HASH, lambda reader: _hash(_lasting_listpack(reader))),
+    26: (STREAM, lambda reader: read_stream(reader, 4)),
+    27: (STREAM, lambda reader: read_stream(reader, 5)),
 }
 """By the numbers that Redis has given its types: the kind, and what reads the value."""

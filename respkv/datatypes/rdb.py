@@ -26,8 +26,8 @@ from respkv.errors import ClientError, MalformedDumpError
 
 VERSION: Final = 9
 """What Redis 5 and later versions read."""
-VERSION_MAX: Final = 80
-"""The version of Valkey 9. So far, new versions have only added types."""
+VERSION_MAX: Final = 999
+"""The highest that fits into a file of Valkey. New versions only add types, so the type decides whether a value can be read."""
 FOOTER_BYTES: Final = 10
 UNPACKED_BYTES_MAX: Final = 512 << 20
 """The most that the compressed strings of a payload may take in memory. LZF can pack 88 bytes into one."""
@@ -71,12 +71,14 @@ class Reader:
         self.position = position
         self._unpacked_bytes = 0
 
-    def take(self, size: int) -> bytes:
-        start = self.position
+    def skip(self, size: int) -> None:
         self.position += size
         if self.position > len(self._data):
             raise MalformedDumpError
-        return self._data[start : self.position]
+
+    def take(self, size: int) -> bytes:
+        self.skip(size)
+        return self._data[self.position - size : self.position]
 
     def byte(self) -> int:
         if self.position >= len(self._data):
@@ -109,6 +111,19 @@ class Reader:
         if form not in _INTEGER_BYTES:
             raise MalformedDumpError
         return b"%d" % int.from_bytes(self.take(_INTEGER_BYTES[form]), "little", signed=True)
+
+    def skip_string(self) -> None:
+        """Pass a string without copying or unpacking it."""
+        first = self.byte()
+        if first < 0xC0:
+            self.skip(self._length_from(first))
+        elif first & 0x3F == _LZF:
+            packed_size, _ = self.length(), self.length()
+            self.skip(packed_size)
+        elif first & 0x3F in _INTEGER_BYTES:
+            self.skip(_INTEGER_BYTES[first & 0x3F])
+        else:
+            raise MalformedDumpError
 
     def _decompressed(self) -> bytes:
         packed_size, size = self.length(), self.length()

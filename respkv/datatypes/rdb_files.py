@@ -1,27 +1,43 @@
 """Files of keys in Redis's own format (RDB), so that Redis and its tools can read a backup. Pure.
 
-A file begins with `REDIS` and four digits for the version. Then each record begins with a byte that says what it is. For a key that is the
-type of its value, as in what DUMP returns, and the key and the value follow. An expiry stands before it. The file ends with the byte 255
-and a checksum of everything before, which is 0 if there is none.
+A file begins with `REDIS` and four digits for the version, or with `VALKEY` and three. Then each record begins with a byte that says what
+it is. For a key that is the type of its value, as in what DUMP returns, and the key and the value follow. An expiry stands before it. The
+file ends with the byte 255. Since version 5 a checksum of everything before follows, which is 0 if there is none.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final, NamedTuple
 
 from respkv.datatypes import rdb
-from respkv.datatypes.dumps import Value, read_value
+from respkv.datatypes.rdb_layouts import (
+    NUMBER,
+    REDIS_VALUES,
+    STRING,
+    VALKEY_VALUES,
+    counted,
+    fixed,
+    module_name,
+    parts,
+    skip_module_data,
+)
 from respkv.errors import ClientError, MalformedDumpError
 
 HEADER: Final = b"REDIS%04d" % rdb.VERSION
-_MAGIC: Final = b"REDIS"
+_HEADERS: Final = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})")
+_WITH_CHECKSUM: Final = 5
 _CHECKSUM_BYTES: Final = 8
 _PIECE_BYTES: Final = 1 << 20
 
+_KEY_METADATA = 243
+_SLOT_IMPORT = 243
+"""What Valkey uses the same number for."""
 _SLOT = 244
 _LIBRARY = 245
+_MODULE_DATA = 247
 _IDLE_TIME = 248
 _FREQUENCY = 249
 _FACT = 250
@@ -30,8 +46,14 @@ _EXPIRES_AT_MS = 252
 _EXPIRES_AT_S = 253
 _DATABASE = 254
 _END = 255
-_SKIPPED: Final = {_SLOT: "nnn", _IDLE_TIME: "n", _FREQUENCY: "b", _FACT: "ss", _SIZES: "nn"}
-"""Records that a restored cluster does not need. They consist of numbers, bytes and strings."""
+_SKIPPED: Final = {
+    _SLOT: parts(NUMBER, NUMBER, NUMBER),
+    _IDLE_TIME: NUMBER,
+    _FREQUENCY: fixed(1),
+    _FACT: parts(STRING, STRING),
+    _SIZES: parts(NUMBER, NUMBER),
+}
+"""Records that a restored cluster does not need."""
 
 
 class Entry(NamedTuple):
@@ -41,9 +63,21 @@ class Entry(NamedTuple):
     expire_at_ms: int
     """0 if it never expires."""
     payload: bytes
-    """Its value, as DUMP returns it."""
-    value: Value
+    """Its value, as DUMP returns it. respkv may be unable to hold it."""
     database: int
+
+
+class Library(NamedTuple):
+    """A library of functions."""
+
+    source: bytes
+
+
+class Omission(NamedTuple):
+    """A part of a file that cannot be restored."""
+
+    name: bytes
+    reason: str
 
 
 def packed_entry(key: bytes, expire_at_ms: int, payload: bytes) -> bytes:
@@ -66,57 +100,86 @@ def packed_file(records: Iterable[bytes]) -> Iterator[bytes]:
     yield checksum.to_bytes(_CHECKSUM_BYTES, "little")
 
 
+def dumped_library(source: bytes) -> bytes:
+    """Return what FUNCTION DUMP returns if this is the only library."""
+    return rdb.sealed(bytes((_LIBRARY,)) + rdb.string(source))
+
+
 class File:
     """Reads a file. It may be a `mmap.mmap`, so that it need not fit into memory."""
 
     def __init__(self, data: bytes) -> None:
         """Raises ClientError if these are not the bytes of a complete file."""
-        if len(data) < len(HEADER) or data[: len(_MAGIC)] != _MAGIC or not data[len(_MAGIC) : len(HEADER)].isdigit():
+        header = _HEADERS.fullmatch(data[: len(HEADER)])
+        if not header:
             raise ClientError("this is not a file of Redis")
-        if int(data[len(_MAGIC) : len(HEADER)]) > rdb.VERSION_MAX:
+        version = int(header[1] or header[2])
+        if version > rdb.VERSION_MAX:
             raise ClientError("the file was written by a later version of Redis than respkv knows")
-        expected = int.from_bytes(data[-_CHECKSUM_BYTES:], "little")
-        if data[-_CHECKSUM_BYTES - 1] != _END or (expected and _checksum(data) != expected):
+        self._end = len(data) - (_CHECKSUM_BYTES if version >= _WITH_CHECKSUM else 0)
+        expected = int.from_bytes(data[self._end :], "little")
+        if data[self._end - 1] != _END or (expected and _checksum(data) != expected):
             raise ClientError("the file is damaged or incomplete")
         self._data = data
+        self._is_valkey = bool(header[2])
         self.position = len(HEADER)
-        self.libraries: list[bytes] = []
-        """The libraries that were read so far, each as FUNCTION DUMP would return it."""
 
-    def entries(self) -> Iterator[Entry]:
-        """Return the keys one after the other. Raises ClientError at a value of a type that respkv does not know."""
-        database, expire_at_ms = 0, 0
+    def records(self) -> Iterator[Entry | Library | Omission]:
+        """Yield the contents in their order. If the end of a record cannot be found, the rest of the file is the last omission."""
+        try:
+            yield from self._records()
+        except MalformedDumpError:
+            yield self._rest("the file is damaged there")
+
+    def _records(self) -> Iterator[Entry | Library | Omission]:
+        values = VALKEY_VALUES if self._is_valkey else REDIS_VALUES
+        database, expire_at_ms, has_metadata = 0, 0, False
         while True:
             reader = rdb.Reader(self._data, self.position)
             kind = reader.byte()
-            if kind == _END:
-                return
-            if kind == _EXPIRES_AT_MS:
-                expire_at_ms = int.from_bytes(reader.take(8), "little")
-            elif kind == _EXPIRES_AT_S:
-                expire_at_ms = 1000 * int.from_bytes(reader.take(4), "little")
+            if kind in values:
+                key, start = reader.string(), reader.position
+                values[kind](reader)
+                yield Entry(key, expire_at_ms, rdb.sealed(bytes((kind,)) + self._data[start : reader.position]), database)
+                if has_metadata:
+                    yield Omission(b"metadata of " + key, "it belongs to a module, and respkv has no modules")
+                expire_at_ms, has_metadata = 0, False
+            elif kind in {_EXPIRES_AT_MS, _EXPIRES_AT_S}:
+                size, unit_ms = (8, 1) if kind == _EXPIRES_AT_MS else (4, 1000)
+                expire_at_ms = max(unit_ms * int.from_bytes(reader.take(size), "little", signed=size == 8), 1)
             elif kind == _DATABASE:
                 database = reader.length()
-            elif kind == _LIBRARY:
-                reader.string()
-                self.libraries.append(rdb.sealed(self._data[self.position : reader.position]))
+            elif kind == _KEY_METADATA and not self._is_valkey:
+                counted(fixed(4), skip_module_data)(reader)
+                has_metadata = True
+            elif kind in {_LIBRARY, _MODULE_DATA, _SLOT_IMPORT}:
+                yield _other_record(kind, reader)
             elif kind in _SKIPPED:
-                _skip(reader, _SKIPPED[kind])
+                _SKIPPED[kind](reader)
+            elif kind != _END:
+                yield self._rest(f"respkv does not know where a record of the type {kind} ends. `respkv import` does not need to")
+                return
+            elif reader.position == self._end:
+                return
             else:
-                key, start = reader.string(), reader.position
-                try:
-                    value = read_value(kind, reader)
-                except MalformedDumpError:
-                    name = key.decode("utf-8", "backslashreplace")
-                    raise ClientError(f"respkv cannot read the value of {name}, which has the type {kind} of Redis") from None
-                yield Entry(key, expire_at_ms, rdb.sealed(bytes((kind,)) + self._data[start : reader.position]), value, database)
-                expire_at_ms = 0
+                raise MalformedDumpError
             self.position = reader.position
 
+    def _rest(self, reason: str) -> Omission:
+        return Omission(b"everything from byte %d of %d on" % (self.position, len(self._data)), reason)
 
-def _skip(reader: rdb.Reader, fields: str) -> None:
-    for field in fields:
-        {"n": reader.length, "b": reader.byte, "s": reader.string}[field]()
+
+def _other_record(kind: int, reader: rdb.Reader) -> Library | Omission:
+    """Read a record that has content, but no key."""
+    if kind == _LIBRARY:
+        return Library(reader.string())
+    if kind == _MODULE_DATA:
+        name = module_name(reader.length())
+        skip_module_data(reader)
+        return Omission(f"data of the module {name}".encode(), "respkv has no modules")
+    reader.skip_string()  # The name of the migration.
+    ranges = b" ".join([b"%d-%d" % (reader.length(), reader.length()) for _ in range(reader.length())])
+    return Omission(b"some keys of the slots " + ranges, "the file was saved while they were moving to its server")
 
 
 def _checksum(data: bytes) -> int:

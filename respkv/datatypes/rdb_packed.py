@@ -2,10 +2,11 @@
 
     listpack    since Redis 7: total size (4 bytes), count (2), elements, 0xFF
     ziplist     until Redis 6: total size (4), place of the last element (4), count (2), elements, 0xFF
+    zipmap      hashes until Redis 2.4: count (1), names and values, 0xFF
     intset      sets of integers: size of an integer (4), count (4), integers
 
 Numbers are little-endian unless stated otherwise. Elements that look like integers are stored as such.
-Damaged data may also raise KeyError or IndexError, which `dumps.read_value` turns into MalformedDumpError.
+Damaged data may also raise KeyError or IndexError, which `dumps.restored` turns into MalformedDumpError.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ _LISTPACK_INTEGERS: Final = {0xF1: 2, 0xF2: 3, 0xF3: 4, 0xF4: 8}
 _ZIPLIST_INTEGERS: Final = {0xC0: 2, 0xD0: 4, 0xE0: 8, 0xF0: 3, 0xFE: 1}
 """The size of an integer, by the byte before it."""
 _LONG: Final = 254
-"""In ziplists, a length of 4 bytes follows this one."""
+"""In ziplists and zipmaps, a length of 4 bytes follows this one."""
 
 
 def listpack_elements(data: bytes) -> list[bytes]:
@@ -52,7 +53,9 @@ def listpack_elements(data: bytes) -> list[bytes]:
             size = 1 + _LISTPACK_INTEGERS[first]
             element = _integer(data[position + 1 : position + size])
         found.append(element)
-        position += size + _size_bytes(size)
+        position += size
+        # Redis 7.0 repeats the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1 with a leading zero. No other size begins with one.
+        position += _size_bytes(size) + (size > 127 and not data[position])
     _check_end(data, position)
     return found
 
@@ -91,10 +94,8 @@ def _listpack_integer(number: int) -> bytes:
 
 
 def _size_bytes(size: int) -> int:
-    """Return how many bytes of a listpack repeat the size of an element."""
-    if size < 128:
-        return 1
-    return 2 + (size >= (1 << 14) - 1) + (size >= (1 << 21) - 1) + (size >= (1 << 28) - 1)
+    """Return how many bytes of a listpack repeat the size of an element. Redis 8 and Valkey 9 crash if there are more."""
+    return (size.bit_length() + 6) // 7
 
 
 def ziplist_elements(data: bytes) -> list[bytes]:
@@ -122,6 +123,25 @@ def ziplist_elements(data: bytes) -> list[bytes]:
             element = _integer(data[position : position + size])
         found.append(element)
         position += size
+    _check_end(data, position)
+    return found
+
+
+def zipmap_elements(data: bytes) -> list[bytes]:
+    """Return the names and values of a zipmap. After the length of a value stands the number of unused bytes behind it."""
+    position = 1
+    found: list[bytes] = []
+    while position < len(data) - 1:
+        size, unused = data[position], 0
+        position += 1
+        if size == _LONG:
+            size = int.from_bytes(data[position : position + 4], "little")
+            position += 4
+        if len(found) % 2:
+            unused = data[position]
+            position += 1
+        found.append(data[position : position + size])
+        position += size + unused
     _check_end(data, position)
     return found
 

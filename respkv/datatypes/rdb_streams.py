@@ -2,7 +2,9 @@
 
     number of nodes; for each of them the ID of its first entry, and a listpack
     number of entries, last ID; since Redis 7 also first ID, greatest deleted ID, number of entries that were ever added
-    number of groups; for each of them its name and position, its pending entries, and its consumers with the IDs that each of them has
+    number of groups; for each of them its name and position, its pending entries, and its consumers with the IDs that each of them has;
+        since Redis 8.8 also the IDs that XNACK has released
+    since Redis 8.6 what XADD IDMP remembers of its producers. respkv has no such option, so it does not read that
 
 A listpack begins with how many entries it has, how many were deleted, and common names of fields. Then the entries follow, each with its
 difference from the first ID. An entry either has names of its own or only values. Behind it stands how many elements it takes.
@@ -32,6 +34,9 @@ NODE_ENTRIES: Final = 100
 _DELETED, _HAS_COMMON_NAMES = 1, 2
 _WITH_COUNTERS: Final = 2
 _WITH_ACTIVE_TIMES: Final = 3
+_WITH_RELEASED: Final = 5
+_NOBODY: Final = b""
+"""The consumer of entries that XNACK has released. XPENDING of Redis shows this name for them, too."""
 _MODULUS: Final = 1 << 64
 """Added to negative numbers: if it is not known how many entries a group has read, Redis writes -1."""
 
@@ -153,6 +158,11 @@ def _read_group(reader: Reader, stream: Stream, version: int) -> None:
         for _ in range(reader.length()):
             entry_id = reader.take(ID_BYTES)
             group.put_pending(Pending(entry_id, name, *pending[entry_id]))
+    for _ in range(reader.length() if version >= _WITH_RELEASED else 0):
+        entry_id = reader.take(ID_BYTES)
+        if group.consumer(_NOBODY) is None:
+            group.put_consumer(Consumer(_NOBODY, 0, UNKNOWN))
+        group.put_pending(Pending(entry_id, _NOBODY, *pending[entry_id]))
 
 
 def _read_time(reader: Reader) -> int:

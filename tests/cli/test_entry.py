@@ -46,6 +46,8 @@ def test_it_refuses_to_run_without_assertions() -> None:
         ["server", "--cluster-secret hush"],
         ["server", "--user", "alice", "on", ">hush", "--user", "bob on >hush"],
         ["import", "redis://alice:hush@127.0.0.1"],
+        ["import", "unix://:hush@/run/redis.sock"],
+        ["import", "unix:///run/redis.sock?db=1&password=hush"],
     ],
 )
 def test_the_process_list_shows_no_password(arguments: list[str]) -> None:

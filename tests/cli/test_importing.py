@@ -11,14 +11,16 @@ from typing import Any
 import pytest
 import redis
 
-from respkv.cli import backups, redis_source
+from respkv.cli import backups, redis_node, redis_source
 from respkv.cli.backups import run_backup, run_restore
 from respkv.cli.connection import Address
 from respkv.cli.importing import run_import
+from respkv.cli.redis_node import Command, RedisNode
 from tests.cli.running import respkv
-from tests.commands.stock import stock_server
+from tests.commands.stock import StockConnection, stock_server
 from tests.processes.harness import free_ports, wait_until
 from tests.processes.test_backups import EXPIRY_MS, fill
+from tests.processes.test_tls import Authority
 
 pytestmark = pytest.mark.stock("redis-server")
 
@@ -72,25 +74,91 @@ def test_everything_is_copied(
     assert {round(target.pexpiretime(key) / 1000) for key in target.keys("hash:*")} == {round(EXPIRY_MS / 1000)}
 
 
-def test_a_collection_that_expires_while_it_is_copied_keeps_its_expiry(
-    servers: list[Any], target: Any, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(
+    ("change", "expected"), [("PEXPIREAT set 1", (0, -2)), ("EXPIRE set 1000", (5000, 1000)), ("PERSIST set", (5000, -1))]
+)
+def test_a_large_collection_is_copied_whole_with_its_last_expiry_or_not_at_all(
+    servers: list[Any], target: Any, change: str, expected: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The expiry was read after the last piece. By then the key had none, and the first pieces stayed for ever."""
     monkeypatch.setattr(redis_source, "GROUP_BYTES_MAX", 5000)
     servers[0].flushall()
     servers[0].sadd("set", *range(5000))
-    servers[0].expire("set", 1000)
-    demand = redis_source.RedisNode.demand
+    servers[0].expire("set", 50)
+    ask = RedisNode.ask
 
-    def expiring(node: redis_source.RedisNode, *command: bytes | int) -> Any:
-        reply = demand(node, *command)
-        if command[0] == b"SSCAN":
-            servers[0].pexpireat("set", 1)
-        return reply
+    def changing(node: RedisNode, *commands: Command, together: int = 1) -> Any:
+        replies = ask(node, *commands, together=together)
+        if commands and commands[0][0] == b"SSCAN":
+            servers[0].execute_command(*change.split())
+        return replies
 
-    monkeypatch.setattr(redis_source.RedisNode, "demand", expiring)
+    monkeypatch.setattr(RedisNode, "ask", changing)
     assert run_import(address_of(target), f"redis://{address_of(servers[0])}", match=None, prefix="") == 0
-    assert target.ttl("set") > 0
+    assert (target.scard("set"), target.ttl("set")) == pytest.approx(expected, rel=0.1)
+
+
+def test_the_latest_expiry_is_saved_exactly(servers: list[Any], target: Any, tmp_path: Path) -> None:
+    """Numbers lose digits in Lua."""
+    servers[0].flushall()
+    expiries = {"last": 2**63 - 1, "odd": 2**53 + 1}
+    for key, expiry in expiries.items():
+        servers[0].set(key, 1, pxat=expiry)
+    assert run_backup(address_of(servers[0]), tmp_path / "dump.rdb") == run_restore(address_of(target), tmp_path / "dump.rdb") == 0
+    assert {key: target.pexpiretime(key) for key in expiries} == expiries
+
+
+@pytest.mark.parametrize("place", [0, 2])
+def test_a_user_who_may_only_read_can_import(servers: list[Any], target: Any, place: int, capsys: pytest.CaptureFixture[str]) -> None:
+    source = servers[place]
+    source.flushall()
+    source.set("lock", 1, ex=1000)
+
+    def run(rules: str, *options: str) -> tuple[int, str]:
+        target.flushall()
+        source.execute_command("ACL", "SETUSER", "reader", "reset", "on", ">x", "~*", *rules.split())
+        code = respkv("import", f"redis://reader:x@{address_of(source)}", "-p", address_of(target).port, *options)
+        assert target.ttl("lock") > 900
+        return code, capsys.readouterr().out
+
+    reading = "+@read +@connection +cluster|slots +cluster|nodes"
+    assert run("+@all -@dangerous")[0] == run(f"{reading} +function|list")[0] == run(f"{reading} +info")[0] == 0
+    code, said = run(reading)
+    assert (code, "not copied: function libraries" in said) == (1, True)
+    assert run(reading, "--match", "*")[0] == 0
+    code, said = run("+@all -info -select" if place == 0 else "+@all -cluster|nodes")
+    assert (code, ", if any: " in said) == (1, True)
+
+
+def test_a_cluster_is_not_taken_for_a_single_server(servers: list[Any], capsys: pytest.CaptureFixture[str]) -> None:
+    servers[2].execute_command("ACL", "SETUSER", "reader", "reset", "on", ">x", "~*", "+@read")
+    assert respkv("import", f"redis://reader:x@{address_of(servers[2])}", "-p", 1) == 1
+    assert "the user needs +cluster|slots" in capsys.readouterr().err
+
+
+def test_a_unix_socket_is_a_source(servers: list[Any], target: Any) -> None:
+    for source in (servers[0], servers[2]):
+        source.flushall()
+        source.set("a", address_of(source).port)
+        assert respkv("import", f"unix://{source.config_get('unixsocket')['unixsocket']}", "-p", address_of(target).port) == 0
+        assert int(target.get("a")) == address_of(source).port
+
+
+@pytest.mark.stock("openssl")
+def test_a_source_with_a_private_ca_is_trusted(target: Any, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    authority, (port,) = Authority(tmp_path / "ca"), free_ports(1)
+    authority.issue("own")
+    ca, cert, key = map(authority.path, ("ca.crt", "own.crt", "own.key"))
+    with stock_server(tmp_path, "--tls-port", str(port), "--tls-ca-cert-file", ca, "--tls-cert-file", cert, "--tls-key-file", key) as path:
+        with StockConnection(path) as source:
+            source.ask("SET a 1")
+        url, at = f"rediss://{HOST}:{port}", ("-p", address_of(target).port)
+        assert respkv("import", url, *at) == 2
+        assert "CERTIFICATE_VERIFY_FAILED" in capsys.readouterr().err
+        assert respkv("import", url, *at, "--cacert", ca, "--cert", cert, "--key", key) == 0
+        assert respkv("import", f"{url}?ssl_ca_certs={ca}&ssl_certfile={cert}&ssl_keyfile={key}", *at, "--prefix", "2") == 0
+        assert respkv("import", f"{url}?cacert={ca}", *at) == 1
+        assert "the URL has an option that cannot be used" in capsys.readouterr().err
+    assert target.mget("a", "2a") == [b"1", b"1"]
 
 
 def test_databases_are_copied_one_at_a_time(servers: list[Any], target: Any, capsys: pytest.CaptureFixture[str]) -> None:
@@ -100,6 +168,9 @@ def test_databases_are_copied_one_at_a_time(servers: list[Any], target: Any, cap
     with redis.Redis(port=source.port, db=3) as other:
         other.mset({"a": 2, "b": 3, "c": 4})
     assert respkv("import", f"redis://{source}", "-p", address_of(target).port) == 1
+    assert "these databases: 0 (1 keys), 3 (3 keys)" in capsys.readouterr().err
+    servers[0].execute_command("ACL", "SETUSER", "reader", "reset", "on", ">x", "~*", "+@all", "-info")
+    assert respkv("import", f"redis://reader:x@{source}", "-p", address_of(target).port) == 1
     assert "these databases: 0 (1 keys), 3 (3 keys)" in capsys.readouterr().err
     assert run_import(address_of(target), f"redis://{source}/0", match=None, prefix="") == 0
     assert run_import(address_of(target), f"redis://{source}/3", match="[ab]", prefix="three:") == 0
@@ -136,7 +207,7 @@ def test_a_backup_ends_at_the_first_failure_and_keeps_the_old_file(
     target: Any, refused: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """The file was replaced whatever was missing in it. No test had a source that refuses to read a key."""
-    monkeypatch.setattr(redis_source, "COUNT_MAX", 1)
+    monkeypatch.setattr(redis_node, "COUNT_MAX", 1)
     monkeypatch.setenv("RESPKV_USER", "saver")
     target.acl_setuser("saver", enabled=True, passwords="+x", keys="*", commands=["+@all", f"-{refused}"])
     target.mset({"a": 1, "b": 2})

@@ -1,13 +1,14 @@
-"""Damaged values and files in Redis's format are refused with an error for the client."""
+"""Damaged values and files in Redis's format are refused, and what can be read of them is read."""
 
 from __future__ import annotations
 
 import pytest
 
-from respkv.datatypes import rdb, rdb_files
-from respkv.datatypes.dumps import restored
+from respkv.datatypes import rdb
+from respkv.datatypes.dumps import dumped_string, restored
 from respkv.datatypes.entry_ids import FIRST_ID
-from respkv.datatypes.rdb_packed import listpack
+from respkv.datatypes.rdb_files import Entry, File, Omission
+from respkv.datatypes.rdb_packed import listpack, listpack_elements
 from respkv.errors import ClientError, MalformedDumpError
 
 
@@ -25,8 +26,69 @@ def test_a_string_that_is_cut_off_is_refused(data: bytes) -> None:
         rdb.Reader(data).string()
 
 
-@pytest.mark.parametrize("data", [b"REDIS00", rdb_files.HEADER + b"\x00\x01k\x09\xff" + bytes(8)])
-def test_a_file_that_ends_too_early_is_refused(data: bytes) -> None:
-    """Other damaged files in tests have a whole header and a checksum, which finds the damage first."""
+END = b"\xff" + bytes(8)
+A, B = b"\x00\x01a\x011", b"\x00\x01b\x012"
+MODULE_ID = b"\x81\xbd\xe7\x2d\xa2\xbb\x1e\xb4\x00"
+MODULE_FIELDS = b"\x01\x05" + b"\x02\x05" + b"\x03" + bytes(4) + b"\x04" + bytes(8) + b"\x05\x02\xff\xff" + b"\x00"
+
+
+def names_in(data: bytes) -> list[bytes]:
+    return [record[0] for record in File(data).records()]
+
+
+@pytest.mark.parametrize(
+    "data", [b"REDIS00", b"REDIS0009", b"REDIS0009" + A + b"\xff", b"REDIS0003" + A, b"REDIS9999" + END, b"VALKEY0x0" + END]
+)
+def test_a_file_without_a_proper_header_and_end_is_refused(data: bytes) -> None:
     with pytest.raises(ClientError):
-        list(rdb_files.File(data).entries())
+        File(data)
+
+
+@pytest.mark.parametrize(("header", "end"), [(b"REDIS0003", b"\xff"), (b"REDIS0014", END), (b"VALKEY080", END), (b"VALKEY081", END)])
+def test_files_of_all_versions_are_read(header: bytes, end: bytes) -> None:
+    expiries = b"\xfd\x02\0\0\0" + A + B + b"\xfe\x03\xfc" + bytes(8) + A
+    one, two = dumped_string(b"1"), dumped_string(b"2")
+    assert list(File(header + expiries + end).records()) == [Entry(b"a", 2000, one, 0), Entry(b"b", 0, two, 0), Entry(b"a", 1, one, 3)]
+
+
+@pytest.mark.parametrize(
+    ("header", "record", "names"),
+    [
+        (b"REDIS0011", b"\xf7" + MODULE_ID + b"\x02\x01" + MODULE_FIELDS, [b"data of the module vectorset"]),
+        (b"REDIS0011", b"\x07\x01k" + MODULE_ID + MODULE_FIELDS, [b"k"]),
+        (b"REDIS0011", b"\x10\x01k\x07damaged", [b"k"]),
+        (b"REDIS0006", b"\x03\x01k\x02\x01x\xfd\x01y\x031.5", [b"k"]),
+        (b"REDIS0013", b"\xf3\x01meta" + MODULE_FIELDS + b"\x00\x01k\x01v", [b"k", b"metadata of k"]),
+        (b"VALKEY080", b"\xf3\x03job\x02\x01\x05\x07\x07", [b"some keys of the slots 1-5 7-7"]),
+    ],
+)
+def test_the_keys_behind_what_cannot_be_restored_are_found(header: bytes, record: bytes, names: list[bytes]) -> None:
+    assert names_in(header + A + record + B + END) == [b"a", *names, b"b"]
+
+
+@pytest.mark.parametrize(("record", "reason"), [(b"\x63\x01k", "the type 99"), (b"\x00\x01k\x3f", "damaged"), (b"\xff", "damaged")])
+def test_the_rest_of_a_file_is_named_if_the_end_of_a_record_is_unknown(record: bytes, reason: str) -> None:
+    data = b"REDIS0009" + A + record + B + END
+    first, rest = File(data).records()
+    assert isinstance(rest, Omission)
+    assert (first[0], rest.name) == (b"a", b"everything from byte 14 of %d on" % len(data))
+    assert reason in rest.reason
+
+
+def test_a_value_of_a_later_version_is_read() -> None:
+    body = b"\x00\x01a" + (81).to_bytes(2, "little")
+    assert restored(body + rdb.checksum(body).to_bytes(8, "little")).elements == [b"a"]
+
+
+def test_a_zipmap_is_read() -> None:
+    zipmap = b"\x02" + b"\x01a\x01\x02xzz" + b"\x01b\xfe\x2c\x01\0\0\x00" + b"y" * 300 + b"\xff"
+    assert restored(rdb.sealed(b"\x09" + rdb.string(zipmap))).elements == {b"a": b"x", b"b": b"y" * 300}
+
+
+@pytest.mark.parametrize(("size", "behind"), [(2**14 - 1, b"\x7f\xff"), (2**21 - 1, b"\x7f\xff\xff")])
+def test_both_forms_of_a_size_at_the_border_are_read_and_the_short_one_is_written(size: int, behind: bytes) -> None:
+    elements = [b"x" * (size - 5), b"last"]
+    short = listpack(elements)
+    assert b"x" + behind + b"\x84last" in short
+    long = (len(short) + 1).to_bytes(4, "little") + short[4:].replace(b"x\x7f", b"x\x00\xff")
+    assert listpack_elements(short) == listpack_elements(long) == elements

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import os
 import random
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from threading import Event
 from typing import Any
 
 import pytest
 import redis
 
 from respkv.cli import backups, redis_source
+from respkv.cli.redis_node import Command, RedisNode
+from respkv.datatypes import rdb_files
+from respkv.datatypes.dumps import dumped_string
 from tests.cli.running import respkv
 from tests.commands.stock import stock_server
-from tests.processes.harness import Cluster, free_ports
+from tests.processes.harness import Cluster, free_ports, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.stock("redis-server")]
 
@@ -99,21 +104,91 @@ def test_a_long_list_is_copied_as_it_was_at_one_moment(cluster: Cluster, monkeyp
     monkeypatch.setattr(redis_source, "PIECE_BYTES", 5000)
     cluster[1].ask("DEL", "queue", "copy:queue")
     cluster[1].ask("RPUSH", "queue", *range(1500))
-    demand, stops = redis_source.RedisNode.demand, []
+    ask, stops = RedisNode.ask, []
 
-    def rotating(node: redis_source.RedisNode, *command: bytes | int) -> Any:
-        if command[0] == b"LRANGE":
-            stops.append(command[3])
+    def rotating(node: RedisNode, *commands: Command, together: int = 1) -> Any:
+        if commands and commands[0][0] == b"LRANGE":
+            stops.append(commands[0][3])
             if is_changed:
                 cluster[1].ask("LMOVE", "queue", "queue", "LEFT", "RIGHT")
-        return demand(node, *command)
+        return ask(node, *commands, together=together)
 
-    monkeypatch.setattr(redis_source.RedisNode, "demand", rotating)
+    monkeypatch.setattr(RedisNode, "ask", rotating)
     source = f"redis://127.0.0.1:{cluster[0].port}"
     assert respkv("import", source, "--match", "queue", "--prefix", "copy:", "-p", cluster[0].port) == 0
     assert cluster[1].ask("LRANGE", "copy:queue", 0, -1) == cluster[1].ask("LRANGE", "queue", 0, -1)
     # Only a list that changes is read at once, because that holds up a node.
     assert (-1 in stops) == is_changed
+
+
+def entries_in(path: Path) -> list[rdb_files.Entry]:
+    return [record for record in rdb_files.File(path.read_bytes()).records() if isinstance(record, rdb_files.Entry)]
+
+
+def test_keys_that_change_are_saved_with_the_expiry_of_their_value(cluster: Cluster, tmp_path: Path) -> None:
+    """Between PEXPIRETIME and DUMP a lock was taken, and it never expired after the restore."""
+    cluster[1].ask("FLUSHALL")
+    cluster[1].ask("MSET", *[word for number in range(30) for word in (f"lock:{number}", "free")])
+    is_done = Event()
+
+    def change() -> None:
+        with cluster[1].client() as client:
+            while not is_done.is_set():
+                for value, expiry in (("taken", EXPIRY_MS), ("free", None)):
+                    pipeline = client.pipeline(transaction=False)
+                    for number in range(30):
+                        pipeline.set(f"lock:{number}", value, pxat=expiry)
+                    pipeline.execute(raise_on_error=False)
+
+    seen: set[tuple[bytes, int]] = set()
+
+    def has_seen_both() -> bool:
+        for _ in range(10):
+            assert respkv("backup", tmp_path / "dump.rdb", "-p", cluster[0].port) == 0
+            seen.update((entry.payload, entry.expire_at_ms) for entry in entries_in(tmp_path / "dump.rdb"))
+        return len(seen) > 1
+
+    with ThreadPoolExecutor() as pool:
+        changing = pool.submit(change)
+        try:
+            wait_until("locks were saved in both states", has_seen_both)
+        finally:
+            is_done.set()
+        changing.result()
+    assert seen == {(dumped_string(b"taken"), EXPIRY_MS), (dumped_string(b"free"), 0)}
+
+
+def test_a_backup_has_all_keys_whatever_the_scan_scope(cluster: Cluster, tmp_path: Path) -> None:
+    """With `scan-scope primary` it had a fifth of them."""
+    keys = sorted(b"key:%d" % number for number in range(100))
+    cluster[0].ask("FLUSHALL")
+    cluster[0].ask("MSET", *[word for key in keys for word in (key, 1)])
+    cluster[0].ask("CONFIG", "SET", "scan-scope", "primary")
+    try:
+        assert respkv("backup", tmp_path / "dump.rdb", "-p", cluster[0].port) == 0
+    finally:
+        cluster[0].ask("CONFIG", "SET", "scan-scope", "cluster")
+    assert sorted(entry.key for entry in entries_in(tmp_path / "dump.rdb")) == keys
+
+
+def test_a_backup_names_keys_with_concurrent_values(cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    node = cluster[0]
+    node.ask("FLUSHALL")
+    node.ask("CONFIG", "SET", "conflict-resolution-prefix", "cart: siblings")
+    try:
+        wait_until(
+            "all nodes keep siblings", lambda: all(each.ask("CONFIG", "GET", "conflict-resolution-prefix")[1] for each in cluster.running)
+        )
+        node.ask("MSET", "cart:1", "milk", "cart:2", "tea")
+        node.ask("RPUSH", "cart:3", "jam")
+        context, _ = node.ask("RESPKV", "SIBLINGS", "cart:1")
+        for value in ("bread", "eggs"):
+            node.ask("RESPKV", "RESOLVE", "cart:1", context, value)
+        assert respkv("backup", tmp_path / "dump.rdb", "-p", node.port) == 1
+    finally:
+        node.ask("CONFIG", "SET", "conflict-resolution-prefix", "")
+    assert capsys.readouterr().out.splitlines()[1].startswith("not saved: cart:1: of its concurrent values only the newest")
+    assert len(entries_in(tmp_path / "dump.rdb")) == 3
 
 
 def test_a_backup_logs_in_as_the_user_in_the_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,166 @@
+"""Finds the servers that hold all keys together, and reads them: one server, or the masters of a Redis Cluster.
+
+Rule: A slot that is being migrated is read on the node that it leaves, and then on the node that receives it. In the other order, a key
+that moves in between would be found on neither. Migrations that begin or end during the reading cannot be followed, and are reported.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from typing import Any, Final, NamedTuple
+
+from respkv.cli.connection import UnreachableError, pairs_of
+from respkv.cli.output import RefusedError
+from respkv.cli.redis_node import RedisNode
+from respkv.cli.redis_source import Item, KeyReader, Large
+from respkv.cli.tally import Tally
+from respkv.placement.slots import SLOT_COUNT
+
+RANGES_SHOWN_MAX: Final = 10
+_GONE: Final = frozenset(("fail", "noaddr", "handshake"))
+_MIGRATION: Final = re.compile(r"\[(\d+)-([<>])-")
+
+
+class Claim(NamedTuple):
+    """The slots of a master. Only the master itself knows of its migrations."""
+
+    owned: frozenset[int]
+    leaving: frozenset[int] = frozenset()
+    arriving: frozenset[int] = frozenset()
+
+
+class _Line(NamedTuple):
+    """A node in the reply to CLUSTER NODES."""
+
+    id: str
+    host: str
+    port: int
+    flags: frozenset[str]
+    claim: Claim
+
+
+class Masters:
+    """The servers behind an address."""
+
+    def __init__(self, first: RedisNode) -> None:
+        self._claims = _find_masters(first) if _is_divided(first) else {}
+        self.nodes = list(self._claims) or [first]
+
+    def count(self) -> int:
+        return sum(int(node.demand(b"DBSIZE")) for node in self.nodes)
+
+    def read(self, match: str | None, tally: Tally, *, expiry: bytes) -> Iterator[list[Item | Large]]:
+        """Yield all keys in groups. If some may be missing, the tally says so afterwards."""
+        for node in self.nodes:
+            yield from KeyReader(node, tally, expiry=expiry).read(match, self._claims[node].owned if self._claims else None)
+        for node, claim in self._claims.items():
+            if claim.arriving:
+                yield from KeyReader(RedisNode(node.address, is_asking=True), tally, expiry=expiry).read(match, claim.arriving)
+        if self._claims:
+            self._check_slots(tally)
+
+    def _check_slots(self, tally: Tally) -> None:
+        """Note the slots that had no single master all the time."""
+        claims = self._claims.values()
+        owners = Counter(slot for claim in claims for slot in claim.owned)
+        unsure = {slot for slot in range(SLOT_COUNT) if owners[slot] != 1}
+        unsure |= {slot for claim in claims for slot in claim.leaving} - {slot for claim in claims for slot in claim.arriving}
+        for node, before in self._claims.items():
+            own = _own_line(node)
+            if own is None:
+                tally.fail(b"keys of slots that are moving, if any", "the user may not run CLUSTER NODES. Give it +cluster|nodes")
+                return
+            unsure.update(*[earlier ^ later for earlier, later in zip(before, own.claim, strict=True)])
+        if unsure:
+            reason = "they have moved meanwhile, or have no master. Run again when the slots stay where they are"
+            tally.fail(f"perhaps keys of the slots {_show_slots(unsure)}".encode(), reason)
+
+
+def _is_divided(node: RedisNode) -> bool:
+    """Return whether SCAN on a server returns only a part of the keys. The user may be allowed only some of these commands."""
+    info, scope, commands = node.ask([b"INFO"], [b"CONFIG", b"GET", b"scan-scope"], [b"COMMAND", b"INFO", b"RESPKV", b"DBSIZE"])
+    # Every node of respkv has all keys, unless its `scan-scope` says otherwise. Then it advises clients to send DBSIZE to all nodes.
+    if isinstance(scope, list) and scope:
+        return bool(scope[1] != b"cluster")
+    if isinstance(commands, list) and commands and commands[0]:
+        return b"request_policy:all_shards" in commands[1][7]
+    if isinstance(info, bytes):
+        return pairs_of(info).get("cluster_enabled") == "1"
+    hello, slots = node.ask([b"HELLO", 2], [b"CLUSTER", b"SLOTS"])
+    return isinstance(slots, list) or (isinstance(hello, list) and b"cluster" in hello)
+
+
+def _find_masters(first: RedisNode) -> dict[RedisNode, Claim]:
+    """Connect to all masters, also to those that are receiving their first slot."""
+    (ranges,) = first.ask([b"CLUSTER", b"SLOTS"])
+    if isinstance(ranges, Exception):
+        raise RefusedError(f"{first.address} is a part of a cluster, and the user needs +cluster|slots and +cluster|nodes: {ranges}")
+    places: dict[str, list[tuple[str, int]]] = {}
+    owned: dict[str, set[int]] = {}
+    for start, end, (endpoint, port, *more), *_ in ranges:
+        # Without an endpoint, clients are meant to use the host that they have asked.
+        host = first.address.host if endpoint in {None, b"", b"?"} else endpoint.decode("utf-8", "replace")
+        master = more[0].decode("utf-8", "replace") if more else f"{host}:{port}"
+        places[master] = [(host, port)]
+        owned.setdefault(master, set()).update(range(start, end + 1))
+    lines = _lines_of(first)
+    for line in lines:
+        if line.id in places or ("master" in line.flags and not line.flags & _GONE):
+            places.setdefault(line.id, []).append((line.host or first.address.host, line.port))
+    if not lines:
+        return {RedisNode(first.address.at(*found[0])): Claim(frozenset(owned[master])) for master, found in sorted(places.items())}
+    known = {line.id: line for line in lines}
+    masters = [
+        (first, known[each]) if "myself" in known[each].flags else _reach(first, each, places[each]) for each in places if each in known
+    ]
+    return {node: line.claim for node, line in sorted(masters, key=lambda master: (master[0].address.host, master[0].address.port))}
+
+
+def _reach(first: RedisNode, master: str, places: list[tuple[str, int]]) -> tuple[RedisNode, _Line]:
+    """Connect to a master at the first of its addresses where it answers itself. Behind a load balancer another node may answer."""
+    problems: list[str] = []
+    for place in dict.fromkeys(places):
+        node = RedisNode(first.address.at(*place))
+        try:
+            own = _own_line(node)
+        except UnreachableError as error:
+            problems.append(str(error))
+            continue
+        if own and own.id == master:
+            return node, own
+        problems.append(f"{node.address} does not answer CLUSTER NODES as this node")
+    raise UnreachableError(f"cannot reach the master {master}: {'; '.join(problems)}")
+
+
+def _own_line(node: RedisNode) -> _Line | None:
+    return next((line for line in _lines_of(node) if "myself" in line.flags), None)
+
+
+def _lines_of(node: RedisNode) -> list[_Line]:
+    """Return the nodes that a node knows: none if the user may not ask."""
+    reply: Any = node.ask([b"CLUSTER", b"NODES"])[0]
+    return [_parse_line(line) for line in reply.decode("utf-8", "replace").splitlines()] if isinstance(reply, bytes) else []
+
+
+def _parse_line(line: str) -> _Line:
+    words = line.split()
+    host, _, port = words[1].partition("@")[0].rpartition(":")
+    owned: set[int] = set()
+    migrations: dict[str, set[int]] = {">": set(), "<": set()}
+    for word in words[8:]:
+        if migration := _MIGRATION.match(word):
+            migrations[migration[2]].add(int(migration[1]))
+        else:
+            start, _, end = word.partition("-")
+            owned.update(range(int(start), int(end or start) + 1))
+    claim = Claim(frozenset(owned), leaving=frozenset(migrations[">"]), arriving=frozenset(migrations["<"]))
+    return _Line(words[0], host, int(port), frozenset(words[2].split(",")), claim)
+
+
+def _show_slots(slots: Iterable[int]) -> str:
+    runs = [[slot for _, slot in run] for _, run in groupby(enumerate(sorted(slots)), lambda pair: pair[1] - pair[0])]
+    shown = " ".join(f"{run[0]}-{run[-1]}" if len(run) > 1 else str(run[0]) for run in runs[:RANGES_SHOWN_MAX])
+    return f"{shown} and others" if len(runs) > RANGES_SHOWN_MAX else shown

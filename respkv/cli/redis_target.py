@@ -1,0 +1,84 @@
+"""Writes keys and libraries of functions into a cluster. Each is replaced as a whole, so it can be written again."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+from respkv.cli.redis_node import Command, RedisNode, grouped
+from respkv.cli.redis_source import PIECE_BYTES, Item, Large, LeftOutError
+from respkv.cli.tally import Tally
+from respkv.datatypes.dumps import why_refused
+from respkv.datatypes.rdb_files import dumped_library
+from respkv.errors import MalformedDumpError
+from respkv.versions.records import HASH, LIST, SET, SORTED_SET
+
+RAISE_LIMITS: Final = "CONFIG SET proto-max-bulk-len 512mb peer-queue-limit 512mb client-query-buffer-limit 1gb request-timeout 30000"
+"""Lets a node accept the longest RESTORE. Streams and strings cannot travel in pieces."""
+WRITES: Final = {LIST: b"RPUSH", SET: b"SADD", HASH: b"HSET", SORTED_SET: b"ZADD"}
+_LIBRARY_NAME: Final = re.compile(rb"#!.*?\bname=(\S+)")
+
+
+class Writer:
+    """Writes into a cluster, and notes what it has refused."""
+
+    def __init__(self, cluster: RedisNode, tally: Tally, *, is_expiry_absolute: bool) -> None:
+        self._cluster = cluster
+        self._tally = tally
+        self._is_expiry_absolute = is_expiry_absolute
+        self._payload_bytes_max = int(cluster.demand(b"CONFIG", b"GET", b"proto-max-bulk-len")[1])
+
+    def write(self, items: Iterable[Item | Large]) -> None:
+        """Write a group of keys. All but large collections take one round trip together."""
+        sent: list[Item] = []
+        for item in items:
+            if isinstance(item, Large):
+                self._write_large(item)
+            elif len(item.payload) > self._payload_bytes_max:
+                advice = f"Send `{RAISE_LIMITS}` to this node, and run again (restore: with --replace)"
+                self._tally.fail(item.key, f"the value is longer than proto-max-bulk-len of the cluster. {advice}")
+            else:
+                sent.append(item)
+        options: Command = [b"REPLACE", b"ABSTTL"] if self._is_expiry_absolute else [b"REPLACE"]
+        for item, reply in zip(sent, self._cluster.ask(*[[b"RESTORE", *item, *options] for item in sent]), strict=True):
+            if not isinstance(reply, Exception):
+                self._tally.count += 1
+            elif str(reply) == MalformedDumpError.text:
+                self._tally.fail(item.key, why_refused(item.payload))
+            else:
+                self._tally.fail(item.key, f"the cluster answered: {reply}")
+
+    def write_library(self, source: bytes) -> bool:
+        """Load a library of functions, and return whether the cluster has accepted it."""
+        (reply,) = self._cluster.ask([b"FUNCTION", b"RESTORE", dumped_library(source), b"REPLACE"])
+        if isinstance(reply, Exception):
+            name = _LIBRARY_NAME.match(source)
+            self._tally.fail(b"the function library " + (name[1] if name else b"without a name"), f"the cluster answered: {reply}")
+        return not isinstance(reply, Exception)
+
+    def _write_large(self, value: Large) -> None:
+        """Write a collection. A part of one is deleted again: it would look complete, and never expire."""
+        try:
+            self._need([b"DEL", value.key])
+            is_empty = True
+            for piece in grouped(value.elements, lambda element: sum(map(len, element)), PIECE_BYTES):
+                words = [word for element in piece for word in element]
+                # ZADD wants each score before its member.
+                self._need([WRITES[value.kind], value.key, *(reversed(words) if value.kind == SORTED_SET else words)])
+                is_empty = False
+            expiry = value.expiry()
+            if expiry is None or is_empty:
+                self._need([b"DEL", value.key])
+                return
+            if expiry:
+                self._need([b"PEXPIREAT" if self._is_expiry_absolute else b"PEXPIRE", value.key, expiry])
+            self._tally.count += 1
+        except LeftOutError as error:
+            is_left = isinstance(self._cluster.ask([b"DEL", value.key])[0], Exception)
+            self._tally.fail(value.key, f"{error}; a part of it may be in the cluster" if is_left else str(error))
+
+    def _need(self, command: Command) -> None:
+        (reply,) = self._cluster.ask(command)
+        if isinstance(reply, Exception):
+            raise LeftOutError(f"the cluster answered: {reply}")

@@ -1,0 +1,122 @@
+"""Where each value in a file of Redis ends, also if respkv cannot hold it or its content is damaged. Pure.
+
+A file does not say how long a value is. So the next key can only be found by passing all parts of the value. A layout does that, and
+looks at nothing but lengths. It raises MalformedDumpError if they are damaged.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from respkv.datatypes.entry_ids import ID_BYTES
+from respkv.datatypes.rdb import Reader
+from respkv.errors import MalformedDumpError
+
+Layout = Callable[[Reader], object]
+
+MODULE_VALUE: Final = 7
+_NAME_LETTERS: Final = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_"
+_SCORE_TEXT_BYTES_MAX: Final = 252
+"""Greater lengths stand for NaN and the infinities."""
+
+
+def module_name(module_id: int) -> str:
+    """Return the name in the id of a module's type: nine letters of 6 bits, before 10 bits of version."""
+    return "".join(_NAME_LETTERS[module_id >> shift & 0x3F] for shift in range(58, 9, -6))
+
+
+def fixed(size: int) -> Layout:
+    return lambda reader: reader.skip(size)
+
+
+def parts(*layouts: Layout) -> Layout:
+    """Return the layout of parts that follow each other."""
+
+    def skip(reader: Reader) -> None:
+        for layout in layouts:
+            layout(reader)
+
+    return skip
+
+
+def counted(*layouts: Layout) -> Layout:
+    """Return the layout of a count, and so many repetitions of the parts."""
+
+    def skip(reader: Reader) -> None:
+        for _ in range(reader.length()):
+            for layout in layouts:
+                layout(reader)
+
+    return skip
+
+
+NUMBER: Final[Layout] = Reader.length
+STRING: Final[Layout] = Reader.skip_string
+_EIGHT_BYTES: Final = fixed(8)
+_RAW_ID: Final = fixed(ID_BYTES)
+_ID: Final = parts(NUMBER, NUMBER)
+_MODULE_FIELDS: Final = {1: NUMBER, 2: NUMBER, 3: fixed(4), 4: _EIGHT_BYTES, 5: STRING}
+_ARRAY_ELEMENTS: Final = {0: STRING, 1: _EIGHT_BYTES, 2: _EIGHT_BYTES, 3: STRING}
+
+
+def _skip_tagged(reader: Reader, tag: int, layouts: Mapping[int, Layout]) -> None:
+    if tag not in layouts:
+        raise MalformedDumpError
+    layouts[tag](reader)
+
+
+def skip_module_data(reader: Reader) -> None:
+    """Pass what a module has saved. Each field begins with its type, and 0 ends them."""
+    while tag := reader.length():
+        _skip_tagged(reader, tag, _MODULE_FIELDS)
+
+
+def _skip_array(reader: Reader) -> None:
+    count = reader.length()
+    if reader.length():
+        reader.length()  # Where ARINSERT continues.
+    for _ in range(count):
+        reader.length()  # The index.
+        _skip_tagged(reader, reader.length(), _ARRAY_ELEMENTS)
+
+
+def _skip_score_text(reader: Reader) -> None:
+    size = reader.byte()
+    reader.skip(size if size <= _SCORE_TEXT_BYTES_MAX else 0)
+
+
+def _stream(version: int) -> Layout:
+    """Return the layout that `rdb_streams` describes."""
+
+    def since(first: int, *layouts: Layout) -> Layout:
+        return parts(*layouts) if version >= first else parts()
+
+    consumers = counted(STRING, _EIGHT_BYTES, since(3, _EIGHT_BYTES), counted(_RAW_ID))
+    groups = counted(STRING, _ID, since(2, NUMBER), counted(_RAW_ID, _EIGHT_BYTES, NUMBER), consumers, since(5, counted(_RAW_ID)))
+    producers = parts(NUMBER, NUMBER, counted(STRING, counted(STRING, _ID)), NUMBER, NUMBER)
+    return parts(counted(STRING, STRING), NUMBER, _ID, since(2, _ID, _ID, NUMBER), groups, since(4, producers))
+
+
+_COMMON: Final[dict[int, Layout]] = {
+    **dict.fromkeys((0, 9, 10, 11, 12, 13, 16, 17, 20), STRING),
+    **dict.fromkeys((1, 2, 14), counted(STRING)),
+    3: counted(STRING, _skip_score_text),
+    4: counted(STRING, STRING),
+    5: counted(STRING, _EIGHT_BYTES),
+    MODULE_VALUE: parts(NUMBER, skip_module_data),
+    15: _stream(1),
+    18: counted(NUMBER, STRING),
+    19: _stream(2),
+    21: _stream(3),
+}
+REDIS_VALUES: Final[Mapping[int, Layout]] = {
+    **_COMMON,
+    24: parts(_EIGHT_BYTES, counted(NUMBER, STRING, STRING)),
+    25: parts(_EIGHT_BYTES, STRING),
+    26: _stream(4),
+    27: _stream(5),
+    28: _skip_array,
+}
+"""By the number of the type. From 22 on, Redis and Valkey use the same numbers for different types."""
+VALKEY_VALUES: Final[Mapping[int, Layout]] = {**_COMMON, 22: counted(STRING, STRING, _EIGHT_BYTES)}
