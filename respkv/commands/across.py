@@ -21,6 +21,7 @@ from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.succession import Succession
 from respkv.coordinator.waits import INSIDE, MOVE, NOTHING, RELEASE
 from respkv.errors import ClientError, QuorumTimeoutError, error_from
+from respkv.resp.budget import Budget
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import ZERO, bulk
 from respkv.storage.store import Store
@@ -43,6 +44,8 @@ TAKE: Final = b"@take"
 """See `commands.internal`."""
 RESERVED_TIMEOUTS: Final = 5
 """How long a reservation lasts at most, as a multiple of `request-timeout`. Two more commands follow, which take twice that each."""
+UNCOUNTED_KEYS_MAX: Final = 2
+"""The copies of so many keys need no budget, so that RENAME and COPY work on keys of any size."""
 
 
 def run_across(request: Request, command: Command) -> Steps:
@@ -59,7 +62,7 @@ def run_across(request: Request, command: Command) -> Steps:
     try:
         fetching = {key: _fetching(command, key) for key in keys}
         fetching[first] = [*reserving(request, first, token), FETCH, first]
-        yield from _fetch(records, fetching)
+        yield from _fetch(request, records, fetching)
         while True:
             reply, keyspace = yield from _run_on_copies(request, command, records)
             created = yield from _write_back(keyspace, records)
@@ -77,7 +80,7 @@ def _run_on_copies(request: Request, command: Command, records: dict[bytes, byte
     keys = command.keys.of(request.args)
     wanted: Iterable[bytes] = keys
     while True:
-        yield from _fetch(records, {key: _fetching(command, key) for key in wanted if key not in records})
+        yield from _fetch(request, records, {key: _fetching(command, key) for key in wanted if key not in records})
         keyspace = new_keyspace(request, Store(ring_size=1))
         wanted = keyspace.missing = set()
         for key, record in records.items():
@@ -99,9 +102,13 @@ def _fetching(command: Command, key: bytes) -> list[bytes]:
     return [INSIDE, key, FETCH, key] if command.is_write else [FETCH, key]
 
 
-def _fetch(records: dict[bytes, bytes], commands: dict[bytes, list[bytes]]) -> Generator[Step, Any, None]:
+def _fetch(request: Request, records: dict[bytes, bytes], commands: dict[bytes, list[bytes]]) -> Generator[Step, Any, None]:
     """Run the command for each key, and add the record in its reply to `records`."""
-    replies = yield from lead_or_raise(list(commands.values()))
+    budget = None
+    if commands and len(records) + len(commands) > UNCOUNTED_KEYS_MAX:
+        budget = request.context.limits.budget()
+        budget.spend(sum(map(len, records.values())))
+    replies = yield from lead_or_raise(list(commands.values()), budget=budget)
     for key, reply in zip(commands, replies, strict=True):
         (records[key],) = blobs_in(reply)
 
@@ -132,7 +139,7 @@ def new_keyspace(request: Request, store: Store, *, clock: HybridClock | None = 
         rng=rng,
     )
     keyspace.resp = request.resp
-    keyspace.bulk_bytes_max = request.context.settings.proto_max_bulk_len
+    keyspace.limits = request.context.limits
     keyspace.observer = coordinator.leading.keyspace.observer
     return keyspace
 
@@ -211,9 +218,9 @@ def _release(request: Request, key: bytes, token: bytes) -> Steps:
     return b""
 
 
-def lead_or_raise(commands: list[list[bytes]], resp: int = 2) -> Generator[Step, Any, list[bytes]]:
+def lead_or_raise(commands: list[list[bytes]], resp: int = 2, *, budget: Budget | None = None) -> Generator[Step, Any, list[bytes]]:
     """Run commands on the leaders of their keys, and return the replies. Raises the first error among them."""
-    replies: list[bytes] = yield Lead(commands, resp)
+    replies: list[bytes] = yield Lead(commands, resp, None if budget is None else budget.keep)
     for reply in replies:
         raise_error(reply)
     return replies

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final, NamedTuple
 
 from respkv.commands.options import options_in, parse_choice
@@ -22,7 +23,7 @@ _OFFSET_ERROR: Final = "bit offset is not an integer or out of range"
 def _offset(keys: Keyspace, word: bytes, *, size: int = 1) -> int:
     """Parse the position of a bit. `size` is how many bits one step stands for."""
     offset = parse_integer(word, _OFFSET_ERROR) * size
-    if not 0 <= offset >> 3 < keys.bulk_bytes_max:
+    if not 0 <= offset >> 3 < keys.limits.bulk_bytes_max:
         raise ClientError(_OFFSET_ERROR)
     return offset
 
@@ -117,8 +118,11 @@ def bitop(keys: Keyspace, words: list[bytes]) -> bytes:
     operation, key = parse_choice(words[1], (*COMBINE, b"NOT")), words[2]
     if operation == b"NOT" and len(words) != 4:
         raise ClientError("BITOP NOT must be called with a single source key.")
-    values = [keys.string_read(source) or b"" for source in words[3:]]
-    result = inverted(values[0]) if operation == b"NOT" else combined(operation, values)
+    # A repeated key changes nothing, except that XOR takes it back. Only one value at a time is in memory.
+    sources = Counter(words[3:])
+    again = [source for source, count in sources.items() if operation == b"XOR" and not count % 2]
+    values = (keys.string_read(source) or b"" for source in (*sources, *again))
+    result = inverted(next(values)) if operation == b"NOT" else combined(operation, values)
     if result:
         keys.set_string(key, result)
     else:

@@ -7,13 +7,13 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from respkv.commands.causality import CausalContexts
-from respkv.commands.entry import Queued
+from respkv.commands.entry import Command, Queued
 from respkv.commands.users import DEFAULT_USER, User
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import Waiter
 from respkv.pubsub.subscriptions import HeldReplies, Topic
 from respkv.pubsub.tracking import Mode
-from respkv.resp.writer import NULL_2, null
+from respkv.resp.writer import NULL_2, QUEUED, null
 
 if TYPE_CHECKING:
     from respkv.commands.context import Context
@@ -136,6 +136,17 @@ class Client(Waiter):
         self.transaction_failed = False
         self.transaction_bytes = 0
 
+    def queue(self, context: Context, command: Command, arguments: list[bytes]) -> None:
+        """Keep a command until EXEC."""
+        assert self.transaction is not None
+        self.transaction_bytes += sum(map(len, arguments))
+        if self.transaction_bytes > context.settings.client_query_buffer_limit:
+            context.turn.events.append(("warning", f"closing client {self.address}: its transaction exceeds client-query-buffer-limit"))
+            context.close_client(self.id)
+            return
+        self.transaction.append((command, arguments))
+        self.reply(QUEUED)
+
     def end_transaction(self) -> None:
         """Forget the queued commands and the watched keys."""
         self.transaction = None
@@ -146,6 +157,13 @@ class Client(Waiter):
         self.reply_mode = mode
         if mode == "on":
             self.silent = False
+
+    def apply_reply_mode(self) -> None:
+        """Follow CLIENT REPLY, before a command begins."""
+        mode = self.reply_mode
+        if mode == "skip":
+            self.set_reply_mode("on")
+        self.silent = mode != "on"
 
     @property
     def has_left(self) -> bool:
@@ -175,6 +193,10 @@ class Client(Waiter):
         if self.readonly and not is_write and context.settings.readonly_consistency == "one":
             return (self.quorum or context.coordinator.quorum)._replace(r=1, pr=0)
         return self.quorum
+
+    def reply(self, reply: bytes) -> None:
+        """Send a reply after those that are pending."""
+        raise NotImplementedError
 
     def push(self, message: bytes) -> None:
         """Send a message that is no reply to a command."""

@@ -71,18 +71,23 @@ def command_info(request: Request) -> bytes:
     """Returns information about one, multiple or all commands."""
     if len(request.args) == 2:
         return command_(request)
-    found = [find_shown(word) for word in request.args[2:]]
-    return encode([None if entry is None else _describe(entry, request) for entry in found], request.resp)
+
+    def describe(word: bytes) -> bytes | None:
+        entry = find_shown(word)
+        return None if entry is None else encode(_describe(entry, request), request.resp)
+
+    found = request.context.limits.budget().look_up(map(bytes.lower, request.args[2:]), describe)
+    return array([part or request.nil for part in found])
 
 
 @command("COMMAND|DOCS [command-name ...]", flags=_FLAGS, since="7.0.0")
 def command_docs(request: Request) -> bytes:
     """Returns documentary information about one, multiple or all commands."""
     found = [find_shown(word) for word in request.args[2:]] if len(request.args) > 2 else list(COMMANDS.values())
-    pairs = [
-        (bulk(entry.shown_name.encode()), encode(_document(entry, request.resp), request.resp)) for entry in found if entry is not None
-    ]
-    return mapping(pairs, request.resp)
+    entries = {entry.shown_name: entry for entry in found if entry is not None}
+    names = [entry.shown_name for entry in found if entry is not None]
+    pages = request.context.limits.budget().look_up(names, lambda name: encode(_document(entries[name], request.resp), request.resp))
+    return mapping([(bulk(name.encode()), page or b"") for name, page in zip(names, pages, strict=True)], request.resp)
 
 
 @command("COMMAND|GETKEYS command [arg ...]", flags=_FLAGS, since="2.8.13")

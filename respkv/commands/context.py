@@ -19,6 +19,7 @@ from respkv.commands.users import Users
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.limits import Limits
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.ids import NodeId
@@ -151,6 +152,10 @@ class Context:
     """Have a node rebuilt, for RESPKV REBUILD."""
     repair_figures: Callable[[], Mapping[str, Any]]
     """The fields of INFO repair."""
+
+    @property
+    def limits(self) -> Limits:
+        return self.coordinator.leading.keyspace.limits
 
     def cached(self, name: str, inputs: object, compute: Callable[[], Any]) -> Any:
         """Return the result of `compute`. It is called again only when the inputs have changed."""

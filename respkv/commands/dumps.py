@@ -51,7 +51,7 @@ def restore(keys: Keyspace, words: list[bytes]) -> bytes:
     elif kind == STRING:
         assert isinstance(elements, list)
         (text,) = elements
-        keys.check_length(len(text))
+        keys.limits.check_length(len(text))
         keys.set_string(key, text, None if expire_at_ms == FOREVER else expire_at_ms)
     else:
         value.fill(keys.overwrite(key, kind, expire_at_ms))

@@ -6,7 +6,7 @@ from respkv.commands.elements import elements_of, random_name, random_names, rem
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
-from respkv.datatypes.names import short_enough
+from respkv.datatypes.names import budget_of_repeated
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, add_floats, format_float, parse_float, parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, bulks, integer, mapping
@@ -51,7 +51,7 @@ def hget(keys: Keyspace, words: list[bytes]) -> bytes:
 def hmget(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the values of all fields in a hash."""
     fields = elements_of(keys, words[1], HASH)
-    return bulks([fields.get(name) for name in words[2:]], keys.resp)
+    return bulks(keys.limits.budget().look_up(words[2:], fields.get), keys.resp)
 
 
 @key_command("HGETALL key", flags="readonly", group="hash", since="2.0.0")
@@ -134,9 +134,7 @@ def hrandfield(keys: Keyspace, words: list[bytes]) -> bytes:
     fields, names = random_names(keys, words, HASH, option=b"WITHVALUES")
     if len(words) == 3:
         return bulks(names)
-    values = [fields.get(name) or b"" for name in names]
-    if words[2].startswith(b"-"):
-        short_enough(values)
+    values = budget_of_repeated().look_up(names, fields.get) if words[2].startswith(b"-") else [fields.get(name) for name in names]
     pairs = [(bulk(name), bulk(value)) for name, value in zip(names, values, strict=True)]
     return array([array(pair) for pair in pairs]) if keys.resp == 3 else mapping(pairs, 2)
 

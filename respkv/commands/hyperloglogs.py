@@ -45,14 +45,14 @@ def pfcount(keys: Keyspace, words: list[bytes]) -> bytes:
         value = keys.string_read(words[1])
         found = cached(value) if value is not None and is_packed(value) else None
         return integer(estimate(_registers(value)) if found is None else found)
-    return integer(estimate(reduce(united, (_registers(keys.string_read(key)) for key in words[1:]))))
+    return integer(estimate(reduce(united, (_registers(keys.string_read(key)) for key in dict.fromkeys(words[1:])))))
 
 
 @key_command("PFMERGE destkey:key [sourcekey:key ...]", flags="write denyoom", group="hyperloglog", since="2.8.9")
 def pfmerge(keys: Keyspace, words: list[bytes]) -> bytes:
     """Merges one or more HyperLogLog values into a single key."""
     merged, dense = EMPTY, False
-    for key in words[1:]:
+    for key in dict.fromkeys(words[1:]):
         value = keys.string(key)
         merged = united(merged, _registers(value))
         dense = dense or (value is not None and is_dense(value))

@@ -5,7 +5,6 @@ Their names begin with @, and no client can use them. The second word is the key
 
 from __future__ import annotations
 
-import math
 from contextlib import suppress
 from typing import Final
 
@@ -18,6 +17,7 @@ from respkv.commands.streams import read_stream, write_stream
 from respkv.commands.table import INTERNAL, find, find_with_subcommand, internal
 from respkv.commands.transactions import EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS, TOO_LONG, has_changed
 from respkv.coordinator.keyspace import Keyspace
+from respkv.coordinator.limits import WRITTEN_BYTES_MAX
 from respkv.coordinator.scripts import ABANDONED_S
 from respkv.coordinator.waits import BUSY, BUSY_FUNCTION, COPY, INSIDE, ISOLATE, MOVE, NOTHING, RELEASE, WAIT, decode_wait
 from respkv.datatypes.cells import versions_in
@@ -172,7 +172,7 @@ def execute(keys: Keyspace, words: list[bytes]) -> bytes:
     watched, lines = _decode_transaction(words[-1])
     if any(has_changed((version, existed), (keys.version(key), keys.exists(key))) for key, version, existed in watched):
         return NULL_2
-    scripts, resp = keys.scripts, keys.resp
+    scripts = keys.scripts
     for line in lines:
         if line[0].upper() in {b"EVALSHA", b"EVALSHA_RO"} and len(line[1]) == SHA1_DIGITS:
             # If this node has to ask others for the text, it has to do so before the first command.
@@ -180,28 +180,47 @@ def execute(keys: Keyspace, words: list[bytes]) -> bytes:
         elif line[0].upper() in {b"FCALL", b"FCALL_RO"}:
             with suppress(ClientError):
                 scripts.function(line[1])
-    replies = []
-    left = scripts.host.settings.client_output_buffer_limit.normal.hard_bytes or math.inf
-    scripts.may_restart = False
-    end = scripts.clock() + ABANDONED_S
+    # Plain writes take no more memory than they did in the request.
+    scripts.may_restart, scripts.transaction = False, keys.new_undo() if words[0] == EXECUTE else None
     try:
-        for line in lines:
-            keys.resp = resp
-            try:
-                command = find_with_subcommand(line)
-                if command is not None and command.run is not None:
-                    scripts.host.check_room(command.run, command.keys.of(line))
-                    if command.group == "scripting" and scripts.clock() > end:
-                        raise ClientError(f"the scripts of this transaction have run for {ABANDONED_S:.0f} s; this one did nothing")
-                reply = _run(keys, line)
-            except ClientError as error:
-                reply = error.reply()
-            keys.end()
-            left -= len(reply)
-            if left >= 0:
-                replies.append(reply)
+        return _execute_lines(keys, lines, written_bytes_max=WRITTEN_BYTES_MAX + len(words[-1]))
     finally:
-        scripts.may_restart = True
+        scripts.may_restart, scripts.transaction = True, None
+
+
+def _execute_lines(keys: Keyspace, lines: list[list[bytes]], *, written_bytes_max: int) -> bytes:
+    """Raises ClientError after undoing all commands if they write too much."""
+    scripts, resp, undo = keys.scripts, keys.resp, keys.scripts.transaction
+    replies = []
+    left, end = keys.limits.reply_bytes_max, scripts.clock() + ABANDONED_S
+    for line in lines:
+        keys.resp = resp
+        command = find_with_subcommand(line)
+        named = [] if command is None else command.keys.of(line)
+        if left < 0 and command is not None and "readonly" in command.flags:
+            continue
+        try:
+            if command is not None and command.run is not None:
+                scripts.host.check_room(command.run, named)
+                if command.group == "scripting" and scripts.clock() > end:
+                    raise ClientError(f"the scripts of this transaction have run for {ABANDONED_S:.0f} s; this one did nothing")
+                if undo is not None and command.is_write and command.group != "scripting":
+                    for key in named:
+                        undo.keep(keys.partition(key), key)
+            reply = _run(keys, line)
+        except ClientError as error:
+            reply = error.reply()
+        keys.end()
+        if undo is not None and command is not None and command.is_write and undo.written_bytes(named) > written_bytes_max:
+            undo.run()
+            raise ClientError(
+                f"the transaction would write more than {WRITTEN_BYTES_MAX >> 20} MiB beyond its own length; nothing was done"
+            )
+        left -= len(reply)
+        if left >= 0:
+            replies.append(reply)
+        else:
+            replies.clear()
     return bulks(replies) if left >= 0 else TOO_LONG
 
 

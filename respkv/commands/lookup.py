@@ -13,21 +13,30 @@ from respkv.coordinator.keyspace import Keyspace
 from respkv.resp.replies import blobs_in
 from respkv.storage.store import Store
 from respkv.transport.steps import Read, Steps
-from respkv.versions.records import ABSENT, STRING, is_collection_of, is_visible, string
+from respkv.versions.records import ABSENT, EXPIRED_BYTES, STRING, is_collection_of, is_plain, is_visible, string
 
 SHOWING_VALUES: Final = frozenset(("GET", "MGET", "GETRANGE", "SUBSTR"))
 """After these commands, a client has read the siblings of a key. Its next SET replaces them."""
 
 
+def heading(record: bytes) -> bytes:
+    """Return enough of a record to tell its version, type and expiry. The values of many keys need not fit into one node."""
+    return record[: EXPIRED_BYTES + 1] if is_plain(record) else record
+
+
 def run_on_records(request: Request, command: Command) -> Steps:
     """Read the records of a command's keys at the read quorum, and run it on them. Of a collection, they tell type and expiry only."""
     keys = command.keys.of(request.args)
-    found = yield Read(keys)
-    records = dict(zip(keys, found, strict=True))
+    distinct = list(dict.fromkeys(keys))
+    step = Read(distinct)
+    if len(distinct) > 1:
+        step.keep = request.context.limits.budget().keep if command.name in SHOWING_VALUES else heading
+    found = dict(zip(distinct, (yield step), strict=True))
+    records = found.copy()
     statistics, now_ms = request.context.statistics, request.now_ms
-    hits = sum([is_visible(record, now_ms) for record in found])
+    hits = sum([is_visible(record, now_ms) for record in map(found.__getitem__, keys)])
     statistics.keyspace_hits += hits
-    statistics.keyspace_misses += len(found) - hits
+    statistics.keyspace_misses += len(keys) - hits
     counters = [key for key, record in records.items() if is_collection_of(record, STRING)] if command.group == "string" else []
     if counters:
         # Only the leader of a key knows the value of a string that was incremented. By now, the key may have another type.
@@ -44,7 +53,7 @@ def run_on_records(request: Request, command: Command) -> Steps:
     finally:
         store.hold({})
     if command.name in SHOWING_VALUES:
-        request.note_read(dict(zip(keys, found, strict=True)))
+        request.note_read(found)
     return reply
 
 

@@ -23,9 +23,11 @@ from respkv.commands.stream_reads import parse_reading
 from respkv.commands.table import REDIS_VERSION, find_with_subcommand
 from respkv.coordinator.events import CALLED
 from respkv.coordinator.keyspace import Keyspace, Run
+from respkv.coordinator.limits import WRITTEN_BYTES_MAX
 from respkv.coordinator.scripts import FIXED_S_MAX, SCRIPT_S_MAX, Host
 from respkv.coordinator.undo import Undo
 from respkv.errors import ClientError, CrossSlotError, NotReadyError, RespkvError, as_text
+from respkv.resp.budget import PART_BYTES
 from respkv.resp.numbers import parse_integer, parse_milliseconds
 from respkv.resp.writer import NULL_ARRAY_2, ZERO, bulk
 from respkv.scripting.machine import Caller, Script
@@ -40,8 +42,6 @@ _READING_STREAMS: Final = frozenset({"XREAD", "XREADGROUP"})
 _FINDING_KEYS: Final = frozenset({"KEYS", "RANDOMKEY", "SCAN"})
 SHOWN_BYTES_MAX: Final = 1 << 20
 """MONITOR shows the calls of a script until their lines have this length. They wait in memory until the script has ended."""
-WRITTEN_BYTES_MAX: Final = 1 << 28
-"""All that a script writes and publishes waits in memory until it has ended, so one that never ends must not write for ever."""
 SPELLINGS_MAX: Final = 2000
 """How many names of commands are remembered. Each can be written in many ways."""
 
@@ -129,6 +129,11 @@ def _allow(words: list[bytes]) -> _Allowed:
     return allowed
 
 
+def _check_written(size: int) -> None:
+    if size > WRITTEN_BYTES_MAX:
+        raise _EndedError(f"it has written more than {WRITTEN_BYTES_MAX >> 20} MiB")
+
+
 class ScriptRun(Caller):
     """One run of a script."""
 
@@ -144,6 +149,9 @@ class ScriptRun(Caller):
         self._undo: Undo | None = keys.new_undo() if self._showable_bytes else None
         """Knows what was written, and the events. Set before the first of them."""
         self._written_bytes = 0
+        """The length of the commands that write or publish."""
+        self._admitted_bytes = 0
+        """What the names of undeclared keys take."""
         self._needed: list[bytes] = []
         """Keys that this node has to ask about before the script can start again."""
         self._is_cold = False
@@ -220,17 +228,22 @@ class ScriptRun(Caller):
             if self._scripts.host.elements.is_full:
                 self._scripts.host.check_room(allowed.run, named)
             self._written_bytes += sum(len(word) for word in words)
-            if self._written_bytes > WRITTEN_BYTES_MAX:
-                raise _EndedError(f"it has written more than {WRITTEN_BYTES_MAX >> 20} MiB")
+            _check_written(self._written_bytes)
         if self.clock() > self.end:
             raise _EndedError(_TOO_LONG)
         keys.resp = resp
         if self._showable_bytes > 0:
             self._show(words)
         try:
-            return keys.call(allowed.run, words, named)
+            reply = keys.call(allowed.run, words, named)
         finally:
             keys.end()
+        if allowed.is_write and self._undo is not None:
+            # A short command such as COPY or SETRANGE can write much more than its own length.
+            _check_written(self._undo.written_bytes(named))
+            if self._scripts.transaction is not None:
+                self._scripts.transaction.written_bytes(named)
+        return reply
 
     def _show(self, words: list[bytes]) -> None:
         """Add a line for MONITOR. The last one says that there are further calls."""
@@ -249,6 +262,9 @@ class ScriptRun(Caller):
             raise NotReadyError
         if self._scripts.host.partition(key) != self._scripts.host.partition(ready[0]):
             raise CrossSlotError
+        self._admitted_bytes += len(key) + PART_BYTES
+        if self._admitted_bytes > WRITTEN_BYTES_MAX:
+            raise _EndedError(f"the names of its keys take more than {WRITTEN_BYTES_MAX >> 20} MiB")
         is_cold = not keys.has_loaded([key])
         if keys.asked is not None or is_cold:
             if self._may_restart:
@@ -268,6 +284,8 @@ class ScriptRun(Caller):
         if self._undo is None:
             self._undo = self._keys.new_undo()
         for key in named:
+            if self._scripts.transaction is not None:
+                self._scripts.transaction.keep(self._keys.partition(key), key)
             self._undo.keep(self._keys.partition(key), key)
 
     def is_over(self) -> bool:

@@ -135,7 +135,8 @@ def sscan(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _sets(keys: Keyspace, names: list[bytes]) -> list[Cells]:
-    return [elements_of(keys, name, SET).cells for name in names]
+    """Return the first set, and each of the others once. A repeated one changes no result, but would take time."""
+    return [elements_of(keys, name, SET).cells for name in (names[0], *dict.fromkeys(names[1:]))]
 
 
 def _intersection(sets: list[Cells], limit: int = 0) -> list[bytes]:

@@ -11,6 +11,7 @@ from respkv.commands.sorted_sets import Scored, scored, store
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import ClientError, SyntaxProblemError
+from respkv.resp.budget import PART_BYTES
 from respkv.resp.numbers import parse_at_least, parse_double, parse_integer
 from respkv.resp.writer import bulks, integer
 from respkv.versions.records import SET
@@ -44,7 +45,7 @@ class _Sources:
         place = start + 1 + count
         if place > len(words):
             raise SyntaxProblemError
-        self.scores = [_read(keys, key) for key in words[start + 1 : place]]
+        self.scores = _read_all(keys, words[start + 1 : place])
         self.aggregate = _AGGREGATES[b"SUM"]
         self.is_scored = False
         self.limit = 0
@@ -63,6 +64,18 @@ class _Sources:
                 self.aggregate = _AGGREGATES[parse_choice(arguments[0], tuple(_AGGREGATES))]
         for number, weight in enumerate(weights):
             self.scores[number] = {name: score * weight for name, score in self.scores[number].items()}
+
+
+def _read_all(keys: Keyspace, names: list[bytes]) -> list[Scores]:
+    """Return the scores of each key. A repeated key counts as a copy, because it can have another weight."""
+    budget = keys.limits.budget()
+    scores: dict[bytes, Scores] = {}
+    for key in names:
+        if key in scores:
+            budget.spend(len(scores[key]) * PART_BYTES)
+        else:
+            scores[key] = _read(keys, key)
+    return [scores[key] for key in names]
 
 
 def _read(keys: Keyspace, key: bytes) -> Scores:

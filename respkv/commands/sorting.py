@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Final
 
 from respkv.commands.elements import elements_of, list_of, sorted_set_of
@@ -11,6 +12,7 @@ from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.parts import List
 from respkv.errors import ClientError
+from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import bulks, integer
 from respkv.versions.records import HASH, LIST, SET, STRING
@@ -108,7 +110,17 @@ def _found(keys: Keyspace, key: bytes, options: _Options) -> list[bytes | None]:
     elements = elements[start:] if options.limit < 0 else elements[start : start + options.limit]
     if not options.patterns:
         return list(elements)
-    return [_look_up(keys, pattern, element) for element in elements for pattern in options.patterns]
+    budget, patterns = keys.limits.budget(), options.patterns
+    budget.spend(len(elements) * (len(patterns) - 1) * PART_BYTES)
+    _spend_on_names(budget, patterns, elements)
+    return budget.look_up(product(elements, patterns), lambda pair: _look_up(keys, pair[1], pair[0]))
+
+
+def _spend_on_names(budget: Budget, patterns: list[bytes], elements: list[bytes]) -> None:
+    """Count the names of the keys that patterns make of elements. All of them are kept, to fetch these keys."""
+    starred = [pattern for pattern in patterns if b"*" in pattern]
+    if starred:
+        budget.spend(sum(map(len, starred)) * len(elements) + sum(map(len, elements)) * len(starred))
 
 
 def _elements(keys: Keyspace, key: bytes) -> list[bytes]:
@@ -123,17 +135,20 @@ def _elements(keys: Keyspace, key: bytes) -> list[bytes]:
 
 
 def _sorted(keys: Keyspace, elements: list[bytes], options: _Options) -> list[bytes]:
-    by = options.by
-    weights = [element if by is None else _look_up(keys, by, element) for element in elements]
+    # A list can repeat an element whose weight is long.
+    by, distinct = options.by, list(dict.fromkeys(elements))
+    if by is not None:
+        _spend_on_names(keys.limits.budget(), [by], distinct)
+    weights = [element if by is None else _look_up(keys, by, element) for element in distinct]
     if options.is_alphabetical:
         # Elements without a weight come first.
         order: dict[bytes, tuple[float, bytes]] = {
-            element: (0.0 if weight is None else 1.0, weight or b"") for element, weight in zip(elements, weights, strict=True)
+            element: (0.0 if weight is None else 1.0, weight or b"") for element, weight in zip(distinct, weights, strict=True)
         }
     else:
         error = "One or more scores can't be converted into double"
         numbers = [parse_double(weight.lstrip(b" \t\n\v\f\r"), error) if weight else 0.0 for weight in weights]
-        order = {element: (number, element) for element, number in zip(elements, numbers, strict=True)}
+        order = {element: (number, element) for element, number in zip(distinct, numbers, strict=True)}
     return sorted(elements, key=order.__getitem__, reverse=options.is_descending)
 
 

@@ -177,7 +177,7 @@ def _parse_idle(word: bytes, command: str) -> int:
 )
 def xclaim(keys: Keyspace, words: list[bytes]) -> bytes:
     """Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a consumer group member."""
-    find_group(keys, words[1], words[2])
+    stream = find_group(keys, words[1], words[2]).stream
     idle_ms = _parse_idle(words[4], "XCLAIM")
     ids: list[bytes] = []
     for word in words[5:]:
@@ -192,6 +192,11 @@ def xclaim(keys: Keyspace, words: list[bytes]) -> bytes:
     wants_ids, retries_count = b"JUSTID" in options, options.get(b"RETRYCOUNT", -1)
     times = [keys.now_ms - number if name == b"IDLE" else number for name, number in options.items() if name in {b"IDLE", b"TIME"}]
     delivered_ms = times[-1] if times and 0 <= times[-1] <= keys.now_ms else keys.now_ms
+    # Each pending entry keeps a copy of the consumer's name, and the reply has an entry as often as its ID is given.
+    budget = keys.limits.budget()
+    budget.spend(len(ids) * len(words[3]))
+    if not wants_ids and len(set(ids)) < len(ids):
+        budget.look_up([entry_id for entry_id in ids if entry_id != NO_ID], stream.get)
     group = Group(write_stream(keys, words[1]), words[2])
     group.skip_to(options.get(b"LASTID", NO_ID))
     replies: list[bytes] = []
@@ -225,12 +230,13 @@ def xautoclaim(keys: Keyspace, words: list[bytes]) -> bytes:
     idle_ms, start = _parse_idle(words[4], "XAUTOCLAIM"), parse_range_id(words[5])
     options = parse_options(words[6:], {b"COUNT": _parse_count, b"JUSTID": None})
     count, wants_ids = options.get(b"COUNT", 100), b"JUSTID" in options
-    find_group(keys, words[1], words[2])
+    candidates = list(islice(find_group(keys, words[1], words[2]).pending(start), LOOKED_AT * count + 1))
+    keys.limits.budget().spend(min(count, len(candidates)) * len(words[3]))
     group = Group(write_stream(keys, words[1]), words[2])
     replies: list[bytes] = []
     deleted: list[bytes] = []
     next_id = NO_ID
-    for number, pending in enumerate(list(islice(group.pending(start), LOOKED_AT * count + 1))):
+    for number, pending in enumerate(candidates):
         if number == LOOKED_AT * count or len(replies) + len(deleted) == count:
             next_id = pending.entry_id
             break

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
 from respkv.commands.across import lead_or_raise, new_token, raise_error
 from respkv.commands.blocking import Blocked, shared_out, take_first
@@ -15,14 +16,16 @@ from respkv.commands.options import options_in
 from respkv.commands.streams import encode_entries, parse_id, read_stream, write_stream
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
+from respkv.coordinator.limits import TOO_MUCH
 from respkv.coordinator.waits import NOTHING
 from respkv.datatypes.entry_ids import LAST_ID, NO_ID, format_id
 from respkv.datatypes.groups import UNKNOWN, Consumer, Group
 from respkv.errors import ClientError, SyntaxProblemError, as_text
+from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_integer, parse_milliseconds
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import array, bulk, mapping, null_array
-from respkv.transport.steps import Lead, Steps
+from respkv.transport.steps import Lead, Step, Steps
 from respkv.versions.records import STREAM
 
 _COUNT_AND_BLOCK = "[COUNT count:integer] [BLOCK milliseconds:integer]"
@@ -30,6 +33,7 @@ _OPTIONS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
 LAST: Final = b"@last"
 UNREAD: Final = b"@unread"
 """Commands that return the last ID of a stream, and whether a group has not got all entries yet (see `internal`)."""
+_DELIVERED_TOO_MUCH: Final = "entries were delivered, but the reply is longer than client-output-buffer-limit allows; use COUNT"
 Streams = list[tuple[bytes, bytes]]
 """(key, ID after which the stream is read, as the client has written it)."""
 
@@ -49,6 +53,10 @@ class Reading:
     consumer: bytes = b""
     is_pending: bool = True
     """Whether the entries have to be acknowledged."""
+
+    def has_repeats(self) -> bool:
+        """Return whether a stream is named several times."""
+        return len(self.streams) > 1 and len({key for key, _ in self.streams}) < len(self.streams)
 
     def words(self, streams: Streams) -> list[bytes]:
         """Return the command for some of the streams. It does not wait."""
@@ -118,7 +126,7 @@ def read_streams(request: Request, _: Command) -> Steps:
             raise_error(check)
             check_start_in_group(stream[1])
     parts = [[stream] for stream in streams] if len(shares) > 1 else [streams]
-    reply = _joined((yield from lead_or_raise([reading.words(part) for part in parts], request.resp)))
+    reply = _joined((yield from _read_parts(request, reading, parts)))
     if reply not in NOTHING or not may_wait:
         return reply
     assert reading.block_s is not None
@@ -135,6 +143,21 @@ def read_streams(request: Request, _: Command) -> Steps:
     # The invalidation for the new entry may have arrived before the entry.
     tracking.remember(client, tracked)
     return reply
+
+
+def _read_parts(request: Request, reading: Reading, parts: list[Streams]) -> Generator[Step, Any, list[bytes]]:
+    """Return the reply for each part. A repeated stream waits for the replies before it, so that leaders stop when the budget ends."""
+    budget = request.context.limits.budget(TOO_MUCH if reading.group is None else _DELIVERED_TOO_MUCH) if len(parts) > 1 else None
+    rounds: list[dict[bytes, list[bytes]]] = [{}]
+    for part in parts:
+        key = part[0][0]
+        if key in rounds[-1]:
+            rounds.append({})
+        rounds[-1][key] = reading.words(part)
+    replies: list[bytes] = []
+    for commands in rounds:
+        replies += yield from lead_or_raise(list(commands.values()), request.resp, budget=budget)
+    return replies
 
 
 def _joined(replies: list[bytes]) -> bytes:
@@ -155,12 +178,19 @@ def xread(keys: Keyspace, words: list[bytes]) -> bytes:
     reading = parse_reading(words)
     starts = [_start(keys, key, word) for key, word in reading.streams]
     found: list[tuple[bytes, bytes]] = []
+    budget = keys.limits.budget() if reading.has_repeats() else None
     for (key, _), start in zip(reading.streams, starts, strict=True):
         entries = read_stream(keys, key)
         new = [] if entries is None else entries.entries(start + b"\0", LAST_ID, count=reading.count)
         if new:
-            found.append((bulk(key), array(encode_entries(new))))
+            found.append((bulk(key), array(_encoded(new, budget))))
     return encode_streams(found, keys.resp)
+
+
+def _encoded(entries: list[tuple[bytes, bytes]], budget: Budget | None) -> list[bytes]:
+    if budget is not None:
+        budget.spend(sum([len(fields) + PART_BYTES for _, fields in entries]))
+    return encode_entries(entries)
 
 
 def _start(keys: Keyspace, key: bytes, word: bytes) -> bytes:
@@ -189,17 +219,40 @@ def xreadgroup(keys: Keyspace, words: list[bytes]) -> bytes:
     for key, word in reading.streams:
         find_group_to_read(keys, key, name)
         check_start_in_group(word)
+    if not reading.has_repeats() and len(reading.consumer) <= PART_BYTES:
+        return _read_as_group(keys, reading, None)
+    # Only the delivery tells how many entries there are.
+    undo = keys.new_undo()
+    for key, _ in reading.streams:
+        undo.keep(keys.partition(key), key)
+    try:
+        return _read_as_group(keys, reading, keys.limits.budget())
+    except ClientError:
+        keys.end()
+        undo.run()
+        raise
+
+
+def _read_as_group(keys: Keyspace, reading: Reading, budget: Budget | None) -> bytes:
+    """Deliver entries. Each pending one keeps a copy of the consumer's name."""
     found: list[tuple[bytes, bytes]] = []
+    copied_bytes = len(reading.consumer) * reading.is_pending
     for key, word in reading.streams:
-        group = Group(write_stream(keys, key), name)
+        group = Group(write_stream(keys, key), reading.group or b"")
         if word == b">":
-            new = group.deliver(reading.consumer, count=reading.count, now_ms=keys.now_ms, is_pending=reading.is_pending)
+            count = reading.count
+            if budget is not None and copied_bytes:
+                too_many = budget.left_bytes // copied_bytes + 1
+                count = min(count or too_many, too_many)
+            new = group.deliver(reading.consumer, count=count, now_ms=keys.now_ms, is_pending=reading.is_pending)
+            if budget is not None:
+                budget.spend(len(new) * copied_bytes)
             note_consumer(keys, key, group, reading.consumer, is_active=bool(new) and reading.is_pending)
             if new:
-                found.append((bulk(key), array(encode_entries(new))))
+                found.append((bulk(key), array(_encoded(new, budget))))
         else:
             note_consumer(keys, key, group, reading.consumer, is_active=False)
-            found.append((bulk(key), _history(keys, group, reading, parse_id(word))))
+            found.append((bulk(key), _history(keys, group, reading, parse_id(word), budget=budget)))
     return encode_streams(found, keys.resp)
 
 
@@ -234,14 +287,16 @@ def note_consumer(keys: Keyspace, key: bytes, group: Group, name: bytes, *, is_a
     group.put_consumer(Consumer(name, keys.now_ms, active_ms))
 
 
-def _history(keys: Keyspace, group: Group, reading: Reading, after: bytes) -> bytes:
+def _history(keys: Keyspace, group: Group, reading: Reading, after: bytes, *, budget: Budget | None) -> bytes:
     """Return what the consumer has got and not acknowledged, as if it were delivered again."""
     mine = (pending for pending in group.pending(after + b"\0") if pending.consumer == reading.consumer)
     parts: list[bytes] = []
     for pending in list(islice(mine, reading.count or None)):
         entries = group.stream.entries(pending.entry_id, pending.entry_id)
+        if budget is not None:
+            budget.spend(len(reading.consumer) + PART_BYTES)
         if entries:
-            parts += encode_entries(entries)
+            parts += _encoded(entries, budget)
             group.put_pending(pending._replace(delivered_ms=keys.now_ms, deliveries_count=pending.deliveries_count + 1))
         else:
             parts.append(array([bulk(format_id(pending.entry_id)), null_array(keys.resp)]))

@@ -10,7 +10,7 @@ from respkv.commands.across import exclusively
 from respkv.commands.context import Request
 from respkv.commands.entry import Where
 from respkv.commands.expiry import GETEX_OPTIONS, SET_OPTIONS, moment_in, parse_expiring
-from respkv.commands.lookup import read_command
+from respkv.commands.lookup import heading, read_command
 from respkv.commands.table import at_leader, command, key_command
 from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import ArgumentCountError, ClientError
@@ -136,7 +136,8 @@ def getex(keys: Keyspace, words: list[bytes]) -> bytes:
 @read_command("MGET key ...", flags="readonly fast", group="string")
 def mget(keys: Keyspace, words: list[bytes]) -> bytes:
     """Returns the string values of one or more keys."""
-    return bulks([keys.string(key) if keys.kind(key) == STRING else None for key in words[1:]], keys.resp)
+    values = keys.limits.budget().look_up(words[1:], lambda key: keys.string(key) if keys.kind(key) == STRING else None)
+    return bulks(values, keys.resp)
 
 
 @command("MSET (key value) ...", flags="write denyoom", group="string", since="1.0.1")
@@ -165,7 +166,7 @@ def msetnx(request: Request) -> Steps:
 
 
 def _set_if_none_exists(request: Request) -> Steps:
-    records = yield Read(request.args[1::2])
+    records = yield Read(list(dict.fromkeys(request.args[1::2])), keep=heading)
     if any(is_visible(record, request.now_ms) for record in records):
         return ZERO
     yield _write_all(request)
@@ -216,7 +217,7 @@ def append(keys: Keyspace, words: list[bytes]) -> bytes:
     """Appends a string to the value of a key. Creates the key if it doesn't exist."""
     key, part = words[1:]
     value = keys.string(key) or b""
-    keys.check_length(len(value) + len(part))
+    keys.limits.check_length(len(value) + len(part))
     keys.set_string(key, value + part, keys.expire_at_ms(key))
     return integer(len(value) + len(part))
 
@@ -230,7 +231,7 @@ def setrange(keys: Keyspace, words: list[bytes]) -> bytes:
     value = keys.string(key) or b""
     if not part:
         return integer(len(value))
-    keys.check_length(offset + len(part))
+    keys.limits.check_length(offset + len(part))
     value = value[:offset].ljust(offset, b"\0") + part + value[offset + len(part) :]
     keys.set_string(key, value, keys.expire_at_ms(key))
     return integer(len(value))

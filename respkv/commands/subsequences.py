@@ -26,7 +26,7 @@ def lcs(keys: Keyspace, words: list[bytes]) -> bytes:
     options = parse_options(words[3:], {b"IDX": None, b"LEN": None, b"WITHMATCHLEN": None, b"MINMATCHLEN": parse_integer})
     if options.keys() >= {b"IDX", b"LEN"}:
         raise ClientError("If you want both the length and indexes, please just use IDX.")
-    if (len(left) + 1) * (len(right) + 1) * _CELL_BYTES > keys.bulk_bytes_max:
+    if (len(left) + 1) * (len(right) + 1) * _CELL_BYTES > keys.limits.bulk_bytes_max:
         raise ClientError("Insufficient memory, transient memory for LCS exceeds proto-max-bulk-len")
     if b"LEN" in options:
         return integer(common_length(left, right))

@@ -19,6 +19,7 @@ import msgspec
 from respkv.commands.across import exclusively
 from respkv.commands.context import Request
 from respkv.commands.entry import Queued, Where
+from respkv.commands.lookup import heading
 from respkv.commands.monitoring import show
 from respkv.commands.scripting import for_caller
 from respkv.commands.table import command
@@ -115,6 +116,7 @@ def _execute_together(request: Request, queued: Queued, watched: Mapping[bytes, 
     if reply == NULL_2:
         return null_array(request.resp)
     replies = blobs_in(reply)
+    del reply  # It can be very long.
     request.context.statistics.commands_total += len(queued)
     for (entry, _), each in zip(queued, replies, strict=True):
         entry.statistics.calls += 1
@@ -130,7 +132,7 @@ def _execute(request: Request, queued: Queued) -> Steps:
 
 
 def _execute_unless_changed(request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -> Steps:
-    found = yield Read(list(watched))
+    found = yield Read(list(watched), keep=heading)
     if any(has_changed(watched[key], _watched(record, request)) for key, record in zip(watched, found, strict=True)):
         return null_array(request.resp)
     return (yield from _execute(request, queued)) if queued else EMPTY_ARRAY
@@ -163,7 +165,7 @@ def watch(request: Request) -> Steps:
     if client.transaction is not None:
         raise ClientError("WATCH inside MULTI is not allowed")
     keys = list(dict.fromkeys(request.args[1:]))
-    found = yield Read(keys)
+    found = yield Read(keys, keep=heading)
     for key, record in zip(keys, found, strict=True):
         # If a key is watched twice, the version of the first WATCH counts.
         client.watched.setdefault(key, _watched(record, request))

@@ -18,8 +18,9 @@
 `leading` runs commands on the keys that this node leads, in groups that share a question and a write.
 `groups` are the commands that share one of these, and `jobs` the commands on their way to the leader and back.
 `keyspace` is what these commands see and change.
+`limits` bound the memory of their values, replies and results.
 `events` defines who may watch them.
-`undo` takes back what a script has changed that has to start again.
+`undo` measures what a script or a transaction has changed, and can take it back.
 `scripts` has the texts of Lua scripts and libraries, and gets those of other nodes.
 `waits` are commands that wait until their key holds something, or until another command has released it.
 

@@ -98,7 +98,7 @@ class Coordinator:
         thresholds_us = (settings.slowlog_log_slower_than, settings.latency_monitor_threshold * 1000)
         self.accounts.slow_us = min((threshold for threshold in thresholds_us if threshold > 0), default=NEVER_SLOW)
         self.succession.apply_settings(settings)
-        self.leading.keyspace.bulk_bytes_max = settings.proto_max_bulk_len
+        self.leading.keyspace.limits.apply_settings(settings)
 
     @property
     def request_timeout_s(self) -> float:

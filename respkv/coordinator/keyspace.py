@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
-from typing import Final, cast
+from typing import cast
 
 from respkv.coordinator.accounts import CoordinatorStatistics
 from respkv.coordinator.events import Event, Message, Observer
+from respkv.coordinator.limits import Limits
 from respkv.coordinator.scripts import Scripts
 from respkv.coordinator.succession import Succession
 from respkv.coordinator.undo import Undo
@@ -32,8 +33,6 @@ from respkv.transport.turn import Turn
 from respkv.versions import records
 from respkv.versions.clock import HybridClock
 from respkv.versions.records import ABSENT, COLLECTION, FOREVER, HEADER_BYTES, LIST, NEVER, NO_FLOOR, SORTED_SET, STRING, VALUE, stamped
-
-BULK_BYTES_MAX: Final = 512 << 20
 
 Run = Callable[["Keyspace", list[bytes]], bytes]
 """Runs a command, which it gets as words, and returns the reply."""
@@ -55,8 +54,7 @@ class Keyspace:
         self._statistics = statistics
         self._store, self._clock, self._turn = store, clock, turn
         self._succession, self.rng = succession, rng
-        self.bulk_bytes_max = BULK_BYTES_MAX
-        """The maximum length of a string (proto-max-bulk-len)."""
+        self.limits = Limits()
         self.scripts: Scripts
         self.asked: list[bytes] | None = None
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
@@ -340,11 +338,6 @@ class Keyspace:
         if pairs and pairs[-2] == key and self.observer is None and records.is_plain(record) and records.is_plain(pairs[-1]):
             del pairs[-2:]  # It is newer. A pipeline of SETBIT would send a long string again and again.
         pairs += (key, record)
-
-    def check_length(self, size: int) -> None:
-        """Raise ClientError if a string would become longer than clients may send, before it takes memory."""
-        if size > self.bulk_bytes_max:
-            raise ClientError("string exceeds maximum allowed size (proto-max-bulk-len)")
 
     def resolve(self, key: bytes, value: bytes, seen: bytes) -> None:
         """Replace those siblings of a string that a context covers."""

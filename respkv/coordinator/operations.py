@@ -30,7 +30,7 @@ def _ignore(reply: bytes) -> None:
 class _Gathering:
     """The result of one step, while its parts come in. Parts that come after the step has failed are ignored."""
 
-    __slots__ = ("error", "left", "operation", "value")
+    __slots__ = ("error", "keep", "left", "operation", "value")
 
     def __init__(self, operation: Operation, *, left: int = 1) -> None:
         self.operation: Operation | None = operation
@@ -39,9 +39,20 @@ class _Gathering:
         self.left = left
         """How many parts are still to come. 0: the step is over."""
         self.error: ClientError | None = None
+        self.keep: Callable[[bytes], bytes] | None = None
+        """See `Read.keep`."""
 
     def receive(self, place: Any, part: Any) -> None:
         """Take one of several records, answers or replies. `place` is its index, or the node that has answered."""
+        if self.keep is not None:
+            if not self.left:
+                return
+            try:
+                part = self.keep(part)
+            except ClientError as error:
+                self.value = None
+                self.failed(error.with_traceback(None))
+                return
         self.value[place] = part
         self.written()
 
@@ -110,8 +121,8 @@ class Operation:
         parking = runner.coordinator.parking
         gathering = self._gathering = _Gathering(self)
         match step:
-            case Read(keys):
-                gathering.value, gathering.left = [b""] * len(keys), len(keys)
+            case Read(keys, keep):
+                gathering.value, gathering.left, gathering.keep = [b""] * len(keys), len(keys), keep
                 parking.when_loaded(self._to_load(keys), lambda: self._read(gathering, list(keys)))
             case Write(pairs):
                 cold = self._to_load([key for key, _ in pairs])
@@ -121,8 +132,8 @@ class Operation:
                 gathering.value = dict.fromkeys(nodes)
                 gathering.left = len(gathering.value)
                 runner.calls.make(step, gathering.receive)
-            case Lead(commands, resp):
-                gathering.value, gathering.left = [b""] * len(commands), len(commands)
+            case Lead(commands, resp, keep):
+                gathering.value, gathering.left, gathering.keep = [b""] * len(commands), len(commands), keep
                 for index, words in enumerate(commands):
                     runner.lead(words, self.quorum, partial(gathering.receive, index), resp, client=self.client)
             case Until(condition, deadline):

@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from respkv.config.settings import Settings
+from respkv.coordinator.undo import Undo
 from respkv.errors import ClientError, NoScriptError, NotReadyError, PeerProtocolError, as_text
 from respkv.ids import NodeId
 from respkv.resp.writer import OK, ONE, ZERO
@@ -186,7 +187,7 @@ class Texts:
 
     def fetch(self, wanted: list[bytes]) -> Steps:
         """Ask the other nodes for the texts with these SHA1s, if this one lacks them."""
-        lacking = [sha1 for sha1 in wanted if not self.knows(sha1)]
+        lacking = [sha1 for sha1 in dict.fromkeys(wanted) if not self.knows(sha1)]
         answers = (yield Ask(self._peers(), FETCH, _encode(lacking), decode=_decode)) if lacking else {}
         for texts in answers.values():
             if isinstance(texts, list):
@@ -217,7 +218,7 @@ class Texts:
         return {FETCH: self._serve_fetch, SHARE: self._serve_share, FORGET: self._serve_forget}
 
     def _serve_fetch(self, call: Call) -> None:
-        call.answer(_encode([text.source for sha1 in _decode(call.argument) if (text := self._get(sha1))]))
+        call.answer(_encode([text.source for sha1 in dict.fromkeys(_decode(call.argument)) if (text := self._get(sha1))]))
 
     def _serve_share(self, call: Call) -> None:
         self._take_in(_decode(call.argument))
@@ -273,6 +274,8 @@ class Scripts:
         """The scripts that run beside this node."""
         self.may_restart = True
         """Whether a script may run again if it needs further keys. Within a transaction it may not."""
+        self.transaction: Undo | None = None
+        """Can undo the transaction that is running. Scripts in it add the keys that they have not declared."""
         self.has_restarted = False
         """Whether the current script has started again so often that it must not do so again."""
         self.changed_elsewhere: set[str] = set()

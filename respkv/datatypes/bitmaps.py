@@ -5,7 +5,7 @@ Everything is arithmetic on long integers, because a loop over the bytes would t
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from operator import and_, or_, xor
 from typing import Final
 
@@ -49,13 +49,14 @@ def inverted(value: bytes) -> bytes:
     return value.translate(_INVERTED)
 
 
-def combined(operation: bytes, values: list[bytes]) -> bytes:
+def combined(operation: bytes, values: Iterator[bytes]) -> bytes:
     """Return AND, OR or XOR of strings. Shorter ones count as if they ended with zeros."""
     combine = COMBINE[operation]
-    total = int.from_bytes(values[0], "little")
-    for value in values[1:]:
-        total = combine(total, int.from_bytes(value, "little"))
-    return total.to_bytes(max(map(len, values)), "little")
+    value = next(values)
+    total, size = int.from_bytes(value, "little"), len(value)
+    for value in values:
+        total, size = combine(total, int.from_bytes(value, "little")), max(size, len(value))
+    return total.to_bytes(size, "little")
 
 
 class IntegerType:

@@ -9,6 +9,7 @@ from xxhash import xxh64_intdigest
 
 from respkv.datatypes.sections import Cells
 from respkv.errors import ClientError
+from respkv.resp.budget import Budget
 
 CURSOR_BITS: Final = 53
 """Some clients keep cursors as floating point numbers, which are exact up to this size."""
@@ -26,21 +27,24 @@ def sample(cells: Cells, rng: random.Random, count: int) -> list[bytes]:
     if abs(count) * LISTED_PER_NAME > len(cells):
         names = list(cells)
         if count < 0:
-            return short_enough(rng.choices(names, k=-count))
+            return _short_enough(rng.choices(names, k=-count))
         return names if count >= len(names) else rng.sample(names, count)
     if count < 0:
-        return short_enough([cells.choose(rng) for _ in range(-count)])
+        return _short_enough([cells.choose(rng) for _ in range(-count)])
     found: dict[bytes, None] = {}
     while len(found) < count:
         found[cells.choose(rng)] = None
     return list(found)
 
 
-def short_enough(parts: list[bytes]) -> list[bytes]:
-    """Return the parts of a reply that may be repeated. Raises ClientError if they are too long together."""
-    if sum(map(len, parts)) > REPEATED_BYTES_MAX:
-        raise ClientError(f"value is out of range: the repeated elements would have more than {REPEATED_BYTES_MAX} bytes")
-    return parts
+def budget_of_repeated() -> Budget:
+    """Return the budget for the names that a negative count asks for, or for their values."""
+    return Budget(REPEATED_BYTES_MAX, f"value is out of range: the repeated elements would have more than {REPEATED_BYTES_MAX} bytes")
+
+
+def _short_enough(names: list[bytes]) -> list[bytes]:
+    budget_of_repeated().spend(sum(map(len, names)))
+    return names
 
 
 def scan(cells: Cells, position: int, count: int) -> tuple[int, list[bytes]]:

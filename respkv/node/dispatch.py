@@ -206,7 +206,7 @@ class _Waiting:
         dispatcher.accounting.ended(
             command, self._words, reply, joined=joined, client=self.session.subject, microseconds=int(took_s * 1_000_000)
         )
-        self.cell[0] = b"" if self._silent else reply
+        self.cell[0] = b"" if self._silent else self.session.weigh(reply)
         self.session.drain()
 
 

@@ -4,6 +4,7 @@ Rule 1: No client takes a whole turn: the rest of a long pipeline waits for the 
 Rule 2: While many bytes of long values are under way, clients take turns in asking for more.
 Rule 3: While clients are paused, their commands wait, and begin in the order in which they came.
 Rule 4: While the node starts, commands wait up to `request-timeout` for a quorum.
+Rule 5: Once a turn has made many bytes of replies, further commands wait for the next one. By then, clients that do not read are held.
 """
 
 from __future__ import annotations
@@ -13,12 +14,16 @@ from collections.abc import Mapping
 from typing import Final
 
 from respkv.commands.pause import ClientPause
+from respkv.config.settings import Settings
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.coordinator import Coordinator
 from respkv.node.session import Session
 
 LONG_BYTES_MAX: Final = 8 << 20
 """Clients ask for no more long values while `Accounts.long_bytes` is greater. Replicas send them all at once, and others wait."""
+TURN_REPLY_BYTES_MAX: Final = 32 << 20
+SOCKET_BYTES: Final = 8 << 20
+"""More than a socket takes at once. What it takes does not count for `client-output-buffer-limit`."""
 REPLIES_HELD_S: Final = 0.01
 """How long replies wait for the others of their pipeline. Sending those of each leader separately took an eighth of a node's time."""
 
@@ -42,9 +47,13 @@ class Schedule:
         """Sessions that have run enough commands in this turn."""
         self.long_readers: dict[Session, None] = {}
         """Sessions that wait to read long values, in order."""
+        self._reply_bytes = 0
+        self.is_full = False
+        """Whether no further command may begin in this turn (rule 5)."""
 
     def begin_turn(self) -> None:
         """Let the sessions go on that had run enough commands in the last turn, or whose pause is over."""
+        self._reply_bytes, self.is_full = 0, False
         if self._pause.until is not None and self._pause.until <= self._coordinator.turn.now:
             self._pause.end()
             self.resumable |= dict.fromkeys(session for session in self._clients.values() if session.backlog)
@@ -87,6 +96,27 @@ class Schedule:
         """Return whether sessions can go on although nothing has arrived."""
         return bool(self.resumable or self.later or (self.long_readers and self._has_room()))
 
+    # --- Long replies.
+
+    def count_reply(self, size: int) -> None:
+        """Count a reply or a message of this turn. Plain GETs are counted as long values instead."""
+        self._reply_bytes += size
+        self.is_full = self._reply_bytes > TURN_REPLY_BYTES_MAX
+
+    def must_wait_for_turn(self, session: Session) -> bool:
+        """Let a session wait for the next turn if this one has made enough replies."""
+        if self.is_full:
+            self.later[session] = None
+        return self.is_full
+
+    def is_too_much(self, session: Session, unsent_bytes: int, settings: Settings) -> bool:
+        """Return whether a client would be closed if it were sent so many bytes at once."""
+        if unsent_bytes <= SOCKET_BYTES:
+            return False
+        bytes_max = settings.client_output_buffer_limit.pubsub.hard_bytes if session.topics else 0
+        limits = self._coordinator.leading.keyspace.limits
+        return unsent_bytes - SOCKET_BYTES > (bytes_max or limits.reply_bytes_max)
+
     # --- Long values.
 
     def long_bytes_max(self) -> int:
@@ -104,6 +134,16 @@ class Schedule:
 
     def _has_room(self) -> bool:
         return self._coordinator.accounts.long_bytes <= LONG_BYTES_MAX
+
+    def read_postponed(self, session: Session, postponed: dict[int, tuple[bytes, int]]) -> None:
+        """Read the long values of postponed GETs while there is room, in the order of their replies."""
+        coordinator, long_bytes_max = self._coordinator, self.long_bytes_max()
+        for cell in [cell for cell in session.pending if id(cell) in postponed]:
+            if coordinator.accounts.long_bytes > long_bytes_max:
+                self.long_readers[session] = None
+                return
+            key, size = postponed.pop(id(cell))
+            coordinator.get_long(session, key, cell, size)
 
     def resume_long_readers(self) -> None:
         """Let the sessions go on that wait to read long values, while there is room."""

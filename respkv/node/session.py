@@ -18,11 +18,10 @@ from respkv.commands.entry import Command
 from respkv.commands.monitoring import show
 from respkv.commands.table import COMMANDS, TABLE, find
 from respkv.commands.users import User
-from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, Cell
+from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, Cell
 from respkv.errors import ClientError, TransactionAbortedError
 from respkv.node.resolution import SUBSCRIBING, resolve
 from respkv.resp.reader import RequestReader
-from respkv.resp.writer import QUEUED
 
 if TYPE_CHECKING:
     from respkv.node.dispatch import ClientJob, Dispatcher
@@ -51,10 +50,12 @@ class Session(Client):
         "_dispatcher",
         "_is_batch",
         "_is_held",
+        "_is_overfull",
         "_joinable",
         "_joined_count",
         "_postponed",
         "_schedule",
+        "_unsent_bytes",
         "_window",
         "begin_by",
         "reader",
@@ -69,6 +70,10 @@ class Session(Client):
         """Whether all pending commands have arrived together."""
         self._is_held = False
         """Whether no command may begin because the client does not read its replies."""
+        self._unsent_bytes = 0
+        """The length of the replies and messages that `weigh` has counted, and that have not left yet."""
+        self._is_overfull = False
+        """Whether they were too many, so that the client gets nothing more and is closed."""
         self._joinable: ClientJob | None = None
         """The last command, which the next ones may join. EXEC counts replies, so its commands do not join."""
         self._joined_count = 0
@@ -184,7 +189,7 @@ class Session(Client):
 
     def _run_now(self, command: Command, arguments: list[bytes]) -> bool:
         """Begin a command on one key without the checks of the general path. Returns False if it needs them."""
-        if not self.has_fast_path or self._barrier or not command.accepts(len(arguments)) or command.quick is None:
+        if not self.has_fast_path or self._barrier or self._schedule.is_full or not command.accepts(len(arguments)) or not command.quick:
             return False
         job = self._joinable
         if job is not None:
@@ -247,6 +252,8 @@ class Session(Client):
     def flushed(self) -> list[bytes]:
         """Return the replies that can be sent now."""
         out, self.out = self.out, []
+        if self._unsent_bytes:
+            self._unsent_bytes = self._pending_bytes() if self._unsent_bytes > LONG_VALUE_BYTES else 0
         if self.backlog and out:
             mean_bytes = sum(map(len, out)) // len(out) + 1
             self._window = max(min(REPLY_BYTES_AHEAD // mean_bytes, 2 * self._window, IN_FLIGHT_MAX), 1)
@@ -255,6 +262,24 @@ class Session(Client):
             if not self.held.parts:
                 self.held = None
         return out
+
+    def _pending_bytes(self) -> int:
+        """Return the length of the replies that wait behind one that has not arrived."""
+        return sum([len(cell[0]) for cell in self.pending if cell[0]])
+
+    def weigh(self, reply: bytes) -> bytes:
+        """Count a reply or a message, and return what to keep of it: nothing if the client has to be closed because of its replies."""
+        self._schedule.count_reply(len(reply))
+        self._unsent_bytes += len(reply)
+        if self._is_overfull or self._schedule.is_too_much(self, self._unsent_bytes, self._dispatcher.context.settings):
+            # It is closed later in this turn, because the caller may be going through the subscribers.
+            self._is_overfull = True
+            self.begin_closing()
+            self.out.clear()
+            self.pending.clear()
+            self._schedule.resumable[self] = None
+            return b""
+        return reply
 
     def hold(self, *, is_held: bool) -> None:
         """Begin no commands while the client does not read its replies."""
@@ -269,19 +294,6 @@ class Session(Client):
         self._postponed[id(cell)] = key, size
         self._schedule.long_readers[self] = None
         return True
-
-    def _read_postponed(self) -> None:
-        """Read the long values of postponed GETs while there is room, in the order of their replies."""
-        if self._is_held:
-            return
-        coordinator, postponed = self._dispatcher.coordinator, self._postponed
-        long_bytes_max = self._schedule.long_bytes_max()
-        for cell in [cell for cell in self.pending if id(cell) in postponed]:
-            if coordinator.accounts.long_bytes > long_bytes_max:
-                self._schedule.long_readers[self] = None
-                return
-            key, size = postponed.pop(id(cell))
-            coordinator.get_long(self, key, cell, size)
 
     def forget_waiting(self) -> None:
         """Drop the commands that have not begun, because the client is gone."""
@@ -307,13 +319,14 @@ class Session(Client):
 
     def _begin(self, command: Command | None, arguments: list[bytes], *, long_bytes_max: int) -> bool:
         """Begin a command on the general path. Returns False if it has to wait."""
-        if self._barrier:
+        if self._barrier or self._schedule.must_wait_for_turn(self):
             return False
         if self.closing:
             return True
         dispatcher, schedule = self._dispatcher, self._schedule
         if command is None and arguments[0].upper() in CROSS_PROTOCOL_WORDS:
-            self._close_http()
+            dispatcher.context.statistics.protocol_errors_total += 1
+            self._close("it sent POST or Host:, which is how web pages attack servers through a browser")
             return True
         try:
             command = resolve(command, arguments, self, dispatcher.context)
@@ -321,13 +334,13 @@ class Session(Client):
             if self.pending and command is not None and command.name == "EXEC":
                 # A pending WATCH would take effect after this EXEC, which has to end it.
                 return False
-            self._apply_reply_mode()
+            self.apply_reply_mode()
             self._refuse(command, error)
             return True
         self.last_command = command.shown_name
         if self.transaction is not None and not command.immediate:
-            self._apply_reply_mode()
-            self._queue(command, arguments)
+            self.apply_reply_mode()
+            self.queue(dispatcher.context, command, arguments)
             return True
         context = dispatcher.context
         is_paused = context.pause.holds(command, self.transaction) and not self.is_admitted
@@ -338,7 +351,7 @@ class Session(Client):
             return False
         if dispatcher.coordinator.accounts.long_bytes > long_bytes_max and any(schedule.must_wait_for_room(self, key) for key in keys):
             return False
-        self._apply_reply_mode()
+        self.apply_reply_mode()
         if command.name in SUBSCRIBING:
             self.silent = False
         context.statistics.commands_total += 1
@@ -361,34 +374,13 @@ class Session(Client):
         self.transaction_failed = self.transaction is not None
         self.reply(self._dispatcher.accounting.rejected(command, error))
 
-    def _close_http(self) -> None:
-        """Close the connection without a reply, as Redis does. A web page can make a browser send commands to this node."""
+    def _close(self, reason: str) -> None:
+        """Close the connection without a further reply."""
         context = self._dispatcher.context
-        context.statistics.protocol_errors_total += 1
-        text = "it sent POST or Host:, which is how web pages attack servers through a browser"
-        context.turn.events.append(("warning", f"closing client {self.address}: {text}"))
+        context.turn.events.append(("warning", f"closing client {self.address}: {reason}"))
         self.out = []
         self.pending.clear()
         context.close_client(self.id)
-
-    def _apply_reply_mode(self) -> None:
-        """Follow CLIENT REPLY, before a command begins."""
-        mode = self.reply_mode
-        if mode == "skip":
-            self.set_reply_mode("on")
-        self.silent = mode != "on"
-
-    def _queue(self, command: Command, arguments: list[bytes]) -> None:
-        """Keep a command until EXEC."""
-        assert self.transaction is not None
-        context = self._dispatcher.context
-        self.transaction_bytes += sum(map(len, arguments))
-        if self.transaction_bytes > context.settings.client_query_buffer_limit:
-            context.turn.events.append(("warning", f"closing client {self.address}: its transaction exceeds client-query-buffer-limit"))
-            context.close_client(self.id)
-            return
-        self.transaction.append((command, arguments))
-        self.reply(QUEUED)
 
     def _must_wait(self, command: Command, arguments: list[bytes], keys: list[bytes]) -> bool:
         if command.waits:
@@ -418,7 +410,7 @@ class Session(Client):
     def _wait_for(self, command: Command, cell: list[Any], users: dict[bytes, str]) -> None:
         """Keep the place of a reply that `cell` will receive."""
         if cell[0] is not None:
-            self.reply(cell[0])
+            self._add_reply(cell[0])
             return
         self.pending.append(cell)
         if not users or command.blocks:
@@ -430,6 +422,10 @@ class Session(Client):
 
     def reply(self, reply: bytes) -> None:
         """Send a reply after those that are pending."""
+        if not self.silent:
+            self._add_reply(self.weigh(reply))
+
+    def _add_reply(self, reply: bytes) -> None:
         if self.silent:
             return
         if self.pending:
@@ -439,6 +435,7 @@ class Session(Client):
 
     def push(self, message: bytes) -> None:
         """Send a message that is no reply to a command."""
+        message = self.weigh(message)
         if self.pending and self.resp == 2:
             # The client first has to get the confirmation of its subscription, which may be a part of the pending reply to EXEC.
             self.pending.append([message])
@@ -476,8 +473,11 @@ class Session(Client):
 
     def resume(self) -> None:
         """Go on with the backlog, for at most `_window` commands at once. The rest waits for the next turn."""
-        if self._postponed:
-            self._read_postponed()
+        if self._is_overfull and self.id in self._dispatcher.context.clients:
+            self._dispatcher.context.statistics.output_limit_closes_total += 1
+            self._close(f"{self._unsent_bytes} bytes of replies at once (client-output-buffer-limit)")
+        if self._postponed and not self._is_held:
+            self._schedule.read_postponed(self, self._postponed)
         backlog, left = self.backlog, self._window
         while backlog:
             if left <= 0:

@@ -9,18 +9,21 @@ from collections.abc import Callable
 
 from respkv.commands.client import Client
 from respkv.commands.entry import Command, Queued
+from respkv.commands.table import find_with_subcommand
 from respkv.commands.transactions import TOO_LONG
+from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.errors import OverloadedError
 from respkv.node.dispatch import Dispatcher
 from respkv.node.session import Session
 from respkv.resp.writer import array
+from respkv.transport.bounds import bytes_in
 
 
 class Transaction(Session):
     """The commands of one EXEC, which run in the name of a client."""
 
     is_admitted = True
-    __slots__ = ("_client", "_is_done", "_not_begun", "_on_done")
+    __slots__ = ("_client", "_is_done", "_left_bytes", "_not_begun", "_on_done", "_replies")
 
     def __init__(self, dispatcher: Dispatcher, client: Client, count: int, *, on_done: Callable[[bytes], None]) -> None:
         """`count` commands have to be enqueued together."""
@@ -29,6 +32,9 @@ class Transaction(Session):
         self._not_begun = count
         self._on_done = on_done
         self._is_done = False
+        self._replies: list[bytes] = []
+        self._left_bytes = dispatcher.context.limits.reply_bytes_max
+        """How many more bytes the client could get. Below 0, all replies are dropped, and commands that only read are skipped."""
         self._follow_client()
         self.update_fast_path()
 
@@ -46,14 +52,35 @@ class Transaction(Session):
 
     def run(self, commands: list[list[bytes]]) -> int:
         """Begin commands until one has to wait, and return how many have begun."""
-        begun = super().run(commands)
+        begun = 0
+        for words in commands:
+            is_skipped = self._left_bytes < 0 and (command := find_with_subcommand(words)) is not None and "readonly" in command.flags
+            if not is_skipped and not super().run([words]):
+                break
+            begun += 1
+            self._collect()
         self._not_begun -= begun
         self._complete()
         return begun
 
+    def weigh(self, reply: bytes) -> bytes:
+        """Keep a reply unless all of them are dropped. Long ones may also gather behind a command that has not ended."""
+        self._schedule.count_reply(len(reply))
+        if len(reply) > LONG_VALUE_BYTES and len(reply) + self._pending_bytes() > self._left_bytes:
+            self._left_bytes = -1
+        return reply if self._left_bytes >= 0 else b""
+
+    def _collect(self) -> None:
+        self._left_bytes -= bytes_in(self.out)
+        self._replies += self.out
+        self.out.clear()
+        if self._left_bytes < 0:
+            self._replies.clear()
+
     def drain(self) -> None:
         """Continue after replies have arrived."""
         super().drain()
+        self._collect()
         self._complete()
 
     def flushed(self) -> list[bytes]:
@@ -68,8 +95,8 @@ class Transaction(Session):
     def _complete(self) -> None:
         if not (self._not_begun or self.pending or self._is_done):
             self._is_done = True
-            bytes_max = self._dispatcher.context.settings.client_output_buffer_limit.normal.hard_bytes
-            self._on_done(TOO_LONG if 0 < bytes_max < sum(map(len, self.out)) else array(self.out))
+            replies, self._replies = self._replies, []
+            self._on_done(TOO_LONG if self._left_bytes < 0 else array(replies))
 
 
 def run_transaction(dispatcher: Dispatcher, client: Client, queued: Queued, *, on_done: Callable[[bytes], None]) -> None:

@@ -24,6 +24,7 @@ from respkv.transport.turn import Turn
 
 BACKLOG_BYTES_MAX: Final = 32 << 20
 """While more bytes wait for a node, it gets no messages. The rest of its queue is kept free for data."""
+SHARED_BYTES_MIN: Final = 1024
 _decode: Final = border.reader(list[tuple[Literal[0, 2], bytes, bytes]])
 _WORDS: Final = {CHANNEL: bulk(b"message"), SHARD_CHANNEL: bulk(b"smessage")}
 _PATTERN_WORD: Final = bulk(b"pmessage")
@@ -55,12 +56,14 @@ class Messages:
         count = 0
         if clients:
             count = len(clients)
-            _push(clients, 3, _WORDS[kind] + bulk(channel) + bulk(text))
+            _push(clients, 3, _WORDS[kind], bulk(channel) + bulk(text))
         if kind == CHANNEL and here[PATTERN]:
+            body = b""
             for pattern, clients in here[PATTERN].items():
                 if matches(pattern, channel):
                     count += len(clients)
-                    _push(clients, 4, _PATTERN_WORD + bulk(pattern) + bulk(channel) + bulk(text))
+                    body = body or bulk(channel) + bulk(text)
+                    _push(clients, 4, _PATTERN_WORD + bulk(pattern), body)
         return count
 
     def flush(self) -> None:
@@ -83,11 +86,15 @@ class Messages:
             self._deliver(kind, channel, text)
 
 
-def _push(clients: Iterable[Subscriber], count: int, parts: bytes) -> None:
-    """Send an array to clients of both protocol versions."""
+def _push(clients: Iterable[Subscriber], count: int, head: bytes, body: bytes) -> None:
+    """Send an array to clients of both protocol versions. A long body is not copied, because it may match any number of patterns."""
+    is_long = len(body) > SHARED_BYTES_MIN
+    parts = head if is_long else head + body
     forms = {2: b"", 3: b""}
     for client in clients:
         form = forms[client.resp]
         if not form:
             form = forms[client.resp] = (b">%d\r\n" if client.resp == 3 else b"*%d\r\n") % count + parts
         client.push(form)
+        if is_long:
+            client.push(body)

@@ -62,7 +62,7 @@ def null_array(resp: int) -> bytes:
 
 
 def array(parts: Sequence[bytes]) -> bytes:
-    return b"*%d\r\n%b" % (len(parts), b"".join(parts))
+    return b"".join([b"*%d\r\n" % len(parts), *parts])
 
 
 def bulks(values: Sequence[bytes | None], resp: int = 2) -> bytes:

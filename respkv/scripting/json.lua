@@ -6,6 +6,7 @@ local floor, next, rawget, select, tonumber, type = math.floor, next, rawget, se
 local fail, fail_argument, check_string = respkv.fail, respkv.fail_argument, respkv.check_string
 
 local INFINITY = 1 / 0
+local LONG_BYTES = 1024
 
 local null = newproxy(true)
 getmetatable(null).__tostring = function() return "userdata: (nil)" end
@@ -30,11 +31,23 @@ local TOKENS = {
   ['"'] = "T_STRING", ["t"] = "T_BOOLEAN", ["f"] = "T_BOOLEAN", ["n"] = "T_NULL",
 }
 
+local parts, count -- The pieces of the text that is being written.
+
+-- After an error the pieces remain, and may fill the memory of all scripts.
+function respkv.forget_json()
+  parts = nil
+end
+
+-- A table can repeat a long string thousands of times. So `parts` also keeps the result for each of them.
 local function quoted(text)
-  if find(text, '[%c"\\/]') then
-    text = gsub(text, '[%c"\\/]', ESCAPES)
+  local result = parts[text]
+  if not result then
+    result = '"' .. (find(text, '[%c"\\/]') and gsub(text, '[%c"\\/]', ESCAPES) or text) .. '"'
+    if #text > LONG_BYTES then
+      parts[text] = result
+    end
   end
-  return '"' .. text .. '"'
+  return result
 end
 
 local function utf8(code)
@@ -62,7 +75,6 @@ local function new()
   local convert_sparse, sparse_ratio, sparse_safe = false, 2, 10
   local encode_depth, decode_depth = 1000, 1000
   local number_format, encode_invalid, decode_invalid = "%.14g", false, true
-  local parts, count -- The pieces of the text that is being written.
   local write
 
   local function add(text)

@@ -282,7 +282,7 @@ class Machine:
                 return read_integer(reply[1:-2])
             if kind == _ARRAY:
                 # Most arrays are short and have only strings, which are faster to split here.
-                values = reply.split(b"\r\n")[2::2]
+                values = reply.split(b"\r\n", 2 * _ARGUMENTS_MAX + 2)[2::2]
                 if len(values) <= _ARGUMENTS_MAX and bulks(values) == reply:
                     return True, False, *values
             return reply == OK or (True, reply)

@@ -42,9 +42,21 @@ local redis = {
 }
 respkv.redis = redis
 
--- lupa copies all arguments once for each argument, so commands with many words go to Python in parts.
-local function call_in_parts(...)
+-- Runs a command with more than five words.
+local function call_with_many(...)
   local words, count = {...}, select("#", ...)
+  -- Lua keeps a repeated string once, but Python gets a copy for each word.
+  local size = 0
+  for index = 1, count do
+    local word = words[index]
+    if type(word) == "string" then
+      size = size + #word
+    end
+  end
+  if size > safe_kb * 1024 then
+    return true, "-ERR not enough memory\r\n"
+  end
+  -- lupa copies all arguments once for each argument, so they go to Python in parts.
   local first = 1
   while count - first >= WORDS_MAX do
     host_stage(unpack(words, first, first + WORDS_MAX - 1))
@@ -69,19 +81,17 @@ function redis.call(...)
   if gcinfo() > safe_kb then
     make_room()
   end
-  -- Most commands are short, and counting their words would take longer.
-  local _, _, _, _, _, sixth = ...
-  if sixth == nil then
-    return as_result(host_call(...))
+  if select("#", ...) > 5 then
+    return as_result(call_with_many(...))
   end
-  return as_result((select("#", ...) > WORDS_MAX and call_in_parts or host_call)(...))
+  return as_result(host_call(...))
 end
 
 function redis.pcall(...)
   if gcinfo() > safe_kb then
     make_room()
   end
-  return as_value((select("#", ...) > WORDS_MAX and call_in_parts or host_call)(...))
+  return as_value((select("#", ...) > 5 and call_with_many or host_call)(...))
 end
 
 function redis.status_reply(...)

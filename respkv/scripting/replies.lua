@@ -2,7 +2,7 @@
 
 local host_double = ...
 local byte, concat, find, format, gsub, sub = string.byte, table.concat, string.find, string.format, string.gsub, string.sub
-local getmetatable, next, rawget, tonumber, type = getmetatable, next, rawget, tonumber, type
+local getmetatable, next, pcall, rawget, tonumber, type = getmetatable, next, pcall, rawget, tonumber, type
 
 local DEPTH_MAX = 5000 -- Lua allows 20,000 nested calls. Redis stops at 8,000 tables.
 
@@ -80,12 +80,14 @@ function decode(data, position)
 end
 respkv.decode = decode
 
-local function one_line(text)
-  return (gsub(text, "[\r\n]", " "))
-end
-
 -- The pieces of the reply that is being written.
 local parts, count
+
+-- A table can repeat a long string thousands of times. So `parts` also keeps the result for each of them.
+local function one_line(text)
+  parts[text] = parts[text] or gsub(text, "[\r\n]", " ")
+  return parts[text]
+end
 
 local function add(text)
   count = count + 1
@@ -219,11 +221,15 @@ function encode(value, resp, depth)
   end
 end
 
--- Returns the reply for the result of a script.
-function respkv.encode(value, resp)
+local function reply_of(value, resp)
   parts, count = {}, 0
   encode(value, resp, 1)
-  local reply = concat(parts)
+  return concat(parts)
+end
+
+-- Returns whether the result of a script could be encoded, and its reply or the error. The pieces may have filled the memory then.
+function respkv.encode(value, resp)
+  local succeeded, reply = pcall(reply_of, value, resp)
   parts = nil
-  return reply
+  return succeeded, reply
 end

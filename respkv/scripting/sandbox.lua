@@ -6,8 +6,8 @@
 -- cannot list the functions of a library.
 
 local concat, dump, error, getmetatable, loadstring, newproxy = table.concat, string.dump, error, getmetatable, loadstring, newproxy
-local raw_load, raw_pcall, raw_xpcall, select, setfenv, setmetatable, type = load, pcall, xpcall, select, setfenv, setmetatable, type
-local collectgarbage, encode, explain, fail = collectgarbage, respkv.encode, respkv.explain, respkv.fail
+local raw_load, raw_xpcall, select, setfenv, setmetatable, type = load, xpcall, select, setfenv, setmetatable, type
+local collectgarbage, encode, explain, fail, forget_json = collectgarbage, respkv.encode, respkv.explain, respkv.fail, respkv.forget_json
 
 local function forbid()
   fail("Attempt to modify a readonly table")
@@ -160,11 +160,12 @@ end
 --   true, reply             everything else
 --   false, text, place      an error
 local function finish(resp, succeeded, result)
+  forget_json()
   if succeeded then
     if type(result) == "string" or type(result) == "number" and result > -1e15 and result < 1e15 then
       return result
     end
-    succeeded, result = raw_pcall(encode, result, resp)
+    succeeded, result = encode(result, resp)
     if succeeded then
       return true, result
     end

@@ -21,6 +21,8 @@ UNREAD_BYTES_MAX: Final = 1 << 20
 """A client with more unsent replies than this is held: its commands do not begin, unless even more input waits."""
 UNAUTHENTICATED_UNREAD_BYTES_MAX: Final = 17 << 10
 """How many bytes of replies a client may leave unread before it gives the password. Redis allows 1 KB after a first buffer of 16 KB."""
+HOARDING_CHECKS: Final = 8
+"""How often `maxmemory-clients` is checked at least while that many bytes of replies are left unread."""
 
 
 def unacknowledged_bytes(connection: socket.socket) -> int:
@@ -101,6 +103,7 @@ class ClientChannel(Channel):
         if self._out:
             self._out += data
             self._check_limits()
+            self._clients.note_unread(len(data))
             return
         try:
             sent = self.socket.send(data)
@@ -113,6 +116,7 @@ class ClientChannel(Channel):
             self._out += memoryview(data)[sent:]
             self._watch()
             self._check_limits()
+            self._clients.note_unread(len(data) - sent)
         elif not self._clients.users.is_open:
             self._check_limits()
 
@@ -223,6 +227,8 @@ class Clients:
         self.paused: set[ClientChannel] = set()
         """Clients whose input waits until fewer of their commands are pending. Held clients are not among them."""
         self._last_id = 0
+        self._unread_bytes = 0
+        """How much the buffers of replies have grown since `close_hoarders`."""
 
     def accept(self, accepted: socket.socket, address: str) -> None:
         self._last_id += 1
@@ -274,8 +280,15 @@ class Clients:
                 if client is not None:
                     self.close(client)
 
+    def note_unread(self, size: int) -> None:
+        """Count replies that a socket has not taken. One long message to many subscribers can fill the memory within a turn."""
+        self._unread_bytes += size
+        if self._unread_bytes > max(self.sockets.settings.maxmemory_clients // HOARDING_CHECKS, UNREAD_BYTES_MAX):
+            self.close_hoarders()
+
     def close_hoarders(self) -> None:
         """Close the clients with the largest buffers while all buffers together exceed `maxmemory-clients`."""
+        self._unread_bytes = 0
         limit = self.sockets.settings.maxmemory_clients
         if not limit:
             return

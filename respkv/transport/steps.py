@@ -29,6 +29,8 @@ class Read:
     """Read keys at the request's read quorum. Result: their records in order, b"" for a key that does not exist."""
 
     keys: Sequence[bytes]
+    keep: Callable[[bytes], bytes] | None = None
+    """Returns what to keep of each record when it arrives. If it raises a ClientError, the step fails, and later records are dropped."""
 
 
 @dataclass(slots=True)
@@ -58,6 +60,8 @@ class Lead:
     commands: list[list[bytes]]
     resp: int = 2
     """The version of the protocol for the replies."""
+    keep: Callable[[bytes], bytes] | None = None
+    """As in `Read`, for each reply."""
 
 
 @dataclass(slots=True)

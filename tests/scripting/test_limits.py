@@ -61,6 +61,26 @@ def test_script_without_memory_fails(machine: Machine, script: bytes) -> None:
     assert evaluate(machine, b"return 1") == b":1\r\n"
 
 
+@pytest.mark.parametrize(
+    "use",
+    [
+        b"return t",
+        b"local u = {} for i = 1, 40 do u[i] = s .. i end return u",
+        b"for i = 1, #t do t[i] = {ok = s} end return t",
+        b"return cjson.encode(t)",
+        b"return cmsgpack.pack(t)",
+        b"return struct.pack(('s'):rep(#t), unpack(t))",
+        b"return redis.call('echo', unpack(t))",
+        b"return redis.pcall('echo', unpack(t, 1, 70))",
+        b"redis.log(redis.LOG_WARNING, unpack(t))",
+    ],
+)
+def test_repeated_string_is_refused_and_leaves_nothing_behind(machine: Machine, use: bytes) -> None:
+    reply = evaluate(machine, b"local s, t = ('x'):rep(1e6), {} for i = 1, 200 do t[i] = s end " + use)
+    assert reply.startswith(b"-ERR not enough memory")
+    assert evaluate(machine, b"for _ = 1, 12 do collectgarbage() end return collectgarbage('count') < 8000 and 1 or 0") == b":1\r\n"
+
+
 @pytest.mark.parametrize("count", [8_000, 30_000])
 def test_script_that_ends_before_it_begins_leaves_nothing_to_the_next_one(machine: Machine, count: int) -> None:
     """The next one got its keys, or was taken for stopped."""

@@ -97,6 +97,17 @@ def test_a_subscriber_that_reads_nothing_is_closed_at_its_own_limit() -> None:
         assert clients.by_id == {}
 
 
+def test_unread_replies_count_for_maxmemory_clients_at_once() -> None:
+    """One message to many subscribers is copied for each of them, long before the next check by time."""
+    with connected(authenticated=True) as (channel, clients, _):
+        clients.sockets.settings.update({"maxmemory-clients": "3mb"})
+        clients.sockets.node.clients[1].unfinished_bytes = 0
+        channel.send([bytes(2 << 20)])
+        assert clients.by_id == {1: channel}
+        channel.send([bytes(2 << 20)])
+        assert clients.by_id == {}
+
+
 def test_a_paused_client_is_known_to_have_left() -> None:
     """Otherwise an endless script with a long pipeline behind it would never be ended."""
     with connected(authenticated=True) as (channel, clients, theirs):

@@ -1,0 +1,40 @@
+"""How much memory the values, replies and results of commands may take. Pure."""
+
+from __future__ import annotations
+
+import sys
+from typing import Final
+
+from respkv.config.settings import Settings
+from respkv.errors import ClientError
+from respkv.resp.budget import Budget
+
+BULK_BYTES_MAX: Final = 512 << 20
+BUDGET_BYTES_MIN: Final = 64 << 20
+"""A low limit on unread replies must not refuse commands whose results stay in the node."""
+WRITTEN_BYTES_MAX: Final = 256 << 20
+"""All that a script or a transaction writes and publishes waits in memory until it has ended."""
+TOO_MUCH: Final = "the reply or result would take more memory than client-output-buffer-limit allows; nothing was done"
+
+
+class Limits:
+    """The limits of one node. All of its keyspaces share them."""
+
+    def __init__(self) -> None:
+        self.bulk_bytes_max = BULK_BYTES_MAX
+        """The maximum length of a string (proto-max-bulk-len)."""
+        self.reply_bytes_max = sys.maxsize
+        """The length of a reply that no client could get, because it would be closed."""
+
+    def apply_settings(self, settings: Settings) -> None:
+        self.bulk_bytes_max = settings.proto_max_bulk_len
+        self.reply_bytes_max = settings.client_output_buffer_limit.normal.hard_bytes or settings.maxmemory_clients or sys.maxsize
+
+    def check_length(self, size: int) -> None:
+        """Raise ClientError if a string would become longer than clients may send, before it takes memory."""
+        if size > self.bulk_bytes_max:
+            raise ClientError("string exceeds maximum allowed size (proto-max-bulk-len)")
+
+    def budget(self, error: str = TOO_MUCH) -> Budget:
+        """Return the budget for one command."""
+        return Budget(max(self.reply_bytes_max, BUDGET_BYTES_MIN), error)
