@@ -4,8 +4,10 @@ RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev &
 COPY pyproject.toml LICENSE /opt/respkv/
 COPY tools/wheel_hook.py /opt/respkv/tools/
 COPY respkv /opt/respkv/respkv
-RUN pip install --no-cache-dir "/opt/respkv[compile]" && respkv compile
+RUN pip install --no-cache-dir "/opt/respkv[compile,console]" && respkv compile
 # For `respkv status` and the like.
 ENV RESPKV_PORT=6379
+# Clients, other nodes, and `respkv metrics`.
+EXPOSE 6379 16379 9121
 VOLUME /data
 ENTRYPOINT ["respkv"]

@@ -11,6 +11,7 @@ services:
     secrets: [{ source: secret.conf, target: /etc/respkv/secret.conf }]
     restart: unless-stopped
     stop_grace_period: 30s
+    healthcheck: { test: [CMD, respkv, ready, --conf, /etc/respkv/respkv.conf], interval: 10s, timeout: 10s, start_period: 60s }
   node2:
     <<: *node
     command: server /etc/respkv/respkv.conf --cluster-announce-ip node2
@@ -19,6 +20,14 @@ services:
     <<: *node
     command: server /etc/respkv/respkv.conf --cluster-announce-ip node3
     volumes: ["node3:/data"]
+  # The figures of all nodes, for Prometheus: metrics:9121 from other containers, and 127.0.0.1:9121 from this machine.
+  metrics:
+    build: { context: .., dockerfile: conf/Dockerfile }
+    image: respkv
+    command: metrics --host node1 --conf /etc/respkv/secret.conf --bind 0.0.0.0
+    ports: ["127.0.0.1:9121:9121"]
+    secrets: [{ source: secret.conf, target: /etc/respkv/secret.conf }]
+    restart: unless-stopped
 
 volumes: { node1: , node2: , node3: }
 

@@ -4,13 +4,21 @@ apiVersion: v1
 kind: Service
 metadata: { name: respkv }
 spec:
-  # Gives each pod a name, such as respkv-0.respkv. Nodes need it before they are ready.
+  # Gives each pod a name, such as respkv-0.respkv. Nodes need it before they are ready, so it is not for clients.
   clusterIP: None
   publishNotReadyAddresses: true
   selector: { app: respkv }
   ports:
     - { name: clients, port: 6379 }
     - { name: nodes, port: 16379 }
+---
+apiVersion: v1
+kind: Service
+metadata: { name: respkv-clients }
+spec:
+  # Leads only to pods that are ready.
+  selector: { app: respkv }
+  ports: [{ name: clients, port: 6379 }]
 ---
 apiVersion: v1
 kind: ConfigMap
@@ -54,13 +62,9 @@ spec:
             - { name: POD_NAME, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
           ports: [{ containerPort: 6379 }, { containerPort: 16379 }]
           readinessProbe:
-            # A node that still reads its data accepts connections, but does not answer.
-            exec:
-              command:
-                - python
-                - -c
-                - import socket; s = socket.create_connection(("127.0.0.1", 6379), 1); s.sendall(b"PING\r\n"); s.settimeout(1); s.recv(1)
-            timeoutSeconds: 5
+            exec: { command: [respkv, ready, --conf, /etc/respkv/respkv.conf] }
+            periodSeconds: 5
+            timeoutSeconds: 10
           resources: { requests: { cpu: "1", memory: 2Gi }, limits: { memory: 2Gi } }
           volumeMounts:
             - { name: data, mountPath: /data }
@@ -80,3 +84,32 @@ metadata: { name: respkv }
 spec:
   maxUnavailable: 1
   selector: { matchLabels: { app: respkv } }
+---
+# One pod serves the figures of all nodes to Prometheus, also of those that are not ready.
+apiVersion: apps/v1
+kind: Deployment
+metadata: { name: respkv-metrics }
+spec:
+  replicas: 1
+  selector: { matchLabels: { app: respkv-metrics } }
+  template:
+    metadata:
+      labels: { app: respkv-metrics }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9121" }
+    spec:
+      securityContext: { runAsUser: 1000, runAsGroup: 1000, fsGroup: 1000 }
+      containers:
+        - name: metrics
+          image: respkv
+          args: [metrics, --host, respkv, --conf, /etc/respkv/secret.conf, --bind, 0.0.0.0]
+          ports: [{ name: metrics, containerPort: 9121 }]
+          resources: { requests: { cpu: 100m, memory: 256Mi }, limits: { memory: 256Mi } }
+          volumeMounts: [{ name: secret, mountPath: /etc/respkv }]
+      volumes: [{ name: secret, secret: { secretName: respkv, defaultMode: 0440 } }]
+---
+apiVersion: v1
+kind: Service
+metadata: { name: respkv-metrics }
+spec:
+  selector: { app: respkv-metrics }
+  ports: [{ name: metrics, port: 9121 }]

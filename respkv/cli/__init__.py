@@ -4,6 +4,7 @@
 `app`           the table of commands, and the options for reaching a node
 `connection`    connects to one node and explains failures
 `status`        shows the state of the cluster
+`ready`         says whether clients should be sent to a node
 `console/`      serves a page that shows the cluster, and metrics for Prometheus
 `key`           shows where a key is stored and what each replica holds
 `ring_changes`  lets nodes leave, and shows before what would move

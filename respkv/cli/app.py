@@ -20,6 +20,7 @@ from respkv import __version__
 from respkv.cli.connection import LOOPBACK, Address, UnreachableError
 from respkv.cli.entry import HELP_WORDS
 from respkv.cli.output import EXIT_PROBLEM, EXIT_UNREACHABLE, RefusedError, complain
+from respkv.cli.ready import ConfOption, with_password_from
 from respkv.cli.ring_changes import EXIT_CODES, run_change
 from respkv.errors import RespkvError
 
@@ -27,8 +28,10 @@ COMMANDS = {
     "server": "app:server",
     "up": "up:run_cluster",
     "status": "status:show_status",
+    "ready": "ready:check_ready",
     "key": "key:show_key",
     "console": "app:console",
+    "metrics": "app:metrics",
     "import": "importing:run_import",
     "backup": "backups:run_backup",
     "restore": "backups:run_restore",
@@ -124,6 +127,25 @@ def console(
     except ModuleNotFoundError as error:
         raise RefusedError(f"the console needs {error.name}: pip install 'respkv[console]'") from None
     return run_console(address, port=listen)
+
+
+def metrics(
+    address: Address,
+    listen: Annotated[int, typer.Option(min=0, max=65535, help="The port for Prometheus; 0 takes any free one.")] = 9121,
+    bind: Annotated[str, typer.Option(help="The address to listen on; 0.0.0.0 in a container.")] = LOOPBACK,
+    conf: ConfOption = None,
+) -> int:
+    """Serve the figures of all nodes for Prometheus under /metrics, and nothing else, until Ctrl-C.
+
+    Everybody who reaches the port can read them. They contain no keys and no values. Until a node has answered, the HTTP status is 503.
+
+    Exit code 0: stopped as requested; 1: it could not start.
+    """
+    try:
+        from respkv.cli.console.metrics import run_metrics
+    except ModuleNotFoundError as error:
+        raise RefusedError(f"metrics need {error.name}: pip install 'respkv[console]'") from None
+    return run_metrics(with_password_from(conf, address), host=bind, port=listen)
 
 
 def version() -> None:

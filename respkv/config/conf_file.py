@@ -130,6 +130,13 @@ def configure(arguments: list[str], *, read: Reader) -> Start:
     return start
 
 
+def settings_in(path: str, *, read: Reader) -> Settings:
+    """Read a file that a node's command line may complete, so combinations are not checked. Raises `ConfigurationError`."""
+    start = Start()
+    _load_files(start, path, read=read, depth=0)
+    return start.settings
+
+
 def option_lines(arguments: list[str]) -> list[Line]:
     """Return the options of a command line as lines of a file.
 

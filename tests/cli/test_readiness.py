@@ -6,6 +6,7 @@ import pytest
 
 from respkv.cli.connection import Address, pairs_of
 from respkv.cli.readiness import View, disagreement, problem_among
+from respkv.cli.ready import why_not_ready
 
 
 @pytest.mark.parametrize(
@@ -38,3 +39,23 @@ def test_a_node_that_does_not_run_is_not_ready() -> None:
         unused.bind(("127.0.0.1", 0))
         address = Address("127.0.0.1", unused.getsockname()[1])
         assert problem_among([address]) == (address, "does not answer yet")
+
+
+@pytest.mark.parametrize(
+    ("assigned", "served", "counting", "rebuilding", "reason"),
+    [
+        (16384, 16384, 5, 0, ""),
+        (16384, 16384, 2, 0, ""),
+        (16384, 9000, 3, 0, ""),
+        (16384, 4000, 2, 0, "12384 of 16384 slots have no quorum, and 2 of 5 nodes count"),
+        (16384, 0, 4, 0, "16384 of 16384 slots have no quorum, and 4 of 5 nodes count"),
+        (16384, 16384, 4, 1, "this node is being rebuilt from the other replicas"),
+        (0, 0, 0, 1, "this node belongs to no cluster"),
+    ],
+)
+def test_a_node_is_ready_for_clients_if_it_serves_all_keys_or_what_the_majority_can(
+    assigned: int, served: int, counting: int, rebuilding: int, reason: str
+) -> None:
+    fields = {"cluster_known_nodes": 5, "cluster_slots_assigned": assigned, "cluster_slots_ok": served}
+    fields |= {"respkv_nodes_counting": counting, "respkv_rebuilding": rebuilding}
+    assert why_not_ready({name: str(value) for name, value in fields.items()}) == reason

@@ -1,12 +1,14 @@
-"""The configurations inside conf/compose.yaml and conf/kubernetes.yaml."""
+"""The configurations inside conf/compose.yaml, conf/kubernetes.yaml and conf/respkv.service."""
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
 
 from respkv.config.conf_file import configure
+from respkv.server.main import EXIT_DAMAGE, EXIT_DISK, EXIT_REFUSED
 
 CONF = Path(__file__).parent.parent.parent / "conf"
 
@@ -23,3 +25,8 @@ def test_three_nodes_found_the_cluster_and_others_join(name: str, node: str) -> 
         if settings.announced_address(port=6379, cluster_port=16379) in settings.founders():
             founders.add(number)
     assert len(founders) == 3
+
+
+def test_systemd_does_not_restart_a_node_that_needs_an_operator() -> None:
+    unit = dict(line.split("=", 1) for line in (CONF / "respkv.service").read_text().splitlines() if re.match(r"\w+=", line))
+    assert set(map(int, unit["RestartPreventExitStatus"].split())) == {EXIT_REFUSED, EXIT_DISK, EXIT_DAMAGE}

@@ -1,6 +1,7 @@
 """`respkv console`: a page that shows the cluster, and its figures for Prometheus.
 
 `web`         answers requests, and checks where they come from
+`metrics`     serves the figures alone, for `respkv metrics`
 `sampler`     asks all nodes how they are, again and again
 `history`     turns what they count into figures of the last minutes
 `staleness`   predicts what each choice of R and W costs

@@ -91,9 +91,7 @@ class Console:
         return Response(msgspec.json.encode(found), media_type="application/json", headers=HEADERS)
 
     async def metrics(self, request: Request) -> Response:
-        """Return the last readings of all nodes for Prometheus."""
-        text = exposition(self._sampler.nodes, self._sampler.history.latest)
-        return Response(text, headers=HEADERS | {"Content-Type": CONTENT_TYPE_LATEST})
+        return metrics_of(self._sampler)
 
     async def data(self, request: Request) -> object:
         """Return everything that changes from second to second."""
@@ -166,6 +164,11 @@ class Console:
             if node.id == name:
                 return node
         raise RefusedError("there is no such node")
+
+
+def metrics_of(sampler: Sampler) -> Response:
+    """Return the last readings of all nodes for Prometheus."""
+    return Response(exposition(sampler.nodes, sampler.history.latest), headers=HEADERS | {"Content-Type": CONTENT_TYPE_LATEST})
 
 
 async def _send_file(name: str, request: Request) -> Response:

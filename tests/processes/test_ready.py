@@ -1,0 +1,80 @@
+"""The probes and the exporter of conf/compose.yaml and conf/kubernetes.yaml, with the command lines of these files."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+
+from respkv.cli.processes import dying_with
+from tests.cli.running import respkv
+from tests.processes.harness import HOST, PATIENCE_S, ROOT, running_cluster, wait_until
+from tests.processes.test_console import request
+
+pytestmark = pytest.mark.cluster
+
+
+def command_in_both_files(name: str, *, folder: Path) -> list[str]:
+    """Return the words of a command, which reads its configuration from a folder, and stays on the loopback interface."""
+    found = []
+    for file in ("compose.yaml", "kubernetes.yaml"):
+        (line,) = re.findall(rf"{name},? --[^]\n]*", (ROOT / "conf" / file).read_text())
+        line = re.sub(r"(--host|--bind) \S+", rf"\1 {HOST}", line.replace(",", ""))
+        found.append(line.replace("/etc/respkv", str(folder)).split())
+    assert found[0] == found[1]
+    return found[0]
+
+
+def write_files(folder: Path) -> list[str]:
+    """Write files like those in a container, and return the directives for a node."""
+    (folder / "secret.conf").write_text("cluster-secret 0123456789abcdef\nrequirepass 'open sesame'\n")
+    (folder / "respkv.conf").write_text(f"bind *\ncluster-nodes node1:6379\ninclude {folder}/secret.conf\n")
+    return ["--include", str(folder / "secret.conf")]
+
+
+def test_only_a_node_that_serves_passes_the_probe(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    with running_cluster(tmp_path, count=2, directives=write_files(tmp_path), start=False) as cluster:
+        node, other = cluster.nodes
+        probe = [*command_in_both_files("ready", folder=tmp_path), "-p", str(node.port)]
+
+        def answer() -> tuple[int, str]:
+            return respkv(*probe), capsys.readouterr().out.strip()
+
+        assert answer() == (2, "")
+        node.start()
+        wait_until("it waits for the other", lambda: answer() == (1, "not ready: this node belongs to no cluster"))
+        other.start()
+        wait_until("it is ready", lambda: answer() == (0, "ready"))
+        with node.client(password="open sesame") as client:
+            assert client.set("k", "v")
+        assert respkv("ready", "-p", node.port) == 2
+        other.kill()
+        wait_until("it is alone", lambda: answer() == (1, "not ready: 16384 of 16384 slots have no quorum, and 1 of 2 nodes count"))
+        (tmp_path / "respkv.conf").unlink()
+        assert respkv(*probe) == 1
+        assert "respkv.conf" in capsys.readouterr().err
+
+
+def test_the_exporter_waits_for_the_nodes_and_serves_only_their_figures(tmp_path: Path) -> None:
+    with running_cluster(tmp_path, count=1, directives=write_files(tmp_path), start=False) as cluster:
+        node = cluster[0]
+        words = [*command_in_both_files("metrics", folder=tmp_path), "-p", str(node.port), "--listen", "0"]
+        command = [sys.executable, "-m", "respkv", *words]
+        with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, preexec_fn=dying_with(os.getpid())) as exporter:  # noqa: PLW1509
+            try:
+                assert exporter.stdout is not None
+                place = urlsplit(exporter.stdout.readline().strip()).netloc
+                assert request(place, "/metrics")[0] == 503
+                node.start()
+                up = f'respkv_up{{node="{HOST}:{node.port}"}} 1.0'
+                wait_until("it has figures", lambda: up in request(place, "/metrics", Host="respkv-metrics:9121")[1])
+                assert [request(place, path)[0] for path in ("/", "/data", "/key?name=k")] == [404] * 3
+                assert respkv("metrics", "--listen", place.rpartition(":")[2], "-p", node.port) == 1
+            finally:
+                exporter.terminate()
+            assert exporter.wait(PATIENCE_S) == 0
