@@ -1,7 +1,7 @@
 """Compile the files that every request passes through with mypyc, and let `respkv server` load the result.
 
-Rule 1: the files are compiled together, into a folder that is named after their text. After an edit that folder does not match any more,
-and all of them run from source until they are compiled again. So an edited file runs at once.
+Rule 1: the files are compiled together, into a folder that is named after their text and the version of librt. After an edit or an
+upgrade that folder does not match any more, and all of them run from source until they are compiled again.
 Rule 2: only `respkv server` and `tools/simulate.py` load compiled files. Tests inside one process and planted bugs run the sources, because
 they replace functions and constants, which compiled files do not notice.
 """
@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import importlib.metadata
 import importlib.util
 import os
 import shutil
@@ -41,8 +42,8 @@ _HOT_BY_ROOM: Final = {
     "pubsub": "subscriptions messages tracking",
     "commands": "entry client context counters elements expiry hashes keys lists long_scripts nested options scripting sets "
     "sorted_sets strings",
-    "node": "turns expiry schedule resolution accounting session transaction forwarding dispatch late_calls call_server admission peers "
-    "persistence takeovers topology pulse clock_watch parts node",
+    "node": "turns expiry schedule redirects resolution accounting session transaction forwarding dispatch late_calls call_server "
+    "admission catching_up peers persistence takeovers topology pulse clock_watch parts node",
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",
 }
@@ -93,7 +94,16 @@ def compiled_folder() -> Path:
     digest = hashlib.sha256(sysconfig.get_config_var("EXT_SUFFIX").encode())
     for name in HOT:
         digest.update(b"\0" + name.encode() + b"\0" + source_path(name).read_bytes())
-    return Path(sys.prefix, "respkv-compiled", digest.hexdigest()[:32])
+    return Path(sys.prefix, "respkv-compiled", f"{digest.hexdigest()[:32]}-librt-{_librt_version()}")
+
+
+def _librt_version() -> str:
+    """Compiled files call librt through its C API, and fail to load with a version whose ABI differs."""
+    try:
+        return importlib.metadata.version("librt")
+    except importlib.metadata.PackageNotFoundError:
+        # An isolated build of the wheel has no librt, and nothing compiled either.
+        return "none"
 
 
 class _CompiledFinder(MetaPathFinder):

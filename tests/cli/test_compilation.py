@@ -46,6 +46,15 @@ print(compilation.describe(), key_slot(b"foo"))
     assert not compilation.compiled_folder().exists()
 
 
+def test_files_compiled_for_another_librt_are_not_loaded(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    before = compilation.compiled_folder()
+    (tmp_path / "librt-9.9.9.dist-info").mkdir()
+    (tmp_path / "librt-9.9.9.dist-info" / "METADATA").write_text("Name: librt\nVersion: 9.9.9\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert compilation.compiled_folder() != before
+    assert compilation.compiled_folder().name.endswith("-librt-9.9.9")
+
+
 def test_what_cannot_be_compiled_is_no_failure_of_a_node(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "")
     assert respkv("compile") == 1
