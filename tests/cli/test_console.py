@@ -61,6 +61,12 @@ def test_nodes_that_do_not_hear_each_other_are_found() -> None:
     assert separated({"x": x, "y": y, "z": z}) == [("x", "y")]
 
 
+def test_names_of_hosts_stay_text_in_labels() -> None:
+    node = Node(id="x", name="x", host='"} 1\n\x1b[2J', port=1, cluster_port=0, state="up")
+    families = text_string_to_metric_families(exposition([node], {"x": reading()}).decode())
+    assert {sample.labels["node"] for family in families for sample in family.samples} == {r'"} 1\n\x1b[2J:1'}
+
+
 def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
     nodes = [Node(id=name, name=name, host="h", port=port, cluster_port=0, state="up") for name, port in (("x", 1), ("y", 2))]
     text = exposition(nodes, {"x": reading(writes=5, latencies=((300, 2), (3_000_000, 1)), respkv_loop_lag_ms="50")}).decode()

@@ -11,6 +11,7 @@ from prometheus_client.registry import Collector
 
 from respkv.cli.console.history import Reading
 from respkv.commands.reports import Node
+from respkv.config.quoting import printable
 
 MICROSECONDS: Final = 1e-6
 HISTOGRAM_BOUNDS_S: Final = (0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5)
@@ -67,16 +68,21 @@ HISTOGRAMS: Final = {
 }
 
 
+def _label(node: Node) -> str:
+    """Return the label of a node. Prometheus's format lets control characters through, and people read it with curl."""
+    return printable(f"{node.host}:{node.port}")
+
+
 class _Readings(Collector):
     def __init__(self, nodes: Iterable[Node], readings: Mapping[str, Reading]) -> None:
         self._nodes = list(nodes)
-        self._readings = {f"{node.host}:{node.port}": readings[node.id] for node in self._nodes if node.id in readings}
+        self._readings = {_label(node): readings[node.id] for node in self._nodes if node.id in readings}
 
     def collect(self) -> Iterator[Metric]:
         up = GaugeMetricFamily("respkv_up", "Whether the node answers.", labels=["node"])
         waiting = GaugeMetricFamily("respkv_hints_waiting", "Hints that all nodes together keep for this one.", labels=["node"])
         for node in self._nodes:
-            name = f"{node.host}:{node.port}"
+            name = _label(node)
             up.add_metric([name], name in self._readings)
             waiting.add_metric([name], node.hints_held_for or 0)
         yield from (up, waiting)
