@@ -20,7 +20,7 @@ from respkv.server.sockets import READ, WRITE, Sockets
 def connected(*, authenticated: bool) -> Iterator[tuple[ClientChannel, Clients, socket.socket]]:
     """A client's channel, all clients, and the client's end of the connection."""
     node: Any = SimpleNamespace(
-        clients={1: SimpleNamespace(authenticated=authenticated, out_bytes=0, topics={})},
+        clients={1: SimpleNamespace(authenticated=authenticated, out_bytes=0, unfinished_bytes=0, topics={})},
         context=SimpleNamespace(users=SimpleNamespace(is_open=authenticated)),
         statistics=SimpleNamespace(net_output_bytes=0, output_limit_closes_total=0),
     )
@@ -101,7 +101,6 @@ def test_unread_replies_count_for_maxmemory_clients_at_once() -> None:
     """One message to many subscribers is copied for each of them, long before the next check by time."""
     with connected(authenticated=True) as (channel, clients, _):
         clients.sockets.settings.update({"maxmemory-clients": "3mb"})
-        clients.sockets.node.clients[1].unfinished_bytes = 0
         channel.send([bytes(2 << 20)])
         assert clients.by_id == {1: channel}
         channel.send([bytes(2 << 20)])
