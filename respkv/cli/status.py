@@ -93,6 +93,10 @@ def warnings(status: Status) -> list[Text]:
     if rebuilding:
         names = ", ".join(rebuilding)
         lines.append(warning(f"still copying data from other replicas, and not counting for quorums until then: {names}"))
+    behind = [node.name for node in status.nodes if node.behind and node.state != "down" and not node.rebuilding and not node.has_left]
+    if behind:
+        advice = f"reads with R=1 may miss these until hints or `{own_command()} repair` bring them"
+        lines.append(warning(f"behind the other replicas after missing writes: {', '.join(behind)}; {advice}"))
     marked = [node.name for node in status.nodes if node.must_rebuild and not node.rebuilding]
     if marked:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
@@ -67,6 +68,17 @@ class LiveNodes:
             return False
         epoch, _, count = str(self._membership.application_value(node, published.LEFTOVERS)).partition(".")
         return not (count == "0" and epoch.isdecimal() and int(epoch) >= ring.members[ring.places[node]].since)
+
+    def behind(self) -> frozenset[NodeId]:
+        """Return the members that are known to lack writes: hints wait for them, or they got none and have not been repaired since."""
+        members = self._cluster.members
+        told = [text for node in self.usable() if (text := self._membership.application_value(node, published.BEHIND))]
+        return frozenset(self.hints_outstanding()).union([node for text in told for node in members if published.names(text, node)])
+
+    def are_in_step(self, nodes: Sequence[NodeId]) -> bool:
+        """Return whether some replicas should differ only by writes on their way: none is behind, or was away since they were compared."""
+        told = [self._membership.application_value(node, published.UNCOMPARED) for node in nodes]
+        return self.behind().isdisjoint(nodes) and not any(published.names(text, node) for text in told for node in nodes)
 
     def hints_outstanding(self) -> dict[NodeId, int]:
         """Return for each member that lacks writes how many hints all nodes that can be reached hold for it."""

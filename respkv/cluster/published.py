@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
@@ -19,6 +19,12 @@ HINTS = "hints"
 """ID:COUNT,ID:COUNT,...: the hints that it holds for each owner, by the first digits of their ids."""
 AWAY = "away"
 """ID,ID,...: the members that it cannot reach."""
+BEHIND = "behind"
+"""ID,ID,...: the replicas that got no hints for some writes, and that it has not been compared with since. Releases that do not publish
+this lack the calls "list" and "census"."""
+UNCOMPARED = "uncompared"
+"""ID,ID,...: the replicas that it has not been compared with since either of the two was away. ALL if there is no room for them."""
+ALL = "*"
 LEADERS = "leaders"
 """A hash of the nodes that it reaches, and of the leaders of all partitions as it sees them."""
 PACE = "pace"
@@ -72,6 +78,16 @@ def decode_hints(text: object) -> dict[str, int]:
 def encode_away(nodes: Iterable[NodeId]) -> str:
     """Encode the ids of some members, as many as there is room for."""
     return ",".join(sorted(node[:ID_DIGITS] for node in nodes)[: APPLICATION_TEXT_LEN_MAX // (ID_DIGITS + 1)])
+
+
+def encode_or_all(nodes: Collection[NodeId]) -> str:
+    """Encode the ids of all these members, or else ALL."""
+    return encode_away(nodes) if len(nodes) <= APPLICATION_TEXT_LEN_MAX // (ID_DIGITS + 1) else ALL
+
+
+def names(text: object, node: NodeId) -> bool:
+    """Return whether a published list of ids includes a node."""
+    return isinstance(text, str) and (text == ALL or node[:ID_DIGITS] in text.split(","))
 
 
 def reached_by(others: Iterable[NodeId], nodes: Iterable[NodeId], *, membership: Membership) -> set[NodeId]:

@@ -28,7 +28,8 @@ What they share:
 their nodes send to the leaders of the keys.
 `lookup` interprets the records that were read. `expiry` parses expiry times.
 `causality` remembers what a connection has read of keys that keep siblings.
-`partition_walk` asks the whole cluster for its keys. `scan_options` are those of SCAN and its like.
+`partition_walk` asks the whole cluster for its keys, `listings` merges the answers of replicas, and `key_counts` counts the keys.
+`scan_options` are those of SCAN and its like.
 `members` summarizes the state of the members. `reports` has the replies of RESPKV that are JSON.
 `options` parses the options of commands. `elements` reads and removes the elements of collections.
 `syntax` reads how the arguments of a command are declared, for its arity, COMMAND DOCS and HELP.

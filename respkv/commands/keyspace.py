@@ -2,53 +2,45 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from itertools import islice
-from typing import Any
 
 from respkv.commands.context import Request
+from respkv.commands.key_counts import ask_counts, count_keys
+from respkv.commands.listings import PIECE_ROWS_MAX, RANDOM_ROWS
 from respkv.commands.options import parse_mode
-from respkv.commands.partition_walk import Piece, Walk, partitions_in_scope
+from respkv.commands.partition_walk import WINDOW_MAX, Walk, partitions_in_scope
 from respkv.commands.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan
 from respkv.commands.table import command
 from respkv.datatypes.names import CURSOR_BITS
-from respkv.resp.numbers import INTEGER_MAX, parse_cursor
+from respkv.errors import OverloadedError
+from respkv.resp.numbers import parse_cursor
 from respkv.resp.writer import OK, array, bulk, integer
-from respkv.transport.steps import Step, Steps, Write
+from respkv.transport.steps import Steps, Write
 
 WINDOW_MIN = 32
-WINDOW_MAX = 256
-"""The most partitions to ask for in one round."""
 SCAN_KEYS_MAX = 100_000
 SCAN_BYTES_MAX = 4 << 20
 """A reply of SCAN ends beyond these limits, whatever COUNT says."""
-RANDOM_TRIES = 16
 FLUSHED_PER_WRITE = 500
 
 
 @command("KEYS pattern:pattern", flags="readonly", group="generic")
 def keys(request: Request) -> Steps:
     """Returns all key names that match a pattern."""
-    walk = Walk(request.context, pattern=parse_pattern(request.args[1]))
-    pending = dict.fromkeys(partitions_in_scope(request.context), 0)
-    count = 0
+    context = request.context
+    walk = Walk(request, pattern=parse_pattern(request.args[1]))
+    pending = dict.fromkeys(partitions_in_scope(context), 0)
+    size_max = context.settings.client_output_buffer_limit.normal.hard_bytes
+    count = size = 0
     parts: list[bytes] = []
     while pending:
-        for piece in (yield from _next_pieces(walk, pending, limit=INTEGER_MAX)):
+        for piece in (yield from walk.next_pieces(pending)):
             count += len(piece.keys)
             parts.append(b"".join([bulk(key) for key in piece.keys]))
+            size += len(parts[-1])
+        if 0 < size_max < size:
+            raise OverloadedError("the reply would be longer than client-output-buffer-limit allows; use SCAN")
     return b"*%d\r\n" % count + b"".join(parts)
-
-
-def _next_pieces(walk: Walk, pending: dict[int, int], *, limit: int) -> Generator[Step, Any, list[Piece]]:
-    """Read pieces of the first pending partitions (partition: first hash), and remove those that are complete from `pending`."""
-    pieces = yield from walk.round(dict(islice(pending.items(), WINDOW_MAX)), limit=limit)
-    for piece in pieces:
-        if piece.next_hash is None:
-            del pending[piece.partition]
-        else:
-            pending[piece.partition] = piece.next_hash
-    return pieces
 
 
 @command(f"SCAN cursor:integer {SCAN_OPTIONS} [TYPE type]", flags="readonly", group="generic", since="2.8.0")
@@ -62,7 +54,7 @@ def scan(request: Request) -> Steps:
     pattern, wanted_count, kind = parse_scan(request.args[2:], of_keys=True)
     hash_bits = CURSOR_BITS - (context.cluster.ring.size.bit_length() - 1)
     first, prefix = cursor >> hash_bits, cursor & (1 << hash_bits) - 1
-    walk = Walk(context, pattern=pattern, kind=kind)
+    walk = Walk(request, pattern=pattern, kind=kind)
     left = {number: 0 for number in partitions_in_scope(context) if number >= first}
     if first in left:
         left[first] = prefix << 64 - hash_bits
@@ -98,25 +90,26 @@ def scan(request: Request) -> Steps:
 @command("DBSIZE", flags="readonly fast", group="server", waits=True)
 def dbsize(request: Request) -> Steps:
     """Returns the number of keys in the database."""
-    counted = yield from Walk(request.context).counts(partitions_in_scope(request.context))
-    return integer(sum(count for count, _ in counted.values()))
+    return integer((yield from count_keys(Walk(request), partitions_in_scope(request.context))))
 
 
 @command("RANDOMKEY", flags="readonly", group="generic")
 def randomkey(request: Request) -> Steps:
     """Returns a random key name from the database."""
-    context = request.context
-    walk = Walk(context)
-    for _ in range(RANDOM_TRIES):
-        counted = yield from walk.counts(partitions_in_scope(context))
-        nodes = [node for node, (count, _) in counted.items() if count]
-        if not nodes:
-            break
-        node = context.rng.choices(nodes, weights=[counted[node][0] for node in nodes])[0]
-        found = yield from walk.random_of(node, counted[node][1])
-        if found is not None:
-            return bulk(found)
-    return request.nil
+    walk, rng = Walk(request), request.context.rng
+    counts = yield from ask_counts(walk, partitions_in_scope(request.context))
+    weights = {number: max(counted.counts) / len(group) for group, counted in counts.items() if any(counted.counts) for number in group}
+    if not weights:
+        return request.nil
+    (first,) = rng.choices(list(weights), weights=list(weights.values()))
+    pieces = yield from walk.round({first: rng.getrandbits(64)}, limit=RANDOM_ROWS)
+    # The hash may be behind the last key, and keys may be deleted or expired. Then go on through all partitions, in growing steps.
+    pending = dict.fromkeys([first, *rng.sample(list(weights), len(weights))], 0)
+    limit = RANDOM_ROWS
+    while not (found := [key for piece in pieces for key in piece.keys]) and pending:
+        pieces = yield from walk.next_pieces(pending, limit=limit)
+        limit = min(2 * limit, PIECE_ROWS_MAX)
+    return bulk(rng.choice(found)) if found else request.nil
 
 
 @command("FLUSHDB [ASYNC | SYNC]", flags="write", group="server")
@@ -129,9 +122,9 @@ def flushall(request: Request) -> Steps:
     if len(pending) == context.cluster.ring.size:
         return (yield from context.cluster.flush_all())
     # A flush of the cluster removes everything. To remove a part of the keys, delete each of them.
-    walk = Walk(context)
+    walk = Walk(request)
     while pending:
-        pieces = yield from _next_pieces(walk, pending, limit=FLUSHED_PER_WRITE)
+        pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
         found = [key for piece in pieces for key in piece.keys]
         if found:
             yield Write([(key, request.tombstone()) for key in found])

@@ -64,6 +64,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """Why it stores no writes. Empty if it does."""
     must_rebuild: bool = False
     """Whether it must set its data aside when it returns."""
+    behind: bool = False
+    """Whether it is known to lack writes: hints wait for it, or it got none and has not been repaired since."""
     standing: str = "member"
     """Or `joining`, `leaving` or `left`."""
 

@@ -289,7 +289,7 @@ def respkv_status(request: Request) -> bytes:
         waits=ring.is_due and not ring.stage,
         problem=(context.live.why_ring_is_stuck() if ring.epoch else "") or context.why_outside(),
     )
-    owned, outstanding = ring.owned_counts, context.live.hints_outstanding()
+    owned, outstanding, behind = ring.owned_counts, context.live.hints_outstanding(), context.live.behind()
     zones, ports = {member.node: member.zone for member in ring.members}, ports_for(request, members)
     nodes = []
     for node, member in members.items():
@@ -312,6 +312,7 @@ def respkv_status(request: Request) -> bytes:
                 rebuilding=bool(published.get(REBUILDING)),
                 refuses_writes=str(published.get(REFUSES) or ""),
                 must_rebuild=bool(mark_of(context.cluster.value, node)),
+                behind=node in behind,
                 standing=standing[node],
             )
         )

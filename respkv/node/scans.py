@@ -1,41 +1,122 @@
 """Answer what other nodes ask about the keys on this node. Pure.
 
-A node answers for the partitions that it holds, and not while it is being rebuilt.
+A node answers for the partitions that it holds or stands in for, and not while it is being rebuilt.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
+from typing import Any
 
 import msgspec
 
-from respkv.commands.partition_walk import PIECE_BYTES_MAX, PIECE_ROWS_MAX, Piece, ScanRequest
+from respkv.commands.listings import (
+    PIECE_BYTES_MAX,
+    PIECE_ROWS_MAX,
+    RANDOM_ROWS,
+    Census,
+    CensusRequest,
+    Listing,
+    ListRequest,
+    Piece,
+    Role,
+    ScanRequest,
+)
 from respkv.commands.respkv_commands import KeyState
 from respkv.errors import ClientError, PeerProtocolError
-from respkv.repair.local_node import LocalNode
+from respkv.repair.local_node import CHANGES_PER_CHECK, LocalNode
 from respkv.repair.rows import Rows
 from respkv.resp.glob import matches
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.transport import border
-from respkv.transport.steps import Call, Steps
-from respkv.versions.records import STRING, is_collection, is_visible, kind_of
+from respkv.transport.steps import Call, Pause, Step, Steps
+from respkv.versions.records import STRING, identity, is_collection, is_visible, kind_of
 
-RANDOM_ROWS = 16
+CHANGES_PER_CENSUS = 1000
+"""How many changes the hash trees take in for a count that is not thorough. It takes about a millisecond."""
+_decode_census_request = border.reader(CensusRequest)
+_decode_list_request = border.reader(ListRequest)
 _decode_request = border.reader(ScanRequest)
 _decode_partitions = border.reader(list[int])
 _encode = msgspec.msgpack.Encoder().encode
 
 
+def _check_search(request: ListRequest | ScanRequest) -> None:
+    if not all(0 <= first_hash <= HASH_MAX for _, first_hash in request.positions):
+        raise PeerProtocolError("a hash of more than 64 bits")
+    if request.pattern is not None:
+        # Raise the error for an invalid pattern here, and not later, when rows arrive from the tables.
+        matches(request.pattern, b"-")
+
+
 class Scans:
-    """Serves the calls "count", "scan", "random" and "key"."""
+    """Serves the calls "census", "list" and "key", and for earlier releases "count", "scan" and "random"."""
 
     def __init__(self, local: LocalNode, *, rng: random.Random) -> None:
         self._local = local
         self._rng = rng
 
     def table(self) -> dict[str, Callable[[Call], None]]:
-        return {"count": self._count, "scan": self._scan, "random": self._random, "key": self._key}
+        return {
+            "census": self._census,
+            "list": self._list,
+            "key": self._key,
+            "count": self._count,
+            "scan": self._scan,
+            "random": self._random,
+        }
+
+    def _census(self, call: Call) -> None:
+        """Return the numbers of keys and the roots of some partitions, for `commands.key_counts`."""
+        request = _decode_census_request(call.argument)
+        self._check_role(request.role, request.partitions)
+        self._local.operations.start(self._take_census(request), on_done=call.answer)
+
+    def _take_census(self, request: CensusRequest) -> Steps:
+        store, turn = self._local.store, self._local.turn
+        look, give_up_at = store.changes.rounds, turn.now + self._local.coordinator.request_timeout_s / 2
+        is_current = store.update_trees(CHANGES_PER_CENSUS)
+        while request.is_thorough and not is_current and turn.now < give_up_at:
+            yield Pause(turn.now)
+            is_current = store.update_trees(CHANGES_PER_CHECK) or store.changes.are_up_to_date(look)
+        self._check_role(request.role, request.partitions)
+        live, trees = store.census.live, store.trees
+        roots = [trees.roots[number] if is_current and number not in trees.spoilt else None for number in request.partitions]
+        return _encode(Census([live[number] for number in request.partitions], roots))
+
+    def _list(self, call: Call) -> None:
+        """Return the keys of some partitions with their identities, for `commands.partition_walk`."""
+        request = _decode_list_request(call.argument)
+        _check_search(request)
+        self._check_role(request.role, [partition for partition, _ in request.positions])
+        self._local.operations.start(self._find_listings(request), on_done=call.answer)
+
+    def _find_listings(self, request: ListRequest) -> Steps:
+        listings = []
+        for piece, rows in (yield from self._find_rows(request)):
+            wall_ms = self._local.turn.wall_ms
+            kinds = bytes([kind_of(record) if is_visible(record, wall_ms) else 0 for _, record in rows])
+            identities = [identity(record) for _, record in rows]
+            listings.append(Listing(piece.partition, piece.next_hash, piece.looked_at, piece.keys, identities, kinds))
+        # The ring may have changed while the tables were read.
+        self._check_role(request.role, [listing.partition for listing in listings])
+        return _encode(listings)
+
+    def _find_rows(self, request: ListRequest | ScanRequest) -> Generator[Step, Any, list[tuple[Piece, Rows]]]:
+        """Return pieces with all matching keys that have a record, and their rows."""
+        found = []
+        rows_left, bytes_left = min(request.limit, PIECE_ROWS_MAX), PIECE_BYTES_MAX
+        for partition, first_hash in request.positions:
+            if rows_left <= 0 or bytes_left <= 0:
+                break
+            rows, next_hash = yield from self._local.rows.fetch(partition, first_hash, rows_left)
+            matching = rows if request.pattern is None else [row for row in rows if matches(request.pattern, row[0])]
+            keys = [key for key, _ in matching]
+            found.append((Piece(partition, next_hash, len(rows), keys), matching))
+            rows_left -= len(rows)
+            bytes_left -= sum(map(len, keys))
+        return found
 
     def _count(self, call: Call) -> None:
         """Return the number of live keys in some partitions."""
@@ -45,30 +126,15 @@ class Scans:
         call.answer(b"%d" % sum(live[partition] for partition in partitions))
 
     def _scan(self, call: Call) -> None:
-        """Return keys of some partitions, for `commands.partition_walk`."""
+        """Return the keys of some partitions that exist here."""
         request = _decode_request(call.argument)
-        if not all(0 <= first_hash <= HASH_MAX for _, first_hash in request.positions):
-            raise PeerProtocolError("a hash of more than 64 bits")
-        if request.pattern is not None:
-            # Raise the error for an invalid pattern here, and not later, when rows arrive from the tables.
-            matches(request.pattern, b"-")
+        _check_search(request)
         self._check_held([partition for partition, _ in request.positions])
         self._local.operations.start(self._find_keys(request), on_done=call.answer)
 
     def _find_keys(self, request: ScanRequest) -> Steps:
-        pieces: list[Piece] = []
-        rows_left, bytes_left = min(request.limit, PIECE_ROWS_MAX), PIECE_BYTES_MAX
-        for partition, first_hash in request.positions:
-            if rows_left <= 0 or bytes_left <= 0:
-                break
-            rows, next_hash = yield from self._local.rows.fetch(partition, first_hash, rows_left)
-            keys = self._visible(rows, request.kind)
-            if request.pattern is not None:
-                keys = [key for key in keys if matches(request.pattern, key)]
-            pieces.append(Piece(partition, next_hash, len(rows), keys))
-            rows_left -= len(rows)
-            bytes_left -= sum(map(len, keys))
-        return _encode(pieces)
+        found = yield from self._find_rows(request)
+        return _encode([msgspec.structs.replace(piece, keys=self._visible(rows, request.kind)) for piece, rows in found])
 
     def _random(self, call: Call) -> None:
         """Return a list with a random key of some partitions. It is empty if none was found."""
@@ -108,9 +174,14 @@ class Scans:
 
         self._local.parking.when_loaded([key], answer)
 
-    def _check_held(self, partitions: Sequence[int]) -> None:
+    def _check_role(self, role: Role, partitions: Sequence[int]) -> None:
+        if role.epoch < self._local.cluster.ring.epoch:
+            raise ClientError("this node has a newer ring")
+        self._check_held(partitions, stands_in=frozenset(role.stands_in))
+
+    def _check_held(self, partitions: Sequence[int], *, stands_in: frozenset[int] = frozenset()) -> None:
         holds = self._local.replica.holds
         if self._local.replica.rebuilding:
             raise ClientError("this node is being rebuilt")
-        if len(partitions) > len(holds) or not all(0 <= partition < len(holds) and holds[partition] for partition in partitions):
+        if len(partitions) > len(holds) or not all(0 <= each < len(holds) and (holds[each] or each in stands_in) for each in partitions):
             raise ClientError("this node does not hold all of these partitions")

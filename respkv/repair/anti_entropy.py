@@ -88,6 +88,10 @@ class _Pair:
     """How many times the other node had returned at the last look."""
     is_urgent: bool = False
     """Whether the other node was away since the last exchange, or stored nothing then. It may not know it, if its process was stopped."""
+    is_behind: bool = False
+    """Whether the other node has missed writes without hints since the last exchange."""
+    compared_returns: int = -1
+    """`returns` at the end of the last exchange, whichever node started it."""
 
 
 class AntiEntropy:
@@ -127,6 +131,7 @@ class AntiEntropy:
         """The epoch of the ring at the beginning of the last complete exchange with each node."""
         self.completed_at_ms: dict[NodeId, int] = {}
         """The unix time at which the last complete exchange with each node ended, whichever node started it."""
+        self._publish()
 
     def follow(self) -> None:
         """Let the hash trees take in some changes, if it is time. Call it in idle turns, and in every turn above `CHANGES_MAX`.
@@ -154,6 +159,7 @@ class AntiEntropy:
         may_lag = self._is_sparing and not self._local.table.ring.stage
         self._follow_at = math.inf if may_lag or not self._local.store.changes.count() else now
         self._look_at_pairs(now)
+        self._publish()
         if self._exchange is not None:
             return
         if not self._local.store.trees.spoilt:
@@ -175,6 +181,7 @@ class AntiEntropy:
         fields: dict[str, int | str] = {
             **msgspec.structs.asdict(self.figures),
             "pairs": len(self._pairs),
+            "nodes_behind": len(self._local.live.behind() & self._local.live.usable()),
             "tree_changes_waiting": store.changes.count(),
             "tree_leaves_corrected": store.trees.corrected_total,
             "tree_partitions_unread": len(store.trees.spoilt),
@@ -192,7 +199,9 @@ class AntiEntropy:
             peers = {peer for placement, _ in table.ring.groups if me in placement.counting for peer in placement.counting} - {me}
             self._pairs = {peer: self._pairs.get(peer) or self._new_pair(now) for peer in sorted(peers)}
         self._table = table
+        missed = self._local.hints.take_missed()
         for peer, pair in self._pairs.items():
+            pair.is_behind = pair.is_behind or peer in missed
             returns = self._returns.get(peer, 0)
             if returns != pair.returns:
                 # The wait for hints begins again, but only once for each exchange. Otherwise a flapping node would postpone it for ever.
@@ -200,6 +209,13 @@ class AntiEntropy:
                 pair.returns = returns
                 pair.is_urgent = True
             pair.due = min(pair.due, now + max(interval, RETRY_S))
+
+    def _publish(self) -> None:
+        """Tell which replicas are known to differ from this one, and which may."""
+        publish, usable, pairs = self._local.membership.publish, self._local.live.usable(), self._pairs.items()
+        uncompared = [peer for peer, pair in pairs if peer not in usable or pair.compared_returns != self._returns.get(peer, 0)]
+        publish(published.UNCOMPARED, published.encode_or_all(uncompared) if self._table is not None else published.ALL)
+        publish(published.BEHIND, published.encode_away([peer for peer, pair in pairs if pair.is_behind]))
 
     def _new_pair(self, now: float) -> _Pair:
         due = now + self._rng.uniform(0.0, self._local.cluster.settings.anti_entropy_interval)
@@ -297,6 +313,8 @@ class AntiEntropy:
     def completed_with(self, peer: NodeId, epoch: int) -> None:
         self.completed_at_ms[peer] = self._local.turn.wall_ms
         self._compared[peer] = epoch
+        if pair := self._pairs.get(peer):
+            pair.is_behind, pair.compared_returns = False, self._returns.get(peer, 0)
 
     def compared_in(self, epoch: int) -> set[NodeId]:
         """Return the nodes with which this one was compared completely since the ring of this epoch is in force."""

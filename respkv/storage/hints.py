@@ -42,6 +42,8 @@ class HintBook:
         self._bytes_max = bytes_max
         self.closed: AbstractSet[NodeId] = frozenset()
         """Owners that have been away for longer than `max-hint-window`. They get no more hints."""
+        self._refused: set[NodeId] = set()
+        """Owners for which there was no room since `take_missed`."""
         self.statistics = HintStatistics()
         self._oldest: dict[NodeId, float] = {}
         self._changed: dict[tuple[NodeId, bytes], bool] = {}
@@ -71,12 +73,18 @@ class HintBook:
             if key not in self.rows.get(owner, ()):
                 if 0 < self._bytes_max < self.bytes + cost and not replaces:
                     self.statistics.dropped["space"] += 1
+                    self._refused.add(owner)
                     continue
                 self.statistics.stored_total += 1
                 self._changed[owner, key] = True
             self._put(owner, key, cost, now)
             taken += (key, record)
         return taken
+
+    def take_missed(self) -> set[NodeId]:
+        """Return the owners that may have missed a write without getting a hint since the last call."""
+        missed, self._refused = self._refused.union(self.closed), set()
+        return missed
 
     def drop(self, owner: NodeId, keys: Iterable[bytes], *, reason: str | None = None) -> list[bytes]:
         """Drop hints that were delivered, or given up for a reason. Returns the keys that had one."""

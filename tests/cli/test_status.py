@@ -127,3 +127,11 @@ def test_a_node_that_has_left_may_be_stopped(capsys: pytest.CaptureFixture[str])
 
 def test_fields_of_later_versions_do_no_harm() -> None:
     assert msgspec.json.decode(REPLY.replace(b'"n":3', b'"n":3,"tokens":7'), type=Status).cluster.n == 3
+
+
+def test_a_warning_names_live_replicas_that_are_behind() -> None:
+    status = status_of("up", "up", "up")
+    status.nodes[1] = msgspec.structs.replace(status.nodes[1], behind=True)
+    (line,) = warnings(status)
+    assert line.plain.startswith("[WARN] behind the other replicas after missing writes: n1; reads with R=1 may miss these until")
+    assert exit_code(status) == 0

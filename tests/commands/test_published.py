@@ -5,7 +5,8 @@ from hypothesis import strategies as st
 
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
 from respkv.cluster.published import ID_DIGITS, decode_hints, encode_away, encode_hints
-from respkv.commands.partition_walk import best_replicas
+from respkv.commands.context import Request
+from respkv.commands.partition_walk import Walk
 from tests.commands.harness import World
 
 NODES = st.text("0123456789abcdef", min_size=40, max_size=40)
@@ -30,15 +31,15 @@ def test_malformed_hints_are_ignored() -> None:
 def test_replicas_that_lack_writes_are_not_asked_for_keys() -> None:
     world = World(3)
     context = world.processes[0].node.context
-    first = best_replicas(context)
-    assert set(first) == {address.node for address in world.addresses}
-    lagging = world.addresses[1].node
+    walk = Walk(Request(context, [b"DBSIZE"], client=None, resp=2, quorum=None))
+    _, lagging = walk.readers([0])[0]
+    (holder,) = [process.node for process in world.processes[1:] if process.address.node != lagging]
     # Another node publishes that it holds hints for this one.
-    world.processes[2].node.hints.replay_add(lagging, [b"a", b"b"], world.now)
-    world.processes[2].node.handoff.usable = frozenset()
-    world.processes[2].node.pulse.due = world.now
+    holder.hints.replay_add(lagging, [b"a", b"b"], world.now)
+    holder.handoff.usable = frozenset()
+    holder.pulse.due = world.now
     world.run(0.9)
-    assert lagging not in best_replicas(context)
+    assert walk.readers([0])[0] == (context.me, holder.me)
 
 
 @given(st.lists(NODES, max_size=40, unique_by=lambda node: node[:ID_DIGITS]))

@@ -269,6 +269,8 @@ CALLS = {
     "negative hash": ("scan", [[[0, -1]], 10, None, -1]),
     "partitions out of range": ("count", [-1, 5000]),
     "too many partitions": ("count", [0] * 5000),
+    "list from a negative hash": ("list", [[1, []], [[0, -1]], 10, None]),
+    "census of a fallback out of range": ("census", [[1, [5000]], [5000], True]),
     "position out of range": ("rows", [-5000, 0]),
     "no arguments": ("command", []),
     "empty command": ("command", [2, None, []]),

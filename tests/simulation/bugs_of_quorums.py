@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from respkv.commands.partition_walk import Walk
 from respkv.coordinator.jobs import Job
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.reads import Reads
@@ -134,3 +135,10 @@ def command_done_twice() -> list[Patch]:
             answered(self, waiting, node, answer)
 
     return [(Forwarding, "_answered", insist)]
+
+
+@bug("listing believes one replica", directives=STRICT)
+def listing_believes_one_replica() -> list[Patch]:
+    """SCAN, KEYS, DBSIZE and RANDOMKEY ask only the first node of a read quorum."""
+    choose = Walk._choose
+    return [(Walk, "_choose", lambda self, route, *, behind: choose(self, route, behind=behind)[:1])]

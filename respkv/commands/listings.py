@@ -1,0 +1,174 @@
+"""What replicas answer about the keys of a partition, and how the answers of a read quorum are merged. Pure.
+
+Rule 1: a replica lists deleted and expired keys as well, because another one may still have their values.
+Rule 2: values are not sent. The identities of two copies nearly always show which one is newer. If they do not, the key is disputed, and
+has to be read like any other.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Annotated
+
+import msgspec
+from xxhash import xxh64_intdigest
+
+from respkv.datatypes.context import context_of
+from respkv.errors import PeerProtocolError
+from respkv.storage.hash_trees import HASH_MAX
+from respkv.transport import border
+from respkv.versions.records import is_collection, is_plain, is_well_formed, newest_stamp_of
+
+PIECE_ROWS_MAX = 500
+"""The most rows that a node looks at in one round."""
+PIECE_BYTES_MAX = 256 * 1024
+"""After this many bytes of keys a node ends its part of a round."""
+RANDOM_ROWS = 16
+"""Among so many rows a random key is chosen."""
+
+
+class ScanRequest(msgspec.Struct, array_like=True):
+    """The call "scan", which is the only way to ask a node of an earlier release: it returns the keys that exist there."""
+
+    positions: list[tuple[int, int]]
+    """(partition, first hash)"""
+    limit: int
+    """The number of rows to look at."""
+    pattern: bytes | None = None
+    kind: int = 0
+    """The type of the keys, or 0 for all types."""
+
+
+class Role(msgspec.Struct, array_like=True):
+    """Why a node is asked."""
+
+    epoch: int
+    """Of the caller's ring."""
+    stands_in: list[int]
+    """The partitions for which it is asked as a fallback. It has to hold all others."""
+
+
+class ListRequest(msgspec.Struct, array_like=True):
+    """The call "list", which returns a `Listing` for each partition as far as the limit allows."""
+
+    role: Role
+    positions: list[tuple[int, int]]
+    limit: int
+    pattern: bytes | None
+
+
+class CensusRequest(msgspec.Struct, array_like=True):
+    """The call "census"."""
+
+    role: Role
+    partitions: list[int]
+    is_thorough: bool
+    """Whether the hash trees have to take in all changes first, for up to half of `request-timeout`."""
+
+
+class Census(msgspec.Struct, array_like=True):
+    """The number of keys and the root of the hash tree of each partition. A root is None if the tree is not up to date."""
+
+    counts: list[Annotated[int, msgspec.Meta(ge=0)]]
+    roots: list[int | None]
+
+
+class Piece(msgspec.Struct, array_like=True):
+    """The matching keys of a part of a partition."""
+
+    partition: int
+    next_hash: int | None
+    """Where the next piece begins, or None at the end of the partition."""
+    looked_at: int
+    """The number of rows that were looked at."""
+    keys: list[bytes]
+
+
+class Listing(Piece, array_like=True):
+    """A piece with all keys that have a record."""
+
+    identities: list[bytes]
+    kinds: bytes
+    """The type that clients see of each key, or 0 if they see none."""
+
+
+_decode_pieces = border.reader(list[Piece])
+_decode_listings = border.reader(list[Listing])
+
+
+def read_pieces(positions: Mapping[int, int], answer: bytes) -> list[Piece]:
+    """Decode the answer to "scan". Raises PeerProtocolError."""
+    pieces = _decode_pieces(answer)
+    _check_positions(pieces, positions)
+    return pieces
+
+
+def read_listings(positions: Mapping[int, int], answer: bytes) -> list[Listing]:
+    """Decode the answer to "list". Raises PeerProtocolError."""
+    listings = _decode_listings(answer)
+    _check_positions(listings, positions)
+    for each in listings:
+        if not len(each.keys) == len(each.identities) == len(each.kinds) or not all(map(is_well_formed, each.identities)):
+            raise PeerProtocolError("lists malformed records")
+    return listings
+
+
+def _check_positions(pieces: Sequence[Piece], positions: Mapping[int, int]) -> None:
+    """Refuse pieces that were not asked for, or that do not go forward: the walk would not end."""
+    if len({piece.partition for piece in pieces}) < len(pieces):
+        raise PeerProtocolError("returns two pieces of the same partition")
+    for piece in pieces:
+        first_hash = positions.get(piece.partition)
+        goes_on = piece.next_hash is None or (first_hash is not None and first_hash < piece.next_hash <= HASH_MAX)
+        if first_hash is None or piece.looked_at < 0 or not goes_on:
+            raise PeerProtocolError("returns a piece that was not asked for")
+
+
+def merged(listings: Sequence[Listing], *, kind: int) -> tuple[Piece, list[bytes]]:
+    """Return the keys of one type (0: of any) that exist in the range that all listings cover, and the disputed keys."""
+    first, piece = listings[0], _common_range(listings)
+    disputed: list[bytes] = []
+    if all((each.next_hash, each.keys, each.identities) == (first.next_hash, first.keys, first.identities) for each in listings[1:]):
+        piece.keys = [key for key, found in zip(first.keys, first.kinds, strict=True) if found and kind in {0, found}]
+        return piece, disputed
+    copies: dict[bytes, dict[bytes, int]] = {}
+    for each in listings:
+        for key, identity, found in zip(each.keys, each.identities, each.kinds, strict=True):
+            copies.setdefault(key, {}).setdefault(identity, found)
+    for key, kinds in copies.items():
+        if _covers(piece, key):
+            newest = _newest(list(kinds))
+            if newest is None:
+                disputed.append(key)
+            elif kinds[newest] and kind in {0, kinds[newest]}:
+                piece.keys.append(key)
+    return piece, disputed
+
+
+def merged_names(pieces: Sequence[Piece]) -> tuple[Piece, list[bytes]]:
+    """Do the same with answers to "scan". Every key is disputed that some of them lack."""
+    piece, everywhere = _common_range(pieces), set(pieces[0].keys).intersection(*(each.keys for each in pieces))
+    keys = [key for key in dict.fromkeys(key for each in pieces for key in each.keys) if _covers(piece, key)]
+    piece.keys = [key for key in keys if key in everywhere]
+    return piece, [key for key in keys if key not in everywhere]
+
+
+def _common_range(pieces: Sequence[Piece]) -> Piece:
+    """Return an empty piece that ends with the shortest of some that begin at the same hash."""
+    shortest = min(pieces, key=lambda each: (HASH_MAX + 1 if each.next_hash is None else each.next_hash, -each.looked_at))
+    return Piece(shortest.partition, shortest.next_hash, shortest.looked_at, [])
+
+
+def _covers(piece: Piece, key: bytes) -> bool:
+    return piece.next_hash is None or xxh64_intdigest(key) < piece.next_hash
+
+
+def _newest(identities: list[bytes]) -> bytes | None:
+    """Return the identity of the copy that includes all others, or None if they would have to be merged."""
+    if len(identities) == 1 or all(map(is_plain, identities)):
+        return max(identities)
+    if not all(is_plain(each) or is_collection(each) for each in identities):
+        return None
+    newest = max(identities, key=newest_stamp_of)
+    seen = context_of(newest)
+    return newest if all(context_of(each).is_within(seen) for each in identities) else None
