@@ -45,7 +45,7 @@ def restore(keys: Keyspace, words: list[bytes]) -> bytes:
     elif b"ABSTTL" not in options:
         # An error would make `respkv import` fail for keys that expire at the latest possible time.
         expire_at_ms = min(expire_at_ms + keys.now_ms, INTEGER_MAX)
-    kind, elements = value = restored(payload)
+    kind, elements = value = restored(payload, keys.limits.budget())
     if expire_at_ms <= keys.now_ms:
         keys.delete(key)
     elif kind == STRING:

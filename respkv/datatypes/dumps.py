@@ -19,6 +19,7 @@ from respkv.datatypes.rdb_layouts import MODULE_VALUE, module_name
 from respkv.datatypes.rdb_packed import intset_elements, listpack_elements, ziplist_elements, zipmap_elements
 from respkv.datatypes.rdb_streams import packed_stream, read_stream
 from respkv.errors import MalformedDumpError
+from respkv.resp.budget import Budget
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
 
 Elements = list[bytes] | dict[bytes, bytes] | Stream
@@ -77,9 +78,10 @@ def dumped_elements(kind: int, elements: list[bytes] | dict[bytes, bytes]) -> by
     return sealed(_TYPES[kind] + length(len(elements)) + b"".join(packed))
 
 
-def restored(payload: bytes) -> Value:
+def restored(payload: bytes, budget: Budget | None = None) -> Value:
     """Return what a payload holds. Raises ClientError with Redis's text if it is damaged."""
     reader = Reader(opened(payload))
+    reader.budget = budget or reader.budget
     try:
         kind, read = _READERS[reader.byte()]
         value = Value(kind, read(reader))

@@ -23,6 +23,7 @@ import anycrc  # type: ignore[import-untyped]
 import lzf  # type: ignore[import-not-found]
 
 from respkv.errors import ClientError, MalformedDumpError
+from respkv.resp.budget import Budget
 
 VERSION: Final = 9
 """What Redis 5 and later versions read."""
@@ -70,6 +71,8 @@ class Reader:
         self._data = data
         self.position = position
         self._unpacked_bytes = 0
+        self.budget = Budget(UNPACKED_BYTES_MAX, "the value would take too much memory")
+        """For names that a stream saves once, and that are copied into each of its entries."""
 
     def skip(self, size: int) -> None:
         self.position += size

@@ -25,6 +25,7 @@ from respkv.datatypes.rdb import Reader, length, string
 from respkv.datatypes.rdb_packed import listpack, listpack_elements
 from respkv.datatypes.sections import Cells
 from respkv.errors import MalformedDumpError
+from respkv.resp.budget import Budget
 from respkv.resp.numbers import INTEGER_MAX
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import bulks
@@ -95,7 +96,7 @@ def read_stream(reader: Reader, version: int) -> Stream:
     stream = Stream(Cells(is_ordered=True))
     stream.version, stream.context = NO_VERSION, Context()
     for _ in range(reader.length()):
-        for entry_id, fields in _entries_in(reader.string(), listpack_elements(reader.string())):
+        for entry_id, fields in _entries_in(reader.string(), listpack_elements(reader.string()), reader.budget):
             stream.put(entry_id, fields)
     count, last_id = reader.length(), _read_id(reader)
     if count != len(stream) or (count and stream.last_id() > last_id):
@@ -114,17 +115,19 @@ def _read_id(reader: Reader) -> bytes:
     return pack_id(reader.length(), reader.length())
 
 
-def _entries_in(first_id: bytes, words: list[bytes]) -> Iterator[tuple[bytes, bytes]]:
+def _entries_in(first_id: bytes, words: list[bytes], budget: Budget) -> Iterator[tuple[bytes, bytes]]:
     """Yield (ID, fields) of the entries in a node."""
     first_milliseconds, first_sequence = unpack_id(first_id)
     rest = iter(words)
     _, _, names_count = _take(rest, 3)
     names = _take(rest, int(names_count))
+    names_bytes = sum(map(len, names))
     _take(rest, 1)  # A zero ends the names.
     for word in rest:
         flags = int(word)
         milliseconds, sequence = map(int, _take(rest, 2))
         if flags & _HAS_COMMON_NAMES:
+            budget.spend(names_bytes)
             fields = [each for pair in zip(names, _take(rest, len(names)), strict=True) for each in pair]
         else:
             (count,) = _take(rest, 1)
@@ -157,7 +160,7 @@ def _read_group(reader: Reader, stream: Stream, version: int) -> None:
         group.put_consumer(Consumer(name, seen_ms, _read_time(reader) if version >= _WITH_ACTIVE_TIMES else seen_ms))
         for _ in range(reader.length()):
             entry_id = reader.take(ID_BYTES)
-            group.put_pending(Pending(entry_id, name, *pending[entry_id]))
+            group.put_pending(Pending(entry_id, reader.budget.keep(name), *pending[entry_id]))
     for _ in range(reader.length() if version >= _WITH_RELEASED else 0):
         entry_id = reader.take(ID_BYTES)
         if group.consumer(_NOBODY) is None:

@@ -10,6 +10,9 @@ import pytest
 
 from respkv.commands import internal, nested
 from respkv.coordinator import leading, limits
+from respkv.datatypes import rdb
+from respkv.datatypes.entry_ids import pack_id
+from respkv.datatypes.rdb_packed import listpack
 from respkv.node import schedule, session, turns
 from tests.commands.harness import Connection, World, count_replies
 from tests.commands.test_scripts import decoded
@@ -62,6 +65,13 @@ def little_memory() -> Iterator[None]:
         tracemalloc.stop()
 
 
+def stream_with_a_common_name() -> bytes:
+    """Return the dump of a stream whose entries share the long name of their field."""
+    entries: list[bytes | int] = [word for number in range(TIMES) for word in (2, 0, number, 0, 4)]
+    node = rdb.string(pack_id(1, 0)) + rdb.string(listpack([TIMES, 0, 1, VALUE, 0, *entries]))
+    return rdb.sealed(b"\x0f\x01" + node + b"".join(map(rdb.length, (TIMES, 1, TIMES, 0))))
+
+
 IDS = [f"0-{number}" for number in range(TIMES)]
 REFUSED: dict[str, list[str | bytes | int]] = {
     "MGET": ["MGET", *["{k}s"] * TIMES],
@@ -79,6 +89,7 @@ REFUSED: dict[str, list[str | bytes | int]] = {
     "XCLAIM": ["XCLAIM", "{k}x", "g", "other", 0, *["1-1"] * TIMES],
     "XCLAIM with a long name": ["XCLAIM", "{k}many", "g", VALUE, 0, *[f"{number}-1" for number in range(100)]],
     "XAUTOCLAIM with a long name": ["XAUTOCLAIM", "{k}many", "g", VALUE, 0, 0],
+    "RESTORE": ["RESTORE", "{k}d", 0, stream_with_a_common_name(), "REPLACE"],
     "COMMAND INFO": ["COMMAND", "INFO", *["client"] * TIMES],
     "COMMAND DOCS": ["COMMAND", "DOCS", *["client"] * TIMES],
     "MGET in a script": ["EVAL", "return redis.call('MGET', unpack(KEYS))", TIMES, *["{k}s"] * TIMES],
