@@ -33,7 +33,7 @@ _HOT_BY_ROOM: Final = {
     "resp": "numbers replies pipeline writer reader",
     "scripting": "machine",
     "transport": "border bounds frames packets steps turn",
-    "datatypes": "context cells sections ranking names parts collection packed validity",
+    "datatypes": "context cells sections ranking names parts collection folding packed validity",
     "storage": "log_format log timetables census freeze hash_trees section_rows garbage elements tree_changes store parking",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "repair": "confirmation rows rebuild handoff",

@@ -36,6 +36,7 @@ from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import NO_REPLICA
 from respkv.coordinator.waits import ELSEWHERE, WAIT, Waits
 from respkv.coordinator.writes import Writes
+from respkv.datatypes.folding import Crowded
 from respkv.errors import (
     ClientError,
     NoQuorumError,
@@ -100,6 +101,7 @@ class Leading:
         """The functions of commands that may add to a collection. Set by the owner."""
         self.fetch: Callable[[list[bytes], Callable[[], None]], None]
         """Gets scripts from other nodes. Set by the owner."""
+        self.crowded = Crowded()
         self.caught_up_total = 0
         """Keys of which a replica knew more than this node, their leader."""
         self._route: Route | None = None
@@ -181,10 +183,15 @@ class Leading:
         if self.keyspace.events:
             events, self.keyspace.events = self.keyspace.events, []
             self.publish(events)
-        pairs = self.keyspace.take()
+        pairs = self._take_changes()
         if pairs:
             self._writes.add(pairs, self._route if self._routes_count == 1 else None)
         self._route, self._routes_count = None, 0
+
+    def _take_changes(self) -> list[bytes]:
+        for key, collection in self.keyspace.collections.items():
+            self.crowded.note(key, collection)
+        return self.keyspace.take()
 
     def resume(self, jobs: list[Job]) -> None:
         """Run commands that have waited before those that have arrived after them."""
@@ -333,7 +340,7 @@ class Leading:
             # A command that began to wait in this group may have been served in it, too.
             group.jobs = [job for job in dict.fromkeys(group.jobs + served) if job.reply]
             self.waits.end_run()
-        pairs = keyspace.take()
+        pairs = self._take_changes()
         before = list(dict.fromkeys([lane.last for lane in group.lanes if lane.last is not None and lane.last.open]))
         if pairs:
             batch = self._writes.lead(group, pairs, group.quorum, after=before)

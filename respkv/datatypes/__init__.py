@@ -2,7 +2,7 @@
 
 `context`      which writes a copy has seen
 `cells`        the entries under one name, and numbers that several leaders have incremented
-`sections`     the cells of one type, which are divided once there are many
+`sections`     the cells of one type, which are divided once they are many or long
 `names`        random names of one type, and scans through all of them
 `ranking`      the members of a sorted set in their order
 `entry_ids`    the IDs of the entries of a stream
@@ -10,6 +10,7 @@
 `groups`       the consumer groups of a stream
 `collection`   one copy of a key: changes, deltas, merging, and its bytes
 `comparison`   what two copies of a large collection lack of each other
+`folding`      replaces the totals of dead leaders by their sum
 `packed`       the most frequent changes of small collections, without opening them
 `validity`     checks collections that come from other nodes
 

@@ -67,6 +67,7 @@ from respkv.repair.reaping import Reaping
 from respkv.repair.rebuild import Rebuild
 from respkv.repair.ring_changes import RingChanges
 from respkv.repair.rows import RowReader
+from respkv.repair.shortening import Shortening
 from respkv.storage.hints import HintBook
 from respkv.storage.parking import Parking
 from respkv.storage.small_files import COMPLETE_NAME
@@ -223,6 +224,7 @@ class Parts:
         self.anti_entropy = AntiEntropy(local, returns=topology.returns, is_flushing=self.flush.is_under_way, rng=rng)
         self.alignment_calls = AlignmentCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside)
         self.reaping = Reaping(local)
+        self.shortening = Shortening(local, members=self.reaping.members, ripe_age_ms=self.reaping.ripe_age_ms)
         self.rebuild = Rebuild(
             local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=partial(self._stop, turns.START_AGAIN)
         )
@@ -366,6 +368,7 @@ class Parts:
             self.anti_entropy,
             self.alignment_calls,
             self.reaping,
+            self.shortening,
             self.scripts.texts,
         )
         """The background work, in the order in which it runs."""
@@ -400,6 +403,7 @@ class Parts:
             "rows": CopyCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside).serve,
             **self.leftovers.table(),
             **self.reaping.table(),
+            **self.shortening.table(),
             **self.scripts.calls(),
         }
 

@@ -24,6 +24,9 @@ Deleting tombstones:
 `reaping`  deletes them once all replicas have them; `remains` explains when that is safe.
 `calm`     counts the time in which all members are up, for which tombstones wait.
 
+Shortening collections:
+`shortening`  removes what former leaders have left in collections that are still in use.
+
 Shared by all of them:
 `local_node`  has the parts of this node that they use, and reads its hash trees and records in small steps.
 `rows`        reads a partition piece by piece, in the order of the hashes of its keys.

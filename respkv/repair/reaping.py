@@ -118,7 +118,7 @@ class Reaping:
             self._hinted_count += self._are_hints_held()
         while self._rested_at() <= now:
             self._start(self._reap, self._resting.popleft())
-        if self._pass_began is None and now >= self._pass_at and self._age_ms() is not None:
+        if self._pass_began is None and now >= self._pass_at and self.ripe_age_ms() is not None:
             self._pass_began = now
             self._local.operations.start(self._pass(), on_done=self._pass_ended)
 
@@ -156,13 +156,13 @@ class Reaping:
 
     # --- is the cluster calm?
 
-    def _members(self) -> list[NodeId]:
+    def members(self) -> list[NodeId]:
         """Return the members that have to agree: all except those that are away and will be rebuilt."""
         gone = marked_nodes(self._local.cluster.value) - self._local.live.usable()
         return [node for node in self._local.cluster.ring.places if node not in gone]
 
     def _find_unrest(self) -> str:
-        members, me = self._members(), self._local.me
+        members, me = self.members(), self._local.me
         if not self._local.live.usable().issuperset(members):
             return "a node is away"
         if self._local.replica.rebuilding or any(self._local.live.lacks_data(member) for member in members if member != me):
@@ -175,7 +175,7 @@ class Reaping:
         settings = self._local.cluster.settings
         return float(max(settings.tombstone_grace, 2 * settings.request_timeout / 1000))
 
-    def _age_ms(self) -> int | None:
+    def ripe_age_ms(self) -> int | None:
         """Return how old remains have to be, or None if none may be reaped now."""
         now = self._local.turn.now
         age_s = self._calm.age_s(self._grace_s(), now)
@@ -183,10 +183,10 @@ class Reaping:
 
     def _is_current(self, members: list[NodeId], epoch: int) -> bool:
         """Return whether nothing has changed that decides which node leads a partition."""
-        return epoch == self._local.cluster.ring.epoch and members == self._members()
+        return epoch == self._local.cluster.ring.epoch and members == self.members()
 
     def _are_hints_held(self) -> bool:
-        return not self._local.live.hints_outstanding().keys().isdisjoint(self._members())
+        return not self._local.live.hints_outstanding().keys().isdisjoint(self.members())
 
     def _disturbances(self) -> int:
         """Return a number that changes whenever a node was away or hints were held."""
@@ -202,7 +202,7 @@ class Reaping:
         local, census = self._local, self._local.store.census
         self._last_obstacle, self._obstacle = self._obstacle, ""
         self._arrears.clear()
-        self._pass_members, self._pass_epoch = self._members(), local.cluster.ring.epoch
+        self._pass_members, self._pass_epoch = self.members(), local.cluster.ring.epoch
         for partition in self._led_partitions():
             if not census.remains[partition] and partition not in census.unscanned:
                 continue
@@ -223,7 +223,7 @@ class Reaping:
 
     def _wait_for_calm(self) -> Generator[Step, Any, int]:
         """Return `_age_ms`. A pass that ended at each interruption might never reach the last partitions."""
-        while (age_ms := self._age_ms()) is None:
+        while (age_ms := self.ripe_age_ms()) is None:
             yield Pause(self._local.turn.now + LOOK_S)
             self._arrears.clear()
         return age_ms
@@ -246,13 +246,13 @@ class Reaping:
 
     def _led_partitions(self) -> list[int]:
         """Return the partitions whose first primary is this node, not counting members that will be rebuilt."""
-        table, members = self._local.table, set(self._members())
+        table, members = self._local.table, set(self.members())
         leaders = [next((node for node in table.primaries(number) if node in members), None) for number in range(len(table.holds))]
         return [number for number, leader in enumerate(leaders) if leader == self._local.me]
 
     def _select(self, keys: Iterable[bytes]) -> None:
         """Add the keys that are ripe to those that were found."""
-        store, hints, age_ms = self._local.store, self._local.hints, self._age_ms()
+        store, hints, age_ms = self._local.store, self._local.hints, self.ripe_age_ms()
         for key in keys:
             if key in self._keys_under_way or age_ms is None:
                 continue

@@ -1,0 +1,200 @@
+"""Keep collections short that are too busy or too large to be settled by `reaping`. `datatypes.folding` says how. Pure.
+
+The leader of a key notes which ones need it, and does it while the cluster is calm:
+
+    shorten-look    keys                   ->  what each member has seen of them, unless it holds a hint, and its actor
+    a write         the folds
+    shorten-floor   what the leader has seen up to a new floor. Each replica that has seen it too raises its floor
+
+Rule 1: The leader shortens a key only if it has seen all that any member has, and nobody holds a hint for the key.
+Rule 2: A floor is older than `tombstone-grace`, so that no request can still bring a write below it.
+Rule 3: A replica that misses either step differs from the others, and is repaired like any other.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Generator, Iterator
+from functools import partial
+from itertools import islice
+from typing import Annotated, Any, Final
+
+import msgspec
+
+from respkv.coordinator.calls import is_error
+from respkv.coordinator.comparisons import travels_in_pieces
+from respkv.coordinator.replica import check_records, decode_keys
+from respkv.datatypes.collection import identity_of
+from respkv.datatypes.context import context_of
+from respkv.datatypes.folding import Place, floor_for, fold
+from respkv.errors import PeerProtocolError
+from respkv.ids import ACTOR_BYTES, NodeId
+from respkv.repair.local_node import LocalNode
+from respkv.resp.writer import OK
+from respkv.transport import border
+from respkv.transport.steps import Ask, Call, Step, Steps, Write
+from respkv.versions.clock import LOGIC_BITS
+from respkv.versions.records import ABSENT, NO_EXPIRY, is_collection, is_visible, newest_stamp_of, stamp_at
+
+PAUSE_S: Final = 1.0
+ANSWER_S: Final = 5.0
+CELLS_PER_STEP: Final = 100
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class Seen(msgspec.Struct, array_like=True):
+    """A member's answer to "shorten-look"."""
+
+    actor: Annotated[bytes, msgspec.Meta(min_length=ACTOR_BYTES, max_length=ACTOR_BYTES)]
+    contexts: list[bytes | None]
+    """For each key an identity with what it has seen, or None if it holds a hint."""
+
+
+_decode_seen = border.reader(Seen)
+_decode_floors = border.reader(list[tuple[bytes, bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]])
+
+
+class Shortening:
+    """Shortens the collections that this node has noted as their leader."""
+
+    def __init__(self, local: LocalNode, *, members: Callable[[], list[NodeId]], ripe_age_ms: Callable[[], int | None]) -> None:
+        """`members` have to agree. `ripe_age_ms` tells how old a write must be so that no older one is under way, or None during unrest."""
+        self._local = local
+        self._crowded = local.coordinator.leading.crowded
+        self._members = members
+        self._ripe_age_ms = ripe_age_ms
+        self._due = 0.0
+
+    def next_due(self) -> float:
+        return self._due if self._crowded.places else math.inf
+
+    def tick(self) -> None:
+        if self._ripe_age_ms() is None:
+            self._pause()
+        else:
+            self._due = math.inf
+            self._local.operations.start(self._pass(self._crowded.take()), on_done=lambda _: self._pause())
+
+    def _pause(self) -> None:
+        self._due = self._local.turn.now + PAUSE_S
+
+    def _pass(self, crowded: dict[bytes, set[Place]]) -> Steps:
+        """Shorten some keys. If the pass ends early, the others are noted again at their next change."""
+        local = self._local
+        table = local.table
+        folded: dict[bytes, int] = {}
+        for step in _steps(crowded):
+            keys = [key for key in step if table.first_live[local.store.partition(key)] == local.me]
+            answers = yield Ask(self._members(), "shorten-look", _encode(keys), ANSWER_S, partial(self._decode, len(keys)))
+            if any(answer is None or is_error(answer) for answer in answers.values()):
+                break
+            yield from local.when_loaded(keys, lambda: None)
+            age_ms = self._ripe_age_ms()
+            if age_ms is None or local.table.ring is not table.ring or local.table.first_live != table.first_live:
+                break
+            # Commands that ran in this turn send their changes first.
+            local.coordinator.leading.flush()
+            agreed = [key for index, key in enumerate(keys) if self._has_seen(key, [seen.contexts[index] for seen in answers.values()])]
+            living = frozenset(seen.actor for seen in answers.values())
+            ripe = max(local.coordinator.clock.last - (age_ms << LOGIC_BITS), 0)
+            self._raise_floors(agreed, ripe)
+            yield from self._fold({key: step[key] for key in agreed}, living=living, ripe=ripe, folded=folded)
+            yield from local.background.step()
+        return b""
+
+    def _decode(self, count: int, answer: bytes) -> Seen:
+        seen: Seen = _decode_seen(answer)
+        if len(seen.contexts) != count:
+            raise PeerProtocolError("answers for other keys than were asked")
+        check_records([context for context in seen.contexts if context], wall_ms=self._local.turn.wall_ms)
+        return seen
+
+    def _has_seen(self, key: bytes, others: list[bytes | None]) -> bool:
+        """Return whether a key holds a collection, and this node has seen all that the members have."""
+        record = self._local.store.get(key)
+        if not is_collection(record) or not is_visible(record, self._local.turn.wall_ms):
+            return False
+        mine = context_of(record)
+        return all(other is not None and context_of(other).is_within(mine) for other in others)
+
+    def _fold(
+        self, places: dict[bytes, list[Place]], *, living: frozenset[bytes], ripe: int, folded: dict[bytes, int]
+    ) -> Generator[Step, Any, None]:
+        """`folded` has the stamp of the last fold of each key in this pass. Such folds share an interval in the context."""
+        store, clock = self._local.store, self._local.coordinator.clock
+        pairs: list[tuple[bytes, bytes]] = []
+        for key, cells in places.items():
+            clock.absorb(newest_stamp_of(store.get(key)))
+            stamp = clock.next()
+            collection = store.open(store.partition(key), key)
+            if delta := fold(collection, cells, living=living, ripe=ripe, after=folded.get(key, stamp - 1), stamp=stamp):
+                folded[key] = stamp
+                pairs.append((key, delta))
+        if pairs:
+            yield Write(pairs)
+
+    def _raise_floors(self, keys: list[bytes], stamp: int) -> None:
+        local, store = self._local, self._local.store
+        floors: list[tuple[bytes, bytes, bytes]] = []
+        for key in keys:
+            collection = store.open(store.partition(key), key)
+            if floor := floor_for(collection, stamp):
+                seen = collection.context.between(0, stamp_at(floor, 0))
+                seen.floor = collection.context.floor
+                floors.append((key, identity_of(seen, NO_EXPIRY, 0), floor))
+        if floors:
+            local.operations.calls.make(Ask(self._members(), "shorten-floor", _encode(floors), ANSWER_S), lambda *_: None)
+
+    # --- the part of all members
+
+    def table(self) -> dict[str, Callable[[Call], None]]:
+        return {"shorten-look": self._serve_look, "shorten-floor": self._serve_floor}
+
+    def _serve_look(self, call: Call) -> None:
+        local, keys = self._local, decode_keys(call.argument)
+
+        def answer() -> None:
+            contexts = [None if local.hints.is_held(key) else _context_only(local.store.get(key)) for key in keys]
+            call.answer(_encode(Seen(local.coordinator.actor, contexts)))
+
+        if local.replica.rebuilding:
+            call.answer(b"-ERR this node lacks data\r\n")
+        else:
+            local.parking.when_loaded(keys, answer)
+
+    def _serve_floor(self, call: Call) -> None:
+        local, floors = self._local, _decode_floors(call.argument)
+        check_records([seen for _, seen, _ in floors], wall_ms=local.turn.wall_ms)
+        local.parking.when_loaded([key for key, _, _ in floors], partial(self._take_floors, floors))
+        call.answer(OK)
+
+    def _take_floors(self, floors: list[tuple[bytes, bytes, bytes]]) -> None:
+        local, store = self._local, self._local.store
+        for key, seen, floor in floors:
+            partition, record = store.partition(key), store.get(key)
+            if (
+                local.replica.holds[partition]
+                and is_collection(record)
+                and floor < record
+                and context_of(seen).is_within(context_of(record))
+            ):
+                collection = store.open(partition, key)
+                collection.raise_floor(floor)
+                store.update(partition, key, collection)
+                if not travels_in_pieces(store, key):
+                    local.log_writes([key, store.get_whole(key)])
+
+
+def _context_only(record: bytes) -> bytes:
+    """Return an identity that tells what a copy has seen, without the value of a string."""
+    return identity_of(context_of(record), NO_EXPIRY, 0) if record else ABSENT
+
+
+def _steps(crowded: dict[bytes, set[Place]]) -> Iterator[dict[bytes, list[Place]]]:
+    """Divide the work into small steps."""
+    work = ((key, place) for key, places in crowded.items() for place in [None, *sorted(places)])
+    while items := list(islice(work, CELLS_PER_STEP)):
+        step: dict[bytes, list[Place]] = {}
+        for key, place in items:
+            step.setdefault(key, []).extend([] if place is None else [place])
+        yield step
