@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections import Counter
 from collections.abc import Callable
 from typing import Annotated, Any, Final
@@ -18,6 +19,7 @@ from respkv.cli.tally import Tally
 
 PORT_DEFAULT: Final = 6379
 URL_ADVICE: Final = "Put it into the URL: redis://user:password@host"
+TLS_FILES: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 DATABASES_MAX: Final = 1024
 """How many databases are tried if the user may not run INFO."""
 
@@ -73,6 +75,11 @@ def _address_in(url: str, *, cluster: Address) -> Address:
     host, port = options.get("host", LOOPBACK if "path" in options else "localhost"), options.get("port", PORT_DEFAULT)
     # RESPKV_USER names a user of the cluster, not of the source.
     address = Address(host, port, options={"username": None, **files, **options}, password_advice=URL_ADVICE)
+    for name in TLS_FILES:
+        if name in address.options and not os.access(address.options[name], os.R_OK):
+            raise RefusedError(f"cannot read {address.options[name]}, which is needed for TLS")
+    if options.get("connection_class") is redis.UnixDomainSocketConnection and "path" not in options:
+        raise RefusedError("the URL names no socket, as unix:///run/redis.sock does")
     try:
         connect(address).connection_pool.make_connection()
     except (TypeError, ValueError, redis.RedisError) as error:

@@ -12,6 +12,8 @@ from collections.abc import Iterable, Iterator
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
+from redis.exceptions import NoPermissionError
+
 from respkv.cli.connection import UnreachableError, pairs_of
 from respkv.cli.output import RefusedError
 from respkv.cli.redis_node import RedisNode
@@ -46,7 +48,8 @@ class Masters:
     """The servers behind an address."""
 
     def __init__(self, first: RedisNode) -> None:
-        self._claims = _find_masters(first) if _is_divided(first) else {}
+        self._is_divided = _is_divided(first)
+        self._claims = _find_masters(first) if self._is_divided else {}
         self.nodes = list(self._claims) or [first]
 
     def count(self) -> int:
@@ -61,6 +64,9 @@ class Masters:
                 yield from KeyReader(RedisNode(node.address, is_asking=True), tally, expiry=expiry).read(match, claim.arriving)
         if self._claims:
             self._check_slots(tally)
+        elif self._is_divided:
+            advice = "Give it +cluster|slots and +cluster|nodes; on respkv with `scan-scope cluster`, +command|info is enough"
+            tally.fail_in_part(b"keys of other nodes, if any", f"the user may not ask where they are. {advice}")
 
     def _check_slots(self, tally: Tally) -> None:
         """Note the slots that had no single master all the time."""
@@ -94,10 +100,12 @@ def _is_divided(node: RedisNode) -> bool:
 
 
 def _find_masters(first: RedisNode) -> dict[RedisNode, Claim]:
-    """Connect to all masters, also to those that are receiving their first slot."""
+    """Connect to all masters, also to those that are receiving their first slot. Returns none if the user may not ask for them."""
     (ranges,) = first.ask([b"CLUSTER", b"SLOTS"])
-    if isinstance(ranges, Exception):
-        raise RefusedError(f"{first.address} is a part of a cluster, and the user needs +cluster|slots and +cluster|nodes: {ranges}")
+    if isinstance(ranges, NoPermissionError):
+        return {}
+    if isinstance(ranges, Exception) or not ranges:
+        raise RefusedError(f"{first.address} is a part of a cluster, but does not name its masters: {ranges or 'no slot has one'}")
     places: dict[str, list[tuple[str, int]]] = {}
     owned: dict[str, set[int]] = {}
     for start, end, (endpoint, port, *more), *_ in ranges:

@@ -129,10 +129,10 @@ def test_a_user_who_may_only_read_can_import(servers: list[Any], target: Any, pl
     assert (code, ", if any: " in said) == (1, True)
 
 
-def test_a_cluster_is_not_taken_for_a_single_server(servers: list[Any], capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_cluster_is_not_taken_for_a_single_server(servers: list[Any], target: Any, capsys: pytest.CaptureFixture[str]) -> None:
     servers[2].execute_command("ACL", "SETUSER", "reader", "reset", "on", ">x", "~*", "+@read")
-    assert respkv("import", f"redis://reader:x@{address_of(servers[2])}", "-p", 1) == 1
-    assert "the user needs +cluster|slots" in capsys.readouterr().err
+    assert respkv("import", f"redis://reader:x@{address_of(servers[2])}", "-p", address_of(target).port) == 1
+    assert "keys of other nodes, if any: the user may not ask where they are" in capsys.readouterr().out
 
 
 def test_a_unix_socket_is_a_source(servers: list[Any], target: Any) -> None:
@@ -156,6 +156,8 @@ def test_a_source_with_a_private_ca_is_trusted(target: Any, tmp_path: Path, caps
         assert "CERTIFICATE_VERIFY_FAILED" in capsys.readouterr().err
         assert respkv("import", url, *at, "--cacert", ca, "--cert", cert, "--key", key) == 0
         assert respkv("import", f"{url}?ssl_ca_certs={ca}&ssl_certfile={cert}&ssl_keyfile={key}", *at, "--prefix", "2") == 0
+        assert respkv("import", url, *at, "--cacert", tmp_path / "missing") == 1
+        assert "missing, which is needed for TLS" in capsys.readouterr().err
         assert respkv("import", f"{url}?cacert={ca}", *at) == 1
         assert "the URL has an option that cannot be used" in capsys.readouterr().err
     assert target.mget("a", "2a") == [b"1", b"1"]
