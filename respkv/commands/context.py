@@ -146,6 +146,8 @@ class Context:
     """Forget the cluster, for CLUSTER RESET."""
     found_cluster: Callable[[], None]
     """Begin a cluster with this node, for RESPKV FOUND."""
+    has_left: Callable[[], bool]
+    """Return whether this node was forgotten or reset, and looks for no other cluster."""
     why_outside: Callable[[], str]
     """Return why this node belongs to no cluster yet, or not to that of a node that it was told of."""
     mark_node: Callable[[NodeId], Steps]

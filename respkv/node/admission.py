@@ -11,6 +11,7 @@ from respkv.node.turns import Departures
 from respkv.resp.reader import RequestReader
 
 STOPPING: Final = b"-LOADING this node is shutting down\r\n"
+FORGOTTEN: Final = b"-LOADING the cluster has forgotten this node, which starts again in a few seconds\r\n"
 FULL: Final = b"-ERR max number of clients reached\r\n"
 PROTECTED: Final = (
     b"-DENIED respkv is running in protected mode because protected mode is enabled and no password is set for the default user. "
@@ -35,6 +36,7 @@ class Admission:
         """Clients that have sent bytes that are not a request."""
         self.is_closed = False
         """Whether the node is stopping, so that no client and no command is accepted."""
+        self._is_dismissing = False
 
     def open(self, out: Departures, client_id: int, address: str, *, local_address: str) -> None:
         """Accept a new client, or tell it why not."""
@@ -56,12 +58,23 @@ class Admission:
         settings = self._settings
         if self.is_closed:
             return STOPPING
+        if self._is_dismissing:
+            return FORGOTTEN
         # Clients that have left but are not closed yet do not count, because others may reconnect at the limit.
         if len(self.clients) >= settings.maxclients <= sum(not session.is_over() for session in self.clients.values()):
             return FULL
         if settings.protected_mode and self._dispatcher.context.users.is_open and not _is_local(address):
             return PROTECTED
         return None
+
+    def dismiss(self, *, is_on: bool) -> None:
+        """While on, refuse new clients, and close the others after their pending replies. For a node that the cluster has forgotten."""
+        if is_on and not self._is_dismissing:
+            self._turn.events.append(("notice", f"closing {len(self.clients)} clients, because the cluster has forgotten this node"))
+            for session in list(self.clients.values()):
+                session.begin_closing()
+                session.end()
+        self._is_dismissing = is_on
 
     def _limit(self, reader: RequestReader) -> None:
         reader.bulk_bytes_max = max(self._settings.proto_max_bulk_len, BULK_BYTES_MIN)

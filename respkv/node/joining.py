@@ -37,6 +37,8 @@ ANSWER_S = 2.5
 """Long enough for far nodes. Questions overlap, so one that is lost delays nothing."""
 PATIENCE_S = 5.0
 """After this time the log says why a node still belongs to no cluster. Before it, others may just be starting."""
+DISMISSAL_S = 2.0
+"""How long a node keeps its clients after it was removed from the ring. `redis-cli --cluster del-node` still has to reset it."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = border.reader(Application)
@@ -61,6 +63,7 @@ class Joining:
         operations: Operations,
         choosing: Choosing,
         has_keys: Callable[[], bool],
+        dismiss_clients: Callable[[bool], None],
     ) -> None:
         self._me = me
         self._addresses = addresses
@@ -69,6 +72,7 @@ class Joining:
         self._live = live
         self._operations = operations
         self._has_keys = has_keys
+        self._dismiss_clients = dismiss_clients
         self._newcomers = Newcomers(cluster, choosing, operations, on_no_quorum=self._warn_if_ring_is_stuck)
         self._ask_at = 0.0
         self._began_at = self._member_at = cluster.turn.now
@@ -90,7 +94,7 @@ class Joining:
         self._ask_at = self._cluster.turn.now + ASK_S
         self._addresses.save()
         self._leave_if_forgotten()
-        if self._addresses.was_reset and not self._cluster.is_founded:
+        if self.has_left():
             self._complain("this node belongs to no cluster: it has left one. To use it again, empty its directory")
         elif nodes := sorted(self._live.links) if self._cluster.was_removed else self._live.unheard():
             self._operations.start(self._ask(nodes))
@@ -170,7 +174,8 @@ class Joining:
     def _leave_if_forgotten(self) -> None:
         """Leave some time after this node was removed from the ring, unless it still hands over its last keys.
 
-        Nobody keeps links to it, so it would serve clients only now and then.
+        Nobody keeps links to it, so it would serve clients only now and then. Until it leaves, it accepts no connections:
+        node-redis reads the map of slots again only after it has failed to reconnect for five seconds.
         """
         now, cluster = self._cluster.turn.now, self._cluster
         if self._me.node in cluster.ring.places:
@@ -178,6 +183,12 @@ class Joining:
         elif now - self._member_at >= GUEST_S and not self._has_keys() and not cluster.is_leaving:
             self._warn_once("the cluster has forgotten this node, which refuses clients from now on. To use it again, empty its directory")
             self._addresses.start_again_with([])
+        removed_s = now - self._member_at
+        self._dismiss_clients(removed_s >= DISMISSAL_S and (removed_s < GUEST_S or cluster.is_leaving))
+
+    def has_left(self) -> bool:
+        """Return whether this node has left its cluster, and looks for no other one."""
+        return self._addresses.was_reset and not self._cluster.is_founded
 
     # --- Telling the operator.
 

@@ -248,6 +248,7 @@ class Parts:
             operations=self.operations,
             choosing=self.choosing,
             has_keys=self._has_keys,
+            dismiss_clients=lambda is_on: self.admission.dismiss(is_on=is_on),
         )
 
     def _build_context(self, *, rng: random.Random, facts: dict[str, Any]) -> None:
@@ -288,6 +289,7 @@ class Parts:
             meet=self.joining.meet,
             leave_cluster=self.joining.leave,
             found_cluster=self.founding.found_alone,
+            has_left=self.joining.has_left,
             why_outside=self.joining.problem,
             mark_node=self.downtime.mark,
             repair_figures=lambda: self.anti_entropy.info() | self.background.info() | self.reaping.figures(),

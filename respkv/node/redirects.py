@@ -37,6 +37,19 @@ def is_cut_off(context: Context) -> bool:
     return len(context.live.usable()) == 1
 
 
+def check_membership(context: Context, client: Client, command: Command) -> None:
+    """Close a client that wants data or the map from a node that has left its cluster. Commands of operators still work.
+
+    Without `cluster-redirect` there is no reply, because a cluster client that gets an ordinary error stays with this node.
+    """
+    if (command.needs_others or command.name in MAPS) and client.takes_redirects and context.has_left():
+        context.turn.events.append(("notice", "closing a client that asks for data, because this node has left its cluster"))
+        if not context.settings.cluster_redirect:
+            client.set_reply_mode("off")
+        client.begin_closing()
+        raise ClusterDownError("The cluster is down for this node, which has left it")
+
+
 def check_place(context: Context, client: Client, command: Command, arguments: list[bytes]) -> None:
     """Raise MovedError if another node should run a command, or ClusterDownError if another one should return the map."""
     table = context.coordinator.table

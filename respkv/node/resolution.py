@@ -10,7 +10,7 @@ from respkv.commands.context import Context
 from respkv.commands.entry import Command
 from respkv.commands.table import unknown_command, unknown_subcommand
 from respkv.errors import ArgumentCountError, ClientError
-from respkv.node.redirects import check_place, is_redirected
+from respkv.node.redirects import check_membership, check_place, is_redirected
 
 SUBSCRIBING: Final = frozenset(("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"))
 """Commands that are confirmed even after CLIENT REPLY OFF."""
@@ -38,6 +38,8 @@ def resolve(command: Command | None, arguments: list[bytes], client: Client, con
     if client.is_only_subscriber and command.name not in FOR_SUBSCRIBERS:
         allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"
         raise ClientError(f"Can't execute '{command.shown_name}': only {allowed} are allowed in this context")
+    if not context.cluster.is_founded:
+        check_membership(context, client, command)
     if is_redirected(context, client):
         check_place(context, client, command, arguments)
     return command

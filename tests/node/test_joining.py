@@ -17,8 +17,9 @@ from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.node import turns
 from respkv.node.addresses import ADDRESSES_FILE, GUEST_S, MEET_S, MEETINGS_MAX, decode_addresses
+from respkv.node.admission import FORGOTTEN
 from respkv.node.founding import Application, NotYetError
-from respkv.node.joining import PATIENCE_S
+from respkv.node.joining import DISMISSAL_S, PATIENCE_S
 from respkv.node.node import Node
 from respkv.node.startup import Startup
 from respkv.placement.ring import Member, first_ring
@@ -157,8 +158,30 @@ def test_a_running_node_that_was_forgotten_refuses_clients() -> None:
     process = world.processes[3]
     assert world.connect().ask(f"RESPKV LEAVE {process.address.node}") == b"+OK\r\n"
     assert world.run_until(lambda: world.connect().ask(f"RESPKV FORGET {process.address.node}") == b"+OK\r\n")
+    idle, subscriber, blocked = (world.connect(3) for _ in range(3))
+    assert subscriber("SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
+    blocked.post("BLPOP jobs 0")
+    world.run(DISMISSAL_S + 2)
+    assert [client.is_closed for client in (idle, subscriber, blocked)] == [True] * 3
+    assert process.stopped is None
+    assert world.connect(3).ask("PING") == FORGOTTEN
     assert world.run_until(lambda: process.stopped == turns.START_AGAIN)
-    assert [text for _, text in process.events if "the cluster has forgotten this node" in text]
+    assert [text for _, text in process.events if "the cluster has forgotten this node, which refuses" in text]
+
+
+@pytest.mark.parametrize("command", ["GET k", "SUBSCRIBE news", "CLUSTER SLOTS"])
+@pytest.mark.parametrize(
+    ("redirect", "reply"), [("no", b""), ("yes", b"-CLUSTERDOWN The cluster is down for this node, which has left it\r\n")]
+)
+def test_a_node_that_has_left_closes_clients_that_come_back(command: str, redirect: str, reply: bytes) -> None:
+    """They reconnected, got NOQUORUM for ever, and had no reason to read the map again."""
+    settings, files = Settings(), {RING_FILE: b"", ADDRESSES_FILE: b""}
+    settings.update({"cluster-redirect": redirect})
+    node = build(Startup(ME, settings=settings, files=files), files, listed=[ME])
+    node.turn(1.0, 1000, [(turns.CLIENT_OPENED, client, "127.0.0.1:50000", "127.0.0.1:7001") for client in (1, 2)])
+    out = node.turn(2.0, 2000, [(turns.CLIENT_DATA, 1, f"{command}\r\nPING\r\n".encode()), (turns.CLIENT_DATA, 2, b"PING\r\n")])
+    assert {client: b"".join(parts) for client, parts in out.replies} == {2: b"+PONG\r\n"} | ({1: reply} if reply else {})
+    assert out.deferred_closes == [1]
 
 
 @pytest.mark.parametrize("lost", [1, 2])
