@@ -112,7 +112,9 @@ def _sum(kind: int, latest: bytes | None, totals: list[bytes], *, version: bytes
     header = version + min([total[16:24] for total in totals]) + (NO_VERSION if latest is None else latest[:VERSION_BYTES])
     cell: Cell = joined([] if latest is None else [latest], totals)
     if kind == SORTED_SET:
-        amount = sum([_SCORE_TOTAL.unpack(total[TOTAL_HEADER_BYTES:])[0] for total in totals])
+        amount = 0.0
+        for total in totals:
+            amount += _SCORE_TOTAL.unpack(total[TOTAL_HEADER_BYTES:])[0]
         return b"" if isnan(amount) else header + _SCORE_TOTAL.pack(amount, score_of(cell))
     amounts = [total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)] for total in totals]
     return b"%b%b %b" % (header, sum_of(amounts), value_of(cell))

@@ -14,8 +14,6 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import Final
 
-import msgspec
-
 from respkv.commands.across import RESERVE
 from respkv.coordinator.comparisons import Inequality
 from respkv.coordinator.groups import Group
@@ -26,7 +24,7 @@ from respkv.ids import NodeId
 from respkv.node.forwarding import Forwarding
 from respkv.repair.alignment import Alignments
 from respkv.repair.local_node import LocalNode
-from respkv.transport.steps import Pause, Result, Steps
+from respkv.transport.steps import Pause, Steps
 
 PATIENCE_S: Final = 0.1
 """How long commands wait for this node to catch up, if a deputy could run them."""
@@ -128,10 +126,8 @@ class CatchingUp:
             elif job.reply:
                 job.finish()
         if jobs:
-            passed = [_Passed(job) for job in jobs]
-            self._forwarding.send(deputy, [*passed])
-            for each in passed:
-                yield each.ended
+            for ended in self._forwarding.send_to_deputy(deputy, jobs):  # noqa: UP028 - a list takes no `send`
+                yield ended
             for job in waits.after_deputy(jobs):
                 job.last = deputy
                 job.finish()
@@ -146,23 +142,3 @@ def _reserves(job: Job) -> bool:
     """Return whether a command makes, uses or ends a reservation."""
     commands = decode_wait(job.words[1]).commands.values() if job.words[0] == WAIT else [job.words]
     return any(not _RESERVING.isdisjoint(words[:1]) for words in commands)
-
-
-class _Passed(Job):
-    """A command as the deputy gets it: it does not wait there, and is not passed on again."""
-
-    __slots__ = ("_job", "ended")
-
-    def __init__(self, job: Job) -> None:
-        words = job.words
-        if words[0] == WAIT:
-            words = msgspec.structs.replace(decode_wait(words[1]), milliseconds=0, is_renewed=False).words()
-        super().__init__(job.run, words, job.keys, is_write=job.is_write, is_blind=job.is_blind, resp=job.resp, quorum=job.quorum)
-        self.partition, self.joined, self.seen, self.held_since = job.partition, job.joined, job.seen, job.held_since
-        self.hops_count = HOPS_MAX
-        self._job = job
-        self.ended: Result[None] = Result()
-
-    def finish(self) -> None:
-        self._job.reply, self._job.has_replaced = self.reply, self.has_replaced
-        self.ended.set(None)

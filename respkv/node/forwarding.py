@@ -25,12 +25,12 @@ from respkv.coordinator.calls import TIMED_OUT, is_error
 from respkv.coordinator.jobs import HOPS_MAX, Job, Witness
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.routes import RouteTable
-from respkv.coordinator.waits import RELEASE, WAIT, WAIT_MAX_S
+from respkv.coordinator.waits import RELEASE, WAIT, WAIT_MAX_S, decode_wait
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.resp.replies import are_replies
 from respkv.transport import border
-from respkv.transport.steps import Ask, Call
+from respkv.transport.steps import Ask, Call, Result
 from respkv.versions.records import is_well_formed
 
 CALL: Final = "commands"
@@ -130,9 +130,11 @@ class Forwarding:
                 self._send(leader, jobs, wait_s=WAIT_MAX_S)
         return True
 
-    def send(self, replica: NodeId, jobs: list[Job]) -> None:
-        """Let a replica run commands that this node leads. The link to it is open."""
-        self._send(replica, jobs, wait_s=0.0)
+    def send_to_deputy(self, deputy: NodeId, jobs: list[Job]) -> list[Result[None]]:
+        """Let a replica with an open link run commands that this node leads. Each result is set when a job has its reply."""
+        passed = [_DeputyJob(job) for job in jobs]
+        self._send(deputy, [*passed], wait_s=0.0)
+        return [each.ended for each in passed]
 
     def _send(self, leader: NodeId, jobs: list[Job], *, wait_s: float) -> None:
         leading, table = self._coordinator.leading, self._coordinator.table
@@ -305,6 +307,26 @@ class _StepJob(CommandJob):
     def finish(self) -> None:
         self.tell_client()
         self.on_reply(self.reply)
+
+
+class _DeputyJob(Job):
+    """A command as a deputy gets it: it does not wait there, and is not passed on again."""
+
+    __slots__ = ("_job", "ended")
+
+    def __init__(self, job: Job) -> None:
+        words = job.words
+        if words[0] == WAIT:
+            words = msgspec.structs.replace(decode_wait(words[1]), milliseconds=0, is_renewed=False).words()
+        super().__init__(job.run, words, job.keys, is_write=job.is_write, is_blind=job.is_blind, resp=job.resp, quorum=job.quorum)
+        self.partition, self.joined, self.seen, self.held_since = job.partition, job.joined, job.seen, job.held_since
+        self.hops_count = HOPS_MAX
+        self._job = job
+        self.ended: Result[None] = Result()
+
+    def finish(self) -> None:
+        self._job.reply, self._job.has_replaced = self.reply, self.has_replaced
+        self.ended.set(None)
 
 
 def _can_join(command: Command, joined: list[list[bytes]]) -> bool:
