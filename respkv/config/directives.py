@@ -133,6 +133,10 @@ class ClientLimits:
     unless even more input waits. So only one very long reply, or a long pipeline that is sent before any reply is read, comes near
     these limits.
 
+    The hard limit of `normal` also bounds the memory of one command that repeats or gathers values, such as MGET or SORT with GET: it
+    gets an error instead. Such a command may always take 64mb. If the hard limit is 0, maxmemory-clients applies to it. A reply takes up
+    to five times its length while it is built and sent, so lower the limit on a node with less than 1.5 GB to spare.
+
     `pubsub` applies to clients that have subscribed to channels. The class `slave` (or `replica`) is accepted for compatibility;
     there are no such clients.
     """
@@ -342,7 +346,7 @@ class Scripts:
     lua_time_limit = Integer("500", alias="busy-reply-threshold", unit="milliseconds")
     """How long commands wait for a script or a function that uses their keys. Then they get -BUSY until it ends, or until SCRIPT KILL or
     FUNCTION KILL ends it. Commands on other keys run meanwhile. Raise it if clients should rather wait. After twice request-timeout, they
-    get -TIMEOUT in any case.
+    get -TIMEOUT in any case. A script that runs for longer than this is logged.
     """
 
 
