@@ -30,7 +30,7 @@ _HOT_BY_ROOM: Final = {
     "config": "quorums",
     "placement": "slots",
     "versions": "clock policy records",
-    "resp": "numbers replies pipeline writer reader",
+    "resp": "numbers budget replies pipeline writer reader",
     "scripting": "machine",
     "transport": "border bounds frames packets steps turn",
     "datatypes": "context cells sections ranking names parts collection folding packed validity",
@@ -38,7 +38,7 @@ _HOT_BY_ROOM: Final = {
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "repair": "confirmation rows rebuild handoff",
     "coordinator": "routes tallies batches accounts calls comparisons deadlines fallbacks replica reads writes succession scripts events "
-    "undo keyspace jobs groups leading operations read_repairs coordinator",
+    "limits undo keyspace jobs groups leading operations read_repairs coordinator",
     "pubsub": "subscriptions messages tracking",
     "commands": "entry client context counters elements expiry hashes keys lists long_scripts nested options scripting sets "
     "sorted_sets strings",

@@ -78,6 +78,16 @@ class Group:
         self._list_keys()
         return others
 
+    def follow(self, batch: WriteBatch) -> None:
+        """Note the write with the changes of these commands. Until it has its quorum, later groups of the same lanes wait for it, too."""
+        for job in self.jobs:
+            job.last = batch
+        if batch.instant:
+            self.written()
+        else:
+            for lane in self.lanes:
+                lane.last = batch
+
     def wait_for(self, writes: list[WriteBatch]) -> None:
         """Reply once all these writes have their quorum."""
         self._writes_left = len(writes)

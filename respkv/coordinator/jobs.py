@@ -19,6 +19,9 @@ NO_ITEMS: Final[list[Any]] = []
 """Stands for a list that most jobs do not need. Nobody changes it. Three new lists for each command would take longer."""
 HOPS_MAX: Final = 3
 """How often a command is passed on while nodes disagree about the leader. The last one runs it or refuses it."""
+_TOO_LONG: Final = ClientError(
+    "the command was carried out, but the replies of its pipeline are longer than client-output-buffer-limit allows; read less at a time"
+).reply()
 
 
 class Witness:
@@ -57,6 +60,7 @@ class Job:
         "reply",
         "resp",
         "restarts_left",
+        "room_bytes",
         "run",
         "script",
         "seen",
@@ -102,7 +106,8 @@ class Job:
         """What stands behind the key in each call, if there are several. `words` are those of the first one."""
         self.parts: list[Job] = NO_ITEMS
         """The jobs into which it was split."""
-        self.parts_left = 0
+        self.parts_left = self.room_bytes = 0
+        """How many of them have not ended, and how long their replies may still be."""
         self.last: Any = None
         """The write that the reply waits for, or the node that the command was sent to."""
 
@@ -124,17 +129,20 @@ class Job:
         """Return how many replies the client waits for."""
         return max(len(self.joined), 1)
 
-    def split(self, replies: list[bytes]) -> list[Job]:
+    def split(self, replies: list[bytes], *, bytes_max: int) -> list[Job]:
         """Return a job for each call, because they cannot run without a pause. The first ones have run and have these replies."""
         calls: list[Job] = [_Call(self, words) for words in self.calls()]
         for call, reply in zip(calls, replies, strict=False):
             call.reply = reply
-        self.parts, self.parts_left = calls, len(calls)
+        self.parts, self.parts_left, self.room_bytes = calls, len(calls), bytes_max
         return calls
 
     def part_ended(self, part: Job) -> None:
         """Reply once all parts have ended."""
         self.parts_left -= 1
+        if len(part.reply) > max(self.room_bytes, len(_TOO_LONG)):
+            part.reply = _TOO_LONG
+        self.room_bytes -= len(part.reply)
         if not self.parts_left:
             self.reply, self.last = b"".join([each.reply for each in self.parts]), part.last
             self.parts = NO_ITEMS  # They refer to this job.

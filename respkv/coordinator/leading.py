@@ -26,6 +26,7 @@ from typing import Any, Final
 import msgspec
 
 from respkv.config.quorums import Quorums, strictest
+from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.comparisons import Inequality
 from respkv.coordinator.events import Event, Message
 from respkv.coordinator.groups import Group, Lane, Question
@@ -58,7 +59,7 @@ from respkv.versions.records import identity, is_collection
 WAITING_MAX: Final = 100_000
 """The most commands that may wait for one partition."""
 RUN_BYTES_MAX: Final = 1 << 20
-"""After this many bytes of replies, the rest of a group waits for another question. A long turn would look like a dead node."""
+"""After this many bytes of replies, the rest of a group waits for another turn. A long turn would look like a dead node."""
 WRITTEN_RATIO: Final = 32
 """This many bytes of written values count as one byte of replies: what a group writes has to fit into the queues to the replicas."""
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -108,7 +109,7 @@ class Leading:
         """Where the last change goes of those commands that have run at once since the last `flush`."""
         self._routes_count = 0
         self._resting_turn = -1
-        """The last turn in which scripts took too long."""
+        """The last turn in which scripts took too long, or a group made too many bytes."""
         self._ready: list[Lane] = []
         """The lanes that ask their next question at the end of this turn."""
 
@@ -166,6 +167,9 @@ class Leading:
         if is_write:
             if self._leaders[partition] != self._me or not self._writes.is_instant(route):
                 return None
+            pairs = keyspace.pairs
+            if pairs and len(pairs[-1]) > LONG_VALUE_BYTES and bytes_in(pairs) > RUN_BYTES_MAX * WRITTEN_RATIO:
+                return None  # Commands like SETRANGE have written enough for one turn.
             if route is not self._route:
                 self._route, self._routes_count = route, self._routes_count + 1
         keyspace.asked, keyspace.resp, keyspace.seen = None, resp, None
@@ -262,7 +266,7 @@ class Leading:
         return identity(self._store.held(job.partition, job.keys[0]))
 
     def is_resting(self) -> bool:
-        """Return whether commands wait for the next turn, because scripts have taken too much of this one."""
+        """Return whether commands wait for the next turn, because others have taken too much time or memory in this one."""
         return self._resting_turn == self._turn.number
 
     def load_and_ask(self, group: Group) -> None:
@@ -336,6 +340,8 @@ class Leading:
             written = keyspace.pairs[-1] if job.is_write and keyspace.pairs else b""
             left_bytes -= len(job.reply) + max(len(written), bytes_in(job.words)) // WRITTEN_RATIO
             place += 1
+        if left_bytes <= 0:
+            self._resting_turn = self._turn.number
         if keyspace.is_followed:
             # A command that began to wait in this group may have been served in it, too.
             group.jobs = [job for job in dict.fromkeys(group.jobs + served) if job.reply]
@@ -343,14 +349,7 @@ class Leading:
         pairs = self._take_changes()
         before = list(dict.fromkeys([lane.last for lane in group.lanes if lane.last is not None and lane.last.open]))
         if pairs:
-            batch = self._writes.lead(group, pairs, group.quorum, after=before)
-            for job in group.jobs:
-                job.last = batch
-            if batch.instant:
-                group.written()
-            else:
-                for lane in group.lanes:
-                    lane.last = batch
+            group.follow(self._writes.lead(group, pairs, group.quorum, after=before))
         elif before:
             group.wait_for(before)
         else:
@@ -395,7 +394,7 @@ class Leading:
                     break
             job.words = words
         if len(replies) < len(job.joined):
-            return job.split(replies)
+            return job.split(replies, bytes_max=keyspace.limits.reply_bytes_max)
         job.reply = b"".join(replies)
         return [job]
 

@@ -43,6 +43,7 @@ def filled(nodes: int) -> Connection:
     client("SET", "{k}s", VALUE)
     client("HSET", "{k}h", "f", VALUE)
     client("RPUSH", "{k}l", *["s"] * TIMES)
+    client("RPUSH", "{k}long", VALUE)
     client("RPUSH", "{k}numbers", *range(200))
     client("ZADD", "{k}z", *[word for number in range(200) for word in (number, number)])
     client("XADD", "{k}x", "1-1", "f", VALUE)
@@ -132,7 +133,7 @@ def test_values_of_other_nodes_are_gathered_up_to_the_limit() -> None:
     assert client("MGET", *keys[:20]) == [VALUE] * 20
 
 
-WRITES = ["SETRANGE {k}new%d 50000 x", "COPY {k}s {k}new%d", "COPY {k}h {k}new%d", "SORT {k}numbers STORE {k}new%d"]
+WRITES = ["SETRANGE {k}new%d 50000 x", "COPY {k}s {k}new%d", "COPY {k}h {k}new%d", "SORT {k}long ALPHA STORE {k}new%d"]
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
@@ -172,6 +173,22 @@ def test_a_pipeline_of_long_replies_waits_for_its_client() -> None:
     assert client.take() == b""
     client.world.arrive(0, (turns.CLIENT_HELD, client.client_id, False))
     assert decoded(client.replies(15)) == [[VALUE] * 6] * 15
+
+
+def test_joined_calls_keep_no_more_replies_than_a_client_could_get() -> None:
+    client = filled(3)
+    client.ask(*["PING"] * 500)
+    with little_memory():
+        client.post(*["HMGET {k}h" + " f" * 10] * 60)
+        client.world.run(1.0)
+    assert client.is_closed or count_replies(client.take()) == 60
+
+
+def test_a_pipeline_of_long_writes_takes_several_turns() -> None:
+    client = filled(1)
+    client.ask(*["PING"] * 500)
+    with little_memory():
+        assert decoded(client.ask(*[f"SETRANGE {{k}}{number % 2} 200000 {number % 7}" for number in range(500)])) == [200_001] * 500
 
 
 @pytest.mark.parametrize("nodes", [1, 3])

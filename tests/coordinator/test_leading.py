@@ -70,6 +70,8 @@ def test_group_with_long_replies_runs_in_several_turns(monkeypatch: pytest.Monke
     while coordinator.leading.ask():
         questions.pop().receive(0, b"")
         done.append([hasattr(job, "ends") for job in jobs].count(True))
+        assert not coordinator.leading.ask()
+        coordinator.turn.number += 1
     assert done == [2, 4, 5]
 
 

@@ -31,7 +31,8 @@ def test_nodes_refuse_what_does_not_fit(tmp_path: Path) -> None:
     """One of the two nodes holds the keys, and the other one has to fetch them."""
     with running_cluster(tmp_path, count=2, directives=["--replication-factor", "1", "--request-timeout", "20000"]) as cluster:
         writes: list[list[Word]] = [["SET", "{k}s", VALUE], ["HSET", "{k}h", "f", VALUE], ["XADD", "{k}x", "*", "f", VALUE]]
-        for words in [*writes, ["RPUSH", "{k}l", *["s"] * TIMES]]:
+        writes.append(["RPUSH", "{k}l", *["s"] * TIMES])
+        for words in writes:
             assert not is_error(cluster[0].ask(*words))
         for node in cluster.nodes:
             resource.prlimit(node.pid, resource.RLIMIT_AS, (CAP_BYTES, CAP_BYTES))
