@@ -11,6 +11,7 @@ from redis.backoff import ConstantBackoff
 from redis.cluster import ClusterNode
 from redis.retry import Retry
 
+from respkv.cli.connection import Address, connect
 from tests.processes.harness import HOST, Cluster, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -65,6 +66,32 @@ def test_commands_reach_their_slots(client: Any) -> None:
             pipe.get(key)
         assert set(pipe.execute()) == {b"y"}
     assert client.delete(*KEYS) == len(KEYS)
+
+
+@pytest.fixture
+def redirecting(cluster: Cluster) -> Iterator[Cluster]:
+    assert {node.ask("CONFIG", "SET", "cluster-redirect", "yes") for node in cluster.running} == {b"OK"}
+    yield cluster
+    assert {node.ask("CONFIG", "SET", "cluster-redirect", "no") for node in cluster.running} == {b"OK"}
+
+
+def test_client_with_an_outdated_map_follows_redirects(redirecting: Cluster, client: Any) -> None:
+    first = client.get_node(HOST, redirecting[0].port)
+    key = next(key for key in KEYS if str(redirecting[0].ask("GET", key)).count("MOVED"))
+    for run, expected in (
+        (lambda: client.rpush(key, "a"), 1),
+        (lambda: client.eval("return redis.call('RPUSH', KEYS[1], 'b')", 1, key), 2),
+        (lambda: client.pipeline(transaction=True).rpush(key, "c").llen(key).execute(), [3, 3]),
+        (lambda: client.blpop([key], 5)[1], b"a"),
+    ):
+        client.nodes_manager.slots_cache[client.keyslot(key)] = [first]
+        assert run() == expected
+        assert client.get_node_from_key(key).port != first.port
+
+
+def test_command_line_is_not_redirected(redirecting: Cluster) -> None:
+    with connect(Address(HOST, redirecting[0].port)) as connection:
+        assert {connection.execute_command("SET", key, "v") for key in KEYS[:50]} == {b"OK"}
 
 
 def test_scripts_and_functions(client: Any) -> None:
