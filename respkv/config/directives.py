@@ -374,7 +374,7 @@ class MemoryUse:
 
     maxmemory = Memory("0")
     """How much memory records may take: new ones that are not in tables yet, and a cache of others. Nothing is ever evicted from the
-    database: records that are not in memory are read from disk. Only collections with more than 256 elements stay; once they take all
+    database: records that are not in memory are read from disk. Only collections above 256 elements or 64 MB stay; once they take all
     of it, commands that add to them return -OOM. If the disk stalls until memory holds twice this much (or 64mb more), writes are
     refused until it recovers. 0 is no limit. Raise it to answer more reads from memory.
     """

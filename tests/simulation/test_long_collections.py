@@ -93,6 +93,14 @@ def test_what_one_command_has_written_reaches_the_replicas_although_it_fits_into
     assert lengths(scene, f"copy{{{key}}}") == [JOBS_COUNT] * 3
 
 
+@pytest.mark.usefixtures("_short_frames")
+def test_a_pipeline_of_long_elements_is_written_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("respkv.coordinator.leading.RUN_BYTES_MAX", 5000)
+    scene = Scene(directives=QUIET)
+    key = scene.key_of(primary=0)
+    assert scene.ask(0, *[f"RPUSH {key} {JOB}"] * JOBS_COUNT) == list(range(1, JOBS_COUNT + 1))
+
+
 def far_behind(monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int = 3, **directives: str) -> tuple[Scene, str]:
     """Return a cluster with a node that has just returned and needs many seconds to get a list, and the key, which node 0 leads."""
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
