@@ -53,7 +53,7 @@ def run_beside(request: Request, command: Command, reply: bytes) -> Steps:
     try:
         reply = yield from _run_until_done(request, script)
     except ClientError as error:
-        script.log_end("was ended", reason=f": {error}")
+        script.log_end("has failed", reason=f": {error}")
         raise
     script.log_end("has ended")
     return reply

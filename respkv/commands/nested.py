@@ -31,6 +31,7 @@ from respkv.resp.budget import PART_BYTES
 from respkv.resp.numbers import parse_integer, parse_milliseconds
 from respkv.resp.writer import NULL_ARRAY_2, ZERO, bulk
 from respkv.scripting.machine import Caller, Script
+from respkv.transport.bounds import bytes_in
 
 TAKES_LONG: Final = b"*2\r\n" + NULL_ARRAY_2
 """The beginning of the reply of a script that has taken too long and was undone. No script can return this. A token follows."""
@@ -150,8 +151,8 @@ class ScriptRun(Caller):
         """Knows what was written, and the events. Set before the first of them."""
         self._written_bytes = 0
         """The length of the commands that write or publish."""
-        self._admitted_bytes = 0
-        """What the names of undeclared keys take."""
+        self._admitted_bytes = bytes_in(asked) if asked and scripts.may_restart else 0
+        """What the names of undeclared keys take, with those that it has found before it started again."""
         self._needed: list[bytes] = []
         """Keys that this node has to ask about before the script can start again."""
         self._is_cold = False

@@ -14,6 +14,7 @@ from respkv.datatypes import rdb
 from respkv.datatypes.entry_ids import pack_id
 from respkv.datatypes.rdb_packed import listpack
 from respkv.node import schedule, session, turns
+from respkv.scripting.machine import sha1_of
 from tests.commands.harness import Connection, World, count_replies
 from tests.commands.test_scripts import decoded
 
@@ -205,3 +206,18 @@ def test_a_message_for_many_patterns_closes_only_their_subscriber(nodes: int) ->
     assert greedy.is_closed
     assert greedy.take() == b""
     assert any("client-output-buffer-limit" in text for _, text in publisher.world.events)
+
+
+def test_a_script_that_invents_keys_without_end_is_ended() -> None:
+    client = filled(1)
+    with little_memory():
+        reply = client("EVAL", "for number = 1, 1e9 do redis.call('GET', ARGV[1] .. number) end", 1, "{k}s", b"{k}" + VALUE[:10_000])
+    assert "the names of its keys take more than 1 MiB" in str(reply)
+
+
+def test_other_nodes_send_a_script_once_however_often_it_is_named() -> None:
+    world = World(2)
+    source = b"return 1 --" + VALUE
+    world.connect(0)("EVAL", source, 0)
+    with little_memory():
+        assert world.connect(1)("SCRIPT", "EXISTS", *[sha1_of(source)] * TIMES) == [1] * TIMES

@@ -88,7 +88,7 @@ def test_a_script_whose_client_has_left_is_ended_after_a_minute(kind: str, leavi
     assert other("INCR", "a") == 2
     first, *_, last = lines_about(world, name)
     assert first.startswith(f"{name} of client 127.0.0.1:50000 has run for 0.5 s")
-    assert "was ended after 60." in last
+    assert "has failed after 60." in last
     assert "its client has left" in last
 
 
