@@ -9,12 +9,13 @@ so their counts are used without waiting for that to end.
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable, Sequence
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 import msgspec
 
 from respkv.commands.listings import Census, CensusRequest
-from respkv.commands.partition_walk import Readers, Walk, shares_of
+from respkv.commands.partition_walk import Groups, Readers, Walk, shares_of
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.transport import border
@@ -48,9 +49,7 @@ def count_keys(walk: Walk, partitions: Sequence[int]) -> Generator[Step, Any, in
     for number in range(ROUNDS_MAX):
         if not left:
             break
-        is_thorough = number >= QUICK_ROUNDS or any(
-            len(nodes) > 1 and not live.are_in_step(nodes) for nodes in set(walk.readers(left).values())
-        )
+        is_thorough = number >= QUICK_ROUNDS or any(len(nodes) > 1 and not live.are_in_step(nodes) for nodes in walk.groups(left)[0])
         found = yield from ask_counts(walk, left, is_thorough=is_thorough)
         in_step = {readers: live.are_in_step(readers) for readers in {counted.readers for counted in found.values()}}
         asked_count, left = len(left), []
@@ -73,11 +72,12 @@ def count_keys(walk: Walk, partitions: Sequence[int]) -> Generator[Step, Any, in
 def _agreed(counted: Counted, before: Counted | None, *, are_in_step: bool) -> int | None:
     """Return the number of keys if it follows from the answers of this round and the last one."""
     readers, counts, roots = counted
-    # A fallback often has nothing of a partition.
-    different = set(roots) - {0}
-    if len(readers) == 1 or (len(different) <= 1 and None not in different):
+    if len(readers) == 1 or (roots[0] is not None and roots.count(roots[0]) == len(roots)):
         # Each replica removes expired keys in its own time.
-        return min((count for count, root in zip(counts, roots, strict=True) if root != 0), default=0)
+        return min(counts)
+    if None not in roots and len(set(roots) - {0}) == 1:
+        # The others have no record at all, as is usual for a fallback.
+        return max(counts)
     if not are_in_step:
         return None
     if None in roots and min(counts) == max(counts):
@@ -93,39 +93,34 @@ def ask_counts(walk: Walk, partitions: Iterable[int], *, is_thorough: bool = Fal
     found: Counts = {}
     left = list(partitions)
     while left:
-        readers = walk.readers(left)
-        if walk.has_earlier_release(set().union(*set(readers.values()))):
-            found |= yield from _ask_sums(walk, walk.primaries_among(readers))
-        else:
-            found |= yield from _ask_census(walk, readers, is_thorough=is_thorough)
-        done = {partition for group in found for partition in group}
-        left = [partition for partition in left if partition not in done]
+        groups, is_mixed = walk.groups(left)
+        found |= yield from (_ask_sums(walk, groups) if is_mixed else _ask_census(walk, groups, is_thorough=is_thorough))
+        left = sorted(set(left).difference(chain.from_iterable(found)))
     return found
 
 
-def _ask_census(walk: Walk, readers: dict[int, Readers], *, is_thorough: bool) -> Generator[Step, Any, Counts]:
+def _ask_census(walk: Walk, groups: Groups, *, is_thorough: bool) -> Generator[Step, Any, Counts]:
     """Partitions are missing in the result if one of their readers has failed."""
-    shares = shares_of(readers)
+    shares = shares_of(groups)
     arguments = {node: _encode(CensusRequest(walk.role_of(node, share), share, is_thorough)) for node, share in shares.items()}
     answers: dict[NodeId, Census] = yield from walk.call("census", arguments, _decode_census)
     for node, answer in answers.items():
         if not len(answer.counts) == len(answer.roots) == len(shares[node]):
             raise ClientError(f"node {node[:8]} has counted other partitions than it was asked for")
-    counts = {node: dict(zip(shares[node], answer.counts, strict=True)) for node, answer in answers.items()}
-    roots = {node: dict(zip(shares[node], answer.roots, strict=True)) for node, answer in answers.items()}
-    complete = {nodes for nodes in set(readers.values()) if answers.keys() >= set(nodes)}
-    return {
-        (number,): Counted(nodes, tuple([counts[node][number] for node in nodes]), tuple([roots[node][number] for node in nodes]))
-        for number, nodes in readers.items()
-        if nodes in complete
-    }
+    counts = {node: iter(answer.counts) for node, answer in answers.items()}
+    roots = {node: iter(answer.roots) for node, answer in answers.items()}
+    found: Counts = {}
+    for nodes, group in groups.items():
+        their_counts = [list(islice(counts[node], len(group))) for node in nodes if node in answers]
+        their_roots = [list(islice(roots[node], len(group))) for node in nodes if node in answers]
+        if len(their_counts) == len(nodes):
+            rows = zip(group, zip(*their_counts, strict=True), zip(*their_roots, strict=True), strict=True)
+            found |= {(partition,): Counted(nodes, numbers, hashes) for partition, numbers, hashes in rows}
+    return found
 
 
-def _ask_sums(walk: Walk, readers: dict[int, Readers]) -> Generator[Step, Any, Counts]:
+def _ask_sums(walk: Walk, groups: Groups) -> Generator[Step, Any, Counts]:
     """Ask for one sum of all partitions with the same readers, until a reader fails."""
-    groups: dict[Readers, list[int]] = {}
-    for partition, nodes in readers.items():
-        groups.setdefault(nodes, []).append(partition)
     found: Counts = {}
     for nodes, group in groups.items():
         answers = yield from walk.call("count", dict.fromkeys(nodes, _encode(group)), _read_sum)

@@ -7,6 +7,7 @@ Rule 3: a position (a partition and a hash in it) means the same on every node, 
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
@@ -33,6 +34,8 @@ RETRY_S = 0.1
 
 Readers = tuple[NodeId, ...]
 """The nodes that are asked for a partition."""
+Groups = dict[Readers, list[int]]
+"""Partitions by their readers."""
 
 _KINDS = {b"+%b\r\n" % name.encode(): kind for kind, name in TYPE_NAMES.items()}
 """Types by the reply to TYPE."""
@@ -47,12 +50,12 @@ def partitions_in_scope(context: Context) -> Sequence[int]:
     return range(len(table.first_live))
 
 
-def shares_of(readers: Mapping[int, Readers]) -> dict[NodeId, list[int]]:
-    """Return for which partitions each node is asked."""
+def shares_of(groups: Groups) -> dict[NodeId, list[int]]:
+    """Return for which partitions each node is asked, group after group."""
     shares: dict[NodeId, list[int]] = {}
-    for partition, nodes in readers.items():
-        for node in nodes:
-            shares.setdefault(node, []).append(partition)
+    for readers, partitions in groups.items():
+        for node in readers:
+            shares.setdefault(node, []).extend(partitions)
     return shares
 
 
@@ -72,19 +75,26 @@ class Walk:
 
     # --- Which nodes are asked.
 
-    def readers(self, partitions: Iterable[int]) -> dict[int, Readers]:
-        """Return a read quorum for each partition. Raises NoQuorumError."""
-        coordinator = self.context.coordinator
-        routes = {partition: coordinator.table.routes[partition] for partition in partitions}
-        if unavailable := sum(not route.primaries_up for route in routes.values()):
+    def groups(self, partitions: Iterable[int]) -> tuple[Groups, bool]:
+        """Choose a read quorum for each partition. Raises NoQuorumError.
+
+        Also returns whether any reader has an earlier release. Then all have to be asked by its calls, which only primaries answer.
+        """
+        context, routes = self.context, self.context.coordinator.table.routes
+        by_route: defaultdict[Route, list[int]] = defaultdict(list)
+        for partition in partitions:
+            by_route[routes[partition]].append(partition)
+        if unavailable := sum(len(numbers) for route, numbers in by_route.items() if not route.primaries_up):
             raise NoQuorumError(f"no replica of {unavailable} partitions is up; the answer would be incomplete")
-        behind = self.context.live.behind()
-        chosen: dict[Route, Readers] = {}
-        for partition, route in routes.items():
-            if route not in chosen:
-                coordinator.reads.check_partition(partition, self._quorum)
-                chosen[route] = self._choose(route, behind=behind)
-        return {partition: chosen[route] for partition, route in routes.items()}
+        for numbers in by_route.values():
+            context.coordinator.reads.check_partition(numbers[0], self._quorum)
+        behind = context.live.behind()
+        chosen = {route: self._choose(route, behind=behind) for route in by_route}
+        is_mixed = any(context.membership.application_value(node, BEHIND) is None for node in set().union(*chosen.values()))
+        groups: Groups = {}
+        for route, readers in chosen.items():
+            groups.setdefault(tuple(node for node in readers if node in route.primary_set or not is_mixed), []).extend(by_route[route])
+        return groups, is_mixed
 
     def _choose(self, route: Route, *, behind: frozenset[NodeId]) -> Readers:
         """Return R nodes. At least one is a primary, because a fallback does not know what it lacks."""
@@ -103,14 +113,6 @@ class Walk:
         table = self.context.coordinator.table
         return Role(table.ring.epoch, [partition for partition in partitions if node not in table.routes[partition].primary_set])
 
-    def has_earlier_release(self, nodes: Iterable[NodeId]) -> bool:
-        """Return whether any of these nodes knows only the calls "scan" and "count", which only primaries answer."""
-        return any(self.context.membership.application_value(node, BEHIND) is None for node in nodes)
-
-    def primaries_among(self, readers: Mapping[int, Readers]) -> dict[int, Readers]:
-        routes = self.context.coordinator.table.routes
-        return {number: tuple(node for node in nodes if node in routes[number].primary_set) for number, nodes in readers.items()}
-
     # --- Rounds.
 
     def round(self, positions: Mapping[int, int], *, limit: int) -> Generator[Step, Any, list[Piece]]:
@@ -119,26 +121,25 @@ class Walk:
         A partition can be missing in the result. Ask for it again in the next round.
         """
         rows = max(1, min(limit, PIECE_ROWS_MAX))
-        readers = self.readers(positions)
-        names_only = self.has_earlier_release(set().union(*set(readers.values())))
-        if names_only:
-            readers = self.primaries_among(readers)
+        groups, is_mixed = self.groups(positions)
+        readers = {partition: nodes for nodes, partitions in groups.items() for partition in partitions}
         arguments = {}
-        for node, share in shares_of(readers).items():
-            places = [(partition, positions[partition]) for partition in share]
+        for node, share in shares_of(groups).items():
+            # All nodes go through the partitions in the same order, so the first one always makes progress.
+            places = [(partition, first_hash) for partition, first_hash in positions.items() if node in readers[partition]]
             arguments[node] = _encode(
                 ScanRequest(places, rows, self._pattern, self._kind)
-                if names_only
+                if is_mixed
                 else ListRequest(self.role_of(node, share), places, rows, self._pattern)
             )
-        name, read = ("scan", listings.read_pieces) if names_only else ("list", listings.read_listings)
+        name, read = ("scan", listings.read_pieces) if is_mixed else ("list", listings.read_listings)
         answers = yield from self.call(name, arguments, partial(read, positions))
         found = {(node, piece.partition): piece for node, answer in answers.items() for piece in answer}
         results = []
         for partition in sorted({partition for _, partition in found}):
             parts = [found[node, partition] for node in readers[partition] if (node, partition) in found]
             if len(parts) == len(readers[partition]):
-                results.append(listings.merged_names(parts) if names_only else listings.merged(parts, kind=self._kind))
+                results.append(listings.merged_names(parts) if is_mixed else listings.merged(parts, kind=self._kind))
         yield from self._settle(results)
         yield Pause(self.context.turn.now)
         return [piece for piece, _ in results]
@@ -166,9 +167,9 @@ class Walk:
         answers: dict[NodeId, Any] = yield Ask(list(arguments), name, arguments, decode=decode)
         good = {node: answer for node, answer in answers.items() if answer is not None and not is_error(answer)}
         failed = answers.keys() - good.keys()
+        self._failures = self._failures + 1 if failed else 0
         if failed:
             self._avoided |= failed
-            self._failures += 1
             if self._failures > FAILURES_MAX:
                 node = min(failed)
                 answer = answers[node]

@@ -32,14 +32,14 @@ def test_replicas_that_lack_writes_are_not_asked_for_keys() -> None:
     world = World(3)
     context = world.processes[0].node.context
     walk = Walk(Request(context, [b"DBSIZE"], client=None, resp=2, quorum=None))
-    _, lagging = walk.readers([0])[0]
+    ((_, lagging),) = walk.groups([0])[0]
     (holder,) = [process.node for process in world.processes[1:] if process.address.node != lagging]
     # Another node publishes that it holds hints for this one.
     holder.hints.replay_add(lagging, [b"a", b"b"], world.now)
     holder.handoff.usable = frozenset()
     holder.pulse.due = world.now
     world.run(0.9)
-    assert walk.readers([0])[0] == (context.me, holder.me)
+    assert walk.groups([0])[0] == {(context.me, holder.me): [0]}
 
 
 @given(st.lists(NODES, max_size=40, unique_by=lambda node: node[:ID_DIGITS]))
