@@ -9,7 +9,7 @@ from typing import Annotated
 import typer
 
 from respkv.cli.connection import Address, connect, explained, pairs_of
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, say
 from respkv.config.conf_file import settings_in
 from respkv.server.config_file import read_files
 
@@ -42,7 +42,7 @@ def check_ready(address: Address, conf: ConfOption = None) -> int:
             raise RefusedError(f"{address} is no node of respkv")
         fields |= pairs_of(client.execute_command("CLUSTER", "INFO"))
     reason = why_not_ready(fields)
-    print(f"not ready: {reason}" if reason else "ready")
+    say(f"not ready: {reason}" if reason else "ready")
     return EXIT_PROBLEM if reason else EXIT_OK
 
 

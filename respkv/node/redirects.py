@@ -38,16 +38,13 @@ def is_cut_off(context: Context) -> bool:
 
 
 def check_membership(context: Context, client: Client, command: Command) -> None:
-    """Close a client that wants data or the map from a node that has left its cluster. Commands of operators still work.
-
-    Without `cluster-redirect` there is no reply, because a cluster client that gets an ordinary error stays with this node.
-    """
-    if (command.needs_others or command.name in MAPS) and client.takes_redirects and context.has_left():
+    """Close a client that wants keys, messages or the map from a node that has left its cluster. It can still be added to one."""
+    wants_data = bool(command.keys) or command.group == "pubsub" or command.name in MAPS
+    if wants_data and client.takes_redirects and context.has_left():
         context.turn.events.append(("notice", "closing a client that asks for data, because this node has left its cluster"))
-        if not context.settings.cluster_redirect:
-            client.set_reply_mode("off")
         client.begin_closing()
-        raise ClusterDownError("The cluster is down for this node, which has left it")
+        error = ClusterDownError if context.settings.cluster_redirect else NoQuorumError
+        raise error("this node has left its cluster; nothing was done")
 
 
 def check_place(context: Context, client: Client, command: Command, arguments: list[bytes]) -> None:

@@ -170,17 +170,16 @@ def test_a_running_node_that_was_forgotten_refuses_clients() -> None:
 
 
 @pytest.mark.parametrize("command", ["GET k", "SUBSCRIBE news", "CLUSTER SLOTS"])
-@pytest.mark.parametrize(
-    ("redirect", "reply"), [("no", b""), ("yes", b"-CLUSTERDOWN The cluster is down for this node, which has left it\r\n")]
-)
-def test_a_node_that_has_left_closes_clients_that_come_back(command: str, redirect: str, reply: bytes) -> None:
-    """They reconnected, got NOQUORUM for ever, and had no reason to read the map again."""
+@pytest.mark.parametrize(("redirect", "code"), [("no", b"NOQUORUM"), ("yes", b"CLUSTERDOWN")])
+def test_a_node_that_has_left_closes_clients_that_come_back(command: str, redirect: str, code: bytes) -> None:
+    """They reconnected and stayed. Subscribers heard nothing, without an error."""
     settings, files = Settings(), {RING_FILE: b"", ADDRESSES_FILE: b""}
     settings.update({"cluster-redirect": redirect})
     node = build(Startup(ME, settings=settings, files=files), files, listed=[ME])
     node.turn(1.0, 1000, [(turns.CLIENT_OPENED, client, "127.0.0.1:50000", "127.0.0.1:7001") for client in (1, 2)])
     out = node.turn(2.0, 2000, [(turns.CLIENT_DATA, 1, f"{command}\r\nPING\r\n".encode()), (turns.CLIENT_DATA, 2, b"PING\r\n")])
-    assert {client: b"".join(parts) for client, parts in out.replies} == {2: b"+PONG\r\n"} | ({1: reply} if reply else {})
+    refusal = b"-%b this node has left its cluster; nothing was done\r\n" % code
+    assert {client: b"".join(parts) for client, parts in out.replies} == {1: refusal, 2: b"+PONG\r\n"}
     assert out.deferred_closes == [1]
 
 

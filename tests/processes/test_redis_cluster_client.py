@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -78,12 +78,13 @@ def redirecting(cluster: Cluster) -> Iterator[Cluster]:
 def test_client_with_an_outdated_map_follows_redirects(redirecting: Cluster, client: Any) -> None:
     first = client.get_node(HOST, redirecting[0].port)
     key = next(key for key in KEYS if str(redirecting[0].ask("GET", key)).count("MOVED"))
-    for run, expected in (
+    cases: tuple[tuple[Callable[[], object], object], ...] = (
         (lambda: client.rpush(key, "a"), 1),
         (lambda: client.eval("return redis.call('RPUSH', KEYS[1], 'b')", 1, key), 2),
         (lambda: client.pipeline(transaction=True).rpush(key, "c").llen(key).execute(), [3, 3]),
         (lambda: client.blpop([key], 5)[1], b"a"),
-    ):
+    )
+    for run, expected in cases:
         client.nodes_manager.slots_cache[client.keyslot(key)] = [first]
         assert run() == expected
         assert client.get_node_from_key(key).port != first.port
