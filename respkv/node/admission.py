@@ -11,7 +11,6 @@ from respkv.node.turns import Departures
 from respkv.resp.reader import RequestReader
 
 STOPPING: Final = b"-LOADING this node is shutting down\r\n"
-FORGOTTEN: Final = b"-LOADING the cluster has forgotten this node, which starts again in a few seconds\r\n"
 FULL: Final = b"-ERR max number of clients reached\r\n"
 PROTECTED: Final = (
     b"-DENIED respkv is running in protected mode because protected mode is enabled and no password is set for the default user. "
@@ -45,7 +44,8 @@ class Admission:
         refusal = self._refusal(address)
         if refusal is not None:
             self._statistics.connections_rejected_total += 1
-            out.replies.append((client_id, [refusal]))
+            if refusal:
+                out.replies.append((client_id, [refusal]))
             out.deferred_closes.append(client_id)
             return
         reader = RequestReader(authenticated=users.is_open)
@@ -59,7 +59,8 @@ class Admission:
         if self.is_closed:
             return STOPPING
         if self._is_dismissing:
-            return FORGOTTEN
+            # After a lost connection redis-py repeats the command on another node. After -LOADING it does not.
+            return b""
         # Clients that have left but are not closed yet do not count, because others may reconnect at the limit.
         if len(self.clients) >= settings.maxclients <= sum(not session.is_over() for session in self.clients.values()):
             return FULL

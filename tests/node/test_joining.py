@@ -17,7 +17,6 @@ from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.node import turns
 from respkv.node.addresses import ADDRESSES_FILE, GUEST_S, MEET_S, MEETINGS_MAX, decode_addresses
-from respkv.node.admission import FORGOTTEN
 from respkv.node.founding import Application, NotYetError
 from respkv.node.joining import DISMISSAL_S, PATIENCE_S
 from respkv.node.node import Node
@@ -164,7 +163,8 @@ def test_a_running_node_that_was_forgotten_refuses_clients() -> None:
     world.run(DISMISSAL_S + 2)
     assert [client.is_closed for client in (idle, subscriber, blocked)] == [True] * 3
     assert process.stopped is None
-    assert world.connect(3).ask("PING") == FORGOTTEN
+    late = world.connect(3)
+    assert (late.ask("PING"), late.is_closed) == (b"", True)
     assert world.run_until(lambda: process.stopped == turns.START_AGAIN)
     assert [text for _, text in process.events if "the cluster has forgotten this node, which refuses" in text]
 
