@@ -34,12 +34,12 @@ _HOT_BY_ROOM: Final = {
     "scripting": "machine",
     "transport": "border bounds frames packets steps turn",
     "datatypes": "context cells sections ranking names parts collection folding packed validity",
-    "storage": "log_format log timetables census freeze hash_trees section_rows garbage elements tree_changes store parking",
+    "storage": "log_format log timetables census freeze hash_trees section_rows garbage elements tree_changes store parking tables",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
-    "repair": "confirmation rows rebuild handoff",
+    "repair": "confirmation rows rebuild handoff calm remains reaping",
     "coordinator": "routes tallies batches accounts calls comparisons deadlines fallbacks replica reads writes succession scripts events "
     "limits undo keyspace jobs groups leading operations read_repairs coordinator",
-    "pubsub": "subscriptions messages tracking",
+    "pubsub": "subscriptions messages notifications tracking",
     "commands": "entry client context counters elements expiry hashes keys lists long_scripts nested options scripting sets "
     "sorted_sets strings",
     "node": "turns expiry schedule redirects resolution accounting session transaction forwarding dispatch late_calls call_server "

@@ -14,6 +14,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from respkv.cluster.gossip import Membership
 from respkv.commands.context import NodeStatistics
@@ -31,24 +32,25 @@ from respkv.storage.timetables import NEVER_MS, tick_of
 from respkv.transport.steps import Pause, Steps
 from respkv.versions.records import is_collection, will_expire
 
-INTERVAL_S = 0.03
-KEYS_PER_TURN = 200
+INTERVAL_S: Final = 0.03
+KEYS_PER_TURN: Final = 200
 """Keys that one turn checks, unless clients write more. If all of them have expired, this takes about half a millisecond."""
-BACKLOG_INTERVAL_S = 0.002
-UNDER_WAY_MAX = 4000
+BACKLOG_INTERVAL_S: Final = 0.002
+UNDER_WAY_MAX: Final = 4000
 """Keys that are being loaded, and collections that are being deleted. Clients wait behind them."""
-RETRY_MS_MIN, RETRY_MS_MAX = 250, 60_000
+RETRY_MS_MIN: Final = 250
+RETRY_MS_MAX: Final = 60_000
 """A collection that this node cannot delete is checked again after a quarter of the time since its expiry, within these limits."""
-ROWS_PER_CYCLE = 250
-CYCLE_S = 0.1
-COST_OF_A_SCAN = 10
+ROWS_PER_CYCLE: Final = 250
+CYCLE_S: Final = 0.1
+COST_OF_A_SCAN: Final = 10
 """In rows, because partitions may be small or empty."""
-SWEEP_LEAD_MS = 10_000
+SWEEP_LEAD_MS: Final = 10_000
 """Keys should be in the timetable so long before they expire."""
-URGENT_SHARE = 10
+URGENT_SHARE: Final = 10
 """A sweep does not pause while one in so many rows is later than that. So a backlog ends at this share of the tables."""
-PAUSE_AFTER_SWEEP_S = 1.0
-CLOCKS_KNOWN_AFTER_S = 1.0
+PAUSE_AFTER_SWEEP_S: Final = 1.0
+CLOCKS_KNOWN_AFTER_S: Final = 1.0
 """A node that has just started may not know yet that its clock is ahead of its peers'."""
 
 

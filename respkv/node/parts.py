@@ -292,7 +292,7 @@ class Parts:
             has_left=self.joining.has_left,
             why_outside=self.joining.problem,
             mark_node=self.downtime.mark,
-            repair_figures=lambda: self.anti_entropy.info() | self.background.info() | self.reaping.figures(),
+            repair_figures=lambda: self.anti_entropy.info() | self.background.info() | self.reaping.figures() | self.expiry.figures(),
         )
 
     def _build_service(self) -> None:

@@ -30,6 +30,8 @@ PACK_PAUSE_S: Final = 0.005
 """How long to wait between two such turns."""
 EVICTING_S: Final = 0.1
 """An idle node whose memory is full goes on evicting as long as it has found something within this time."""
+EVICTED_SHARE: Final = 64
+"""Eviction frees this part of `maxmemory`, so that it need not run in every turn."""
 COUNT_INTERVAL_S: Final = 0.2
 FULL: Final = "the disk is nearly full (min-free-disk)"
 STALLED: Final = "the disk is stalled, and unwritten data fills memory far beyond maxmemory"
@@ -139,7 +141,8 @@ class Persistence:
         store.elements.limit_large(memory_bytes_max)
         store.drop_absent(keep=self._parking.keys)
         if 0 < memory_bytes_max < store.used_bytes:
-            count = store.evict(memory_bytes_max, keep=self._parking.keys.keys() | self._reads.compared_keys())
+            keep = self._parking.keys.keys() | self._reads.compared_keys()
+            count = store.evict(memory_bytes_max - memory_bytes_max // EVICTED_SHARE, keep=keep)
             self._statistics.evicted_records_total += count
             if count:
                 self._evicted_at = self._turn.now

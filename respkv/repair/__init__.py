@@ -21,7 +21,7 @@ Refilling a node:
 `downtime`  marks nodes that were away for too long, so that they are rebuilt.
 
 Deleting tombstones:
-`reaping`  deletes them once all replicas have them; `remains` explains when that is safe.
+`reaping`  deletes them once all replicas have them; `remains` explains when that is safe. `reap_messages` has its calls.
 `calm`     counts the time in which all members are up, for which tombstones wait.
 
 Shortening collections:

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterable
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -25,35 +25,36 @@ from respkv.repair.background import Arrears
 from respkv.repair.calm import LOOK_S, Calm
 from respkv.repair.differences import record_hash
 from respkv.repair.local_node import LocalNode, delete_copies
-from respkv.repair.remains import KEEP, KEYS_PER_BATCH, REAP, SETTLE, Candidate, Look, Reap
+from respkv.repair.reap_messages import KEYS_PER_BATCH, Candidate, Look, Reap
+from respkv.repair.remains import KEEP, REAP, SETTLE
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Pause, Rest, Step, Steps, Until
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import is_collection, is_remains
 from respkv.versions.vectors import settled
 
-ANSWER_S = 5.0
-REST_S = 6.0
+ANSWER_S: Final = 5.0
+REST_S: Final = 6.0
 """Links that are silent for this long are closed, and messages that were still on their way there are lost."""
-PASS_PAUSE_S = 5.0
-LONG_PASS_S = 60.0
-BATCH_BYTES_MAX = 256 << 10
-ASKING_MAX = 32
+PASS_PAUSE_S: Final = 5.0
+LONG_PASS_S: Final = 60.0
+BATCH_BYTES_MAX: Final = 256 << 10
+ASKING_MAX: Final = 32
 """Batches about which the members are being asked. They may have to load the keys, and their clients wait behind that."""
-UNDER_WAY_BYTES_MAX = 256 << 20
-KEY_OVERHEAD_BYTES = 200
+UNDER_WAY_BYTES_MAX: Final = 256 << 20
+KEY_OVERHEAD_BYTES: Final = 200
 """Most batches under way are resting. These limits let a leader reap 200,000 short keys a second."""
-LISTED_PER_KEY = 50
-SCANNED_PER_KEY = 2
+LISTED_PER_KEY: Final = 50
+SCANNED_PER_KEY: Final = 2
 """Listing so many keys in memory, or reading so many rows of the tables, counts as reaping one key."""
-SCAN_ROWS = 500
-SCAN_PAUSE_S = 0.05
-RESTS = b"rests"
+SCAN_ROWS: Final = 500
+SCAN_PAUSE_S: Final = 0.05
+RESTS: Final = b"rests"
 """The result of a look after which the batch goes on."""
-HINTS_ARE_HELD = "hints are held"
-_encode = msgspec.msgpack.Encoder().encode
-_decode_look = border.reader(Look)
-_decode_reap = border.reader(Reap)
+HINTS_ARE_HELD: Final = "hints are held"
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode_look: Final = border.reader(Look)
+_decode_reap: Final = border.reader(Reap)
 
 
 @dataclass(slots=True)
@@ -222,7 +223,7 @@ class Reaping:
         return b""
 
     def _wait_for_calm(self) -> Generator[Step, Any, int]:
-        """Return `_age_ms`. A pass that ended at each interruption might never reach the last partitions."""
+        """Return `ripe_age_ms`. A pass that ended at each interruption might never reach the last partitions."""
         while (age_ms := self.ripe_age_ms()) is None:
             yield Pause(self._local.turn.now + LOOK_S)
             self._arrears.clear()
@@ -389,13 +390,13 @@ class Reaping:
         self._local.parking.when_loaded([each.key for each in look.batch], answer)
 
     def _agrees(self, candidate: Candidate) -> bool:
-        key = candidate.key
-        record = self._local.store.get(key)
-        if self._local.hints.is_held(key):
+        local, key = self._local, candidate.key
+        record = local.store.get(key)
+        if local.hints.rows and local.hints.is_held(key):
             return False
-        if not self._local.replica.holds[self._local.store.partition(key)]:
+        if not local.replica.holds[local.store.partition(key)]:
             return not record
-        return record_hash(key, record) == candidate.hash and remains.plan(record, wall_ms=self._local.turn.wall_ms) == candidate.plan
+        return record_hash(key, record) == candidate.hash and remains.plan(record, wall_ms=local.turn.wall_ms) == candidate.plan
 
     def _serve_reap(self, call: Call) -> None:
         """The call "reap": delete or shorten the records that have not changed."""

@@ -18,9 +18,7 @@ shortens its own copy in the turn in which it asks the others. So its next write
 
 from __future__ import annotations
 
-from typing import Annotated
-
-import msgspec
+from typing import Final
 
 from respkv.errors import PeerProtocolError
 from respkv.storage.log_format import LOG_REAPED
@@ -28,6 +26,7 @@ from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock, milliseconds
 from respkv.versions.records import (
+    SIBLINGS,
     STAMP_BYTES,
     expiry_of,
     holds_value,
@@ -39,42 +38,10 @@ from respkv.versions.records import (
 )
 from respkv.versions.vectors import settled
 
-KEEP = 0
-REAP = 1
-SETTLE = 2
+KEEP: Final = 0
+REAP: Final = 1
+SETTLE: Final = 2
 """Shorten the vectors of siblings, or the context of a collection."""
-KEYS_PER_BATCH = 200
-
-
-class Candidate(msgspec.Struct, array_like=True):
-    """A record that its leader wants to delete or shorten."""
-
-    key: bytes
-    hash: int
-    """The hash of the key with its record."""
-    plan: int
-    """REAP or SETTLE."""
-
-
-Batch = Annotated[list[Candidate], msgspec.Meta(max_length=KEYS_PER_BATCH)]
-
-
-class Look(msgspec.Struct, array_like=True):
-    """The leader's question to all members."""
-
-    epoch: int
-    batch: Batch
-
-
-class Reap(msgspec.Struct, array_like=True):
-    """The leader's request to delete or shorten the records on which all agreed."""
-
-    epoch: int
-    below: bytes
-    """A stamp above all that is deleted."""
-    batch: Batch
-    living: list[bytes]
-    """The present actors of all members."""
 
 
 def plan(record: bytes, *, wall_ms: int) -> int:
@@ -88,6 +55,8 @@ def plan(record: bytes, *, wall_ms: int) -> int:
 
 def _expired_at(record: bytes) -> int:
     """Return when the last value of a record expired, or 0 if it was deleted."""
+    if record[16] != SIBLINGS:
+        return expiry_of(record) or 0
     return max((expiry_of(part) or 0 for part in siblings_in(record)), default=0)
 
 

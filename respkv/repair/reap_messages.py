@@ -1,0 +1,40 @@
+"""What the leader of a partition asks of all members to reap its keys. `remains` describes the steps. Pure."""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+KEYS_PER_BATCH: Final = 200
+
+
+class Candidate(msgspec.Struct, array_like=True):
+    """A record that its leader wants to delete or shorten."""
+
+    key: bytes
+    hash: int
+    """The hash of the key with its record."""
+    plan: int
+    """REAP or SETTLE."""
+
+
+Batch = Annotated[list[Candidate], msgspec.Meta(max_length=KEYS_PER_BATCH)]
+
+
+class Look(msgspec.Struct, array_like=True):
+    """The leader's question to all members."""
+
+    epoch: int
+    batch: Batch
+
+
+class Reap(msgspec.Struct, array_like=True):
+    """The leader's request to delete or shorten the records on which all agreed."""
+
+    epoch: int
+    below: bytes
+    """A stamp above all that is deleted."""
+    batch: Batch
+    living: list[bytes]
+    """The present actors of all members."""
