@@ -230,24 +230,24 @@ class Leading:
                 self.load_and_ask(group)
         return True
 
-    def _sharing_key(self, lane: Lane) -> tuple[Any, Quorums | None, bool, bool]:
-        """Return what partitions have in common if their commands can share a group: (replicas, quorum, writes, needs no question).
+    def _sharing_key(self, lane: Lane) -> tuple[Any, Quorums | None, tuple[bool, bool, bool], bool]:
+        """Return what partitions have in common if their commands can share a group: (replicas, quorum, kind, needs no question).
 
         The quorum is enough for each command. Those that only read do not wait for the writes of others, and nobody waits for the disk or
-        a script of others.
+        a script of others. Blind commands run even if the question fails, so they share it only with each other.
         """
-        jobs, route = lane.waiting, self._routes[lane.partition]
-        is_alone = lane.is_alone or not self._parking.is_unneeded()
-        lane.is_alone = is_write = has_quorum = False
-        is_witnessed = True
+        jobs, route, is_alone = lane.waiting, self._routes[lane.partition], lane.is_alone
+        lane.is_alone = is_write = has_quorum = is_cold = False
+        is_witnessed, is_blind, may_be_cold = True, jobs[0].is_blind, not self._parking.is_unneeded()
         for job in jobs:
             is_witnessed = is_witnessed and self._is_witnessed(job, route)
             job.witness = None
             is_write = is_write or job.is_write
-            is_alone = is_alone or job.is_blind or len(job.script) > 0
+            is_alone = is_alone or job.is_blind != is_blind or len(job.script) > 0
             has_quorum = has_quorum or job.quorum is not None
+            is_cold = is_cold or (may_be_cold and not all(self._parking.is_clear(key, lane.partition) for key in job.keys))
         quorum = strictest({job.quorum for job in jobs}, route.quorum) if has_quorum else None
-        return lane.partition if is_alone else route, quorum, is_write, is_witnessed and not is_alone
+        return lane.partition if is_alone else route, quorum, (is_write, is_blind, is_cold), is_witnessed and not is_alone
 
     def _is_witnessed(self, job: Job, route: Route) -> bool:
         """Return whether the node that has passed a command on has given the only answer that is needed (rule 6)."""
