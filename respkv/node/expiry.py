@@ -94,7 +94,8 @@ class Expiry:
         self._tracking = tracking
         self._statistics = statistics
         self._rows = rows
-        self.due = turn.now + CLOCKS_KNOWN_AFTER_S
+        self.due = turn.now
+        self._has_started = False
         self._sweep_at = turn.now
         """When the next sweep may begin. Infinite during a sweep."""
         self._deleting: set[bytes] = set()
@@ -106,6 +107,10 @@ class Expiry:
     def tick(self) -> None:
         turn = self._turn
         if turn.now < self.due:
+            return
+        if not self._has_started:
+            # The first turn may come long after the node was built, and has neither routes nor the clocks of the peers.
+            self._has_started, self.due = True, turn.now + CLOCKS_KNOWN_AFTER_S
             return
         self.due = turn.now + INTERVAL_S
         if self._first_ms() <= turn.wall_ms:

@@ -1,4 +1,4 @@
-"""Clients that connect before a node has met the others."""
+"""Nodes that have just started, and clients that connect before a node has met the others."""
 
 from __future__ import annotations
 
@@ -81,3 +81,28 @@ def test_nodes_are_not_given_up_before_they_can_be_heard() -> None:
     assert b"recover --without" not in cast("bytes", scene.ask(0, "RESPKV STATUS")[0])
     scene.run(10.0)
     assert b"recover --without" in cast("bytes", scene.ask(0, "RESPKV STATUS")[0])
+
+
+def test_a_slow_start_with_an_expired_collection() -> None:
+    """The first turn comes seconds after the node was built, and it has no routes before that turn."""
+    scene = Scene(nodes=1)
+    scene.ask(0, "SADD session a", "PEXPIRE session 500")
+    scene.process(0).kill()
+    scene.process(0).start()
+    scene.process(0).stop(3.0)
+    scene.run(6.0)
+    assert scene.world.trace.problems == []
+    assert scene.ask(0, "DBSIZE") == [0]
+
+
+def test_a_slow_start_with_a_clock_that_is_ahead_expires_nothing() -> None:
+    """The time in which a node learns the clocks of its peers begins with its first turn."""
+    scene = Scene(nodes=3)
+    scene.ask(0, "SET session v EX 600")
+    scene.wait_for_rest()
+    scene.process(0).kill()
+    scene.skew(0, 3_600_000)
+    scene.process(0).start()
+    scene.process(0).stop(3.0)
+    scene.run(6.0)
+    assert scene.node(0).statistics.expired_keys == 0
