@@ -78,6 +78,20 @@ class Group:
         self._list_keys()
         return others
 
+    def split(self) -> list[Group]:
+        """Return a group for each lane, which takes the place of this one. No question may be under way."""
+        if len(self.lanes) == 1:
+            return [self]
+        jobs: dict[int, list[Job]] = {lane.partition: [] for lane in self.lanes}
+        for job in self.jobs:
+            jobs[job.partition].append(job)
+        groups = []
+        for lane in self.lanes:
+            later, lane.waiting = lane.waiting, jobs[lane.partition]
+            groups.append(Group([lane], self.quorum, routes=self.routes, doubtful=self._doubtful, publish=self._publish))
+            lane.waiting = later
+        return groups
+
     def follow(self, batch: WriteBatch) -> None:
         """Note the write with the changes of these commands. Until it has its quorum, later groups of the same lanes wait for it, too."""
         for job in self.jobs:

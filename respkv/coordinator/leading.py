@@ -233,7 +233,7 @@ class Leading:
     def _sharing_key(self, lane: Lane) -> tuple[Any, Quorums | None, tuple[bool, bool, bool], bool]:
         """Return what partitions have in common if their commands can share a group: (replicas, quorum, kind, needs no question).
 
-        The quorum is enough for each command. Those that only read do not wait for the writes of others, and nobody waits for the disk or
+        The quorum is enough for each command. Reads do not wait for the writes of others, keys in memory not for the disk, and nobody for
         a script of others. Blind commands run even if the question fails, so they share it only with each other.
         """
         jobs, route, is_alone = lane.waiting, self._routes[lane.partition], lane.is_alone
@@ -472,7 +472,9 @@ class Leading:
         group.jobs = blind
         self.waits.give_up(jobs[:first], error)
         if blind:
-            self._parking.when_loaded(group.keys, lambda: self._run(group, []))
+            # The routes may have changed with the timeout. Partitions that ran together would then ask again, and wait as long again.
+            for part in group.split():
+                self._parking.when_loaded(part.keys, partial(self._run, part, []))
         else:
             self.go_on(group)
 

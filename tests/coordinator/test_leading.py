@@ -117,6 +117,63 @@ def test_partitions_with_the_same_replicas_share_a_question(monkeypatch: pytest.
     assert {name for name, job in jobs.items() if job.reply == OK} == {"b", "d"}
 
 
+def _set(keyspace: Keyspace, words: list[bytes]) -> bytes:
+    keyspace.set_string(words[0], b"value")
+    return OK
+
+
+def _submit(leading: Leading, key: bytes, *, is_blind: bool) -> _Count:
+    job = _Count(_set, [key], [key], is_write=True, is_blind=is_blind, resp=2, quorum=None)
+    leading.submit(job)
+    return job
+
+
+@pytest.mark.parametrize("has_new_routes", [False, True])
+def test_blind_writes_share_a_question_and_run_if_it_times_out(monkeypatch: pytest.MonkeyPatch, *, has_new_routes: bool) -> None:
+    """Routes often change meanwhile, because the silent replicas are suspected. The partition of "d" has both kinds of writes."""
+    lab = Lab("abc")
+    leading = lab.coordinator.leading
+    questions: list[Any] = []
+    monkeypatch.setattr(leading._reads, "compare", lambda question, keys, *_: questions.append((question, keys)))
+    kinds = {b"a": True, b"b": False, b"c": True, b"1{d}": True, b"2{d}": False}
+    jobs = {key: _submit(leading, key, is_blind=is_blind) for key, is_blind in kinds.items()}
+    leading.ask()
+    assert [keys for _, keys in questions] == [[b"a", b"c"], [b"b"], [b"1{d}", b"2{d}"]]
+    later = _submit(leading, b"later{a}", is_blind=True)
+    if has_new_routes:
+        lab.run("view stale=b")
+    for question, _ in questions[:3]:
+        question.failed(QuorumTimeoutError("too few replicas have answered"))
+    assert [job.reply[:8] for job in (*jobs.values(), later)] == [OK, b"-TIMEOUT", OK, OK, b"", b""]
+    assert [key for key in kinds if lab.store.get(key)] == [b"a", b"c", b"1{d}"]
+    leading.ask()
+    assert [keys for _, keys in questions[3:]] == [[b"later{a}"], [b"2{d}"]]
+
+
+@pytest.mark.parametrize("is_blind", [False, True])
+def test_commands_on_keys_in_memory_do_not_wait_for_the_disk(monkeypatch: pytest.MonkeyPatch, *, is_blind: bool) -> None:
+    lab = cold_lab("abc")
+    leading = lab.coordinator.leading
+    questions: list[Any] = []
+    monkeypatch.setattr(leading._reads, "compare", lambda question, keys, *_: questions.append((question, keys)))
+    for key in (b"b", b"d"):
+        lab.store.loaded(lab.store.partition(key), key, None)
+    jobs = [_submit(leading, key, is_blind=is_blind) for key in (b"a", b"b", b"c", b"d")]
+
+    def answer(keys: list[bytes]) -> list[bytes]:
+        question, asked = questions.pop()
+        assert (asked, questions) == (keys, [])
+        for index in range(len(keys)):
+            question.receive(index, b"")
+        return [job.reply for job in jobs]
+
+    leading.ask()
+    assert answer([b"b", b"d"]) == [b"", OK, b"", OK]
+    ((token, cold),) = lab.parking.requests
+    lab.parking.loaded(token, [None] * len(cold))
+    assert answer([b"a", b"c"]) == [OK] * 4
+
+
 def test_key_that_cannot_be_read_does_not_harm_other_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
     leading, questions, jobs = _asked_together(monkeypatch, writes="")
     questions.pop()[0].failed(NoQuorumError("no primary"))
