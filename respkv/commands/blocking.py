@@ -18,7 +18,7 @@ import msgspec
 from respkv.commands.across import check_words, finish_move, new_token, release, reserving
 from respkv.commands.context import Request
 from respkv.commands.entry import Command
-from respkv.coordinator.calls import TIMED_OUT
+from respkv.coordinator.calls import TIMED_OUT, TOO_LATE
 from respkv.coordinator.waits import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE, WAIT_MAX_S, Wait
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least, parse_double
@@ -34,7 +34,7 @@ ROUNDING_S: Final = 0.001
 """Keeps a timeout of exactly `WAIT_MAX_S` from counting as a longer one because of rounding."""
 LATE_TRIES_MAX: Final = 3
 """How often a wait is sent after its timeout, as long as no leader has answered. The keys may have had elements all the time."""
-LOST: Final = (TIMED_OUT, ELSEWHERE)
+LOST: Final = (TIMED_OUT, TOO_LATE, ELSEWHERE)
 """The replies after which a wait goes to another leader."""
 
 

@@ -23,6 +23,7 @@ from respkv.transport.turn import Turn
 OnAnswer = Callable[[NodeId, Any], None]
 
 TIMED_OUT: Final = b"-TIMEOUT the key's leader did not answer in time; the command may still take effect\r\n"
+TOO_LATE: Final = b"-TIMEOUT the command was on its way for too long; the key's primary did nothing\r\n"
 _TOO_LONG = OverloadedError("the command is too long to be sent to another node (peer-queue-limit); nothing was done").reply()
 _TOO_LONG_RESULT = OverloadedError("the command was carried out, but its reply is too long to be sent (peer-queue-limit)").reply()
 _decode_request = border.reader(tuple[bytes, bytes])

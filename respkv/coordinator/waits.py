@@ -119,6 +119,8 @@ class Waits:
         """Keys whose waits are being collected, and until when."""
         self._disputed: frozenset[int] = frozenset()
         """Partitions that this node has taken over, while other nodes may still have waits at the former leader."""
+        self._lost_until = 0.0
+        """Until when the nodes that have returned may send the waits that they had at another leader."""
         self._held: list[Job] = []
         """Commands whose keys are reserved, and those behind them."""
         self._held_keys: set[bytes] = set()
@@ -142,6 +144,13 @@ class Waits:
                 self._collecting[key] = math.inf
             elif until == math.inf:
                 self._collecting[key] = self._turn.now
+
+    def expect_lost(self, *, until: float) -> None:
+        """Collect the waits for a key until this time if one of them has lost its leader (rule 1)."""
+        for key, former in self._collecting.items():
+            if former < until or former == self._lost_until:
+                self._collecting[key] = until
+        self._lost_until = until
 
     def give_up(self, jobs: list[Job], error: ClientError) -> None:
         """Reply to commands that have done nothing. After a timeout, waits are repeated instead, and later ones wait for that."""
@@ -182,8 +191,9 @@ class Waits:
         if wait.has_lost_leader or is_disputed:
             wait = msgspec.structs.replace(wait, has_lost_leader=False)
             job.words = wait.words()
+            until = math.inf if is_disputed else max(self._turn.now + COLLECT_S, self._lost_until)
             for key in wait.commands:
-                self._collecting.setdefault(key, math.inf if is_disputed else self._turn.now + COLLECT_S)
+                self._collecting.setdefault(key, until)
         if not self._collecting.keys().isdisjoint(wait.commands):
             self._begin(job)
             return True

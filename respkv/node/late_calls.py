@@ -16,13 +16,13 @@ from collections.abc import Callable
 import msgspec
 
 from respkv.commands.context import NodeStatistics
+from respkv.coordinator.calls import TOO_LATE
 from respkv.coordinator.operations import Operations
 from respkv.ids import NodeId
 from respkv.node.forwarding import CALL as COMMANDS
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Steps
 
-TOO_LATE = b"-TIMEOUT the command was on its way for too long; the key's primary did nothing\r\n"
 QUESTION_S = 0.1
 """How long to wait for the answer to the first question, before the caller is asked again. Then twice as long each time."""
 _decode_sequences = border.reader(set[int])

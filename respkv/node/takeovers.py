@@ -2,10 +2,14 @@
 
 Nodes give up a silent leader up to seconds apart, and each one then repeats the waits of its clients at the next leader. So each node
 publishes which leaders it sees. Until all see the same, the partitions are *disputed*: their waits are collected, and none is served.
+
+When a cut heals, the leader on this side has taken nothing over, but the waits of the other side come to it. So waits that have lost their
+leader are also collected after a node has returned. Other waits are not delayed, because a link may be flapping.
 """
 
 from __future__ import annotations
 
+import math
 import zlib
 from collections.abc import Sequence
 from typing import Final
@@ -32,6 +36,9 @@ class Takeovers:
         self._disputes: list[tuple[float, frozenset[int]]] = []
         """(deadline, partitions) for each takeover that is disputed. The oldest is first."""
         self._disagreed_at = 0.0
+        self._usable: frozenset[NodeId] = frozenset()
+        self._returned_at = -math.inf
+        """When the first of the nodes returned that do not agree with this one yet."""
 
     def use_leaders(self, leaders: Sequence[NodeId], view: View, now: float) -> None:
         """Take note of the leader of each partition."""
@@ -39,7 +46,10 @@ class Takeovers:
         led = frozenset(partition for partition, leader in enumerate(leaders) if leader == view.me and len(view.usable) > 1)
         if led - self._led:
             self._dispute(led - self._led, now)
-        self._led = led
+        if view.usable - self._usable and now >= self._returned_at + DISPUTE_MAX_S:
+            self._returned_at = self._disagreed_at = now
+            self._waits.expect_lost(until=now + DISPUTE_MAX_S)
+        self._led, self._usable = led, view.usable
 
     def look(self, now: float) -> None:
         """End a dispute once all nodes have agreed for long enough to repeat their waits. Call it in each turn."""
@@ -48,12 +58,14 @@ class Takeovers:
             # Others may have given this node up during its pause. What it took for their former waits would be lost.
             self._waits.follow_leaders(lambda _: False)
             self._dispute(self._led, now)
-        if self._disputes:
+        if self._disputes or now < self._returned_at + DISPUTE_MAX_S:
             if len({membership.application_value(node, published.LEADERS) for node in membership.up()}) > 1:
                 self._disagreed_at = now
             if now >= self._disagreed_at + COLLECT_S:
                 self._use_disputes([])
-            elif now >= self._disputes[0][0]:
+                self._returned_at = -math.inf
+                self._waits.expect_lost(until=now)
+            elif self._disputes and now >= self._disputes[0][0]:
                 self._use_disputes(self._disputes[1:])
 
     def _dispute(self, partitions: frozenset[int], now: float) -> None:

@@ -9,10 +9,11 @@ import msgspec
 import pytest
 
 from respkv.commands.context import NodeStatistics
+from respkv.coordinator.calls import TOO_LATE
 from respkv.coordinator.leading import TESTIMONY_S
 from respkv.coordinator.operations import Operations
 from respkv.node import turns
-from respkv.node.late_calls import TOO_LATE, LateCalls
+from respkv.node.late_calls import LateCalls
 from respkv.transport import frames
 from respkv.transport.steps import Call
 from tests.commands.harness import Connection, World

@@ -22,7 +22,7 @@ class Scene:
     """A cluster without load, after its start."""
 
     def __init__(self, **scenario: Any) -> None:
-        self.world = World(Scenario(seed=1, **scenario), keep_trace=True)
+        self.world = World(Scenario(seed=scenario.pop("seed", 1), **scenario), keep_trace=True)
         self.world.start()
         self.wait_for_rest()
         self.run(2.5)

@@ -78,7 +78,7 @@ def last_of(reply: object) -> object:
     return last_of(reply[-1]) if isinstance(reply, list) else reply
 
 
-@pytest.mark.parametrize("seed", [9, 11, 22, 41, 45, 75, 111, 220, 228, 334, 389])
+@pytest.mark.parametrize("seed", [11, 22, 23, 41, 45, 75, 111, 220, 228, 334, 389])
 def test_waiting_clients_are_served_in_order(seed: int) -> None:
     assert served(seed) == ELEMENTS
 
@@ -103,8 +103,10 @@ def test_a_leader_that_was_given_up_takes_nothing_for_the_waits_that_it_had(*, i
     assert scene.ask(0, f"RPUSH {key} 0", f"LLEN {key}") == [1, 1]
 
 
-def test_waits_from_the_other_side_of_a_cut_are_served_in_order() -> None:
-    scene = Scene(nodes=5, delay_s=(0.001, 0.02))
+@pytest.mark.parametrize("seed", [1, 14, 43])
+def test_waits_from_the_other_side_of_a_cut_are_served_in_order(seed: int) -> None:
+    """Links return up to a second apart. The waits of the last node were served last, or ended with -TIMEOUT (43)."""
+    scene = Scene(seed=seed, nodes=5, delay_s=(0.001, 0.02))
     key, clients = scene.key_of(primary=0), []
     successor = successor_of(scene, key)
     near = next(index for index in range(1, 5) if index != successor)
@@ -118,6 +120,19 @@ def test_waits_from_the_other_side_of_a_cut_are_served_in_order() -> None:
     scene.mend(*both_ways(0, *far), *both_ways(near, *far))
     scene.run(5.0)
     assert [last_of(client.replies) for client in clients] == ELEMENTS
+
+
+def test_a_node_that_returns_does_not_delay_the_waits_of_others() -> None:
+    scene = Scene(nodes=5)
+    key = scene.key_of(primary=0, without=4)
+    scene.cut(*both_ways(4, 0, 1, 2, 3), breaks=True)
+    scene.run(3.0)
+    assert scene.ask(1, f"RPUSH {key} 0") == [1]
+    scene.mend(*both_ways(4, 0), breaks=True)
+    scene.wait_until(lambda: scene.process(4).me in scene.node(0).coordinator.table.usable, step_s=0.01)
+    client = scene.send(1, f"BLPOP {key} 0")
+    scene.run(0.1)
+    assert last_of(client.replies) == ELEMENTS[0]
 
 
 def test_waits_keep_their_order_if_the_replicas_do_not_answer_for_a_moment() -> None:
