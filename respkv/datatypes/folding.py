@@ -79,10 +79,16 @@ def fold(collection: Collection, places: list[Place], *, living: frozenset[bytes
     """Return the delta that folds some cells, or nothing if that would not shorten them. The collection is not changed.
 
     Totals above the stamp `ripe` stay: their actors may have begun after the `living` ones were listed.
-    `stamp` is later than all that it has seen, and nobody else has made a fold between `after` and `stamp`.
+    Nobody else has made a fold between `after` and `stamp`. Only living actors may have written the collection since `stamp`.
     """
+    context, version = collection.context, stamped(stamp, FOLDER)
+    ends = [intervals[-1] for actor, intervals in context.intervals.items() if actor not in living]
+    if max([stamp_at(context.floor, 0), *ends]) >= stamp:
+        return b""
     delta = Collection(Context())
-    delta.expiry = collection.expiry
+    if collection.expiry[:VERSION_BYTES] < version:
+        # No record is older than its expiry. A later one reaches the other copies by its own delta.
+        delta.expiry = collection.expiry
     for kind, name in places:
         cell = collection.parts[kind].cells.get(name) if kind in collection.parts else None
         if not isinstance(cell, list):
@@ -90,7 +96,7 @@ def fold(collection: Collection, places: list[Place], *, living: frozenset[bytes
         latest, totals = counting(cell)
         actors = {FOLDER, *[total[8:16] for total in totals if stamp_at(total, 0) <= ripe]} - living
         dead = sorted([total for total in totals if total[8:16] in actors])
-        total = _sum(kind, latest, dead, version=stamped(stamp, FOLDER)) if len(dead) > 1 else b""
+        total = _sum(kind, latest, dead, version=version) if len(dead) > 1 else b""
         if not total:
             continue
         if kind not in delta.parts:
@@ -98,8 +104,8 @@ def fold(collection: Collection, places: list[Place], *, living: frozenset[bytes
         delta.parts[kind].replace(name, joined([], [total]))
         delta.gone[kind, name] = [entry[:VERSION_BYTES] for entry in cell[1] if entry[8:16] in actors]
         for actor in actors - {FOLDER}:
-            seen = collection.context.intervals.get(actor)
-            last = seen[-1] if seen else collection.context.covered_stamp(actor)
+            seen = context.intervals.get(actor)
+            last = seen[-1] if seen else context.covered_stamp(actor)
             delta.context.intervals[actor] = [last, stamp]
     if not delta.parts:
         return b""

@@ -9,6 +9,7 @@ The leader of a key notes which ones need it, and does it while the cluster is c
 Rule 1: The leader shortens a key only if it has seen all that any member has, and nobody holds a hint for the key.
 Rule 2: A floor is older than `tombstone-grace`, so that no request can still bring a write below it.
 Rule 3: A replica that misses either step differs from the others, and is repaired like any other.
+Rule 4: A fold has a stamp from before the look. So it cannot outlive a FLUSHALL or an expiry that the members get after they have answered.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from respkv.resp.writer import OK
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Step, Steps, Write
 from respkv.versions.clock import LOGIC_BITS
-from respkv.versions.records import ABSENT, NO_EXPIRY, is_collection, is_visible, newest_stamp_of, stamp_at
+from respkv.versions.records import ABSENT, NO_EXPIRY, is_collection, is_visible, stamp_at
 
 PAUSE_S: Final = 1.0
 ANSWER_S: Final = 5.0
@@ -85,6 +86,7 @@ class Shortening:
         folded: dict[bytes, int] = {}
         for step in _steps(crowded):
             keys = [key for key in step if table.first_live[local.store.partition(key)] == local.me]
+            stamp = local.coordinator.clock.next()
             answers = yield Ask(self._members(), "shorten-look", _encode(keys), ANSWER_S, partial(self._decode, len(keys)))
             if any(answer is None or is_error(answer) for answer in answers.values()):
                 break
@@ -98,7 +100,7 @@ class Shortening:
             living = frozenset(seen.actor for seen in answers.values())
             ripe = max(local.coordinator.clock.last - (age_ms << LOGIC_BITS), 0)
             self._raise_floors(agreed, ripe)
-            yield from self._fold({key: step[key] for key in agreed}, living=living, ripe=ripe, folded=folded)
+            yield from self._fold({key: step[key] for key in agreed}, living=living, ripe=ripe, stamp=stamp, folded=folded)
             yield from local.background.step()
         return b""
 
@@ -118,14 +120,12 @@ class Shortening:
         return all(other is not None and context_of(other).is_within(mine) for other in others)
 
     def _fold(
-        self, places: dict[bytes, list[Place]], *, living: frozenset[bytes], ripe: int, folded: dict[bytes, int]
+        self, places: dict[bytes, list[Place]], *, living: frozenset[bytes], ripe: int, stamp: int, folded: dict[bytes, int]
     ) -> Generator[Step, Any, None]:
         """`folded` has the stamp of the last fold of each key in this pass. Such folds share an interval in the context."""
-        store, clock = self._local.store, self._local.coordinator.clock
+        store = self._local.store
         pairs: list[tuple[bytes, bytes]] = []
         for key, cells in places.items():
-            clock.absorb(newest_stamp_of(store.get(key)))
-            stamp = clock.next()
             collection = store.open(store.partition(key), key)
             if delta := fold(collection, cells, living=living, ripe=ripe, after=folded.get(key, stamp - 1), stamp=stamp):
                 folded[key] = stamp

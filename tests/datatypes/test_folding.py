@@ -88,6 +88,18 @@ def test_a_value_that_was_written_meanwhile_replaces_the_sum() -> None:
     assert number_in(merge(record, collection.pack()), HASH) == 100
 
 
+def test_a_fold_may_be_older_than_the_writes_of_living_actors_only() -> None:
+    collection = counted(lives=3)
+    increment(collection, HASH, stamped(60, actor(4)))
+    collection.set_expiry(stamped(70, actor(4)), 10**12)
+    assert folded(collection, HASH, stamp=50) == b""
+    delta = folded(collection, HASH, stamp=50, living=4)
+    assert is_well_formed(delta)
+    collection.merge_record(delta)
+    assert (len(collection.parts[HASH].cells[NAME][1]), number_in(collection.pack(), HASH), collection.expire_at_ms()) == (2, 4, 10**12)
+    assert is_well_formed(collection.pack())
+
+
 def test_a_new_floor_stays_below_the_expiry() -> None:
     collection = counted(lives=6)
     collection.set_expiry(stamped(65, actor(6)), 1 << 40)
