@@ -43,7 +43,7 @@ _HOT_BY_ROOM: Final = {
     "commands": "entry client context counters elements expiry hashes keys lists long_scripts nested options scripting sets "
     "sorted_sets strings",
     "node": "turns expiry schedule redirects resolution accounting session transaction forwarding dispatch late_calls call_server "
-    "admission catching_up peers persistence takeovers topology pulse clock_watch parts node",
+    "admission catching_up peers eviction persistence takeovers topology pulse clock_watch parts node",
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",
 }

@@ -23,6 +23,7 @@ Other nodes:
 
 Data:
 `persistence`  decides what a turn writes to the disk, and refuses writes while the disk is full or too slow.
+`eviction`     chooses the records that leave memory once it is full.
 `expiry`       drops expired values; `flush` drops what FLUSHALL removed.
 `pulse`        publishes figures about the node once a second.
 """

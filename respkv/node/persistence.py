@@ -10,6 +10,7 @@ from respkv.commands.context import NodeStatistics
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
+from respkv.node.eviction import Eviction
 from respkv.node.turns import Departures
 from respkv.repair.confirmation import Confirmation
 from respkv.storage.hints import HintBook
@@ -28,10 +29,6 @@ CELLS_PACKED_PER_TURN: Final = 2000
 """Packing them takes about 0.3 ms."""
 PACK_PAUSE_S: Final = 0.005
 """How long to wait between two such turns."""
-EVICTING_S: Final = 0.1
-"""An idle node whose memory is full goes on evicting as long as it has found something within this time."""
-EVICTED_SHARE: Final = 64
-"""Eviction frees this part of `maxmemory`, so that it need not run in every turn."""
 COUNT_INTERVAL_S: Final = 0.2
 FULL: Final = "the disk is nearly full (min-free-disk)"
 STALLED: Final = "the disk is stalled, and unwritten data fills memory far beyond maxmemory"
@@ -53,9 +50,8 @@ class Persistence:
         self._store = coordinator.store
         self._hints = hints
         self._parking = coordinator.parking
-        self._reads = coordinator.reads
         self._writes = coordinator.writes
-        self._statistics = statistics
+        self._eviction = Eviction(coordinator, settings=settings, statistics=statistics)
         self._confirmation = Confirmation(coordinator.turn.now)
         self._log_bytes = 0
         """Bytes that were logged since the last freeze."""
@@ -65,7 +61,6 @@ class Persistence:
         self._is_packing = False
         self._count_at = coordinator.turn.now
         """When to check again whether memory is full of changes."""
-        self._evicted_at = -math.inf
         self._must_log = False
         """Whether the next turn has something to log even if nothing arrives."""
 
@@ -80,9 +75,7 @@ class Persistence:
     def next_due(self) -> float:
         if self._must_log:
             return self._turn.now
-        if self._turn.now - self._evicted_at < EVICTING_S and 0 < self._settings.maxmemory < self._store.used_bytes:
-            return self._turn.now + PACK_PAUSE_S
-        return self._pack_at if self._is_packing else math.inf
+        return min(self._pack_at if self._is_packing else math.inf, self._eviction.next_due())
 
     def depart(self, out: Departures) -> None:
         turn = self._turn
@@ -140,12 +133,8 @@ class Persistence:
             self._pack_at = self._turn.now + (PACK_PAUSE_S if self._is_packing else PACK_INTERVAL_S)
         store.elements.limit_large(memory_bytes_max)
         store.drop_absent(keep=self._parking.keys)
-        if 0 < memory_bytes_max < store.used_bytes:
-            keep = self._parking.keys.keys() | self._reads.compared_keys()
-            count = store.evict(memory_bytes_max - memory_bytes_max // EVICTED_SHARE, keep=keep)
-            self._statistics.evicted_records_total += count
-            if count:
-                self._evicted_at = self._turn.now
+        if memory_bytes_max:
+            self._eviction.evict()
 
 
 def _size(entries: list[tuple[int, bytes]]) -> int:

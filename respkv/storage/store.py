@@ -379,16 +379,17 @@ class Store:
             if self.used_bytes <= memory_bytes_max or evicted >= FREED_PER_TURN:
                 break
             partition, self._victim = self._victim, (self._victim + 1) % len(self.shards)
-            if partition == self.counting or self.shards[partition].keys() <= self.dirty[partition].keys():
-                continue
-            is_divided, is_on_its_way = self.elements.is_divided, self.is_on_its_way
-            found = (key for key in self.shards[partition] if not (key in keep or is_on_its_way(partition, key) or is_divided(key)))
-            for key in list(islice(found, FREED_PER_TURN - evicted)):
-                self._remove(partition, key)
-                evicted += 1
-        if evicted:
-            self.resident = False
+            evicted += self.evict_keys(partition, self.shards[partition], keep=keep, count_max=FREED_PER_TURN - evicted)
         return evicted
+
+    def evict_keys(self, partition: int, keys: Iterable[bytes], *, keep: Container[bytes], count_max: int = FREED_PER_TURN) -> int:
+        """Remove some of these records, as far as the tables have them. The first ones have to be removed through `evict`."""
+        found = (key for key in keys if not (self.is_on_its_way(partition, key) or key in keep or self.elements.is_divided(key)))
+        evicted = list(islice(found, 0 if partition == self.counting else count_max))
+        for key in evicted:
+            self._remove(partition, key)
+            self.resident = False
+        return len(evicted)
 
     def drop_absent(self, *, keep: Container[bytes]) -> None:
         """Forget that some keys do not exist, because clients can delete or ask for any number of them. `keep` as for `evict`."""

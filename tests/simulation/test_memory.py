@@ -38,3 +38,16 @@ def test_small_changes_of_long_collections_do_not_fill_memory() -> None:
         assert scene.ask(0, f"HSET k{number} short v") == [1]
     scene.run(20.0)
     assert scene.node(0).store.used_bytes <= MAXMEMORY + MEMTABLE_BYTES
+
+
+def test_young_tombstones_leave_memory_before_values() -> None:
+    scene = Scene(nodes=1, directives={"maxmemory": str(MAXMEMORY)}, memtable_bytes=MEMTABLE_BYTES // 4)
+    store, values = scene.node(0).store, [f"k{number}" for number in range(100)]
+    for hundred in range(30):
+        if hundred == 15:
+            assert not store.resident
+            scene.ask(0, *(f"SET {key} v" for key in values))
+        scene.ask(0, *(f"SET t{hundred}.{number} v PX 1" for number in range(100)))
+        scene.run(0.5)
+    assert store.cold(key.encode() for key in values) == []
+    assert sum(store.census.remains_dropped) > 2000

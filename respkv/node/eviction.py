@@ -1,0 +1,74 @@
+"""Chooses the records that leave memory once it is full (`maxmemory`). The tables keep them. Pure.
+
+Young tombstones go first, before memory is quite full: no client reads them, and reaping needs them last. Ripe ones stay as long as other
+records do, because reaping asks for them twice within seconds.
+"""
+
+from __future__ import annotations
+
+import math
+from itertools import islice
+from typing import Final
+
+from respkv.commands.context import NodeStatistics
+from respkv.config.settings import Settings
+from respkv.coordinator.coordinator import Coordinator
+from respkv.versions.records import holds_value
+
+STEP_SHARE: Final = 64
+"""Eviction frees this part of `maxmemory` at once, so that it need not run in every turn."""
+TOMBSTONES_SHARE: Final = 16
+"""Young tombstones leave while less than this part of `maxmemory` is free."""
+TOMBSTONES_INTERVAL_S: Final = 0.02
+PARTITIONS_PER_STEP: Final = 16
+TOMBSTONES_PER_PARTITION: Final = 1000
+PAUSE_S: Final = 0.005
+PATIENCE_S: Final = 0.1
+"""An idle node whose memory is full goes on as long as it has found something within this time."""
+
+
+class Eviction:
+    """Keeps the records in memory within their limit."""
+
+    def __init__(self, coordinator: Coordinator, *, settings: Settings, statistics: NodeStatistics) -> None:
+        self._turn = coordinator.turn
+        self._store = coordinator.store
+        self._parking = coordinator.parking
+        self._reads = coordinator.reads
+        self._settings = settings
+        self._statistics = statistics
+        self._partition = 0
+        self._tombstones_at = 0.0
+        self._evicted_at = -math.inf
+
+    def next_due(self) -> float:
+        if self._turn.now - self._evicted_at < PATIENCE_S and 0 < self._settings.maxmemory < self._store.used_bytes:
+            return self._turn.now + PAUSE_S
+        return math.inf
+
+    def evict(self) -> None:
+        """Evict what is necessary. Call it in each turn while there is a limit."""
+        store, now, maxmemory = self._store, self._turn.now, self._settings.maxmemory
+        count = 0
+        if now >= self._tombstones_at and not store.resident and store.used_bytes > maxmemory - maxmemory // TOMBSTONES_SHARE:
+            self._tombstones_at = now + TOMBSTONES_INTERVAL_S
+            count += self._evict_tombstones()
+        if store.used_bytes > maxmemory:
+            count += store.evict(maxmemory - maxmemory // STEP_SHARE, keep=self._needed_keys())
+        if count:
+            self._statistics.evicted_records_total += count
+            self._evicted_at = now
+
+    def _needed_keys(self) -> set[bytes]:
+        return self._parking.keys.keys() | self._reads.compared_keys()
+
+    def _evict_tombstones(self) -> int:
+        store, keep, count = self._store, self._needed_keys(), 0
+        ripe_ms = self._turn.wall_ms - 1000 * self._settings.tombstone_grace
+        for _ in range(PARTITIONS_PER_STEP):
+            partition = self._partition = (self._partition + 1) % store.ring_size
+            shard, newest = store.records(partition), islice(reversed(store.census.remains[partition].items()), TOMBSTONES_PER_PARTITION)
+            dirty = store.dirty[partition]
+            young = [key for key, since_ms in newest if since_ms > ripe_ms and key not in dirty and not holds_value(shard[key])]
+            count += store.evict_keys(partition, young, keep=keep)
+        return count
