@@ -9,7 +9,7 @@ import msgspec
 KEYS_PER_BATCH: Final = 200
 
 
-class Candidate(msgspec.Struct, array_like=True):
+class Candidate(msgspec.Struct, array_like=True, gc=False):
     """A record that its leader wants to delete or shorten."""
 
     key: bytes

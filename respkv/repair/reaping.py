@@ -40,7 +40,10 @@ PASS_PAUSE_S: Final = 5.0
 LONG_PASS_S: Final = 60.0
 BATCH_BYTES_MAX: Final = 256 << 10
 ASKING_MAX: Final = 32
-"""Batches about which the members are being asked. They may have to load the keys, and their clients wait behind that."""
+"""Batches about which the members are being asked."""
+LOADING_MIN: Final = 2
+OWED_PER_BATCH: Final = 2000
+"""Under `maxmemory` the members have to load the keys, and clients wait behind that. So more batches begin only as the arrears grow."""
 UNDER_WAY_BYTES_MAX: Final = 256 << 20
 KEY_OVERHEAD_BYTES: Final = 200
 """Most batches under way are resting. These limits let a leader reap 200,000 short keys a second."""
@@ -84,7 +87,9 @@ class Reaping:
         self._calm = Calm()
         self._hinted_count = 0
         """How many times hints were seen in the cluster."""
-        self._arrears = Arrears(lambda: local.store.census.remains_total, step_min=KEYS_PER_BATCH)
+        self._sharers_count = 1
+        """This node leads about one in so many of the partitions that it holds."""
+        self._arrears = Arrears(lambda: local.store.census.remains_total // self._sharers_count, step_min=KEYS_PER_BATCH)
         self._step_left = 0
         self._pass_began: float | None = None
         """When the present pass through the partitions began."""
@@ -202,9 +207,10 @@ class Reaping:
     def _pass(self) -> Steps:
         local, census = self._local, self._local.store.census
         self._last_obstacle, self._obstacle = self._obstacle, ""
+        self._pass_members, self._pass_epoch, led = self.members(), local.cluster.ring.epoch, self._led_partitions()
+        self._sharers_count = max(sum(local.table.holds) // max(len(led), 1), 1)
         self._arrears.clear()
-        self._pass_members, self._pass_epoch = self.members(), local.cluster.ring.epoch
-        for partition in self._led_partitions():
+        for partition in led:
             if not census.remains[partition] and partition not in census.unscanned:
                 continue
             age_ms = yield from self._wait_for_calm()
@@ -313,7 +319,10 @@ class Reaping:
 
     def _has_room(self) -> bool:
         """Return whether another batch may begin. Those that have rested go first."""
-        return 2 * self._asking_count < ASKING_MAX and self._bytes_under_way < UNDER_WAY_BYTES_MAX and not self.unrest
+        asking_max = ASKING_MAX // 2
+        if not self._local.store.resident:
+            asking_max = min(asking_max, LOADING_MIN + self._arrears.owed // OWED_PER_BATCH)
+        return self._asking_count < asking_max and self._bytes_under_way < UNDER_WAY_BYTES_MAX and not self.unrest
 
     def _start(self, step: Callable[[_Batch], Steps], batch: _Batch) -> None:
         self._asking_count += 1

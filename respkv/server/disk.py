@@ -33,7 +33,7 @@ from respkv.storage.tables import Tables
 T = TypeVar("T")
 
 LOAD_THREADS: Final = 2
-KEYS_PER_LOAD: Final = 128
+KEYS_PER_LOAD: Final = 256
 SCAN_BYTES_MAX: Final = 4 << 20
 """A scan returns fewer rows than requested once they have this size."""
 STALL_PAUSE_S: Final = 0.01
