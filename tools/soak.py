@@ -15,6 +15,7 @@ import itertools
 import os
 import shlex
 import signal
+import statistics
 import sys
 import tempfile
 import threading
@@ -27,11 +28,10 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from tests.processes.harness import Cluster, NodeProcess, running_cluster
 from tests.processes.wire import errors_in, packed
 
-BURST_S = 0.02
+CONNECTIONS_PER_NODE = 4
+BURST_S = 0.05
 BURST_KEYS_MAX = 500
 VALUE = b"v" * 64
-COUNTER_EVERY = 10
-"""One key in so many is a counter with an expiry, as rate limiters write them. The others are strings."""
 LATE_MS = 1000
 RECOVERY_MS = 2000
 """Keys that expire up to this long after a pause belong to it: the node has to meet the others again."""
@@ -53,18 +53,20 @@ class Soak:
     options: argparse.Namespace
     ended: threading.Event = field(default_factory=threading.Event)
     written: list[int] = field(default_factory=list)
-    """By node."""
+    """By connection."""
     errors: list[int] = field(default_factory=list)
     pauses: list[tuple[int, int]] = field(default_factory=list)
     """From when to when (unix ms) keys that expire belong to a pause."""
+    waits_s: list[float] = field(default_factory=list)
+    """How long the pipelines took, since the last line was printed."""
     events_count: int = 0
     latest_ms: int = 0
     """The longest delay of an event outside the pauses, since the last line was printed."""
     late_count: int = 0
 
     def write(self, node: NodeProcess, index: int) -> None:
-        """Write this node's share of the keys, and catch up after a pause. The name of a key begins with the time of its expiry."""
-        began, rate = time.monotonic(), self.options.rate / self.options.nodes
+        """Write one connection's share of the keys, and catch up after a pause. The name of a key begins with the time of its expiry."""
+        began, rate = time.monotonic(), self.options.rate / len(self.written)
         with node.connect(timeout_s=60.0) as wire:
             while not self.ended.wait(BURST_S):
                 first, at = self.written[index], b"%d" % (now_ms() + int(1000 * self.options.ttl))
@@ -72,12 +74,14 @@ class Soak:
                 commands: list[bytes] = []
                 for number in range(first, end):
                     key = b"%b:%d:%x" % (at, index, number)
-                    if number % COUNTER_EVERY:
+                    if number % 100 >= self.options.counters:
                         commands.append(packed(b"SET", key, VALUE, b"PXAT", at))
                     else:
                         commands += (packed(b"INCR", key), packed(b"PEXPIREAT", key, at))
+                sent_at = time.monotonic()
                 wire.send(b"".join(commands))
                 self.errors[index] += len(errors_in([wire.reply() for _ in commands]))
+                self.waits_s.append(time.monotonic() - sent_at)
                 self.written[index] = end
 
     def listen(self, node: NodeProcess) -> None:
@@ -112,6 +116,12 @@ def disk_bytes(node: NodeProcess) -> int:
     return size
 
 
+def processor_s(cluster: Cluster) -> float:
+    """Return the processor time that all nodes have used."""
+    stats = [Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split() for node in cluster.nodes]
+    return sum(int(stat[11]) + int(stat[12]) for stat in stats) / os.sysconf("SC_CLK_TCK")
+
+
 def measure(cluster: Cluster) -> tuple[list[int], set[str]]:
     """Return the highest of each of `LEVELS` among the nodes, and what reaping waits for."""
     rows, waits = [], set()
@@ -125,11 +135,15 @@ def measure(cluster: Cluster) -> tuple[list[int], set[str]]:
 
 
 def watch(soak: Soak, cluster: Cluster) -> list[list[int]]:
-    """Print the peaks of each interval until the time is over. Returns all samples."""
+    """Print the peaks of each interval, and the median time of a pipeline, until the time is over. Returns all samples."""
     options, began = soak.options, time.monotonic()
     samples: list[list[int]] = []
-    shown, waits = 0, set[str]()
-    print("".join(f"{title:>12}" for title in ("seconds", "written", *LEVELS, "event ms")), " reaping waits", flush=True)
+    shown, waits, used_s = 0, set[str](), processor_s(cluster)
+    print(
+        "".join(f"{title:>12}" for title in ("seconds", "written", *LEVELS, "event ms", "reply ms", "% of a core")),
+        " reaping waits",
+        flush=True,
+    )
     for number in range(1, int(60 * options.minutes / SAMPLE_S) + 1):
         time.sleep(max(began + number * SAMPLE_S - time.monotonic(), 0.0))
         levels, reasons = measure(cluster)
@@ -137,7 +151,11 @@ def watch(soak: Soak, cluster: Cluster) -> list[list[int]]:
         waits |= reasons
         if (number - shown) * SAMPLE_S >= options.show_every:
             peaks = [max(column) for column in zip(*samples[shown:], strict=True)]
-            row = (round(time.monotonic() - began), sum(soak.written), *peaks, soak.latest_ms)
+            waits_s, soak.waits_s = soak.waits_s, []
+            reply_ms = round(1000 * statistics.median(waits_s or [0.0]))
+            before_s, used_s = used_s, processor_s(cluster)
+            percent = round(100 * (used_s - before_s) / ((number - shown) * SAMPLE_S))
+            row = (round(time.monotonic() - began), sum(soak.written), *peaks, soak.latest_ms, reply_ms, percent)
             print("".join(f"{figure:>12,}" for figure in row), "", ", ".join(sorted(waits)), flush=True)
             shown, waits, soak.latest_ms = number, set(), 0
     return samples
@@ -165,12 +183,15 @@ def judge(soak: Soak, samples: list[list[int]], *, keys_left: int) -> list[str]:
 
 
 def run(options: argparse.Namespace, folder: Path) -> list[str]:
-    soak = Soak(options, written=[0] * options.nodes, errors=[0] * options.nodes)
+    count = CONNECTIONS_PER_NODE * options.nodes
+    soak = Soak(options, written=[0] * count, errors=[0] * count)
     directives = ["--notify-keyspace-events", "Ex", *shlex.split(options.directives)]
     with running_cluster(folder, count=options.nodes, directives=directives) as cluster:
         print(f"{options.nodes} nodes, {cluster[0].info('respkv')['respkv_code']}, on {len(os.sched_getaffinity(0))} cores", flush=True)
         threading.Thread(target=soak.listen, args=(cluster[0],), daemon=True).start()
-        threads = [threading.Thread(target=soak.write, args=(node, index)) for index, node in enumerate(cluster.nodes)]
+        threads = [
+            threading.Thread(target=soak.write, args=(node, index)) for index, node in enumerate(cluster.nodes * CONNECTIONS_PER_NODE)
+        ]
         threads += [threading.Thread(target=soak.pause, args=(cluster.nodes,))] if options.pause else []
         for thread in threads:
             thread.start()
@@ -189,6 +210,7 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=30.0, help="how long to write (default: 30)")
     parser.add_argument("--rate", type=int, default=10_000, help="keys a second (default: 10000)")
     parser.add_argument("--ttl", type=float, default=20.0, help="how many seconds a key lives (default: 20)")
+    parser.add_argument("--counters", type=int, default=0, help="per cent of the keys that are written with INCR and PEXPIREAT, not SET")
     parser.add_argument("--nodes", type=int, default=3, help="default: 3")
     parser.add_argument("--pause", type=float, default=1.3, help="seconds of a pause, or 0 for none (default: 1.3)")
     parser.add_argument("--pause-every", type=float, default=30.0, help="seconds from one pause to the next (default: 30)")
