@@ -365,7 +365,8 @@ class AntiEntropy:
     """
     tombstone_grace = Integer("60", minimum=1, unit="seconds", is_shared=True)
     """How long a tombstone (the record of a deletion or of an expired value) is kept at least. It is dropped when all replicas have it, no
-    node holds hints or stand-in copies, and all nodes have been up for this long; never by age alone. Raise it if nodes stall for long.
+    node holds a hint or a stand-in copy of its key, and all nodes have been up for this long in total since it was made; never by age
+    alone. Raise it if nodes stall for long.
     """
 
 
@@ -376,7 +377,8 @@ class MemoryUse:
     """How much memory records may take: new ones that are not in tables yet, and a cache of others. Nothing is ever evicted from the
     database: records that are not in memory are read from disk. Only collections above 256 elements or 64 MB stay; once they take all
     of it, commands that add to them return -OOM. If the disk stalls until memory holds twice this much (or 64mb more), writes are
-    refused until it recovers. 0 is no limit. Raise it to answer more reads from memory.
+    refused until it recovers. The names of keys on disk that expire take up to an eighth more (at least 8mb). 0 is no limit. Raise it to
+    answer more reads from memory.
     """
     maxmemory_policy = Choice("noeviction", choices=("noeviction",))
     """Always noeviction: see maxmemory."""
