@@ -9,7 +9,7 @@ from typing import Final
 from respkv.cli.redis_node import Command, RedisNode, grouped
 from respkv.cli.redis_source import PIECE_BYTES, Item, Large, LeftOutError
 from respkv.cli.tally import Tally
-from respkv.datatypes.dumps import why_refused
+from respkv.datatypes.dumps import why_incomplete, why_refused
 from respkv.datatypes.rdb_files import dumped_library
 from respkv.errors import MalformedDumpError
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
@@ -44,6 +44,8 @@ class Writer:
         for item, reply in zip(sent, self._cluster.ask(*[[b"RESTORE", *item, *options] for item in sent]), strict=True):
             if not isinstance(reply, Exception):
                 self._tally.count += 1
+                if reason := why_incomplete(item.payload):
+                    self._tally.fail_in_part(item.key, reason)
             elif str(reply) == MalformedDumpError.text:
                 self._tally.fail(item.key, why_refused(item.payload))
             else:

@@ -23,7 +23,7 @@ def dump(keys: Keyspace, words: list[bytes]) -> bytes:
         return keys.nil
     if kind == STRING:
         return bulk(dumped_string(keys.string(words[1]) or b""))
-    return bulk(dumped(kind, elements_of(keys, words[1], kind)))
+    return bulk(dumped(kind, elements_of(keys, words[1], kind), keys.collection(words[1]).context))
 
 
 @key_command(

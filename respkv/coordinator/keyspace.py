@@ -22,6 +22,7 @@ from respkv.coordinator.succession import Succession
 from respkv.coordinator.undo import Undo
 from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import Collection, open_record
+from respkv.datatypes.groups import keep_late_entries
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, value_in
 from respkv.datatypes.parts import List, Part, SortedSet
 from respkv.errors import ClientError, WrongTypeError
@@ -206,7 +207,10 @@ class Keyspace:
 
     def copy(self, source: bytes, destination: bytes) -> None:
         """Replace a key by a copy of another one, which exists."""
-        self.put(destination, self._store.open(self.partition(source), source))
+        self.put(destination, self.collection(source))
+
+    def collection(self, key: bytes) -> Collection:
+        return self._store.open(self.partition(key), key)
 
     def put(self, key: bytes, value: Collection) -> None:
         """Replace a key by this value with its expiry. The elements get new versions."""
@@ -214,7 +218,9 @@ class Keyspace:
         if kind == STRING:
             self.set_string(key, value.string() or b"", None if at_ms == FOREVER else at_ms)
             return
-        self.overwrite(key, kind, at_ms).copy_from(value.parts[kind])
+        copy = self.overwrite(key, kind, at_ms)
+        copy.copy_from(value.parts[kind])
+        keep_late_entries(value.parts[kind], value.context, copy=copy)
 
     # --- for scripts, and for commands with keys of several partitions
 

@@ -13,9 +13,10 @@ import struct
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from respkv.datatypes.context import Context
 from respkv.datatypes.parts import List, Part, Stream, pack_score
 from respkv.datatypes.rdb import Reader, length, opened, sealed, string
-from respkv.datatypes.rdb_layouts import MODULE_VALUE, module_name
+from respkv.datatypes.rdb_layouts import MODULE_VALUE, module_name, remembers_producers
 from respkv.datatypes.rdb_packed import intset_elements, listpack_elements, ziplist_elements, zipmap_elements
 from respkv.datatypes.rdb_streams import packed_stream, read_stream
 from respkv.errors import MalformedDumpError
@@ -57,9 +58,10 @@ def dumped_string(value: bytes) -> bytes:
     return sealed(_TYPES[STRING] + string(value))
 
 
-def dumped(kind: int, part: Part) -> bytes:
+def dumped(kind: int, part: Part, known: Context) -> bytes:
+    """Return a collection. `known` is what this copy of it has seen."""
     if isinstance(part, Stream):
-        return sealed(_TYPES[kind] + packed_stream(part))
+        return sealed(_TYPES[kind] + packed_stream(part, known))
     if isinstance(part, List):
         return dumped_elements(kind, part.slice(0, len(part)))
     return dumped_elements(kind, {name: part.get(name) or b"" for name in part.cells})
@@ -101,6 +103,13 @@ def why_refused(payload: bytes) -> str:
         return "the value is damaged or too large, or a node is too old to read it"
     what = f"module {module_name(Reader(payload, 1).length())}" if number == MODULE_VALUE else f"type {number} of the RDB format"
     return f"respkv cannot hold values of this type ({what})"
+
+
+def why_incomplete(payload: bytes) -> str:
+    """Explain what `restored` leaves out of a payload that it has accepted. Returns an empty string if that is nothing."""
+    if remembers_producers(Reader(payload)):
+        return "what XADD IDMP remembers of its producers, because respkv has no such option. Entries and groups have arrived"
+    return ""
 
 
 # --- what follows each of Redis's types

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from respkv.datatypes.cells import entries_of, versions_in
 from respkv.datatypes.context import Context, unpack_context
 from respkv.datatypes.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID
-from respkv.datatypes.parts import GROUP, SEEN_AT, STATE, Stream
+from respkv.datatypes.parts import GROUP, SEEN_AT, STATE, Part, Stream
 from respkv.versions.records import INTERVAL_BYTES, VERSION_BYTES
 
 CONSUMER, PENDING, LATE = b"c", b"p", b"l"
@@ -121,18 +121,35 @@ class Group:
 
     def note_late(self) -> None:
         """Look for late entries, if anything has been written that the leader did not know at the last delivery."""
-        stream, positions = self.stream, self._positions()
-        seen, cell = positions[-1].seen, stream.cells[GROUP + self.name]
-        if isinstance(cell, bytes) and seen.floor == stream.context.floor:
+        if self._may_have_missed(self.stream.context):
+            for entry_id in list(self._missed_ids()):
+                self.put_late(entry_id)
+            position = self.position()
+            self._move(position.last_id, position.read_count)
+
+    def _may_have_missed(self, known: Context) -> bool:
+        seen, cell = self._positions()[-1].seen, self.stream.cells[GROUP + self.name]
+        if isinstance(cell, bytes) and seen.floor == known.floor:
             # What the writer of the position has added since then comes after it.
             writer = cell[8:VERSION_BYTES]
-            if _without(seen, writer) == _without(stream.context, writer):
-                return
+            return _without(seen, writer) != _without(known, writer)
+        return True
+
+    def _missed_ids(self) -> Iterator[bytes]:
+        """Yield the late entries that `note_late` has not found yet."""
+        stream, positions = self.stream, self._positions()
         for entry_id, _ in stream.entries(FIRST_ID, positions[-1].last_id, count=SEARCHED_MAX, left=False):
             version = max(versions_in(stream.cells[entry_id]))
             if not any(entry_id <= position.last_id and position.seen.has_seen(version) for position in positions):
-                stream.put(self._name(LATE, entry_id), b"")
-        self._move(positions[-1].last_id, self.position().read_count)
+                yield entry_id
+
+    def put_late(self, entry_id: bytes) -> None:
+        self.stream.put(self._name(LATE, entry_id), b"")
+
+    def late_ids(self, known: Context) -> list[bytes]:
+        """Return all late entries, and change nothing. `known` is what this copy of the stream has seen."""
+        noted = {name[-ID_BYTES:] for name, _ in self._cells(LATE) if name[-ID_BYTES:] in self.stream.cells}
+        return sorted(noted.union(self._missed_ids() if self._may_have_missed(known) else ()))
 
     def has_new(self) -> bool:
         self.note_late()
@@ -237,6 +254,17 @@ class Group:
 
 def groups_of(stream: Stream) -> list[Group]:
     return [Group(stream, name[len(GROUP) :]) for name in stream.group_names()]
+
+
+def keep_late_entries(original: Part, known: Context, *, copy: Part) -> None:
+    """Note the late entries of a stream in a copy of it. There they have new versions, which do not show that they are late."""
+    if isinstance(original, Stream) and isinstance(copy, Stream):
+        for group in groups_of(original):
+            if late_ids := group.late_ids(known):
+                position, copied = group.position(), Group(copy, group.name)
+                copied.start(position.last_id, position.read_count)
+                for entry_id in late_ids:
+                    copied.put_late(entry_id)
 
 
 def is_of_group(name: bytes, value: bytes) -> bool:

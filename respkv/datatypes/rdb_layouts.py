@@ -87,15 +87,28 @@ def _skip_score_text(reader: Reader) -> None:
 
 
 def _stream(version: int) -> Layout:
-    """Return the layout that `rdb_streams` describes."""
+    """Return the layout that `rdb_streams` describes, up to the producers."""
 
     def since(first: int, *layouts: Layout) -> Layout:
         return parts(*layouts) if version >= first else parts()
 
     consumers = counted(STRING, _EIGHT_BYTES, since(3, _EIGHT_BYTES), counted(_RAW_ID))
     groups = counted(STRING, _ID, since(2, NUMBER), counted(_RAW_ID, _EIGHT_BYTES, NUMBER), consumers, since(5, counted(_RAW_ID)))
-    producers = parts(NUMBER, NUMBER, counted(STRING, counted(STRING, _ID)), NUMBER, NUMBER)
-    return parts(counted(STRING, STRING), NUMBER, _ID, since(2, _ID, _ID, NUMBER), groups, since(4, producers))
+    return parts(counted(STRING, STRING), NUMBER, _ID, since(2, _ID, _ID, NUMBER), groups)
+
+
+_BEFORE_PRODUCERS: Final = {26: parts(_stream(4), NUMBER, NUMBER), 27: parts(_stream(5), NUMBER, NUMBER)}
+"""By the number of the type. The two numbers are the settings of XCFGSET."""
+_PRODUCERS: Final = parts(counted(STRING, counted(STRING, _ID)), NUMBER, NUMBER)
+
+
+def remembers_producers(reader: Reader) -> bool:
+    """Return whether the type and value that follow are a stream with producers of XADD IDMP."""
+    skip = _BEFORE_PRODUCERS.get(reader.byte())
+    if skip is None:
+        return False
+    skip(reader)
+    return reader.length() > 0
 
 
 _COMMON: Final[dict[int, Layout]] = {
@@ -114,8 +127,7 @@ REDIS_VALUES: Final[Mapping[int, Layout]] = {
     **_COMMON,
     24: parts(_EIGHT_BYTES, counted(NUMBER, STRING, STRING)),
     25: parts(_EIGHT_BYTES, STRING),
-    26: _stream(4),
-    27: _stream(5),
+    **{number: parts(before, _PRODUCERS) for number, before in _BEFORE_PRODUCERS.items()},
     28: _skip_array,
 }
 """By the number of the type. From 22 on, Redis and Valkey use the same numbers for different types."""

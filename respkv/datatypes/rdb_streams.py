@@ -8,6 +8,9 @@
 
 A listpack begins with how many entries it has, how many were deleted, and common names of fields. Then the entries follow, each with its
 difference from the first ID. An entry either has names of its own or only values. Behind it stands how many elements it takes.
+
+The format has no place for late entries (see `groups`). They are written as pending entries of the consumer `respkv:late`. So Redis can
+claim them, and respkv delivers them again.
 """
 
 from __future__ import annotations
@@ -38,11 +41,13 @@ _WITH_ACTIVE_TIMES: Final = 3
 _WITH_RELEASED: Final = 5
 _NOBODY: Final = b""
 """The consumer of entries that XNACK has released. XPENDING of Redis shows this name for them, too."""
+_LATE: Final = Consumer(b"respkv:late", 0, 0)
+"""The consumer of late entries. No real one was last seen at the time 0."""
 _MODULUS: Final = 1 << 64
 """Added to negative numbers: if it is not known how many entries a group has read, Redis writes -1."""
 
 
-def packed_stream(stream: Stream) -> bytes:
+def packed_stream(stream: Stream, known: Context) -> bytes:
     """Return a stream in the second version of the format, which Redis 7.0 and later versions read."""
     entries, state = stream.entries(FIRST_ID, LAST_ID), stream.state()
     nodes = [entries[start : start + NODE_ENTRIES] for start in range(0, len(entries), NODE_ENTRIES)]
@@ -50,7 +55,7 @@ def packed_stream(stream: Stream) -> bytes:
     packed += [_pack_numbers(entries[0][0] if entries else NO_ID), _pack_numbers(state.deleted_id)]
     packed.append(length(len(entries) + state.removed_count))
     groups = groups_of(stream)
-    return b"".join([*packed, length(len(groups)), *map(_pack_group, groups)])
+    return b"".join([*packed, length(len(groups)), *[_pack_group(group, known) for group in groups]])
 
 
 def _pack_numbers(entry_id: bytes) -> bytes:
@@ -75,11 +80,12 @@ def _signed(difference: int) -> int:
     return (difference + _MODULUS // 2) % _MODULUS - _MODULUS // 2
 
 
-def _pack_group(group: Group) -> bytes:
-    pending, position = list(group.pending()), group.position()
+def _pack_group(group: Group, known: Context) -> bytes:
+    late = [Pending(entry_id, _LATE.name, 0, 0) for entry_id in group.late_ids(known) if group.find_pending(entry_id) is None]
+    pending, position = sorted([*group.pending(), *late]), group.position()
     packed = [string(group.name), _pack_numbers(position.last_id), length(position.read_count % _MODULUS), length(len(pending))]
     packed += [each.entry_id + _pack_time(each.delivered_ms) + length(each.deliveries_count) for each in pending]
-    consumers = group.consumers()
+    consumers = group.consumers() + ([_LATE] if late and group.consumer(_LATE.name) is None else [])
     packed.append(length(len(consumers)))
     for consumer in consumers:
         ids = [each.entry_id for each in pending if each.consumer == consumer.name]
@@ -157,7 +163,12 @@ def _read_group(reader: Reader, stream: Stream, version: int) -> None:
         pending[entry_id] = _read_time(reader), reader.length()
     for _ in range(reader.length()):
         name, seen_ms = reader.string(), _read_time(reader)
-        group.put_consumer(Consumer(name, seen_ms, _read_time(reader) if version >= _WITH_ACTIVE_TIMES else seen_ms))
+        active_ms = _read_time(reader) if version >= _WITH_ACTIVE_TIMES else seen_ms
+        if (name, seen_ms) == (_LATE.name, _LATE.seen_ms):
+            for _ in range(reader.length()):
+                group.put_late(reader.take(ID_BYTES))
+            continue
+        group.put_consumer(Consumer(name, seen_ms, active_ms))
         for _ in range(reader.length()):
             entry_id = reader.take(ID_BYTES)
             group.put_pending(Pending(entry_id, reader.budget.keep(name), *pending[entry_id]))

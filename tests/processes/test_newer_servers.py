@@ -72,7 +72,6 @@ def test_their_data_comes_in(cluster: Cluster, ours: Any, theirs: Any, program: 
         theirs.hexpire(key, 1000, name)
         theirs.hpersist(key, name)
     if program == "redis-8":
-        theirs.execute_command("XADD", "sizes", "IDMP", "producer", "message", "*", "f", "v")
         theirs.execute_command("XNACK", "sizes", "g", "FAIL", "IDS", 1, "16377-1")
     assert copy(way, theirs, cluster, tmp_path) == 0
     found, expected = contents(ours), contents(theirs)
@@ -83,6 +82,21 @@ def test_their_data_comes_in(cluster: Cluster, ours: Any, theirs: Any, program: 
     # What has come in can leave again.
     theirs.restore("back", 0, ours.dump("sizes"))
     assert pending_of(theirs, "back") == pending_of(theirs, "sizes")
+
+
+@pytest.mark.parametrize("way", ["import", "restore"])
+@pytest.mark.parametrize("program", [REDIS])
+def test_a_stream_that_loses_its_producers_is_copied_and_named(
+    cluster: Cluster, ours: Any, theirs: Any, way: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    for key in ("plain", "idempotent"):
+        theirs.xgroup_create(key, "g", 0, mkstream=True)
+    theirs.execute_command("XADD", "idempotent", "IDMP", "producer", "message", "*", "f", "v")
+    assert copy(way, theirs, cluster, tmp_path) == 1
+    summary, failure = capsys.readouterr().out.splitlines()
+    assert summary.startswith("2 keys")
+    assert failure.partition(": ")[2].startswith("idempotent: what XADD IDMP remembers")
+    assert ours.xrange("idempotent") == theirs.xrange("idempotent")
 
 
 @pytest.mark.parametrize("way", ["import", "restore"])
