@@ -22,7 +22,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 from rich.text import Text
 
-from respkv.config.quoting import printable
+from respkv.config.quoting import printable, printable_lines
 from respkv.errors import RespkvError
 
 # Wider than any table here. A pipe must not cut lines.
@@ -47,15 +47,11 @@ def own_command() -> str:
 
 def say(text: str) -> None:
     """Print without delay, because a program may wait for the line."""
-    print(_printable_lines(text), flush=True)
+    print(printable_lines(text), flush=True)
 
 
 def complain(text: object) -> None:
-    print(_printable_lines(f"respkv: {text}"), file=sys.stderr, flush=True)
-
-
-def _printable_lines(text: str) -> str:
-    return "\n".join(map(printable, text.split("\n")))
+    print(printable_lines(f"respkv: {text}"), file=sys.stderr, flush=True)
 
 
 def print_json(report: msgspec.Struct) -> None:

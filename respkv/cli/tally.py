@@ -56,7 +56,7 @@ class Tally:
         """Print the result, and return the exit code."""
         lines = [f"{self.count} keys {self._verb} {place} in {show_duration(time.monotonic() - self._started)}", *notes]
         for line, names in zip(self.failures(), self._names.values(), strict=True):
-            lines += [line, *[f"  {printable(name)}" for name in names[KEYS_SHOWN_MAX:]]]
+            lines += [line, *[f"  {_show_key(name)}" for name in names[KEYS_SHOWN_MAX:]]]
         if self.failed_count > NAMES_MAX:
             lines.append(f"{self.failed_count} were not {self._verb}, too many to name them all")
         print_parts(*map(Text, lines))
@@ -68,7 +68,11 @@ class Tally:
             yield f"not {self._verb}: {show_keys(names, self._counts[reason])}: {printable(reason)}"
 
 
+def _show_key(key: bytes) -> str:
+    return printable(key) or '""'
+
+
 def show_keys(keys: list[bytes], count: int) -> str:
     """Name the first of `count` keys."""
-    shown = ", ".join(map(printable, keys[:KEYS_SHOWN_MAX]))
+    shown = ", ".join(map(_show_key, keys[:KEYS_SHOWN_MAX]))
     return f"{shown} and {count - KEYS_SHOWN_MAX} more" if count > KEYS_SHOWN_MAX else shown

@@ -72,6 +72,11 @@ def printable(text: str | bytes) -> str:
     return "".join(character if character.isprintable() else _escaped_character(character) for character in text)
 
 
+def printable_lines(text: str) -> str:
+    """Do the same, but keep the line breaks."""
+    return "\n".join(map(printable, text.split("\n")))
+
+
 def _escaped_character(character: str) -> str:
     stands_for_byte = "\udc80" <= character <= "\udcff"
     return _escape_all(_escaped, character.encode("utf-8", "surrogateescape" if stands_for_byte else "surrogatepass")).decode()

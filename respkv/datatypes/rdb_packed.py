@@ -54,7 +54,7 @@ def listpack_elements(data: bytes) -> list[bytes]:
             element = _integer(data[position + 1 : position + size])
         found.append(element)
         position += size
-        # Redis 7.0 repeats the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1 with a leading zero. No other size begins with one.
+        # Up to 8.6, Redis repeats the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1 with a leading zero. No other size begins with one.
         position += _size_bytes(size) + (size > 127 and not data[position])
     _check_end(data, position)
     return found
@@ -94,7 +94,7 @@ def _listpack_integer(number: int) -> bytes:
 
 
 def _size_bytes(size: int) -> int:
-    """Return how many bytes of a listpack repeat the size of an element. Redis 8 and Valkey 9 crash if there are more."""
+    """Return how many bytes of a listpack repeat the size of an element. Redis 8.8 and Valkey 9.1 crash if there are more."""
     return (size.bit_length() + 6) // 7
 
 

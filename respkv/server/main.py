@@ -21,6 +21,7 @@ from pathlib import Path
 import trio
 
 from respkv.config.conf_file import Start, configure
+from respkv.config.quoting import printable_lines
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.node import turns
@@ -61,7 +62,7 @@ def run_server(arguments: list[str]) -> int:
         journal = Journal(start.settings)
     except (ConfigurationError, OSError) as error:
         # There is no log file yet, because its name is one of the settings.
-        sys.stderr.write(f"respkv: {error}\n")
+        sys.stderr.write(printable_lines(f"respkv: {error}\n"))
         return EXIT_REFUSED
     # Like redis-server, outlive the terminal.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)

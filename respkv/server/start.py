@@ -20,7 +20,7 @@ from respkv.cluster.state import NODE_FILE, VOTES_FILE
 from respkv.commands.configuration import DAMAGES_FILE
 from respkv.commands.users import read_file, read_lines
 from respkv.config.conf_file import Start
-from respkv.config.founders import MemberAddress
+from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.config.settings import Settings
 from respkv.errors import ClientError, ConfigurationError, DamageError, PeerProtocolError
 from respkv.ids import new_node_id
@@ -55,7 +55,7 @@ def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAd
         directory.set_aside_data(*startup.obsolete_files)
         text = "the data of this node is now in log.set-aside and tables.set-aside, is no longer used, and may be deleted"
         journal.write("warning", f"{text}: {startup.set_aside_reason}")
-    _mention_redis_file(directory.path, journal, port=me.port)
+    _mention_redis_file(directory.path, journal, me, is_tls=not start.settings.port)
     for name, content in startup.new_files.items():
         directory.keep(name, content)
     if directory.is_copied:
@@ -83,11 +83,12 @@ def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAd
     return node, log, recovery.tables
 
 
-def _mention_redis_file(folder: Path, journal: Journal, *, port: int) -> None:
+def _mention_redis_file(folder: Path, journal: Journal, me: MemberAddress, *, is_tls: bool) -> None:
     """Tell an operator who expects the node to load the file of Redis, as redis-server would, how to do that."""
     path = (folder / REDIS_FILE).absolute()
     if path.exists():
-        command = f"respkv restore {shlex.quote(str(path))} --port {port}"
+        host = [] if is_wildcard(me.host) else ["--host", me.host]
+        command = shlex.join(["respkv", "restore", str(path), *host, "--port", str(me.port), *(["--tls"] if is_tls else [])])
         journal.write("warning", f"{REDIS_FILE} is not loaded at the start. To load its keys once the cluster runs: {command}")
 
 

@@ -101,6 +101,12 @@ def test_a_part_of_a_collection_is_not_left_behind() -> None:
     assert (counts.count, list(counts.failures())) == (0, ["not copied: list: the source refused"])
 
 
+def test_the_empty_key_is_named() -> None:
+    counts = Tally("copied")
+    counts.fail(b"", "it was refused")
+    assert list(counts.failures()) == ['not copied: "": it was refused']
+
+
 def test_failures_are_named_as_text_and_up_to_a_limit(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(tally, "NAMES_MAX", 5)
     counts = Tally("copied")

@@ -54,7 +54,7 @@ def test_signals_and_shutdown_stop_a_node_and_keep_its_data(tmp_path: Path) -> N
 
 
 def test_the_log_says_how_to_load_a_file_of_redis_in_the_directory(tmp_path: Path) -> None:
-    node = lone_node(tmp_path)
+    node = lone_node(tmp_path, host="127.0.0.2")
     node.folder.mkdir(parents=True)
     (node.folder / "dump.rdb").write_bytes(b"REDIS0003\xff")
     node.start()
@@ -62,7 +62,7 @@ def test_the_log_says_how_to_load_a_file_of_redis_in_the_directory(tmp_path: Pat
         wait_until("the node serves", lambda: "serves clients" in node.log())
     finally:
         node.kill()
-    assert f"respkv restore {node.folder}/dump.rdb --port {node.port}" in node.log()
+    assert f"respkv restore {node.folder}/dump.rdb --host 127.0.0.2 --port {node.port}" in node.log()
 
 
 @pytest.mark.parametrize(
