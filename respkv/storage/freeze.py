@@ -26,7 +26,7 @@ BATCH_BYTES: Final = 128 << 10
 class Freeze:
     """The keys that were written since the last freeze, on their way to the tables."""
 
-    __slots__ = ("_extra", "_get", "_get_sections", "deleted", "keys")
+    __slots__ = ("_extra", "_get", "_get_sections", "_lists_deleted", "deleted", "keys")
 
     def __init__(
         self,
@@ -35,15 +35,18 @@ class Freeze:
         *,
         keys: list[dict[bytes, None]],
         extra: Iterable[Row],
+        lists_deleted: bool,
     ) -> None:
         """`get` returns the record of a key, and `get_sections` the rows of one that has, or had, more than one.
 
-        `keys` are by partition. `extra` are rows that are no records, such as hints.
+        `keys` are by partition. `extra` are rows that are no records, such as hints. Deleted rows are listed only if memory still has
+        entries for them, because freeing a million items at once would stop the node.
         """
         self._get = get
         self._get_sections = get_sections
         self.keys = keys
         self._extra = extra
+        self._lists_deleted = lists_deleted
         self.deleted: list[tuple[int, bytes]] = []
         """(partition, key) of the rows that `batches` has deleted."""
 
@@ -72,6 +75,6 @@ class Freeze:
                     yield from sections
                     continue
                 record = self._get(key) or None
-                if record is None:
+                if record is None and self._lists_deleted:
                     self.deleted.append((partition, key))
                 yield partition, key, record

@@ -27,6 +27,7 @@ from respkv.storage.tree_changes import HIGHEST_STAMP, TreeChanges
 from respkv.versions.records import (
     ABSENT,
     NO_FLOOR,
+    NOTHING_KNOWN,
     PLAIN_FORM_MAX,
     VALUE,
     VERSION_BYTES,
@@ -37,7 +38,6 @@ from respkv.versions.records import (
     is_collection,
     is_identity,
     is_plain,
-    tombstone,
     without_expired_value,
 )
 from respkv.versions.vectors import merge
@@ -46,8 +46,6 @@ ABSENT_KEYS_MAX: Final = 1 << 16
 """How many keys are remembered not to exist, beside those that the tables may still have."""
 ENTRY_OVERHEAD_BYTES: Final = 33 + 33 + 100
 """What a key costs beside its own bytes and those of its record: two object headers and a share of the dictionary."""
-NOTHING_KNOWN: Final = tombstone(stamp=0, actor=bytes(8))
-"""Merging it changes nothing."""
 
 
 class Store:
@@ -420,7 +418,7 @@ class Store:
         assert self.frozen is None
         if self.reaped_below:
             extra = chain(extra, [(REAPED_PARTITION, b"below", self.reaped_below)])
-        self.frozen = Freeze(self.get_whole, self._section_rows, keys=self.dirty, extra=extra)
+        self.frozen = Freeze(self.get_whole, self._section_rows, keys=self.dirty, extra=extra, lists_deleted=self.bounded)
         self.dirty = [{} for _ in self.shards]
         self.dirty_above = self.newest[:VERSION_BYTES] + HIGHEST_STAMP if self.newest else ABSENT
         return self.frozen
@@ -436,7 +434,8 @@ class Store:
     def flushed(self) -> None:
         """Note that the tables have all rows of the last freeze."""
         assert self.frozen is not None
-        self._absent += self.frozen.deleted if self.bounded else ()  # Without a limit, deleted keys are not in memory.
+        self._absent += self.frozen.deleted
+        self.garbage.add_dictionaries(self.frozen.keys)
         self.frozen = None
 
     def expire_keys(self, keys: Iterable[bytes], now_ms: int) -> list[bytes]:

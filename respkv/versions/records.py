@@ -130,6 +130,10 @@ def tombstone(*, stamp: int, actor: bytes) -> bytes:
     return pack_stamp(stamp) + actor + b"\x00\x00"
 
 
+NOTHING_KNOWN: Final = tombstone(stamp=0, actor=bytes(8))
+"""Merging it changes nothing."""
+
+
 def with_expiry(record: bytes, *, stamp: int, expire_at_ms: int) -> bytes:
     """The same version with another expiry. If there are siblings, all of them expire then.
 

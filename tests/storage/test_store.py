@@ -12,6 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from respkv.storage import store as storage
 from respkv.storage.freeze import BATCH_ROWS, Row
+from respkv.storage.garbage import FREED_PER_TURN
 from respkv.storage.store import ENTRY_OVERHEAD_BYTES, Store
 from respkv.storage.timetables import tick_of
 from respkv.versions import records
@@ -375,3 +376,16 @@ def test_a_limit_that_is_set_later_evicts_only_some_records_at_once(monkeypatch:
     store.bound(1)
     assert [store.evict(0, keep={}, partitions_max=RING_SIZE // 2) for _ in range(3)] == [0, 100, 100]
     assert store.cold(keys[:1]) == [], "the tables still have it"
+
+
+def test_the_keys_of_a_freeze_are_freed_little_by_little() -> None:
+    store, keys = Store(ring_size=RING_SIZE), [b"k%d" % number for number in range(3 * FREED_PER_TURN)]
+    for key in keys:
+        store.merge_pairs([key, records.tombstone(stamp=5, actor=ACTOR)])
+        store.forget(store.partition(key), key, by_all=True)
+    freeze = store.freeze([])
+    assert sum(map(len, freeze.batches())) == len(keys)
+    store.flushed()
+    assert freeze.deleted == []
+    store.garbage.free_some()
+    assert sum(map(len, freeze.keys)) == len(keys) - FREED_PER_TURN
