@@ -89,8 +89,8 @@ class ClusterState:
         """Whether this node may hold copies from before it was removed from the ring."""
         self.is_leaving = False
         """Whether this node is about to start again without a cluster."""
-        self.is_founding = False
-        """Whether this node is about to found a cluster."""
+        self.first_ring: Ring | None = None
+        """The ring with which this node is about to found or join a cluster, while it is being saved."""
 
     @property
     def is_founded(self) -> bool:
@@ -239,15 +239,23 @@ class ClusterState:
         return self.ring.cluster
 
     def found(self, ring: Ring, value: ClusterValue) -> None:
-        """Begin a cluster once its ring is saved. After a crash nobody else would know what this node has acknowledged."""
-        if not self.is_founding:
-            self.is_founding = True
+        """Begin a cluster, unless this node is about to belong to one."""
+        if self.first_ring is None:
+            self._save_first(ring, lambda: self._begin(ring, value))
+
+    def _save_first(self, ring: Ring, use: Callable[[], None]) -> None:
+        """Save the first ring, and then use it. Otherwise a crash could leave acknowledged keys in a directory without a cluster."""
+
+        def on_saved() -> None:
+            if self.first_ring is ring:
+                use()
+
+        if not self.is_leaving:
+            self.first_ring = ring
             self._ring_file.write(ring.encoded)
-            self._ring_file.when_saved(lambda: self._begin(ring, value))
+            self._ring_file.when_saved(on_saved)
 
     def _begin(self, ring: Ring, value: ClusterValue) -> None:
-        if self.is_founded:
-            return
         self.adopt(value)
         self._use_ring(ring, "and founds a cluster")
         for node in ring.places:
@@ -273,9 +281,12 @@ class ClusterState:
         is_newer = ring.epoch > self.ring.epoch if ring.cluster == self.ring.cluster else not self.is_founded
         if not is_newer:
             return
-        if self.me in ring.places or (self.is_founded and not self.is_to_stay()):
+        if not self.is_founded:
+            if self.me in ring.places and (self.first_ring is None or self.first_ring.cluster != ring.cluster):
+                self._save_first(ring, lambda: self._use_ring(ring, f"learnt from {peer[:8]}"))
+        elif self.me in ring.places or not self.is_to_stay():
             self._use_ring(ring, f"learnt from {peer[:8]}")
-        elif self.is_founded and not self.was_removed:
+        elif not self.was_removed:
             # With its old ring it gets no quorum. The present one would let it serve clients, although nobody sends it anything.
             self.was_removed = self.has_old_copies = True
             self._on_change()

@@ -116,7 +116,7 @@ class Joining:
         return Application(me.host, me.port, me.cluster_port, me.zone, cluster.is_to_stay(), self._founding.digest(), cluster.is_founded)
 
     def _try_to_found(self, answers: Mapping[NodeId, Application]) -> None:
-        if self._cluster.is_founded or self._cluster.is_founding:
+        if self._cluster.is_founded or self._cluster.first_ring is not None:
             return
         if self._cluster.turn.now < self._founding.not_before:
             self._ask_at = min(self._ask_at, self._founding.not_before)

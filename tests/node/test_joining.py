@@ -274,3 +274,16 @@ def test_a_node_says_that_there_are_more_founders_than_partitions() -> None:
     answers = {each.node: Application(each.host, each.port, each.cluster_port, "", True, founding.digest()) for each in others}
     with pytest.raises(NotYetError, match="ring-size 16 is smaller"):
         founding.found_with(answers)
+
+
+def test_a_fresh_node_belongs_to_a_cluster_only_once_its_ring_is_saved() -> None:
+    """Otherwise a crash could leave acknowledged keys in a directory that belongs to no cluster."""
+    node = build(Startup(ME, settings=Settings(), files={}), {}, listed=[])
+    ring = first_ring([Member(ME.node), Member(FORMER.node)], ring_size=node.cluster.ring.size)
+    for _ in range(2):
+        node.cluster.on_ring(FORMER.node, 0, ring.encoded)
+    saves = node.turn(0.0, 1, []).saves
+    assert not node.cluster.is_founded
+    assert saves.count((RING_FILE, ring.encoded)) == 1
+    node.turn(0.1, 101, [(turns.SAVED, name) for name, _ in saves])
+    assert node.cluster.ring.encoded == ring.encoded
