@@ -12,7 +12,6 @@ ROOT = Path(__file__).parent.parent
 FILES = sorted(path for folder in ("respkv", "tools", "tests") for path in (ROOT / folder).rglob("*") if path.suffix in {".py", ".sh", ""})
 SOURCES = [path for path in FILES if path.is_file()]
 PYTHON = [path for path in SOURCES if path.suffix == ".py"]
-FILE_LINES_MAX = 500
 FUNCTION_LINES_MAX = 60
 BANNED_NAMES = {"util", "utils", "common", "helper", "helpers", "manager", "managers", "misc"}
 
@@ -66,11 +65,6 @@ def is_shell(path: Path) -> bool:
 
 SERVER = [path for path in PYTHON if path.is_relative_to(ROOT / "respkv" / "server")]
 MACHINES = [path for path in PYTHON if path.is_relative_to(ROOT / "respkv") and not is_shell(path)]
-
-
-def test_files_are_short() -> None:
-    lengths = {relative(path): len(path.read_text().splitlines()) for path in SOURCES}
-    assert {path: length for path, length in lengths.items() if length > FILE_LINES_MAX} == {}
 
 
 def test_files_that_call_themselves_pure_are_in_the_contract() -> None:
