@@ -14,8 +14,8 @@ ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "respkv"
 ROOMS = sorted(path for path in PACKAGE.iterdir() if path.is_dir() and any(path.glob("*.py")))
 # Tests with real processes, which belong to no single room.
-WHOLE_CLUSTER_TESTS = {"processes", "libraries"}
-TOP = {"pyproject.toml", "respkv", "tests", "conf", "README.md", "tools", ".ci", "LICENSE", "CHANGELOG.md", ".gitignore"}
+WHOLE_CLUSTER_TESTS = {"processes", "libraries", "upgrades"}
+TOP = {"pyproject.toml", "respkv", "tests", "conf", "docs", "README.md", "tools", ".ci", "LICENSE", "CHANGELOG.md", ".gitignore"}
 
 
 def room_name(room: Path) -> str:

@@ -1,0 +1,29 @@
+"""Earlier releases, taken from the history of the repository and run as real processes."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.processes.harness import ROOT
+
+FORMAT_1 = "5b04e9c0"
+FORMAT_2 = "0f2420d2"
+
+
+def has_commit(commit: str) -> bool:
+    """Return False for a shallow clone, an unpacked archive, or a machine without git."""
+    try:
+        found = subprocess.run(["git", "-C", ROOT, "cat-file", "-e", f"{commit}^{{tree}}"], capture_output=True, check=False)
+    except FileNotFoundError:
+        return False
+    return found.returncode == 0
+
+
+def unpack(commit: str, folder: Path) -> list[str]:
+    """Put the package of a commit into an empty folder. Return the command that is `respkv` of that commit."""
+    archive = subprocess.run(["git", "-C", ROOT, "archive", commit, "respkv"], capture_output=True, check=True).stdout
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    # Without the safe path, Python would take the package in the working directory.
+    return ["env", f"PYTHONPATH={folder}", "PYTHONSAFEPATH=1", "RESPKV_COMPILED=no", sys.executable, "-m", "respkv"]
