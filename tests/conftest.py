@@ -14,10 +14,13 @@ from tools.programs import PACKAGES, SERVERS, find, redis_version
 # Nodes run their sources here, so tracebacks are complete. `RESPKV_COMPILED=yes ./tools/test` tests compiled nodes.
 os.environ.setdefault("RESPKV_COMPILED", "no")
 
-# The duration of an example depends on the machine. CI always plays the same examples, so that a failure comes from the last change. All
-# other runs look for new ones.
-settings.register_profile("respkv", deadline=None, suppress_health_check=[HealthCheck.too_slow], derandomize="CI" in os.environ)
-settings.load_profile("respkv")
+# The duration of an example depends on the machine. Every run plays the same examples, so that a failure comes from the
+# last change. `--hypothesis-profile explore` looks for new ones, and remembers those that fail in `.hypothesis`.
+settings.register_profile(
+    "explore", settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True
+)
+settings.register_profile("seeded", settings.get_profile("explore"), derandomize=True, database=None)
+settings.load_profile("seeded")
 
 NICENESS = 10
 SHARES_CLUSTER = pytest.StashKey[bool]()
