@@ -7,6 +7,7 @@ from typing import Any
 
 from respkv.commands.context import Context, NodeStatistics, Request
 from respkv.commands.entry import CommandStatistics
+from respkv.commands.legacy import note_ignored
 from respkv.commands.table import all_entries, command, container
 from respkv.config import changes
 from respkv.config.changes import Staged
@@ -49,6 +50,7 @@ def config_set(request: Request) -> Steps:
     reply = yield from context.cluster.change(staged)
     if reply == OK:
         context.changed_directives.update(staged.cluster, staged.node)
+        note_ignored(context, staged.node)
         if contexts is not None:
             context.facts["certificates"].contexts = contexts
     return reply

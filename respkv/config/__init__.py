@@ -1,6 +1,7 @@
 """The directives that an operator can set, and everything that reads, checks, shows and writes them. Pure.
 
 `directive` has the kinds of directives. `directives` declares and documents them all.
+`legacy` has those of earlier releases.
 `settings` holds their values on a node, `changes` is CONFIG SET, and `checks` finds impossible combinations.
 `quorums` is the arithmetic of N, R and W.
 `cluster_value` is the versioned value that all nodes share. `founders` reads the addresses in `cluster-nodes`.

@@ -11,14 +11,15 @@ from dataclasses import dataclass
 
 from respkv.config.checks import combination_problems, culprit
 from respkv.config.directive import AnyDirective, InvalidArgumentError
-from respkv.config.directives import lookup
+from respkv.config.directives import ACCEPTED, lookup
+from respkv.config.legacy import SUCCESSORS
 from respkv.config.settings import Settings
 from respkv.errors import ClientError
 
 
 @dataclass(frozen=True, slots=True)
 class Staged:
-    """Changes that have passed the checks: names of directives (never aliases), and what CONFIG GET will print."""
+    """Changes that have passed the checks: names of directives (never aliases or superseded ones), and what CONFIG GET will print."""
 
     cluster: dict[str, str]
     """Changes for all nodes."""
@@ -48,8 +49,8 @@ def stage(settings: Settings, pairs: Sequence[tuple[bytes, bytes]], *, members: 
         if problem not in earlier or culprit(problem, given):
             raise refusal(culprit(problem, given) or given[0], problem)
     staged = Staged(cluster={}, node={})
-    for directive, _, _ in chosen:
-        (staged.cluster if directive.is_shared else staged.node)[directive.name] = trial.show(directive.name)
+    for name in (SUCCESSORS.get(each, each) for each in given):
+        (staged.cluster if ACCEPTED[name].is_shared else staged.node)[name] = trial.show(name)
     return staged
 
 

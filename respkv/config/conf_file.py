@@ -13,6 +13,7 @@ from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, field
 
+from respkv.config import legacy
 from respkv.config.checks import culprit, start_problems
 from respkv.config.directive import AnyDirective, InvalidArgumentError
 from respkv.config.directives import DIRECTIVES, lookup
@@ -124,6 +125,7 @@ def configure(arguments: list[str], *, read: Reader) -> Start:
         _load_files(start, STANDARD_INPUT, read=read, depth=0)
     for line in option_lines(rest):
         _load_line(start, line, read=read, depth=0)
+    _apply_superseded(start)
     if problem := next(start_problems(start.settings), ""):
         blamed = start.given.get(culprit(problem, start.given))
         raise blamed.fault(problem) if blamed else ConfigurationError(problem)
@@ -134,7 +136,15 @@ def settings_in(path: str, *, read: Reader) -> Settings:
     """Read a file that a node's command line may complete, so combinations are not checked. Raises `ConfigurationError`."""
     start = Start()
     _load_files(start, path, read=read, depth=0)
+    _apply_superseded(start)
     return start.settings
+
+
+def _apply_superseded(start: Start) -> None:
+    """Let the directives of earlier releases set their successors. This comes last, because a file may name both in any order."""
+    for name in sorted(legacy.SUCCESSORS.keys() & start.given.keys()):
+        line, successor = start.given[name], legacy.SUCCESSORS[name]
+        start.settings.update(legacy.translate({name: line.arguments[0].lower(), successor: start.settings.show(successor)}))
 
 
 def option_lines(arguments: list[str]) -> list[Line]:
@@ -187,7 +197,7 @@ def _load_line(start: Start, line: Line, *, read: Reader, depth: int) -> None:
         # It may be a password whose directive is mistyped.
         raise line.fault("Bad directive or wrong number of arguments", sensitive="=" in line.name or bool(line.arguments))
     try:
-        start.settings.assign(directive, line.arguments)
+        (Settings() if directive.name in legacy.SUCCESSORS else start.settings).assign(directive, line.arguments)
     except InvalidArgumentError as error:
         raise line.fault(str(error), sensitive=directive.sensitive) from None
     start.given[directive.name] = line
@@ -202,8 +212,9 @@ def rewrite(text: str, settings: Settings, *, overridden: AbstractSet[str] = fro
     """
     lines = [_parse(raw) for raw in text.split("\n")]
     outdated: dict[str, list[str]] = {}
-    for directive in DIRECTIVES:
-        its_lines = [arguments for name, arguments in lines if name == directive.name]
+    for directive in (*DIRECTIVES, *legacy.IGNORED.values()):
+        # The line of a superseded directive is no valid line of its successor, so the successor replaces it.
+        its_lines = [arguments for name, arguments in lines if legacy.SUCCESSORS.get(name, name) == directive.name]
         if not _sets(directive, its_lines, settings) or (directive.name in overridden and not its_lines):
             outdated[directive.name] = directive.words(settings.value(directive))
     return with_directives(text, outdated, heading=GENERATED)
@@ -215,6 +226,7 @@ def with_directives(text: str, directives: Mapping[str, Sequence[str]], *, headi
     while raw_lines and not raw_lines[-1].strip():
         raw_lines.pop()
     names = [_parse(raw)[0] for raw in raw_lines]
+    names = [name if name in directives else legacy.SUCCESSORS.get(name, name) for name in names]
     missing = dict(directives)
     result = []
     for at, name in enumerate(names):

@@ -5,6 +5,7 @@ The string below each directive is its documentation: `tools/generate_conf.py` c
 
 from __future__ import annotations
 
+from respkv.config import legacy
 from respkv.config.directive import (
     INT64_MAX,
     AnyDirective,
@@ -118,8 +119,10 @@ class ClientLimits:
     lower here because each value travels to all its replicas. Raise it only together with peer-queue-limit and
     client-query-buffer-limit.
     """
-    proto_max_multibulk_len = Integer("1048576", minimum=1024, unit="arguments")
-    """The largest number of arguments of a command. Raise it for a very long MSET or DEL; several shorter commands are better."""
+    proto_max_multibulk_len = Integer("1048576", minimum=16, unit="arguments")
+    """The largest number of arguments of a command; 1024 are always allowed. Raise it for a very long MSET or DEL; several
+    shorter commands are better.
+    """
     client_query_buffer_limit = Memory("256mb", minimum=1024**2)
     """How much input of one client may wait: the command that is still arriving, and commands queued by MULTI. Above this the client
     is closed. Raise it for larger commands or transactions.
@@ -481,10 +484,13 @@ DIRECTIVES: tuple[AnyDirective, ...] = tuple(each for group in GROUPS for each i
 BY_NAME: dict[str, AnyDirective] = {each.name: each for each in DIRECTIVES} | {each.alias: each for each in DIRECTIVES if each.alias}
 """Each directive under its name and under its alias."""
 
+ACCEPTED = BY_NAME | legacy.BY_NAME
+"""The same, with the directives of earlier releases."""
+
 SHARED: tuple[AnyDirective, ...] = tuple(each for each in DIRECTIVES if each.is_shared)
 """The directives that have the same value on all nodes."""
 
 
 def lookup(name: str) -> AnyDirective | None:
     """Return the directive with this name or alias, in any case."""
-    return BY_NAME.get(name.lower())
+    return ACCEPTED.get(name.lower())

@@ -10,15 +10,16 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from respkv.config.directive import AnyDirective
-from respkv.config.directives import BY_NAME, DIRECTIVES, AllGroups, lookup
+from respkv.config.directives import ACCEPTED, DIRECTIVES, AllGroups, lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, is_loopback, is_wildcard, parse_founder
+from respkv.config.legacy import IGNORED, SupersededValues
 from respkv.errors import ConfigurationError
 
 _GLOB_CHARACTERS = frozenset(b"*?[")
-_DEFAULTS = {each.attribute: each.parse([each.default], current=None) for each in DIRECTIVES}
+_DEFAULTS = {each.attribute: each.parse([each.default], current=None) for each in (*DIRECTIVES, *IGNORED.values())}
 
 
-class Settings(AllGroups):  # The groups tell the type checker which attributes there are.
+class Settings(SupersededValues, AllGroups):  # The groups tell the type checker which attributes there are.
     """What is set on this node. Changes go through `changes`, which checks them first."""
 
     __slots__ = tuple(_DEFAULTS)
@@ -45,11 +46,11 @@ class Settings(AllGroups):  # The groups tell the type checker which attributes 
     def update(self, changed: Mapping[str, str]) -> None:
         """Carry out changes that were checked: names of directives, and what CONFIG GET prints."""
         for name, text in changed.items():
-            self.assign(BY_NAME[name], [text])
+            self.assign(ACCEPTED[name], [text])
 
     def show(self, name: str) -> str:
         """Return what CONFIG GET prints for the directive with this name or alias."""
-        directive = BY_NAME[name]
+        directive = ACCEPTED[name]
         return directive.show(self.value(directive))
 
     def matching(self, patterns: list[bytes], *, matches: Callable[[bytes, bytes], bool]) -> list[tuple[bytes, bytes]]:
@@ -65,7 +66,7 @@ class Settings(AllGroups):  # The groups tell the type checker which attributes 
                 if directive is not None:
                     found.setdefault(pattern, self._reveal(directive))
                 continue
-            for name, directive in BY_NAME.items():
+            for name, directive in ACCEPTED.items():
                 if matches(pattern.lower(), name.encode()):
                     found.setdefault(name.encode(), self._reveal(directive))
         return list(found.items())

@@ -79,7 +79,7 @@ class Admission:
 
     def _limit(self, reader: RequestReader) -> None:
         reader.bulk_bytes_max = max(self._settings.proto_max_bulk_len, BULK_BYTES_MIN)
-        reader.arguments_max = self._settings.proto_max_multibulk_len
+        reader.arguments_max = max(self._settings.proto_max_multibulk_len, 1024)
 
     def apply_limits(self) -> None:
         for session in self.clients.values():

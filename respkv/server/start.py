@@ -18,6 +18,7 @@ import respkv
 from respkv import compilation
 from respkv.cluster.state import NODE_FILE, VOTES_FILE
 from respkv.commands.configuration import DAMAGES_FILE
+from respkv.commands.legacy import note_ignored
 from respkv.commands.users import read_file, read_lines
 from respkv.config.conf_file import Start
 from respkv.config.founders import MemberAddress, is_wildcard
@@ -78,6 +79,7 @@ def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAd
         facts=_facts(start, port=me.port),
     )
     node.scripts.clock = time.monotonic
+    note_ignored(node.context, start.given)
     log = recovery.open_log()
     node.context.facts["damages"] = _remember_damages(directory, damages)
     return node, log, recovery.tables

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from respkv.config.conf_file import configure, lines_of
 from respkv.config.directive import INT64_MAX, AnyDirective, BufferLimit, Integer, InvalidArgumentError, Quorum, parse_memory, show_memory
-from respkv.config.directives import BY_NAME, DIRECTIVES, GROUPS
+from respkv.config.directives import ACCEPTED, BY_NAME, DIRECTIVES, GROUPS
 from respkv.config.founders import MemberAddress, founder_problem, parse_founder
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
@@ -168,7 +168,7 @@ def test_config_get_finds_names_and_aliases_by_pattern() -> None:
     found = Settings().matching([b"*QUORUM*", b"read-quorum", b"*-val*"], matches=matches)
     names = [b"read-quorum", b"write-quorum", b"primary-read-quorum", b"primary-write-quorum", b"sloppy-quorum", b"n-val"]
     assert [name for name, _ in found] == names
-    assert len(Settings().matching([b"*"], matches=matches)) == len(BY_NAME)
+    assert len(Settings().matching([b"*"], matches=matches)) == len(ACCEPTED)
 
 
 def test_config_get_does_not_show_the_cluster_secret() -> None:
