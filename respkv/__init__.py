@@ -13,9 +13,10 @@ Imports go down only. Rooms on one line do not import each other.
 `datatypes` | `scripting`     hashes, sets, sorted sets, lists and counters in memory | Lua
 `versions` | `resp` | `transport` | `placement`     clocks and merging | the protocol | frames between nodes | slots and who holds them
 `config`                 directives
+`formats`                the numbers of the formats of data and messages
 `errors` | `ids` | `metrics` | `compilation`
 """
 
 from __future__ import annotations
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"

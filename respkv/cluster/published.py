@@ -50,6 +50,10 @@ TLS_PORT = "tls_port"
 """The port for clients with TLS. 0: there is none, or it is the only one, which `MemberAddress` holds."""
 DISK = "disk"
 """Identifies the directory with its votes for the next ring."""
+RELEASE = "release"
+"""Its version of respkv."""
+FORMAT = "format"
+"""The newest format that it reads. Release 0.1.0 publishes neither this nor its version."""
 ID_DIGITS = 8
 
 

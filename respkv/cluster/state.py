@@ -7,6 +7,7 @@ Rule 4: a node that was removed from the ring while it was away, and was not tol
 join again.
 Rule 5: tombstones are reaped without a node that was removed. So its copies are neither read nor written until `repair.leftovers` has
 deleted all of them.
+Rule 6: a node uses no ring of a newer format before its directory is marked. The mark is a part of the saved ring.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.placement.ring import Member, Ring, decode_ring
 from respkv.resp.writer import OK
+from respkv.storage.small_files import FORMAT_NAME, encode_format
 from respkv.transport import frames
 from respkv.transport.steps import Ask, Call, Result, Steps, Until
 from respkv.transport.turn import Turn
@@ -60,11 +62,13 @@ class ClusterState:
         on_change: Callable[[], None],
         on_removed: Callable[[], None],
         start_again: Callable[[], None],
+        directory_format: int = 0,
     ) -> None:
         """`live_peers` returns the nodes that are up, including this one, in the order of their ids.
 
         `on_change` is called after the ring or a setting has changed, and `on_removed` when this node learns that it was removed from the
         ring, even if it was added again since. `start_again` is called with a saved ring that only a new start can use.
+        `directory_format` is needed if the directory is marked for a newer format than that of the ring.
         """
         self.me = me
         self.actor = actor
@@ -72,6 +76,9 @@ class ClusterState:
         self.turn = turn
         self.clock = clock
         self.ring = ring
+        self.directory_format = max(directory_format, ring.format)
+        """The format that a release must read to open this node's directory."""
+        self._save = save
         self.value = value
         # This node's next timestamps are later, even if its wall clock was set back.
         clock.absorb(max(value.stamp, value.flush_floor - 1))
@@ -241,6 +248,9 @@ class ClusterState:
     def found(self, ring: Ring, value: ClusterValue) -> None:
         """Begin a cluster, unless this node is about to belong to one."""
         if self.first_ring is None:
+            if len(ring.members) == 1:
+                # A node that has lost its ring may still have data of a newer format.
+                ring = msgspec.structs.replace(ring, format=self.directory_format)
             self._save_first(ring, lambda: self._begin(ring, value))
 
     def _save_first(self, ring: Ring, use: Callable[[], None]) -> None:
@@ -252,8 +262,23 @@ class ClusterState:
 
         if not self.is_leaving:
             self.first_ring = ring
-            self._ring_file.write(ring.encoded)
+            self._save_ring(ring, directory_format=ring.format)
             self._ring_file.when_saved(on_saved)
+
+    def _save_ring(self, ring: Ring, *, directory_format: int) -> None:
+        if directory_format != self.directory_format:
+            self.directory_format = directory_format
+            self._save(FORMAT_NAME, encode_format(directory_format))
+        self._ring_file.write(ring.marked(directory_format))
+
+    def _is_marked(self, number: int) -> bool:
+        return self.directory_format >= number and self._ring_file.is_saved
+
+    def mark_directory(self, number: int, *, then: Callable[[], None]) -> None:
+        """Make releases that do not read a format refuse this directory, until a ring of an older format follows."""
+        if number > self.directory_format:
+            self._save_ring(self.ring, directory_format=number)
+        self._ring_file.when_saved(then)
 
     def _begin(self, ring: Ring, value: ClusterValue) -> None:
         self.adopt(value)
@@ -284,6 +309,9 @@ class ClusterState:
         if not self.is_founded:
             if self.me in ring.places and (self.first_ring is None or self.first_ring.cluster != ring.cluster):
                 self._save_first(ring, lambda: self._use_ring(ring, f"learnt from {peer[:8]}"))
+        elif ring.format > self.ring.format and not self._is_marked(ring.format) and not self.is_leaving:
+            # It was no member during the switch, or its directory is an older copy.
+            self.mark_directory(ring.format, then=lambda: self.on_ring(peer, sequence, body))
         elif self.me in ring.places or not self.is_to_stay():
             self._use_ring(ring, f"learnt from {peer[:8]}")
         elif not self.was_removed:
@@ -334,7 +362,7 @@ class ClusterState:
             # It gets partitions only when no copies are left, except those of partitions whose replicas are all lost.
             self.has_old_copies = False
         self.was_removed = False
-        self._ring_file.write(ring.encoded)
+        self._save_ring(ring, directory_format=ring.format)
         news = ring.news(self.ring) if self.is_founded else ""
         self.turn.events.append(("notice", f"the ring is now of epoch {ring.epoch}, {source}{news and f': {news}'}"))
         if has_other_size:

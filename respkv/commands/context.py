@@ -12,6 +12,7 @@ from respkv.cluster.choosing import Choosing
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
+from respkv.cluster.upgrades import Upgrades
 from respkv.commands.client import Client
 from respkv.commands.entry import Queued
 from respkv.commands.pause import ClientPause
@@ -80,6 +81,8 @@ class Context:
     cluster: ClusterState
     """The ring and the settings that all nodes share."""
     choosing: Choosing
+    upgrades: Upgrades
+    """The format in use, and the switch to a newer one."""
     membership: Membership
     """Which nodes are up, and what they publish about themselves."""
     live: LiveNodes

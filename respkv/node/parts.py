@@ -7,11 +7,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Protocol
 
-from respkv.cluster import choosing, published
+from respkv import formats
+from respkv.cluster import choosing, published, upgrades
 from respkv.cluster.choosing import Choosing
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
+from respkv.cluster.upgrades import Upgrades
 from respkv.commands.acl import follow_users
 from respkv.commands.context import Context, NodeStatistics
 from respkv.commands.monitoring import show_line
@@ -72,7 +74,7 @@ from respkv.storage.hints import HintBook
 from respkv.storage.parking import Parking
 from respkv.storage.small_files import COMPLETE_NAME
 from respkv.storage.store import Store
-from respkv.transport.steps import Call
+from respkv.transport.steps import Call, Steps
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 
@@ -112,6 +114,8 @@ class Parts:
         now: float,
         wall_ms: int,
         facts: dict[str, Any] | None = None,
+        directory_format: int = formats.BASE,
+        newest_format: int = formats.NEWEST,
     ) -> None:
         """`store`, `hints` and `clock` were restored from the disk. `listed` is `cluster-nodes`. `facts` are shown by INFO."""
         me = self.me = address.node
@@ -127,13 +131,14 @@ class Parts:
         """(exit code, deadline) of a node that is stopping."""
         self.statistics = NodeStatistics()
         self.parking = Parking(store)
-        self._build_cluster(address, actor=actor, ring=ring, value=value, rng=rng)
+        self._build_cluster(address, actor=actor, ring=ring, value=value, rng=rng, directory_format=directory_format)
         self.coordinator = Coordinator(me=me, actor=actor, store=store, clock=clock, turn=turn, hints=hints, parking=self.parking)
         self.operations = Operations(
             self.coordinator,
             serve=lambda call: self.call_server.serve(call),  # noqa: PLW0108 - it is built later
             internal_error=lambda error: self.accounting.internal_error(error),  # noqa: PLW0108
         )
+        self.upgrades = Upgrades(self.cluster, self.choosing, self.membership, start=self._start, newest=newest_format)
         self.replica = Replica(store=store, turn=turn, hints=hints, parking=self.parking)
         self.persistence = Persistence(coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics)
         self.freeze_soon = self.persistence.freeze_soon
@@ -147,7 +152,9 @@ class Parts:
         self.coordinator.succession.rng = random.Random(rng.random())
         self._apply_changes()
 
-    def _build_cluster(self, address: MemberAddress, *, actor: bytes, ring: Ring, value: ClusterValue, rng: random.Random) -> None:
+    def _build_cluster(
+        self, address: MemberAddress, *, actor: bytes, ring: Ring, value: ClusterValue, rng: random.Random, directory_format: int
+    ) -> None:
         turn = self._turn
         self.membership = Membership(
             address, generation=turn.wall_ms, settings=self.settings, rng=random.Random(rng.random()), now=turn.now
@@ -165,6 +172,7 @@ class Parts:
             on_change=self._apply_changes,
             on_removed=lambda: self.handoff.release(),  # noqa: PLW0108 - it is built later
             start_again=partial(self._stop, turns.START_AGAIN),
+            directory_format=directory_format,
         )
         self.choosing = Choosing(self.cluster, rng=random.Random(rng.random()))
         self.live = LiveNodes(membership=self.membership, cluster=self.cluster, hints=self.hints)
@@ -196,6 +204,7 @@ class Parts:
             live=self.live,
             rows=self.rows,
             background=self.background,
+            upgrades=self.upgrades,
         )
 
     def _build_repair(self, rng: random.Random) -> None:
@@ -262,6 +271,7 @@ class Parts:
             settings=self.settings,
             cluster=self.cluster,
             choosing=self.choosing,
+            upgrades=self.upgrades,
             membership=self.membership,
             live=self.live,
             coordinator=self.coordinator,
@@ -366,6 +376,7 @@ class Parts:
             self.moving,
             self.leftovers,
             self.ring_changes,
+            self.upgrades,
             self.downtime,
             self.anti_entropy,
             self.alignment_calls,
@@ -402,6 +413,7 @@ class Parts:
             **self.alignments.table(),
             joining.CALL: self.joining.serve,
             choosing.CALL: self.choosing.serve,
+            upgrades.CALL: self.upgrades.serve,
             "rows": CopyCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside).serve,
             **self.leftovers.table(),
             **self.reaping.table(),
@@ -413,6 +425,9 @@ class Parts:
 
     def _save(self, name: str, data: bytes) -> None:
         self._out.saves.append((name, data))
+
+    def _start(self, steps: Steps, on_done: Callable[[bytes], None]) -> None:
+        self.operations.start(steps, on_done=on_done)
 
     def _has_keys(self) -> bool:
         return self.store.keys_count() > 0

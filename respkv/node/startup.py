@@ -13,6 +13,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from respkv import formats
 from respkv.cluster.published import DISK
 from respkv.cluster.state import NODE_FILE, RING_FILE, VALUE_FILE, VOTES_FILE
 from respkv.commands.acl import follow_users
@@ -25,10 +26,10 @@ from respkv.ids import new_actor
 from respkv.node.addresses import ADDRESSES_FILE
 from respkv.node.node import Node
 from respkv.node.restore import LogRecord, Restoration, Row
-from respkv.placement.ring import Member, Ring, decode_ring, unfounded_ring
+from respkv.placement.ring import Member, Ring, decode_ring, format_of_file, unfounded_ring
 from respkv.repair.downtime import SEEN_FILE
 from respkv.repair.rebuild import SET_ASIDE_FILE
-from respkv.storage.small_files import COMPLETE_NAME, DAMAGE_KNOWN_NAME
+from respkv.storage.small_files import COMPLETE_NAME, DAMAGE_KNOWN_NAME, FORMAT_NAME, decode_format, encode_format
 
 FILES_ABOUT_DATA = (COMPLETE_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE)
 """Small files that are wrong without the data beside them."""
@@ -47,12 +48,18 @@ class Startup:
         files: Mapping[str, bytes],
         given: Collection[str] = (),
         users: Mapping[str, bytes] | None = None,
+        newest_format: int = formats.NEWEST,
     ) -> None:
-        """The id in `address` is for a new directory. `given` names the configured directives. `users` has the rules of each."""
+        """The id in `address` is for a new directory. `given` names the configured directives. `users` has the rules of each.
+
+        With a lower `newest_format`, the node acts like an earlier release. Raises ConfigurationError if the directory is newer.
+        """
         self.new_files: dict[str, bytes] = {}
         self.obsolete_files: tuple[str, ...] = FILES_ABOUT_DATA
         self._events: list[tuple[str, str]] = []
         self._settings = settings
+        self._newest_format = newest_format
+        self._format = self._find_format(files)
         has_left = files.get(RING_FILE) == b""
         if has_left:
             self.obsolete_files += FILES_ABOUT_CLUSTER
@@ -85,10 +92,19 @@ class Startup:
             self._set_aside_mark = self._mark
             self.new_files[SET_ASIDE_FILE] = b"%d" % self._mark
 
+    def _find_format(self, files: Mapping[str, bytes]) -> int:
+        """The saved ring decides, because its mark is what earlier releases refuse. The file `format` follows it."""
+        named, ring = decode_format(files.get(FORMAT_NAME)), files.get(RING_FILE)
+        found = max(named or 0, formats.BASE) if ring is None else format_of_file(ring) if ring else formats.BASE
+        formats.check_readable(found, where=self._settings.dir, newest=self._newest_format)
+        if found != named:
+            self.new_files[FORMAT_NAME] = encode_format(found)
+        return found
+
     def _find_ring(self, files: Mapping[str, bytes], fresh: Ring) -> Ring:
         kept = files.get(RING_FILE)
         if kept is None:
-            self.new_files[RING_FILE] = fresh.encoded
+            self.new_files[RING_FILE] = fresh.marked(self._format)
             return fresh
         ring = decode_ring(kept)
         if ring.size != fresh.size:
@@ -165,6 +181,8 @@ class Startup:
             now=now,
             wall_ms=wall_ms,
             facts=facts,
+            directory_format=self._format,
+            newest_format=self._newest_format,
         )
         node.context.users.configured = self._users
         follow_users(node.context)

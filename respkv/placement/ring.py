@@ -24,6 +24,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from respkv import formats
 from respkv.errors import ConfigurationError
 from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
 from respkv.placement.claim import first_sets
@@ -89,6 +90,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     """The partitions that move, in order, with their next replica sets."""
     is_due: bool = False
     """Whether the members have changed since the partitions were last divided among them."""
+    format: int = formats.BASE
+    """The format of what the members store and send. It never goes down: see `cluster.upgrades`."""
 
     @property
     def size(self) -> int:
@@ -233,9 +236,17 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def encoded(self) -> bytes:
         """The ring as bytes. Those of equal rings are equal."""
+        return self._encode_with(*([] if self.format == formats.BASE else [self.format]))
+
+    def marked(self, number: int) -> bytes:
+        """Return the ring as bytes for a directory of some format. Releases that do not read this format refuse them."""
+        return self.encoded if number <= self.format else self._encode_with(self.format, number)
+
+    def _encode_with(self, *optional: int) -> bytes:
+        """Encode the fields of `_Packed`, and of its optional ones only these."""
         moves = [(partition, *following) for partition, following in self.moves]
-        sets = _pack(self.sets)
-        return _encode(_Packed(self.epoch, self.cluster, self.members, self.size, sets, self.stage, len(moves), _pack(moves), self.is_due))
+        change = (self.stage, len(moves), _pack(moves), self.is_due)
+        return _encode((self.epoch, self.cluster, self.members, self.size, _pack(self.sets), *change, *optional))
 
     def news(self, former: Ring) -> str:
         """Return in words what is different from the former ring, for the log."""
@@ -253,6 +264,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         found = [f"{node[:8]} {change}" for change, nodes in changes.items() for node in nodes]
         if self.stage != former.stage:
             found.append(_STAGE_NEWS[self.stage])
+        if self.format != former.format:
+            found.append(f"the cluster uses format {self.format}")
         return ", ".join(found)
 
     # --- The next ring.
@@ -284,6 +297,9 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         members = [msgspec.structs.replace(member, weight=weights.get(member.node, member.weight)) for member in self.members]
         start = msgspec.structs.replace(self, stage=0, moves=()) if self.holders & weights.keys() else self
         return start.with_members(members)
+
+    def with_format(self, number: int) -> Ring:
+        return self._next(format=number)
 
     def with_disks(self, disks: Mapping[NodeId, str]) -> Ring:
         """Return this ring with the names of the directories of some nodes."""
@@ -331,7 +347,10 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
 
 class _Packed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A ring in a message or a file. Replica sets are packed into two bytes for each node."""
+    """A ring in a message or a file. Replica sets are packed into two bytes for each node.
+
+    Release 0.1.0 refuses a ring with more fields than `is_due`, and so the link or the directory that it comes from.
+    """
 
     epoch: int
     cluster: bytes
@@ -342,6 +361,9 @@ class _Packed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     moves_count: int
     moves: bytes
     is_due: bool
+    format: int = formats.BASE
+    mark: int = 0
+    """Only in a file: the newer format that the next ring may have."""
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -373,21 +395,34 @@ def decode_ring(data: bytes) -> Ring:
 
     A node gets each ring several times: when it votes, when the ring is chosen, and from peers. What it works out is kept in the ring.
     """
-    try:
-        packed = _decoder.decode(data)
-    except (UnicodeDecodeError, RecursionError) as error:
-        raise msgspec.DecodeError(str(error)) from None
+    packed = _decode_packed(data)
+    if not formats.BASE <= packed.format <= formats.NEWEST:
+        raise msgspec.ValidationError(f"ring of format {packed.format}")
     if not RING_SIZE_MIN <= packed.size <= RING_SIZE_MAX or not 0 <= packed.moves_count <= packed.size:
         raise msgspec.ValidationError(f"ring of {packed.size} partitions")
     moves = tuple((row[0], row[1:]) for row in _unpack(packed.moves, count=packed.moves_count) if row)
     sets = _unpack(packed.sets, count=packed.size)
-    ring = Ring(packed.epoch, packed.cluster, packed.members, sets, packed.stage, moves, packed.is_due)
+    ring = Ring(packed.epoch, packed.cluster, packed.members, sets, packed.stage, moves, packed.is_due, packed.format)
     problem = _problem(ring)
     if problem:
         raise msgspec.ValidationError(problem)
-    # This is the value of the cached property. A node saves the ring and passes it on, so it would have to encode it again.
-    ring.__dict__["encoded"] = data
+    if not packed.mark:
+        # This is the value of the cached property. A node saves the ring and passes it on, so it would have to encode it again.
+        ring.__dict__["encoded"] = data
     return ring
+
+
+def format_of_file(data: bytes) -> int:
+    """Return the format of the directory with this saved ring. Raises msgspec.DecodeError."""
+    packed = _decode_packed(data)
+    return max(packed.format, packed.mark)
+
+
+def _decode_packed(data: bytes) -> _Packed:
+    try:
+        return _decoder.decode(data)
+    except (UnicodeDecodeError, RecursionError) as error:
+        raise msgspec.DecodeError(str(error)) from None
 
 
 def _problem(ring: Ring) -> str:

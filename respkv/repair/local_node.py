@@ -19,6 +19,7 @@ from xxhash import xxh64_intdigest
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
+from respkv.cluster.upgrades import Upgrades
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
@@ -86,6 +87,7 @@ class LocalNode:
     live: LiveNodes
     rows: RowReader
     background: Background
+    upgrades: Upgrades
 
     @property
     def table(self) -> RouteTable:

@@ -12,6 +12,7 @@ import random
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
+from respkv import formats
 from respkv.config.founders import MemberAddress
 from respkv.ids import NodeId
 from respkv.node import turns
@@ -91,6 +92,8 @@ class Process(Machine):
         self._rng = random.Random(rng.random())
         self.monotonic_offset = self._rng.uniform(0.0, 1e5)
         self.clock = WallClock(rng.uniform(-scenario.skew_ms, scenario.skew_ms), rng.uniform(-scenario.drift, scenario.drift))
+        self.newest_format: int = formats.NEWEST
+        """With a lower one, the next process acts like an earlier release."""
         self.channels: dict[int, Channel] = {}
         self.starts: list[float] = []
         """When each process of this node was started."""
@@ -133,7 +136,9 @@ class Process(Machine):
 
     def _build(self, now: float, wall_ms: int) -> Node:
         disk = self.disk
-        startup = Startup(replace(self._address, node=self.me), settings=self._scenario.settings(), files=disk.files)
+        startup = Startup(
+            replace(self._address, node=self.me), settings=self._scenario.settings(), files=disk.files, newest_format=self.newest_format
+        )
         if startup.set_aside_reason:
             self._note(f"sets aside its data: {startup.set_aside_reason}")
             self.wipes.append(self._schedule.now)

@@ -18,6 +18,7 @@
 `tables`          the sorted tables in RocksDB
 `tables_salvage`  copies what can be read of damaged tables
 `directory`       the data directory: lock, small files, log and tables
+`format_file`     the small file that names the format of a directory
 `small_files`     names of small files. Pure
 `files`           replacing files in one step, locking a directory
 """

@@ -24,6 +24,7 @@ from typing import Final
 
 from respkv.errors import ConfigurationError, DamageError
 from respkv.storage.files import LOCK_NAME, DirectoryLock, make_directory, read_checked, sync_directory, trying_to, write_atomic
+from respkv.storage.format_file import refuse_newer_format
 from respkv.storage.log import CommitLog
 from respkv.storage.log_format import OWNER_BYTES, SALT_BYTES, Mark
 from respkv.storage.log_recovery import LogRecovery
@@ -31,6 +32,7 @@ from respkv.storage.mark import read_marks
 from respkv.storage.small_files import (
     COMPLETE_NAME,
     DAMAGE_KNOWN_NAME,
+    FORMAT_NAME,
     INODE_NAME,
     LOG_BEGUN_NAME,
     LOSSES_NAME,
@@ -105,8 +107,9 @@ class DataDirectory:
     """Belongs to one process from its start to its end."""
 
     def __init__(self, path: Path) -> None:
-        """Create the directory if necessary, lock it, and read its small files."""
+        """Create the directory if necessary, lock it, and read its small files. A newer format is refused untouched."""
         self.path = path
+        refuse_newer_format(path)
         make_directory(path)
         self._lock = DirectoryLock(path)
         for name in ("state", "log"):
@@ -121,7 +124,9 @@ class DataDirectory:
             except DamageError:
                 damaged_names.append(name)
         for name in damaged_names:
-            self._lose(f"state/{name} fails its checksum")
+            # The ring names the format, too, so the start writes that file again.
+            if name != FORMAT_NAME:
+                self._lose(f"state/{name} fails its checksum")
         if TABLES_DAMAGED_NAME in damaged_names:
             self.small_files[TABLES_DAMAGED_NAME] = b""
         self._inode = b"%d" % (path / LOCK_NAME).stat().st_ino

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+FORMAT_NAME: Final = "format"
+"""The format of the directory, as a decimal number. Directories of release 0.1.0 lack it."""
 COMPLETE_NAME: Final = "complete"
 """This node has all data that it acknowledged. Only the existence of the file matters."""
 LOG_BEGUN_NAME: Final = "log-begun"
@@ -16,3 +18,13 @@ INODE_NAME: Final = "inode"
 """The inode of the directory's lock. A copied directory has another one."""
 LOSSES_NAME: Final = "losses"
 """Damage that a start found outside of the log, one line each. The first start that goes on in spite of it deletes the file."""
+
+
+def encode_format(number: int) -> bytes:
+    return b"%d" % number
+
+
+def decode_format(content: bytes | None) -> int | None:
+    """Return the number in the file `format`, or None if there is none. A later release may add words after it."""
+    words = (content or b"").split()
+    return int(words[0]) if words and words[0].isdigit() and len(words[0]) < 10 else None

@@ -1,0 +1,217 @@
+"""Switches a cluster to a newer format once all members can read it. Pure.
+
+The ring names the format in use, so it is durable, reaches every node, and cannot change at the same time as the members.
+
+    mark     Every member marks its directory, which earlier releases refuse from then on.
+    choose   The ring that names the format is chosen, as the successor of the ring whose members have marked.
+
+Rule 1: a feature stores and sends new bytes only after `want` has returned True, or `require` has returned.
+Rule 2: gossip only tells whether a switch is worth trying, because a node may have gone back since. The marks decide.
+Rule 3: a mark holds until the next ring. If that has the old format, the switch has failed, and the node can go back.
+So a node whose mark stays unused has such a ring chosen.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Callable
+from typing import NamedTuple
+
+import msgspec
+
+from respkv import __version__, formats
+from respkv.cluster import published
+from respkv.cluster.choosing import Choosing, RingChangedError
+from respkv.cluster.gossip import Membership
+from respkv.cluster.members import MemberState, MemberView
+from respkv.cluster.state import SAVE_S, ClusterState
+from respkv.config.founders import host_and_port
+from respkv.errors import ClientError, OverloadedError
+from respkv.placement.ring import Ring
+from respkv.resp.writer import OK
+from respkv.transport import border
+from respkv.transport.delay import Delay
+from respkv.transport.steps import Ask, Call, Pause, Steps, Until
+
+CALL = "format"
+ATTEMPTS_MAX = 4
+PAUSE_S = 0.15
+"""The pause before another attempt, in which members learn the present ring."""
+UNUSED_MARK_S = 2 * SAVE_S
+"""After this time, a switch has lost the node that began it."""
+LOOK_S = 1.0
+RETRY_MIN_S, RETRY_MAX_S = 5.0, 300.0
+NAMED_MAX = 10
+"""How many nodes an error names."""
+
+_OTHER_RING = b"-ERR this node knows another ring\r\n"
+_encode = msgspec.msgpack.Encoder().encode
+_decode = border.reader(tuple[int, int])
+
+
+class Release(NamedTuple):
+    """What a member runs."""
+
+    version: str
+    """Empty if the member was not heard since this node started."""
+    newest_format: int
+    """0 if that is not known."""
+
+
+def release_of(member: MemberView) -> Release:
+    version, newest = member.application.get(published.RELEASE), member.application.get(published.FORMAT)
+    if isinstance(version, str) and isinstance(newest, int):
+        return Release(version, newest)
+    return Release(formats.FORMATS[formats.BASE].release, formats.BASE) if member.application else Release("", 0)
+
+
+def _name(member: MemberView) -> str:
+    address = member.address
+    return f"{address.node[:8]} at {host_and_port(address.host, address.port)}" if address.host else address.node[:8]
+
+
+def _some(texts: list[str]) -> str:
+    more = len(texts) - NAMED_MAX
+    return ", ".join(texts[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+
+
+class Upgrades:
+    """The format in use, and the switch to a newer one."""
+
+    def __init__(
+        self,
+        cluster: ClusterState,
+        choosing: Choosing,
+        membership: Membership,
+        *,
+        start: Callable[[Steps, Callable[[bytes], None]], None],
+        newest: int = formats.NEWEST,
+    ) -> None:
+        """`start` runs steps in the background. `newest` is the newest format that this node reads."""
+        self._cluster = cluster
+        self._choosing = choosing
+        self._membership = membership
+        self._start = start
+        self.newest = newest
+        self._is_busy = False
+        self._retry = Delay(RETRY_MIN_S, RETRY_MAX_S)
+        self._want_at = 0.0
+        """Before this time, `want` begins no switch."""
+        self._give_up_at = cluster.turn.now + UNUSED_MARK_S
+        if newest > formats.BASE:
+            membership.publish(published.RELEASE, __version__)
+            membership.publish(published.FORMAT, newest)
+
+    @property
+    def in_use(self) -> int:
+        """The format of what nodes may store and send."""
+        return self._cluster.ring.format
+
+    # --- For features.
+
+    def want(self, number: int) -> bool:
+        """Return whether background work may use a format. If not, begin the switch, provided that all members can."""
+        if self.in_use >= number:
+            return True
+        now = self._cluster.turn.now
+        if not self._is_busy and now >= self._want_at:
+            self._want_at = now + LOOK_S
+            # A new ring would make a move of partitions repeat its present stage.
+            if not self._cluster.ring.stage and not self.obstacle(number):
+                self._start(self._switch(number), self._on_wanted)
+        return False
+
+    def _on_wanted(self, reply: bytes) -> None:
+        if reply != OK:
+            self._want_at = self._cluster.turn.now + self._retry.failed()
+            reason = reply.decode(errors="replace").partition(" ")[2].strip()
+            self._cluster.turn.events.append(("notice", f"the cluster stays in format {self.in_use} for now: {reason}"))
+
+    def require(self, number: int, feature: str) -> Steps:
+        """Switch to a format that a command needs, unless it is in use. Raises a ClientError that names the nodes that are behind."""
+        deadline = self._cluster.turn.now + UNUSED_MARK_S
+        while self._is_busy and self.in_use < number:
+            if not (yield Until(lambda: not self._is_busy, deadline)):
+                raise OverloadedError(f"{feature} needs format {number}, and an earlier switch has not ended; nothing was done")
+        if self.in_use < number:
+            try:
+                yield from self._switch(number)
+            except ClientError as error:
+                raise ClientError(f"{feature} needs format {number}, but {error}") from None
+        return OK
+
+    def obstacle(self, number: int) -> str:
+        """Return why the cluster cannot switch to a format, as far as gossip tells, or nothing."""
+        if not self._cluster.is_founded:
+            return "this node belongs to no cluster yet"
+        behind, away = [], []
+        for member in sorted(self._membership.members(self._cluster.turn.now), key=lambda member: member.address.node):
+            version, newest = release_of(member)
+            if version and newest < number:
+                behind.append(f"{_name(member)} (respkv {version}, format {newest})")
+            elif not version or member.state is not MemberState.UP:
+                away.append(_name(member))
+        problems = [f"these nodes are behind and must be upgraded: {_some(behind)}"] if behind else []
+        if away:
+            problems.append(f"these nodes are away and must be started, or removed from the cluster: {_some(away)}")
+        return "; ".join(problems)
+
+    # --- The switch.
+
+    def _switch(self, number: int) -> Steps:
+        self._is_busy = True
+        try:
+            for _ in range(ATTEMPTS_MAX - 1):
+                with contextlib.suppress(RingChangedError):
+                    return (yield from self._attempt(number))
+                yield Pause(self._cluster.turn.now + PAUSE_S)
+            return (yield from self._attempt(number))
+        finally:
+            self._is_busy = False
+            self._give_up_at = self._cluster.turn.now
+
+    def _attempt(self, number: int) -> Steps:
+        """Have all members mark their directories, and then the ring chosen. Raises RingChangedError if another attempt may succeed."""
+        ring = self._cluster.ring
+        if ring.format >= number:
+            return OK
+        if obstacle := self.obstacle(number):
+            raise ClientError(obstacle)
+        answers = yield Ask(list(ring.places), CALL, _encode((ring.epoch, number)), SAVE_S)
+        failed = {node: answer for node, answer in answers.items() if answer != OK}
+        if not failed:
+            return (yield from self._choosing.choose(ring.with_format(number)))
+        members = [member for member in self._membership.members(self._cluster.turn.now) if member.address.node in failed]
+        problem = f"these nodes did not confirm that they read it: {_some(sorted(map(_name, members)))}"
+        raise (RingChangedError if set(failed.values()) == {_OTHER_RING} else ClientError)(problem)
+
+    def serve(self, call: Call) -> None:
+        """Serve the call "format": mark the directory for the ring after the present one, and answer once that is saved."""
+        (epoch, number), cluster = _decode(call.argument), self._cluster
+        if number > self.newest:
+            raise ClientError(f"this node reads formats up to {self.newest}")
+        if epoch != cluster.ring.epoch or not cluster.is_founded or cluster.is_leaving:
+            call.answer(_OTHER_RING)
+            return
+        self._give_up_at = cluster.turn.now + UNUSED_MARK_S
+        cluster.mark_directory(number, then=lambda: call.answer(OK))
+
+    # --- Marks that stay unused.
+
+    def next_due(self) -> float:
+        cluster = self._cluster
+        is_unused = cluster.directory_format > cluster.ring.format and cluster.is_founded and not cluster.was_removed
+        return self._give_up_at if is_unused and not self._is_busy else math.inf
+
+    def tick(self) -> None:
+        self._give_up_at = self._cluster.turn.now + UNUSED_MARK_S
+        self._start(self._give_up(self._cluster.ring), lambda _: None)
+
+    def _give_up(self, ring: Ring) -> Steps:
+        """End the marks with a ring that changes nothing. If a voter has accepted the newer format, that is chosen instead."""
+        self._is_busy = True
+        try:
+            return (yield from self._choosing.choose(ring.with_format(ring.format)))
+        finally:
+            self._is_busy = False

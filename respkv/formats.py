@@ -1,0 +1,40 @@
+"""The formats of what nodes store and send each other. Pure.
+
+One number covers the data directory and the messages between nodes. A release reads all formats up to its `NEWEST`.
+`cluster.upgrades` switches a cluster to the next one, and docs/upgrading.md says how to add one.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from respkv import __version__
+from respkv.errors import ConfigurationError
+
+
+class Format(NamedTuple):
+    """A row of the table of formats."""
+
+    release: str
+    """The first release that reads it."""
+    handshake: int
+    """The version of the handshake in a cluster that uses it. Each format has its own, which keeps earlier releases out."""
+
+
+FORMATS: Final = {
+    1: Format(release="0.1.0", handshake=1),
+    2: Format(release="0.1.0", handshake=8),
+    3: Format(release="0.2.0", handshake=9),
+}
+NEWEST: Final = max(FORMATS)
+BASE: Final = 2
+"""The format of new clusters and of migrated directories. A node that publishes no format reads this one."""
+
+
+def check_readable(number: int, *, where: str, newest: int = NEWEST) -> None:
+    """Raise ConfigurationError if the data in a directory has a format that this release does not read."""
+    if number > newest:
+        raise ConfigurationError(
+            f"{where} has format {number}, and respkv {__version__} reads formats up to {newest}: "
+            "start the newer release that has written it. Nothing was changed"
+        )
