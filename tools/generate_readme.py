@@ -19,7 +19,7 @@ from respkv.config.directive import AnyDirective  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
 from tools.generate_conf import documentation, range_of, title_of  # noqa: E402
 
-PAGES = [ROOT / "README.md", *sorted(page for name in ("conf", "respkv", "tests", "tools") for page in (ROOT / name).rglob("*.md"))]
+PAGES = [ROOT / "README.md", *sorted(page for name in ("conf", "docs", "respkv", "tests", "tools") for page in (ROOT / name).rglob("*.md"))]
 TITLES = {
     "string": "Strings and counters",
     "hash": "Hashes",

@@ -29,6 +29,7 @@ from respkv.errors import ConfigurationError, DamageError
 from respkv.placement.ring import Ring, decode_ring
 from respkv.server.config_file import read_files
 from respkv.storage.files import LOCK_NAME, read_checked, replace_file
+from respkv.storage.format_file import refuse_newer_format
 
 NODE_COUNT = 5
 FIRST_PORT = 7001
@@ -153,6 +154,9 @@ def directives_of(arguments: Sequence[str]) -> dict[str, list[str]]:
 
 def open_cluster(folder: Path, *, node_count: int | None, first_port: int | None, directives: Mapping[str, Sequence[str]]) -> LocalCluster:
     """Return the cluster in a folder, with more nodes if that is wanted, or a new one. Write nothing."""
+    # First of all, because a later release may have changed the other files, too.
+    for state in sorted(folder.glob("n*/state")):
+        refuse_newer_format(state.parent)
     held = read_about(folder / ABOUT_NAME)
     count, port = node_count or held.nodes or NODE_COUNT, first_port or held.port or FIRST_PORT
     if held.nodes and port != held.port:

@@ -18,7 +18,7 @@ STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
 
 
 def show_status(address: Address, *, as_json: JsonOption = False) -> int:
-    """Show each node: state, share of the ring, keys, bytes, hints stored for it, phi and uptime.
+    """Show each node: state, share of the ring, keys, bytes, hints stored for it, phi, uptime and release.
 
     Exit code 0: all nodes are up; 1: some are not; 2: the node did not answer.
     """
@@ -27,7 +27,7 @@ def show_status(address: Address, *, as_json: JsonOption = False) -> int:
     if as_json:
         print_json(status)
     else:
-        print_parts(headline(status), table(status), *warnings(status))
+        print_parts(headline(status), table(status), *warnings(status), *release_notes(status))
     return exit_code(status)
 
 
@@ -44,7 +44,7 @@ def headline(status: Status) -> RenderableType:
     nodes = ", ".join(f"{count} {state}" for count, state in counts if count)
     return Text(
         f"Cluster respkv (N={cluster.n} R={cluster.r} W={cluster.w} sloppy={cluster.sloppy})   {nodes}   "
-        f"ring of epoch {cluster.epoch} agreed by {cluster.agreed}"
+        f"ring of epoch {cluster.epoch} agreed by {cluster.agreed}   format {cluster.format}"
     )
 
 
@@ -52,7 +52,7 @@ def table(status: Status) -> Table:
     """Return a table with one line per node. The column for zones appears only if there are any."""
     has_zones = any(node.zone for node in status.nodes)
     titles = ("State", "Node", "Address", *(["Zone"] if has_zones else []))
-    grid = new_table(titles, ("Owns", "Load", "Keys", "Hints", "phi", "Uptime"))
+    grid = new_table(titles, ("Owns", "Load", "Keys", "Hints", "phi", "Uptime", "Release"))
     for node in status.nodes:
         grid.add_row(
             Text(shown_state(node), style="" if node.has_left else STYLES.get(node.state, "")),
@@ -65,6 +65,7 @@ def table(status: Status) -> Table:
             show_count(node.hints_held_for),
             UNKNOWN if node.phi is None else f"{node.phi:.1f}",
             show_duration(node.uptime_s) if node.state != "down" else "-",
+            node.release or UNKNOWN,
         )
     return grid
 
@@ -120,6 +121,21 @@ def warnings(status: Status) -> list[Text]:
         text = f"no data moves while nodes are down{waiting}. If they do not come back: {own_command()} leave {names}"
         lines.append(warning(text))
     return lines
+
+
+def release_notes(status: Status) -> list[Text]:
+    """Return a hint while the nodes run different releases, or the node that was asked does not tell."""
+    names: dict[str, list[str]] = {}
+    for node in sorted(status.nodes, key=lambda node: node.newest_format or 0):
+        if node.release:
+            names.setdefault(node.release, []).append(node.name)
+    if not names:
+        return [Text("[INFO] this node runs respkv 0.1.0, which reports no releases; ask one that is upgraded")]
+    if len(names) == 1:
+        return []
+    text = "[INFO] releases are mixed: " + "; ".join(f"{release} on {', '.join(nodes)}" for release, nodes in names.items())
+    readable = {node.newest_format for node in status.nodes if node.newest_format}
+    return [Text(f"{text}. What needs format {max(readable)} is off until all nodes read it" if len(readable) > 1 else text)]
 
 
 def subject(status: Status) -> str:

@@ -23,6 +23,9 @@ def _respkv(context: Context) -> Fields:
         "node_id": context.me,
         "actor": coordinator.actor.hex(),
         "code": facts.get("code", "interpreted"),  # Or "compiled".
+        "format": context.upgrades.in_use,
+        "format_newest": context.upgrades.newest,
+        "format_of_directory": context.cluster.directory_format,
         "nodes_up": states.count(MemberState.UP),
         "nodes_suspect": states.count(MemberState.SUSPECT),
         "nodes_down": states.count(MemberState.DOWN),

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from respkv.cluster.published import BEHIND
+from respkv.cluster.published import FORMAT
 from respkv.commands import listings
 from respkv.commands.across import lead_or_raise
 from respkv.commands.context import Context, Request
@@ -90,7 +90,7 @@ class Walk:
             context.coordinator.reads.check_partition(numbers[0], self._quorum)
         behind = context.live.behind()
         chosen = {route: self._choose(route, behind=behind) for route in by_route}
-        is_mixed = any(context.membership.application_value(node, BEHIND) is None for node in set().union(*chosen.values()))
+        is_mixed = any(context.membership.application_value(node, FORMAT) is None for node in set().union(*chosen.values()))
         groups: Groups = {}
         for route, readers in chosen.items():
             groups.setdefault(tuple(node for node in readers if node in route.primary_set or not is_mixed), []).extend(by_route[route])

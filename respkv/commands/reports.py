@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from respkv import formats
+
 # --- RESPKV STATUS
 
 
@@ -41,6 +43,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """Whether partitions are to move, and no change has begun."""
     problem: str = ""
     """Why this node belongs to no cluster, or why the ring cannot change, and what an operator can do."""
+    format: int = formats.BASE
+    """The format that the cluster uses."""
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,6 +72,10 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """Whether it is known to lack writes: hints wait for it, or it got none and has not been repaired since."""
     standing: str = "member"
     """Or `joining`, `leaving` or `left`."""
+    release: str | None = None
+    """Its version of respkv, when it was last heard. None if that is not known: release 0.1.0 reports none."""
+    newest_format: int | None = None
+    """The newest format that this release reads."""
 
     @property
     def place(self) -> tuple[str, int]:

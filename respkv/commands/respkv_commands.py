@@ -10,6 +10,7 @@ import msgspec
 
 from respkv.cluster.members import MemberState
 from respkv.cluster.published import BYTES, KEYS, REBUILDING, REFUSES, RING_EPOCH
+from respkv.cluster.upgrades import release_of
 from respkv.commands.across import lead_or_raise
 from respkv.commands.context import Context, Request
 from respkv.commands.members import (
@@ -288,12 +289,14 @@ def respkv_status(request: Request) -> bytes:
         change=change_progress(context),
         waits=ring.is_due and not ring.stage,
         problem=(context.live.why_ring_is_stuck() if ring.epoch else "") or context.why_outside(),
+        format=ring.format,
     )
     owned, outstanding, behind = ring.owned_counts, context.live.hints_outstanding(), context.live.behind()
     zones, ports = {member.node: member.zone for member in ring.members}, ports_for(request, members)
     nodes = []
     for node, member in members.items():
         published: Mapping[str, Any] = {} if node in down else member.application
+        release = release_of(member)
         nodes.append(
             Node(
                 id=node,
@@ -314,6 +317,8 @@ def respkv_status(request: Request) -> bytes:
                 must_rebuild=bool(mark_of(context.cluster.value, node)),
                 behind=node in behind,
                 standing=standing[node],
+                release=release.version or None,
+                newest_format=release.newest_format or None,
             )
         )
     return bulk(msgspec.json.encode(Status(cluster, nodes)))

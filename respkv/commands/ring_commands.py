@@ -12,17 +12,18 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from respkv.cluster.published import BYTES
+from respkv.cluster.upgrades import release_of
 from respkv.commands.context import Context, Request
 from respkv.commands.members import find_node, has_leftovers, members_by_id
 from respkv.commands.reports import Plan, Share
 from respkv.commands.table import command
-from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, founder_problem
+from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, founder_problem, host_and_port
 from respkv.errors import ClientError, OverloadedError, SyntaxProblemError
 from respkv.ids import NodeId
 from respkv.placement.ring import Ring
 from respkv.repair.ring_changes import plan_of
 from respkv.resp.numbers import parse_integer
-from respkv.resp.writer import OK, bulk
+from respkv.resp.writer import OK, bulk, encode
 from respkv.transport.steps import Rest, Steps
 
 _PLAN = "[PLAN | EPOCH epoch:integer]"
@@ -104,6 +105,38 @@ def respkv_recover(request: Request) -> Steps:
     if options:
         return _show_plan(context, context.cluster.ring.without(lost), lost=lost)
     return context.choosing.change(lambda ring: ring.without(lost), lost=lost)
+
+
+@command("RESPKV|FORMAT [format:integer]", flags=_ADMIN)
+def respkv_format(request: Request) -> Steps:
+    """Returns the format that the cluster uses and those that its nodes read, or switches to a newer one. There is no way back."""
+    upgrades = request.context.upgrades
+    if len(request.args) == 2:
+        return encode(_describe_formats(request.context), request.resp)
+    if len(request.args) > 3:
+        raise SyntaxProblemError
+    number = parse_integer(request.args[2])
+    if number < upgrades.in_use:
+        raise ClientError(f"the cluster uses format {upgrades.in_use}, and cannot go back to format {number}")
+    if number > upgrades.newest:
+        raise ClientError(f"this node reads formats up to {upgrades.newest}")
+    return (yield from upgrades.require(number, "this command"))
+
+
+def _describe_formats(context: Context) -> dict[str, object]:
+    upgrades = context.upgrades
+    nodes = []
+    for node, member in members_by_id(context).items():
+        version, newest = release_of(member)
+        address = host_and_port(member.address.host, member.address.port)
+        nodes.append({"id": node, "address": address, "release": version or None, "newest": newest or None})
+    return {
+        "in_use": upgrades.in_use,
+        "directory": context.cluster.directory_format,
+        "newest": upgrades.newest,
+        "obstacle": upgrades.obstacle(upgrades.newest) if upgrades.in_use < upgrades.newest else "",
+        "nodes": nodes,
+    }
 
 
 def _split(words: Sequence[bytes]) -> tuple[Sequence[bytes], Sequence[bytes]]:

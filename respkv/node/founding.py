@@ -20,6 +20,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta
 
+from respkv import formats
 from respkv.cluster.messages import Host, Port, Zone
 from respkv.cluster.state import ClusterState
 from respkv.config.cluster_value import ClusterValue
@@ -48,6 +49,8 @@ class Application(msgspec.Struct, frozen=True, array_like=True):
     founders: Annotated[str, Meta(max_length=40)] = ""
     """Identifies the list of nodes with which it would found a cluster. Empty if it would not, or has one."""
     has_cluster: bool = False
+    newest_format: int = formats.BASE
+    """The newest format that it reads. Release 0.1.0 neither sends nor reads this field."""
 
 
 class NotYetError(RespkvError):

@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
+from respkv import formats
 from respkv.cluster.choosing import Choosing
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
@@ -64,6 +65,7 @@ class Joining:
         choosing: Choosing,
         has_keys: Callable[[], bool],
         dismiss_clients: Callable[[bool], None],
+        newest_format: int = formats.NEWEST,
     ) -> None:
         self._me = me
         self._addresses = addresses
@@ -71,6 +73,7 @@ class Joining:
         self._cluster = cluster
         self._live = live
         self._operations = operations
+        self._newest_format = newest_format
         self._has_keys = has_keys
         self._dismiss_clients = dismiss_clients
         self._newcomers = Newcomers(cluster, choosing, operations, on_no_quorum=self._warn_if_ring_is_stuck)
@@ -113,7 +116,8 @@ class Joining:
 
     def _application(self) -> Application:
         me, cluster = self._me, self._cluster
-        return Application(me.host, me.port, me.cluster_port, me.zone, cluster.is_to_stay(), self._founding.digest(), cluster.is_founded)
+        standing = (cluster.is_to_stay(), self._founding.digest(), cluster.is_founded)
+        return Application(me.host, me.port, me.cluster_port, me.zone, *standing, self._newest_format)
 
     def _try_to_found(self, answers: Mapping[NodeId, Application]) -> None:
         if self._cluster.is_founded or self._cluster.first_ring is not None:
@@ -135,6 +139,9 @@ class Joining:
             problem = f"others cannot join {self._me.host}: set cluster-announce-ip"
             self._warn_once(problem)
             raise ClientError(problem)
+        if wanted.newest_format < cluster.ring.format:
+            # Its link is from before the switch. The handshake refuses the next one.
+            raise ClientError(f"this cluster uses format {cluster.ring.format}")
         address = MemberAddress(node=call.source, host=wanted.host, port=wanted.port, cluster_port=wanted.cluster_port, zone=wanted.zone)
         if self._addresses.add_guest(address):
             # Its link to this node is open, so it can answer from now on.
@@ -145,7 +152,7 @@ class Joining:
             call.answer(_encode(self._application()))
             return
         if wanted.is_member:
-            self._newcomers.apply(Member(call.source, wanted.zone))
+            self._newcomers.apply(Member(call.source, wanted.zone), newest_format=wanted.newest_format)
         # Send the ring whatever epoch the caller has: -1 is older than all.
         cluster.on_other_epoch(call.source, -1)
         call.answer(OK)

@@ -3,6 +3,7 @@
 Rule 1: nodes that ask at about the same time are added together, by the node that decides about changes of the ring. The others add them
 only if it does not.
 Rule 2: a node that has stopped asking is not added, because a member that is away keeps all partitions from moving.
+Rule 3: a node is only added to a ring whose format it reads. The cluster may have switched since the node asked.
 """
 
 from __future__ import annotations
@@ -35,12 +36,14 @@ class Newcomers:
         self._on_no_quorum = on_no_quorum
         self._asked_at: dict[Member, float] = {}
         """When each of them has last asked. While there are any, `_add` runs."""
+        self._newest_formats: dict[Member, int] = {}
 
-    def apply(self, member: Member) -> None:
+    def apply(self, member: Member, *, newest_format: int) -> None:
         """Add a node soon, unless it is a member."""
         if member.node not in self._cluster.ring.places:
             is_first = not self._asked_at
             self._asked_at[member] = self._cluster.turn.now
+            self._newest_formats[member] = newest_format
             if is_first:
                 self._operations.start(self._add(), on_done=self._ended)
 
@@ -57,16 +60,19 @@ class Newcomers:
         waiting = self._waiting()
 
         def grown(ring: Ring) -> Ring:
-            added = [msgspec.structs.replace(member, since=ring.epoch + 1) for member in waiting if member.node not in ring.places]
+            able = [member for member in waiting if self._newest_formats[member] >= ring.format]
+            added = [msgspec.structs.replace(member, since=ring.epoch + 1) for member in able if member.node not in ring.places]
             return ring.with_members([*ring.members, *added], is_due=bool(added))
 
         if waiting:
             yield from self._choosing.change(grown)
-            cluster.turn.events.append(("notice", f"{', '.join(sorted(member.node[:8] for member in waiting))} joins the cluster"))
+        if names := sorted(member.node[:8] for member in waiting if member.node in cluster.ring.places):
+            cluster.turn.events.append(("notice", f"{', '.join(names)} joins the cluster"))
         return OK
 
     def _ended(self, reply: bytes) -> None:
         # If they could not be added, they ask again.
         self._asked_at.clear()
+        self._newest_formats.clear()
         if reply.startswith(b"-NOQUORUM"):
             self._on_no_quorum()

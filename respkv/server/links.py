@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import trio
 
+from respkv import formats
 from respkv.config.founders import MemberAddress, host_and_port, is_loopback
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
@@ -201,18 +202,29 @@ class _Target:
                 while not encrypted.shake_hands():
                     await trio.lowlevel.wait_readable(encrypted)
             nonce = os.urandom(NONCE_BYTES)
-            dialler = Dialler(secret=peers.secret, cluster=node.cluster.id, me=node.me, nonce=nonce, process=peers.process())
-            connection.send(dialler.hello())
-            challenge = b""
-            while len(challenge) < CHALLENGE_BYTES:
-                await trio.lowlevel.wait_readable(connection)
-                with contextlib.suppress(BlockingIOError):
-                    data = connection.recv(CHALLENGE_BYTES - len(challenge))
-                    if not data:
-                        raise PeerProtocolError("refused in the handshake: the nodes differ in cluster-secret or tls-cluster")
-                    challenge += data
+            dialler = Dialler(
+                secret=peers.secret, cluster=node.cluster.id, me=node.me, nonce=nonce, process=peers.process(), format=node.upgrades.in_use
+            )
+            challenge = await _exchange(connection, dialler)
+            if dialler.must_begin_again(challenge):
+                challenge = await _exchange(connection, dialler)
             proof = dialler.answer(challenge)
         except BaseException:
             connection.close()
             raise
         return _Greeted(connection, dialler.peer, proof)
+
+
+async def _exchange(connection: socket.socket, dialler: Dialler) -> bytes:
+    """Send the first message of the handshake, and return the listener's answer."""
+    connection.send(dialler.hello())
+    challenge = b""
+    while len(challenge) < CHALLENGE_BYTES:
+        await trio.lowlevel.wait_readable(connection)
+        with contextlib.suppress(BlockingIOError):
+            data = connection.recv(CHALLENGE_BYTES - len(challenge))
+            if not data:
+                release = f", or its release does not read format {dialler.format}" if dialler.format > formats.BASE else ""
+                raise PeerProtocolError(f"refused in the handshake: the nodes differ in cluster-secret or tls-cluster{release}")
+            challenge += data
+    return challenge

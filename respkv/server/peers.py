@@ -27,6 +27,8 @@ PEER_READ_BYTES: Final = 262144
 PEER_READS_PER_TURN: Final = 4
 STRANGERS_MAX: Final = 256
 """How many connections may be in the handshake at the same time. `main` reserves more open files."""
+OUTDATED_WARNING_S: Final = 60.0
+"""How often the log names a node whose release is too old for this cluster. It dials several times a second."""
 MIN_RTT_OFFSET: Final = 148
 """Where `struct tcp_info` of <linux/tcp.h> has `tcpi_min_rtt`."""
 # All peers share one buffer. The kernel would have to map and unmap a new one of this size for each read.
@@ -37,7 +39,7 @@ _INBOX_VIEW: Final = memoryview(_INBOX)
 class PeerChannel(Channel):
     """A link from another node, which only carries frames to this one."""
 
-    __slots__ = ("_handshake", "_peers", "_reader", "address", "peer")
+    __slots__ = ("_peers", "_reader", "address", "handshake", "peer")
 
     def __init__(self, peers: Peers, accepted: socket.socket, *, address: str) -> None:
         super().__init__(accepted)
@@ -46,7 +48,9 @@ class PeerChannel(Channel):
         self.peer: NodeId | None = None
         node = peers.sockets.node
         nonce = os.urandom(NONCE_BYTES)
-        self._handshake = Listener(peers.secret, cluster=node.cluster.id, me=node.me, nonce=nonce, must_yield=peers.must_yield)
+        self.handshake = Listener(
+            peers.secret, cluster=node.cluster.id, me=node.me, nonce=nonce, must_yield=peers.must_yield, format_in_use=node.upgrades.in_use
+        )
         self._reader = PacketReader(peers.frame_bytes_max())
 
     def ready(self, mask: int) -> None:
@@ -88,18 +92,18 @@ class PeerChannel(Channel):
             if not data:
                 self._peers.close_incoming(self, "closed during the handshake")
                 return
-            answer = self._handshake.feed(data)
-            if self._peers.is_ignored(self._handshake.claimed):
+            answer = self.handshake.feed(data)
+            if self._peers.is_ignored(self.handshake.claimed):
                 return
             if answer:
                 self.socket.send(answer)
-            if self._handshake.peer is None:
+            if self.handshake.peer is None:
                 return
-            self.peer = self._handshake.peer
+            self.peer = self.handshake.peer
             self.apply_limit()
-            self._peers.namesakes.meet(self.peer, self._handshake.process)
+            self._peers.namesakes.meet(self.peer, self.handshake.process)
             self._peers.adopt_incoming(self, self.peer)
-            for frame in self._reader.feed(self._handshake.rest):
+            for frame in self._reader.feed(self.handshake.rest):
                 self._peers.sockets.frames.append((turns.PEER_FRAME, self.peer, frame))
         except BlockingIOError:
             return
@@ -229,6 +233,7 @@ class Peers:
         self.incoming: dict[NodeId, PeerChannel] = {}
         self.links: dict[NodeId, OutgoingLink] = {}
         self._strangers = Handshakes(sockets, self.close_incoming)
+        self._warn_at = 0.0
 
     def process(self) -> Process:
         """Return what this node tells others about its process."""
@@ -268,7 +273,10 @@ class Peers:
         if channel.peer is None:
             self._strangers.end(channel)
             self.sockets.node.statistics.strangers_total += 1
-            self.sockets.on_event("verbose", f"refused {channel.address} on the cluster port: {reason}")
+            level, outdated = "verbose", channel.handshake.outdated
+            if outdated and time.monotonic() >= self._warn_at:
+                level, self._warn_at = "warning", time.monotonic() + OUTDATED_WARNING_S
+            self.sockets.on_event(level, f"refused {channel.address} on the cluster port: {outdated or reason}")
         elif self.incoming.get(channel.peer) is channel:
             del self.incoming[channel.peer]
 

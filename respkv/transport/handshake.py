@@ -10,6 +10,9 @@ Rule 3: Nodes of different clusters get no link, even with the same secret. They
 meet when an address is used again. A fresh node, which belongs to no cluster yet, gets a link to every node.
 Rule 4: An address does not prove who a node is, because addresses change. The dialler learns the id of the listener.
 Rule 5: A node gets no link while another running process has its id, and precedes it. The verdict says so. See `namesakes`.
+Rule 6: The version follows the format that the cluster uses, which keeps out releases that cannot read it. A dialler with
+an earlier version gets the listener's version and zeros. If it can, it begins again with that version: it is fresh, or
+has not heard of the switch yet.
 """
 
 from __future__ import annotations
@@ -20,17 +23,18 @@ import struct
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from respkv import __version__, formats
 from respkv.errors import PeerProtocolError
 from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
 from respkv.transport.namesakes import Process
 
 MAGIC = b"respkv\x00\x01"
-VERSION = 8
+VERSION = formats.FORMATS[formats.BASE].handshake
+_FORMATS_BY_VERSION = {row.handshake: number for number, row in formats.FORMATS.items() if number >= formats.BASE}
 NONCE_BYTES = 32
 PROOF_BYTES = 32
-_GREETING = MAGIC + bytes((VERSION,))
-_HELLO = struct.Struct(f">{len(_GREETING)}s20s{NONCE_BYTES}sQ?")
-_CHALLENGE = struct.Struct(f">{len(_GREETING)}s20s{NONCE_BYTES}s{CLUSTER_BYTES}s?")
+_HELLO = struct.Struct(f">{len(MAGIC)}sB20s{NONCE_BYTES}sQ?")
+_CHALLENGE = struct.Struct(f">{len(MAGIC)}sB20s{NONCE_BYTES}s{CLUSTER_BYTES}s?")
 HELLO_BYTES = _HELLO.size
 CHALLENGE_BYTES = _CHALLENGE.size + PROOF_BYTES
 
@@ -56,19 +60,27 @@ class Dialler:
     me: NodeId
     nonce: bytes
     process: Process
+    format: int = formats.BASE
+    """The format that this node uses, or the newer one that the listener has asked for."""
     peer: NodeId = ""
     """The node on the other side, once it has answered."""
 
     def hello(self) -> bytes:
-        return _HELLO.pack(_GREETING, bytes.fromhex(self.me), self.nonce, self.process.started_ms, self.process.is_new)
+        version = formats.FORMATS[self.format].handshake
+        return _HELLO.pack(MAGIC, version, bytes.fromhex(self.me), self.nonce, self.process.started_ms, self.process.is_new)
+
+    def must_begin_again(self, challenge: bytes) -> bool:
+        """Return whether the listener asks for another `hello`, in the version of a newer format. Raises PeerProtocolError."""
+        before, self.format = self.format, max(self.format, _format_of(challenge, own=self.format))
+        return self.format > before
 
     def answer(self, challenge: bytes) -> bytes:
         """Check the listener's message of `CHALLENGE_BYTES` and return the answer. Raises PeerProtocolError."""
-        _check_greeting(challenge)
+        _format_of(challenge, own=self.format)
         transcript = self.hello() + challenge[:-PROOF_BYTES]
         if not hmac.compare_digest(challenge[-PROOF_BYTES:], _proof(self.secret, b"listener", transcript)):
             raise PeerProtocolError("the node does not know the cluster's secret")
-        _, peer, _, cluster, is_refused = _CHALLENGE.unpack_from(challenge)
+        _, _, peer, _, cluster, is_refused = _CHALLENGE.unpack_from(challenge)
         self.peer = peer.hex()
         if cluster != self.cluster and NO_CLUSTER not in {cluster, self.cluster}:
             raise OtherClusterError("the node belongs to another cluster")
@@ -80,13 +92,25 @@ class Dialler:
 class Listener:
     """The side that accepts. Call `feed` and send what it returns, until `peer` is set."""
 
-    def __init__(self, secret: bytes, *, cluster: bytes, me: NodeId, nonce: bytes, must_yield: Callable[[NodeId, Process], bool]) -> None:
+    def __init__(
+        self,
+        secret: bytes,
+        *,
+        cluster: bytes,
+        me: NodeId,
+        nonce: bytes,
+        must_yield: Callable[[NodeId, Process], bool],
+        format_in_use: int = formats.BASE,
+    ) -> None:
         """Wait for the first message. `must_yield` says whether another process with the same id precedes the dialler."""
         self._secret = secret
         self._cluster = cluster
         self._me = me
         self._nonce = nonce
         self._must_yield = must_yield
+        self._format = format_in_use
+        self.outdated = ""
+        """Why the dialler was asked to begin again, until it has done so."""
         self._is_refused = False
         self._buffer = b""
         self._transcript = b""
@@ -122,18 +146,36 @@ class Listener:
 
     def _challenge(self) -> bytes:
         hello, self._buffer = self._buffer, b""
-        _check_greeting(hello)
-        _, claimed, _, started_ms, is_new = _HELLO.unpack(hello)
+        offered = _format_of(hello, own=self._format)
+        _, version, claimed, _, started_ms, is_new = _HELLO.unpack(hello)
         self.claimed = claimed.hex()
+        if offered < self._format:
+            return self._ask_for_newer_version(offered)
+        self.outdated = ""
         self.process = Process(is_new=is_new, started_ms=started_ms)
         self._is_refused = self._must_yield(self.claimed, self.process)
-        answer = _CHALLENGE.pack(_GREETING, bytes.fromhex(self._me), self._nonce, self._cluster, self._is_refused)
+        answer = _CHALLENGE.pack(MAGIC, version, bytes.fromhex(self._me), self._nonce, self._cluster, self._is_refused)
         self._transcript = hello + answer
         return answer + _proof(self._secret, b"listener", self._transcript)
 
+    def _ask_for_newer_version(self, offered: int) -> bytes:
+        if self.outdated:
+            raise PeerProtocolError(self.outdated)
+        needed = formats.FORMATS[self._format]
+        self.outdated = (
+            f"node {self.claimed[:8]} reads format {offered}, and this cluster uses format {self._format}: "
+            f"upgrade it to respkv {needed.release} or later"
+        )
+        return (MAGIC + bytes((needed.handshake,))).ljust(CHALLENGE_BYTES, b"\0")
 
-def _check_greeting(message: bytes) -> None:
+
+def _format_of(message: bytes, *, own: int) -> int:
+    """Return the format that the version of a message stands for. Raises PeerProtocolError if this release does not speak it."""
     if message[: len(MAGIC)] != MAGIC:
         raise PeerProtocolError("not a respkv node")
-    if message[len(MAGIC)] != VERSION:
-        raise PeerProtocolError(f"speaks version {message[len(MAGIC)]}, this node {VERSION}")
+    version = message[len(MAGIC)]
+    if version not in _FORMATS_BY_VERSION:
+        is_newer = version > max(_FORMATS_BY_VERSION)
+        reason = f": its cluster uses a newer format than respkv {__version__} reads" if is_newer else ""
+        raise PeerProtocolError(f"speaks version {version}, this node {formats.FORMATS[own].handshake}{reason}")
+    return _FORMATS_BY_VERSION[version]

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from respkv.cli.output import print_parts
-from respkv.cli.status import exit_code, headline, table, warnings
+from respkv.cli.status import exit_code, headline, release_notes, table, warnings
 from respkv.commands.reports import Cluster, Node, Status
 
 REPLY = b"""{"cluster": {"n":3,"r":2,"w":2,"sloppy":"yes","epoch":1,"agreed":"2/2","short_ratio":0.75}, "nodes":[
@@ -35,10 +35,10 @@ def test_the_table(capsys: pytest.CaptureFixture[str]) -> None:
     status = msgspec.json.decode(REPLY, type=Status)
     print_parts(headline(status), table(status), *warnings(status))
     assert [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()] == [
-        "Cluster respkv (N=3 R=2 W=2 sloppy=yes) 1 up, 1 down ring of epoch 1 agreed by 2/2",
-        "State Node Address Owns Load Keys Hints phi Uptime",
-        "up n1 127.0.0.1:7001 50.0% 1.21 GiB 12.3k 0 0.3 2m11s",
-        "down n2 127.0.0.1:7002 25.0% ? ? 12.4k 14.1 -",
+        "Cluster respkv (N=3 R=2 W=2 sloppy=yes) 1 up, 1 down ring of epoch 1 agreed by 2/2 format 2",
+        "State Node Address Owns Load Keys Hints phi Uptime Release",
+        "up n1 127.0.0.1:7001 50.0% 1.21 GiB 12.3k 0 0.3 2m11s ?",
+        "down n2 127.0.0.1:7002 25.0% ? ? 12.4k 14.1 - ?",
         "[WARN] 1 node down: writes for 75.0% of the ring reach fewer replicas, which keep hints (12.4k hints)",
     ]
 
@@ -123,6 +123,22 @@ def test_a_node_that_has_left_may_be_stopped(capsys: pytest.CaptureFixture[str])
     assert "\nleft   n2" in shown
     assert "WARN" not in shown
     assert exit_code(status) == 0
+
+
+def test_a_hint_names_the_nodes_of_each_release_while_they_are_mixed() -> None:
+    def notes(*releases: tuple[str | None, int | None]) -> list[str]:
+        status = status_of(*["up"] * len(releases))
+        for index, (release, newest) in enumerate(releases):
+            status.nodes[index] = msgspec.structs.replace(status.nodes[index], release=release, newest_format=newest)
+        return [line.plain for line in release_notes(status)]
+
+    old, new, unknown = ("0.1.0", 2), ("0.2.0", 3), (None, None)
+    assert notes(new, new, unknown) == []
+    assert notes(new, old, new) == [
+        "[INFO] releases are mixed: 0.1.0 on n1; 0.2.0 on n0, n2. What needs format 3 is off until all nodes read it"
+    ]
+    assert notes(new, ("0.2.1", 3)) == ["[INFO] releases are mixed: 0.2.0 on n0; 0.2.1 on n1"]
+    assert "reports no releases" in notes(unknown, unknown)[0]
 
 
 def test_fields_of_later_versions_do_no_harm() -> None:

@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 
 from respkv.cluster.gossip import Membership
-from respkv.cluster.published import BEHIND
+from respkv.cluster.published import FORMAT
 from respkv.commands import listings
 from respkv.node.scans import Scans
 from tests.simulation.scene import Scene, both_ways
@@ -63,7 +63,7 @@ def test_keys_are_listed_that_each_replica_lacks_and_deleted_ones_are_not(more: 
 
 def test_nodes_of_an_earlier_release_are_asked_by_the_calls_that_they_know(monkeypatch: pytest.MonkeyPatch) -> None:
     publish, table = Membership.publish, Scans.table
-    monkeypatch.setattr(Membership, "publish", lambda self, key, value: key == BEHIND or publish(self, key, value))
+    monkeypatch.setattr(Membership, "publish", lambda self, key, value: key == FORMAT or publish(self, key, value))
     monkeypatch.setattr(Scans, "table", lambda self: {name: table(self)[name] for name in ("count", "scan", "random", "key")})
     scene = Scene(directives=NO_REPAIRS)
     scene.ask(0, "SET gone v")

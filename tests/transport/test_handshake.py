@@ -141,13 +141,40 @@ def test_a_proof_holds_for_one_name_only() -> None:
 
 def test_another_version_is_named() -> None:
     hello = bytearray(dialler().hello())
-    hello[len(MAGIC)] = 9
-    with pytest.raises(PeerProtocolError, match=f"speaks version 9, this node {VERSION}"):
+    hello[len(MAGIC)] = 200
+    with pytest.raises(PeerProtocolError, match=f"speaks version 200, this node {VERSION}"):
         listener().feed(bytes(hello))
     challenge = bytearray(listener().feed(dialler().hello()))
-    challenge[len(MAGIC)] = 9
-    with pytest.raises(PeerProtocolError, match="speaks version 9"):
+    challenge[len(MAGIC)] = 200
+    with pytest.raises(PeerProtocolError, match=r"speaks version 200.*uses a newer format"):
         dialler().answer(bytes(challenge))
+
+
+def listener_in_format_3() -> Listener:
+    return Listener(SECRET, cluster=CLUSTER, me=BOB, nonce=b"l" * 32, must_yield=lambda *_: False, format_in_use=3)
+
+
+def test_a_node_that_has_not_heard_of_a_newer_format_begins_again_with_its_version() -> None:
+    caller, called = dialler(), listener_in_format_3()
+    assert caller.hello()[len(MAGIC)] == 8
+    assert caller.must_begin_again(called.feed(caller.hello()))
+    assert caller.hello()[len(MAGIC)] == 9
+    challenge = called.feed(caller.hello())
+    assert not caller.must_begin_again(challenge)
+    called.feed(caller.answer(challenge))
+    assert (called.peer, called.outdated) == (ALICE, "")
+    # The other direction: the listener has not heard of it.
+    called = listener()
+    called.feed(caller.answer(called.feed(caller.hello())))
+    assert called.peer == ALICE
+
+
+def test_a_node_that_stays_with_an_earlier_format_gets_no_link() -> None:
+    called = listener_in_format_3()
+    assert len(called.feed(dialler().hello())) == CHALLENGE_BYTES
+    with pytest.raises(PeerProtocolError, match="a1a1a1a1 reads format 2, and this cluster uses format 3"):
+        called.feed(dialler().hello())
+    assert called.peer is None
 
 
 def test_who_speaks_before_it_is_asked_is_refused() -> None:

@@ -9,6 +9,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
+from respkv import formats
 from respkv.cli.console.history import Reading
 from respkv.commands.reports import Node
 from respkv.config.quoting import printable
@@ -81,11 +82,20 @@ class _Readings(Collector):
     def collect(self) -> Iterator[Metric]:
         up = GaugeMetricFamily("respkv_up", "Whether the node answers.", labels=["node"])
         waiting = GaugeMetricFamily("respkv_hints_waiting", "Hints that all nodes together keep for this one.", labels=["node"])
+        release = GaugeMetricFamily("respkv_release_info", "1, with the version of respkv as a label.", labels=["node", "release"])
+        newest = GaugeMetricFamily("respkv_format_newest", "The newest format that the node reads.", labels=["node"])
         for node in self._nodes:
             name = _label(node)
+            if node.release and node.newest_format:
+                release.add_metric([name, printable(node.release)], 1)
+                newest.add_metric([name], node.newest_format)
             up.add_metric([name], name in self._readings)
             waiting.add_metric([name], node.hints_held_for or 0)
-        yield from (up, waiting)
+        in_use = GaugeMetricFamily("respkv_format", "The format that the node uses.", labels=["node"])
+        for name, reading in self._readings.items():
+            # Release 0.1.0 lacks the field.
+            in_use.add_metric([name], reading.total(("respkv_format",)) or formats.BASE)
+        yield from (up, waiting, release, newest, in_use)
         for family, fields in ((CounterMetricFamily, COUNTERS), (GaugeMetricFamily, GAUGES)):
             for field in fields:
                 metric = family(field.name, field.help, labels=["node"])

@@ -34,7 +34,7 @@ from respkv.cli.console.history import separated
 from respkv.cli.console.sampler import FAILURES, Sampler
 from respkv.cli.local_cluster import is_taken
 from respkv.cli.output import EXIT_OK, RefusedError
-from respkv.cli.status import warnings
+from respkv.cli.status import release_notes, warnings
 from respkv.commands.reports import Node, Status
 
 PAGE: Final = Path(__file__).parent / "page"
@@ -103,7 +103,7 @@ class Console:
             "status": sampler.status,
             "notes": []
             if sampler.problem or not sampler.status
-            else [note.partition("] ")[2] for note in map(str, warnings(sampler.status))],
+            else [note.partition("] ")[2] for note in map(str, warnings(sampler.status) + release_notes(sampler.status))],
             "memory": {node: reading.total(["used_memory"]) for node, reading in latest.items()},
             "controllable": [node.id for node in sampler.nodes if self._controls.find(node)],
             "separated": separated(latest),

@@ -81,14 +81,14 @@ async function act({ id }, action) {
 }
 
 function makeRow(node) {
-  const cells = Array.from({ length: 8 }, (_, index) =>
-    make("td", { class: ["", "", "extra", "number extra", "number", "number extra", "number", "actions"][index] }));
+  const cells = Array.from({ length: 9 }, (_, index) =>
+    make("td", { class: ["", "", "extra", "number extra", "number", "number extra", "number", "extra", "actions"][index] }));
   const buttons = {
     stop: make("button", { onclick: () => act(node, "stop"), title: "SHUTDOWN: ends cleanly" }, "Stop"),
     kill: make("button", { onclick: () => act(node, "kill"), title: "SIGKILL: like a crash" }, "Kill"),
     start: make("button", { onclick: () => act(node, "start") }, "Start"),
   };
-  cells[7].append(...Object.values(buttons));
+  cells[8].append(...Object.values(buttons));
   const row = make("tr", {}, ...cells);
   find("nodes").tBodies[0].append(row);
   return { row, cells, buttons };
@@ -103,7 +103,7 @@ function showNodes() {
     row.className = state;
     const last = changing.get(node.id), isChanging = last?.state === node.state && Date.now() < last.since + CHANGING_MS;
     const texts = [`${node.host}:${node.port}`, isChanging ? (isDown ? "starting …" : "stopping …") : state, node.zone || "–", percent(node.owns_ratio), count(node.keys),
-      bytes(data.memory[node.id]), count(node.hints_held_for)];
+      bytes(data.memory[node.id]), count(node.hints_held_for), node.release ? `${node.release} (reads format ${node.newest_format})` : "–"];
     texts.forEach((text, index) => setText(cells[index], text));
     const isOurs = data.controllable.includes(node.id);
     buttons.stop.hidden = buttons.kill.hidden = !isOurs || isDown;
