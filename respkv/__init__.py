@@ -4,6 +4,7 @@ Imports go down only. Rooms on one line do not import each other.
 
 `cli` | `simulation`     the command line | a whole cluster under virtual time, with faults
 `server`                 the process: sockets, disk, signals
+`migration`              opening the directories of earlier formats
 `node`                   the synchronous object: turns, client sessions, dispatch, timers
 `commands`               one table of commands and their handlers
 `repair` | `pubsub`      making copies equal again | messages to subscribers

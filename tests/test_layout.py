@@ -38,7 +38,7 @@ def test_init_file_holds_the_map_and_nothing_else(room: Path) -> None:
 @pytest.mark.parametrize("room", ROOMS, ids=room_name)
 def test_map_names_each_file_of_the_room(room: Path) -> None:
     docstring = ast.get_docstring(ast.parse((room / "__init__.py").read_text())) or ""
-    named = set(re.findall(r"`([a-z_/]+)`", docstring))
+    named = set(re.findall(r"`([a-z0-9_/]+)`", docstring))
     files = {path.stem for path in room.glob("*.py") if path.stem != "__init__"}
     assert files <= named, f"the map of {room.name} lacks {sorted(files - named)}"
 

@@ -169,7 +169,7 @@ def open_cluster(folder: Path, *, node_count: int | None, first_port: int | None
     if port + count - 1 + CLUSTER_PORT_OFFSET > PORT_MAX:
         raise RefusedError(f"port {port} is too high: nodes reach each other on their port + {CLUSTER_PORT_OFFSET}")
     nodes = tuple(LocalNode(f"n{index + 1}", port + index, folder / f"n{index + 1}") for index in range(count))
-    return LocalCluster(folder, nodes, directives, held.founders or count, nodes[held.nodes :] if held.nodes else ())
+    return LocalCluster(folder, nodes, directives, held.founders or held.nodes or count, nodes[held.nodes :] if held.nodes else ())
 
 
 def identity_of(node: LocalNode) -> tuple[str, Ring] | None:
@@ -245,11 +245,12 @@ def check_conf(path: str, text: str) -> None:
     configure([path], read=lambda name: [(path, text)] if name == path else read_files(name))
 
 
-class About(msgspec.Struct):
+class About(msgspec.Struct, kw_only=True):
     """The file about the cluster. Zeros if there is none."""
 
     nodes: int
-    founders: int
+    founders: int = 0
+    """Format 1 does not have it, because no node could join."""
     port: int
 
 

@@ -24,6 +24,7 @@ from respkv.config.conf_file import Start, configure
 from respkv.config.quoting import printable_lines
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError, StorageError
+from respkv.migration.steps import migrate
 from respkv.node import turns
 from respkv.server.clients import Clients
 from respkv.server.collector import collect_garbage, take_over_collector
@@ -159,6 +160,7 @@ def _run(start: Start, journal: Journal) -> int:
     directory = DataDirectory(_usable(Path(settings.dir)))
     startup_bytes = process_facts()["rss_bytes"]
     try:
+        migrate(directory, settings, given=start.given, log=journal.write)
         node, log, tables = build(start, journal, directory, me)
         facts = node.context.facts
         facts.update(process_facts(), rss_startup_bytes=startup_bytes, certificates=certificates, clients_max=clients_max)

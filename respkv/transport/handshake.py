@@ -31,6 +31,8 @@ from respkv.transport.namesakes import Process
 MAGIC = b"respkv\x00\x01"
 VERSION = formats.FORMATS[formats.BASE].handshake
 _FORMATS_BY_VERSION = {row.handshake: number for number, row in formats.FORMATS.items() if number >= formats.BASE}
+_FORMAT_1_GREETING = MAGIC + bytes((formats.FORMATS[1].handshake,))
+"""Its first message has another length, and it cannot be asked to begin again."""
 NONCE_BYTES = 32
 PROOF_BYTES = 32
 _HELLO = struct.Struct(f">{len(MAGIC)}sB20s{NONCE_BYTES}sQ?")
@@ -110,7 +112,7 @@ class Listener:
         self._must_yield = must_yield
         self._format = format_in_use
         self.outdated = ""
-        """Why the dialler was asked to begin again, until it has done so."""
+        """Why the version of the dialler is too old, until it has begun again with a newer one."""
         self._is_refused = False
         self._buffer = b""
         self._transcript = b""
@@ -129,6 +131,9 @@ class Listener:
         if not self._transcript:
             if not MAGIC.startswith(self._buffer[: len(MAGIC)]):
                 raise PeerProtocolError("not a respkv node")
+            if self._buffer.startswith(_FORMAT_1_GREETING):
+                self.outdated = "that node runs a release of format 1: stop all nodes of that release, and start them with this one"
+                raise PeerProtocolError(self.outdated)
             if len(self._buffer) < HELLO_BYTES:
                 return b""
             if len(self._buffer) > HELLO_BYTES:

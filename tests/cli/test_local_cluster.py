@@ -79,6 +79,12 @@ def test_more_nodes_join_the_founders(folder: Path) -> None:
         assert ([founder.port for founder in settings.founders()], settings.requirepass) == ([7101, 7102, 7103], "a b")
 
 
+def test_all_nodes_of_a_folder_of_format_1_are_founders(folder: Path) -> None:
+    (folder / "cluster.json").write_text('{"nodes": 3, "port": 7101}\n')
+    grown = open_cluster(folder, node_count=4, first_port=None, directives={})
+    assert (grown.founders_count, [node.port for node in grown.new_nodes]) == (3, [7104])
+
+
 def test_a_node_that_was_removed_from_the_ring_is_left_out(folder: Path) -> None:
     cluster = open_new(folder)
     members = [Member(str(number) * 40) for number in range(3)]

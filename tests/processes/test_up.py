@@ -26,6 +26,7 @@ from tests.processes.wire import wire_to
 pytestmark = pytest.mark.cluster
 
 OFFSET = 10_000
+RESPKV = (sys.executable, "-m", "respkv")
 
 
 def free_run(count: int) -> int:
@@ -45,9 +46,9 @@ def free_run(count: int) -> int:
 class Supervisor:
     """A `respkv up` process and its output."""
 
-    def __init__(self, folder: Path, *arguments: str) -> None:
+    def __init__(self, folder: Path, *arguments: str, command: Sequence[str] = RESPKV) -> None:
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "respkv", "up", "--dir", str(folder), *arguments],
+            [*command, "up", "--dir", str(folder), *arguments],
             cwd=ROOT,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
@@ -81,8 +82,8 @@ class Supervisor:
 
 
 @contextlib.contextmanager
-def supervised(folder: Path, *arguments: str) -> Iterator[Supervisor]:
-    supervisor = Supervisor(folder, *arguments)
+def supervised(folder: Path, *arguments: str, command: Sequence[str] = RESPKV) -> Iterator[Supervisor]:
+    supervisor = Supervisor(folder, *arguments, command=command)
     try:
         yield supervisor
     finally:

@@ -1,0 +1,95 @@
+"""Turns a directory of format 1 into one of format 2.
+
+Rule 1: Each step replaces or deletes one small file atomically, and the content of a file tells its format. So the next start goes on
+where a migration was interrupted. The log and the tables are not touched.
+Rule 2: The ring is replaced before the shared value, because converting it needs the old value. The steps before it only add files that
+format 1 ignores. From the ring on, format 1 refuses the directory.
+Rule 3: The file that names the format comes last. `node.startup` writes it, as for any directory that lacks it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from contextlib import suppress
+
+import msgspec
+
+from respkv.cluster.state import NODE_FILE, RING_FILE, VALUE_FILE
+from respkv.config import cluster_value
+from respkv.config.settings import Settings
+from respkv.errors import PeerProtocolError, StorageError
+from respkv.migration import format_1
+from respkv.migration.format_1 import NO_VALUE, OldRing, OldValue
+from respkv.node.addresses import ADDRESSES_FILE, encode_addresses
+from respkv.placement.ring import decode_ring, format_of_file
+from respkv.storage.directory import DataDirectory
+from respkv.storage.small_files import COMPLETE_NAME
+
+INHERITED_FILE = "inherited-settings"
+"""Directives of this node that were shared in format 1, as JSON. They apply until the configuration names them."""
+
+Log = Callable[[str, str], None]
+"""Takes a level and a line."""
+
+
+def migrate(directory: DataDirectory, settings: Settings, *, given: Collection[str], log: Log) -> None:
+    """Call this at each start, before the small files are used. `given` names the directives of the configuration."""
+    files = directory.small_files
+    ring = format_1.decode(files.get(RING_FILE, b""), OldRing)
+    value = format_1.decode(files[VALUE_FILE], OldValue) if VALUE_FILE in files else NO_VALUE
+    if value is not None and (ring is not None or value is not NO_VALUE):
+        log("notice", f"migrating {directory.path} from format 1 to format 2")
+        try:
+            _convert(directory, ring, value, settings=settings, given=given)
+        except StorageError as error:
+            raise StorageError(f"the migration from format 1 goes on at the next start, and nothing is lost: {error}") from error
+    # The start reports files that no release has written.
+    with suppress(msgspec.DecodeError, PeerProtocolError):
+        _doubt_ring_if_marked(directory)
+    _apply_inherited(directory, settings, given=given, log=log)
+
+
+def _convert(directory: DataDirectory, ring: OldRing | None, old: OldValue, *, settings: Settings, given: Collection[str]) -> None:
+    """`ring` is None if it was converted before an interruption, or is damaged."""
+    value = format_1.convert_value(old, settings, given=given)
+    inherited = {name: text for name, text in format_1.node_settings(old).items() if settings.show(name) != text}
+    if inherited:
+        directory.keep(INHERITED_FILE, msgspec.json.encode(inherited))
+    if ring is not None:
+        me = directory.small_files.get(NODE_FILE, b"").decode()
+        if addresses := format_1.member_addresses(ring, settings.founders(), me=me):
+            # Without them, a new node could not take the place of a member that never starts again.
+            directory.keep(ADDRESSES_FILE, encode_addresses(addresses))
+        may_have_lost_value = old is NO_VALUE and (COMPLETE_NAME not in directory.small_files or bool(directory.losses))
+        replication_factor = int(value.settings["replication-factor"])
+        converted = format_1.convert_ring(ring, replication_factor=replication_factor, resize=old.resize, is_doubtful=may_have_lost_value)
+        directory.keep(RING_FILE, converted.encoded)
+    if old is not NO_VALUE:
+        directory.forget(format_1.RESIZED_FILE)
+        directory.keep(VALUE_FILE, cluster_value.encode(value))
+
+
+def _doubt_ring_if_marked(directory: DataDirectory) -> None:
+    """Let the ring of the other nodes win if this one is marked for rebuilding, because changes of N did not wait for it.
+
+    A node that was away learns of its mark after the migration, and then starts again.
+    """
+    files = directory.small_files
+    if not files.get(RING_FILE) or VALUE_FILE not in files:
+        return
+    ring = decode_ring(files[RING_FILE])
+    if format_1.is_converted(ring) and cluster_value.mark_of(cluster_value.decode(files[VALUE_FILE]), files.get(NODE_FILE, b"").decode()):
+        doubtful = msgspec.structs.replace(ring, epoch=format_1.DOUBTFUL_EPOCH)
+        directory.keep(RING_FILE, doubtful.marked(format_of_file(files[RING_FILE])))
+
+
+def _apply_inherited(directory: DataDirectory, settings: Settings, *, given: Collection[str], log: Log) -> None:
+    if INHERITED_FILE not in directory.small_files:
+        return
+    inherited = msgspec.json.decode(directory.small_files[INHERITED_FILE], type=dict[str, str])
+    applied = {name: text for name, text in inherited.items() if name not in given}
+    settings.update(applied)
+    for name, text in applied.items():
+        log("notice", f"{name} is {text}, as CONFIG SET made it in format 1; name it in the configuration to change that")
+    if not applied:
+        directory.forget(INHERITED_FILE)
