@@ -55,6 +55,13 @@ class Machine:
         """Return whether the same process is still running."""
         return self.node is not None and self.incarnation == incarnation
 
+    def can_link_to(self, other: Machine) -> bool:
+        """Return whether two running nodes agree on a version of the handshake."""
+        assert self.node is not None
+        assert other.node is not None
+        mine, theirs = self.node.upgrades, other.node.upgrades
+        return max(mine.in_use, theirs.in_use) <= min(mine.newest, theirs.newest)
+
     def deliver(self, arrival: turns.Arrival, *, can_wait: bool = False) -> None:
         raise NotImplementedError
 
@@ -206,6 +213,9 @@ class Network:
         pair = (source.index, target.index)
         if not target.is_running(target_incarnation) or pair in self._cuts or target.stopped_until > self._schedule.now:
             self._schedule.after(REDIAL_MIN_S, self._dial, source, incarnation, target)
+            return
+        if not source.can_link_to(target):
+            self._schedule.after(REDIAL_MAX_S, self._dial, source, incarnation, target)
             return
         link = Link(source, target)
         source.links[target.me] = link

@@ -67,6 +67,20 @@ def test_names_of_hosts_stay_text_in_labels() -> None:
     assert {sample.labels["node"] for family in families for sample in family.samples} == {r'"} 1\n\x1b[2J:1'}
 
 
+def test_metrics_name_the_release_and_the_formats_of_each_node() -> None:
+    known = {"x": {"release": "0.2.0", "newest_format": 3}, "y": {"release": "0.1.0", "newest_format": 2}, "z": {}}
+    nodes = [Node(id=name, name=name, host=name, port=1, cluster_port=0, state="up", **more) for name, more in known.items()]
+    lines = exposition(nodes, {"x": reading(respkv_format="3"), "y": reading()}).decode().splitlines()
+    assert [line for line in lines if line.startswith(("respkv_release", "respkv_format"))] == [
+        'respkv_release_info{node="x:1",release="0.2.0"} 1.0',
+        'respkv_release_info{node="y:1",release="0.1.0"} 1.0',
+        'respkv_format_newest{node="x:1"} 3.0',
+        'respkv_format_newest{node="y:1"} 2.0',
+        'respkv_format{node="x:1"} 3.0',
+        'respkv_format{node="y:1"} 2.0',
+    ]
+
+
 def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
     nodes = [Node(id=name, name=name, host="h", port=port, cluster_port=0, state="up") for name, port in (("x", 1), ("y", 2))]
     text = exposition(nodes, {"x": reading(writes=5, latencies=((300, 2), (3_000_000, 1)), respkv_loop_lag_ms="50")}).decode()

@@ -10,10 +10,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.errors import ConfigurationError
-from respkv.placement.ring import BOTH, COPY, Member, Ring, decode_ring, first_ring, unfounded_ring
+from respkv.placement.ring import BOTH, COPY, Member, Ring, decode_ring, first_ring, format_of_file, unfounded_ring
 from tests.addresses import node_id_at
 
 MEMBERS = [Member(node_id_at("127.0.0.1", 17001 + number), f"zone-{number % 2}") for number in range(5)]
+
+
+def test_format_2_has_the_nine_fields_that_earlier_releases_read_and_a_mark_stays_in_the_file() -> None:
+    ring = first_ring(MEMBERS, ring_size=16)
+    following = ring.with_format(3)
+    files = [ring.marked(2), ring.marked(3), following.marked(3)]
+    assert [(len(msgspec.msgpack.decode(data)), format_of_file(data)) for data in files] == [(9, 2), (11, 3), (10, 3)]
+    assert [decode_ring(data).encoded for data in files] == [ring.encoded, ring.encoded, following.encoded]
+    assert decode_ring(following.encoded).without([MEMBERS[0].node]).format == 3
+    with pytest.raises(msgspec.DecodeError, match="ring of format 99"):
+        decode_ring(ring.with_format(99).encoded)
 
 
 def test_only_equal_rings_have_the_same_digest() -> None:

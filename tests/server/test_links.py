@@ -40,6 +40,7 @@ class Dialling:
             me=ME,
             cluster=SimpleNamespace(id=NO_CLUSTER),
             addresses=SimpleNamespace(to_dial=lambda: self.addresses),
+            upgrades=SimpleNamespace(in_use=2),
             rebuild=SimpleNamespace(is_new=False),
         )
         self.sockets = Sockets(node=node, settings=Settings(), on_event=lambda _level, text: self.events.append(text))

@@ -31,7 +31,7 @@ GOSSIP = [b"first", b"g" * (2 * PACKET_BYTES_MAX + 1), b"second", b"h" * (PACKET
 @contextlib.contextmanager
 def linked() -> Iterator[tuple[Peers, OutgoingLink, socket.socket]]:
     """The peers of a node, its link to one of them, and the other end of the link, which reads nothing for now."""
-    node: Any = SimpleNamespace(statistics=SimpleNamespace(peer_output_bytes=0))
+    node: Any = SimpleNamespace(statistics=SimpleNamespace(peer_output_bytes=0), upgrades=SimpleNamespace(in_use=2))
     sockets = Sockets(node=node, settings=Settings(), on_event=lambda _level, _text: None)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, SMALL_BUFFER_BYTES)
