@@ -52,6 +52,8 @@ def why_not_ready(fields: Mapping[str, str]) -> str:
     served, slots = int(fields["cluster_slots_ok"]), int(fields["cluster_slots_assigned"])
     if not slots:
         return "this node belongs to no cluster"
+    if fields.get("respkv_stopping") == "1":
+        return "this node is stopping"
     # A rolling upgrade must not stop the next node while this one does not count.
     if int(fields["respkv_rebuilding"]):
         return "this node is being rebuilt from the other replicas"

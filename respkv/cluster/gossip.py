@@ -179,6 +179,20 @@ class Membership:
         me.set(key, value, version=me.heartbeat)
         me.state_version = me.heartbeat
 
+    def greet(self, nodes: Sequence[NodeId], now: float) -> None:
+        """Exchange news with some peers at once, without waiting for their round."""
+        self._greetings.update(dict.fromkeys(node for node in nodes if node in self._peers and node in self.links))
+        self._greeted_at = now
+
+    def spread(self, node: NodeId, now: float) -> list[tuple[NodeId, bytes]]:
+        """Return messages that tell all other peers what a member has published."""
+        message = Deltas(self._wall_ms(now), self._reconciler.answer([(self._members[node].short_id, 0)]))
+        return [self._send(peer, message) for peer in sorted(self.up() - {self._me.node, node})]
+
+    def renew_generation(self) -> None:
+        """Continue as a new incarnation with the same values."""
+        self._me.generation += 1
+
     def apply_settings(self, settings: Settings, now: float) -> None:
         self._settings = settings
         self._detector.apply_settings(settings, peers_count=len(self._peers))

@@ -40,6 +40,7 @@ class Client(Waiter):
         "has_hung_up",
         "held",
         "id",
+        "is_dismissed",
         "is_restricted",
         "last_active",
         "last_command",
@@ -109,8 +110,8 @@ class Client(Waiter):
         """How it is told of changes to keys that it has read, or None."""
         self.unblock: Callable[[bytes], None] | None = None
         """While a command like BLPOP waits: ends it with this reply. An empty one means that the client is gone."""
-        self.closing = False
-        """Whether the connection is closed after the replies that are pending."""
+        self.closing = self.is_dismissed = False
+        """Whether the connection is closed after the replies that are pending, and whether that is because the node stops."""
         self.has_ended = False
         """Whether the client has sent all that it will send. It may still read its replies."""
         self.has_hung_up = False
@@ -168,11 +169,11 @@ class Client(Waiter):
     @property
     def has_left(self) -> bool:
         """Whether nothing may be taken for it by a command that waits, because it may not read the reply."""
-        return self.has_ended or self.closing
+        return self.has_ended or (self.closing and not self.is_dismissed)
 
-    def begin_closing(self) -> None:
+    def begin_closing(self, *, is_dismissed: bool = False) -> None:
         """Run no further commands. The connection is closed after the pending replies."""
-        self.closing = True
+        self.closing, self.is_dismissed = True, is_dismissed
         self.update_fast_path()
 
     def update_fast_path(self) -> None:

@@ -140,7 +140,9 @@ class Context:
     """Run queued commands. The function at the end gets the array of their replies."""
     run_beside: Callable[[Callable[[], None], Callable[[], object]], None]
     """Run the first function in a thread of its own, and then the second one in a turn of this node."""
-    stop: Callable[[int], None]
+    shut_down: Callable[[Client, bool], None]
+    """Stop the node for a client: at once if the second argument is true, otherwise after it has handed over what it leads."""
+    is_stopping: Callable[[], bool]
     save_file: Callable[[str, bytes], None]
     """Write a small file in the node's directory."""
     meet: Callable[[str, int, int], None]

@@ -33,6 +33,7 @@ def _respkv(context: Context) -> Fields:
         # The nodes whose answers count for quorums: they are reachable, have the same ring, and are not being rebuilt.
         "nodes_counting": len(coordinator.table.usable),
         "rebuilding": context.membership.application_value(context.me, "rebuilding") or 0,
+        "stopping": int(context.is_stopping()),
         "nodes_to_rebuild": len(marked_nodes(context.cluster.value)),
         "clock": coordinator.clock.last,
         "clock_skew_ms": "" if clock_skew_ms is None else clock_skew_ms,

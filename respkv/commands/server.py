@@ -47,9 +47,10 @@ def shutdown(request: Request) -> None:
     if not {b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"}.issuperset(words) or {b"NOSAVE", b"SAVE"}.issubset(words):
         raise SyntaxProblemError
     if b"ABORT" in words:
-        raise ClientError("No shutdown in progress.") if len(words) == 1 else SyntaxProblemError
+        text = "this node is stopping, which cannot be aborted" if request.context.is_stopping() else "No shutdown in progress."
+        raise ClientError(text) if len(words) == 1 else SyntaxProblemError
     request.context.turn.events.append(("notice", "User requested shutdown..."))
-    request.context.stop(0)
+    request.context.shut_down(request.connection, b"NOW" in words)
 
 
 @command("WAIT numreplicas:integer timeout:integer", group="generic", since="3.0.0")

@@ -118,6 +118,10 @@ class Calls:
         """Return the sequences of the calls whose answers by a peer would still be in time."""
         return [sequence for sequence, call in self._pending.items() if call.node == peer and self._turn.now < call.due]
 
+    def awaits_replies(self) -> bool:
+        """Return whether commands were sent to other nodes and are not answered yet."""
+        return any(call.left for call in self._pending.values())
+
     def late_peers(self) -> set[NodeId]:
         """Return the peers that have not answered a call for longer than `speculative-retry`, beside their round trip."""
         sent_by, far = self._turn.now - self._deadlines.speculative_retry_s, self._deadlines.far_peers

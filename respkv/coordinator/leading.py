@@ -117,6 +117,10 @@ class Leading:
         """Return the number of partitions on which commands wait."""
         return sum(bool(lane.waiting or lane.group) for lane in self._lanes)
 
+    def is_idle(self, partition: int) -> bool:
+        """Return whether all commands on a partition have run, and their writes have a quorum."""
+        return self._lanes[partition].is_idle()
+
     def use_routes(self, table: RouteTable) -> None:
         self._routes, self._leaders, self._epoch = table.routes, table.first_live, table.ring.epoch
         self.keyspace.places = table.places

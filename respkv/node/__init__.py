@@ -2,6 +2,7 @@
 
 `node`         runs a turn; `turns` defines what goes in and what comes out. `parts` builds and connects everything.
 `startup`      decides how a node starts, from what its directory holds; `restore` rebuilds its memory.
+`stopping`     decides when it stops, and what it finishes before.
 
 Clients:
 `admission`    accepts and closes them.
@@ -16,6 +17,7 @@ Other nodes:
 `joining`      finds the cluster of a fresh node. `newcomers` adds such nodes to the ring; `founding` makes the first ring.
 `topology`     follows which nodes can be reached, and updates the routes; `clock_watch` compares clocks.
 `takeovers`    keeps blocked clients in order while the leader of their keys changes.
+`handover`     lets only one leader at a time run commands while a node stops or starts.
 `catching_up`  lets another replica run commands while their leader gets a large collection.
 `peers`        receives frames, and builds those that are sent.
 `call_server`  serves calls; `scans` has those of KEYS and SCAN.

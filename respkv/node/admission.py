@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from typing import Final
 
-from respkv.node.dispatch import Dispatcher
+from respkv.node.dispatch import DISMISSED, Dispatcher
 from respkv.node.session import Session
 from respkv.node.turns import Departures
 from respkv.resp.reader import RequestReader
@@ -34,7 +34,11 @@ class Admission:
         self._malformed: list[Session] = []
         """Clients that have sent bytes that are not a request."""
         self.is_closed = False
-        """Whether the node is stopping, so that no client and no command is accepted."""
+        """Whether the node cannot go on, so that no client and no command is accepted."""
+        self.is_draining = False
+        """Whether the node is stopping, and closes each client between two commands."""
+        self.kept_open: set[int] = set()
+        """Clients that have sent SHUTDOWN. Scripts take the end of such a connection for the end of the process."""
         self._is_dismissing = False
 
     def open(self, out: Departures, client_id: int, address: str, *, local_address: str) -> None:
@@ -58,7 +62,7 @@ class Admission:
         settings = self._settings
         if self.is_closed:
             return STOPPING
-        if self._is_dismissing:
+        if self._is_dismissing or self.is_draining:
             # After a lost connection redis-py repeats the command on another node. After -LOADING it does not.
             return b""
         # Clients that have left but are not closed yet do not count, because others may reconnect at the limit.
@@ -77,6 +81,29 @@ class Admission:
                 session.end()
         self._is_dismissing = is_on
 
+    def drain(self, *, is_patient: bool) -> None:
+        """Refuse new clients, and close the others after the replies to the commands that have begun.
+
+        If `is_patient`, clients first finish the pipeline or transaction that they are in.
+        """
+        self.is_draining = True
+        for session in list(self.clients.values()):
+            if not is_patient or _is_between_requests(session):
+                self._send_away(session)
+
+    def is_drained(self) -> bool:
+        return all(session.id in self.kept_open and not session.pending for session in self.clients.values())
+
+    def _send_away(self, session: Session) -> None:
+        if not session.closing:
+            session.begin_closing(is_dismissed=True)
+        session.backlog.clear()
+        if session.topics:
+            self._dispatcher.context.subscriptions.remove_all(session)
+        if session.unblock is not None:
+            session.unblock(DISMISSED if session.is_dismissed else b"")
+        self._dispatcher.schedule.touch(session)
+
     def _limit(self, reader: RequestReader) -> None:
         reader.bulk_bytes_max = max(self._settings.proto_max_bulk_len, BULK_BYTES_MIN)
         reader.arguments_max = max(self._settings.proto_max_multibulk_len, 1024)
@@ -89,6 +116,10 @@ class Admission:
     def receive(self, out: Departures, client_id: int, data: bytes) -> None:
         session = self.clients.get(client_id)
         if session is None or self.is_closed:
+            return
+        if self.is_draining and (session.closing or _is_between_requests(session)):
+            if not session.closing:
+                self._send_away(session)
             return
         self._statistics.net_input_bytes += len(data)
         session.receive(data)
@@ -119,6 +150,7 @@ class Admission:
     def gone(self, client_id: int) -> None:
         """The client has closed its connection. Commands that have begun are completed."""
         session = self.clients.pop(client_id, None)
+        self.kept_open.discard(client_id)
         if session is not None:
             session.begin_closing()
             session.forget_waiting()
@@ -155,6 +187,11 @@ class Admission:
         if not session.pending:
             out.deferred_closes.append(session.id)
         return True
+
+
+def _is_between_requests(session: Session) -> bool:
+    """Return whether all that a client has sent has begun, and it has no open transaction."""
+    return not (session.backlog or session.unfinished_bytes or session.watched) and session.transaction is None
 
 
 def _is_local(address: str) -> bool:

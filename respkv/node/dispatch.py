@@ -25,6 +25,8 @@ from respkv.transport.steps import Lead, Steps, Write
 
 DISK_OVERLOADED: Final = "too many requests wait for the disk; nothing was done"
 OVERLOADED: Final = "too many requests wait for their quorum; nothing was done"
+DISMISSED: Final = b"-UNBLOCKED this node is stopping\r\n"
+"""Ends the wait of a command like BLPOP. The client gets no reply: libraries repeat it after a closed connection, not after an error."""
 WAITING_MAX: Final = 100_000
 """How many commands of all clients may wait for their quorum on this node. Further ones are refused."""
 
@@ -193,6 +195,8 @@ class _Waiting:
             quorum = session.quorum_of(context, is_write=command.is_write)
             request = Request(context, self._words, client=session.subject, resp=session.resp, quorum=quorum)
             context.operations.start(run_beside(request, command, reply), on_done=self.end, quorum=quorum, client=session.subject)
+        elif session.is_dismissed and reply == DISMISSED:
+            self.end_calls(NO_ITEMS, b"")
         elif self._dispatcher.redirects and reply.startswith(b"-NOQUORUM"):
             self.end_calls(NO_ITEMS, as_cluster_down(self._dispatcher.context, session, command, error_from(reply)).reply())
         else:

@@ -72,6 +72,8 @@ class Forwarding:
         """The routes when `_held` was looked through last."""
         self._answers: defaultdict[Call, list[tuple[int, bool, bytes]]] = defaultdict(list)
         """The replies of this turn to the commands in each call of another node."""
+        self.divert: Callable[[Job, NodeId], bool] | None = None
+        """While this node starts or stops: gets each command with its leader, and returns whether it takes it (see `handover`)."""
 
     def start(self, job: Job) -> None:
         """Run a command on the leader of its keys, which are in one partition. Raises ClientError before any effect."""
@@ -81,23 +83,43 @@ class Forwarding:
             self.tick()
         job.partition = coordinator.leading.keyspace.partition(job.keys[0])
         leader = coordinator.table.first_live[job.partition]
+        # A leader that sends a command to its deputy waits for the reply. So the deputy must neither hold it nor send it back.
+        if self.divert is not None and job.hops_count <= HOPS_MAX and self.divert(job, leader):
+            return
         if leader == coordinator.me or job.hops_count >= HOPS_MAX:
-            job.write_by = min(job.write_by, self._turn.now + PASSED_ON_TIMEOUTS * coordinator.request_timeout_s)
-            if job.held_since:
-                job.write_by = min(job.write_by, job.held_since + self._patience_s())
-            coordinator.leading.submit(job)
+            self.submit(job)
         elif leader in coordinator.table.suspects:
             job.held_since = job.held_since or self._turn.now
             self._held.append(job)
             self._held_since = min(self._held_since, job.held_since)
         else:
-            if self._waits and job.words[0] == RELEASE:
-                # It must not overtake the wait that it ends.
-                self.seal()
-            job.last = leader
-            (self._waits if job.words[0] == WAIT else self._opened)[leader].append(job)
+            self._send_soon(job, leader)
 
-    def _run(self, job: Job) -> None:
+    def submit(self, job: Job) -> None:
+        """Run a command on this node. Raises ClientError before any effect."""
+        coordinator = self._coordinator
+        job.write_by = min(job.write_by, self._turn.now + PASSED_ON_TIMEOUTS * coordinator.request_timeout_s)
+        if job.held_since:
+            job.write_by = min(job.write_by, job.held_since + self._patience_s())
+        coordinator.leading.submit(job)
+
+    def pass_on(self, job: Job, node: NodeId) -> None:
+        """Run a command on another node, whether or not that node sees itself as the leader."""
+        job.hops_count = HOPS_MAX - 1
+        self._send_soon(job, node)
+
+    def _send_soon(self, job: Job, node: NodeId) -> None:
+        if self._waits and job.words[0] == RELEASE:
+            # It must not overtake the wait that it ends.
+            self.seal()
+        job.last = node
+        (self._waits if job.words[0] == WAIT else self._opened)[node].append(job)
+
+    def is_idle(self) -> bool:
+        """Return whether no command is on its way to another node, and no reply on its way back."""
+        return not (self._held or self._opened or self._waits or self._answers or self._operations.calls.awaits_replies())
+
+    def run(self, job: Job) -> None:
         """Do the same as `start`, but reply with the error if the command cannot run."""
         try:
             self.start(job)
@@ -115,7 +137,7 @@ class Forwarding:
             elif job.hops_count >= HOPS_MAX:
                 job.fail(NoQuorumError("the leader of the key has changed too often; nothing was done"))
             else:
-                self._run(job)
+                self.run(job)
 
     def seal(self) -> bool:
         """Send the commands of this turn. Returns whether there were any."""
@@ -141,7 +163,7 @@ class Forwarding:
         if leader not in self.live.links and (leader in table.suspects or table.first_live[jobs[0].partition] != leader):
             # The link broke in this turn. Nothing would end the call before its timeout.
             for job in jobs:
-                self._run(job)
+                self.run(job)
             return
         passed = [(job.words, job.joined, job.resp, job.quorum, job.seen, job.hops_count + 1, leading.testimony(job)) for job in jobs]
         body = _encode((table.ring.epoch, passed))
@@ -177,7 +199,7 @@ class Forwarding:
         assert command is not None
         job = _StepJob(command, words, command.keys.of(words), resp=resp, quorum=quorum, client=client, now=self._turn.now)
         job.on_reply = on_reply
-        self._run(job)
+        self.run(job)
 
     # --- leaders that do not answer
 
@@ -191,7 +213,7 @@ class Forwarding:
             if job.held_since + self._patience_s() <= self._turn.now:
                 job.fail(NoQuorumError("the key's leader has been silent for too long; nothing was done"))
             else:
-                self._run(job)
+                self.run(job)
 
     def _patience_s(self) -> float:
         return WAIT_TIMEOUTS * self._coordinator.request_timeout_s
@@ -221,7 +243,7 @@ class Forwarding:
             job.write_by = write_by
             if testimony is not None:
                 job.witness, job.witnessed = witness, testimony
-            self._run(job)
+            self.run(job)
 
     def reply(self, call: Call, place: int, reply: bytes, *, has_replaced: bool) -> None:
         """Answer a command of another node."""

@@ -90,8 +90,7 @@ class Node(Parts):
             case turns.PRESSURE:
                 self.pressure.on_free_disk(arrival[1])
             case turns.SIGNALLED:
-                self._turn.events.append(("notice", f"received SIG{arrival[1]}, shutting down"))
-                self._stop(0)
+                self.stopping.on_signal(arrival[1])
             case turns.THREAD_ENDED:
                 arrival[1]()
             case turns.ID_TAKEN:
@@ -104,10 +103,10 @@ class Node(Parts):
 
     def _give_way(self) -> None:
         """Do not use the id of this node any longer, because another running process has it, and precedes this one."""
-        if self._stopping is None:
+        if self.stopping.code is None:
             text = "this node stops, because another running node has the same id. Is its directory a copy? Empty it to start a new node"
             self._turn.events.append(("warning", text))
-            self._stop(turns.REFUSED)
+            self.stopping.abandon(turns.REFUSED)
 
     def _seal(self) -> None:
         """Send requests to the replicas, and let sessions go on, until there is nothing more to do in this turn."""
@@ -143,6 +142,8 @@ class Node(Parts):
         self.topology.look()
         if self.schedule.is_starting:
             has_started = self.topology.has_met_enough()
+            if has_started and self._is_returning and self.stopping.code is None:
+                self.handover.take_over()
             self.schedule.begin_delayed(has_started=has_started, now=now)
             self.call_server.begin_delayed(has_started=has_started, now=now)
         for machine in self.machines:
@@ -156,7 +157,7 @@ class Node(Parts):
             replies = session.flushed()
             if replies:
                 out.replies.append((session.id, replies))
-            if session.is_over():
+            if session.is_over() and session.id not in self.admission.kept_open:
                 out.deferred_closes.append(session.id)
         self.admission.close_malformed(out)
         if turn.sections or out.control:
@@ -174,7 +175,8 @@ class Node(Parts):
         self.persistence.depart(out)
         if self.store.bounded or self.pressure.is_stalled:
             self.pressure.check_memory()
-        self._stop_if_quiet()
+        if self.stopping.code is not None and self.stopping.is_over():
+            out.stop = self.stopping.code
         self._look_at = min(self._look_at, turn.now + LOOK_S)
         self._out = turns.Departures()
         return out
@@ -194,11 +196,3 @@ class Node(Parts):
         for part in self.waiting:
             first = min(first, part.next_due())
         return first
-
-    def _stop_if_quiet(self) -> None:
-        if self._stopping is not None:
-            code, deadline = self._stopping
-            # Commands like BLPOP may wait for ever.
-            are_clients_waiting = any(client.pending and client.unblock is None for client in self.clients.values())
-            if not (self.coordinator.accounts.waiting_count or are_clients_waiting) or self._turn.now >= deadline:
-                self._out.stop = code

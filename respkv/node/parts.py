@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
-from functools import partial
 from typing import Any, Protocol
 
 from respkv import formats
@@ -27,7 +26,7 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.scripts import Scripts, Texts
-from respkv.node import forwarding, joining, turns
+from respkv.node import forwarding, handover, joining, turns
 from respkv.node.accounting import Accounting
 from respkv.node.addresses import Addresses
 from respkv.node.admission import Admission
@@ -39,6 +38,7 @@ from respkv.node.expiry import Expiry
 from respkv.node.flush import Flush
 from respkv.node.forwarding import Forwarding
 from respkv.node.founding import Founding
+from respkv.node.handover import Handover
 from respkv.node.joining import Joining
 from respkv.node.peers import Framing, Peers
 from respkv.node.persistence import Persistence, Pressure
@@ -46,6 +46,7 @@ from respkv.node.pulse import Pulse
 from respkv.node.scans import Scans
 from respkv.node.schedule import Schedule
 from respkv.node.session import Session
+from respkv.node.stopping import Stopping
 from respkv.node.topology import Topology
 from respkv.node.transaction import run_transaction
 from respkv.placement.ring import Ring
@@ -127,8 +128,6 @@ class Parts:
         # Answers to requests of the last process may still arrive. They must not match a new request.
         turn.sequence = rng.randrange(1 << 31)
         self._out = turns.Departures()
-        self._stopping: tuple[int, float] | None = None
-        """(exit code, deadline) of a node that is stopping."""
         self.statistics = NodeStatistics()
         self.parking = Parking(store)
         self._build_cluster(address, actor=actor, ring=ring, value=value, rng=rng, directory_format=directory_format)
@@ -149,6 +148,8 @@ class Parts:
         self._build_service()
         self._build_upkeep()
         self._connect()
+        self._is_returning = self.cluster.is_founded
+        """Whether it was a member before this start, so that others may lead its partitions."""
         self.coordinator.succession.rng = random.Random(rng.random())
         self._apply_changes()
 
@@ -171,7 +172,7 @@ class Parts:
             live_peers=lambda: sorted(self.membership.up()),
             on_change=self._apply_changes,
             on_removed=lambda: self.handoff.release(),  # noqa: PLW0108 - it is built later
-            start_again=partial(self._stop, turns.START_AGAIN),
+            start_again=self._start_again,
             directory_format=directory_format,
         )
         self.choosing = Choosing(self.cluster, rng=random.Random(rng.random()))
@@ -234,9 +235,7 @@ class Parts:
         self.alignment_calls = AlignmentCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside)
         self.reaping = Reaping(local)
         self.shortening = Shortening(local, members=self.reaping.members, ripe_age_ms=self.reaping.ripe_age_ms)
-        self.rebuild = Rebuild(
-            local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=partial(self._stop, turns.START_AGAIN)
-        )
+        self.rebuild = Rebuild(local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=self._start_again)
         self.moving = Moving(local, self.anti_entropy)
         self.leftovers = Leftovers(local, freeze_soon=self.freeze_soon)
         self.ring_changes = RingChanges(local, self.choosing)
@@ -294,7 +293,8 @@ class Parts:
             close_client=lambda client_id: self.admission.close(self._out, client_id),
             run_transaction=lambda client, queued, on_done: run_transaction(self.dispatcher, client, queued, on_done=on_done),
             run_beside=lambda work, done: self._out.threads.append((work, done)),
-            stop=self._stop,
+            shut_down=lambda client, is_hurried: self.stopping.on_command(client, is_hurried=is_hurried),
+            is_stopping=lambda: self.stopping.code is not None,
             save_file=self._save,
             meet=self.joining.meet,
             leave_cluster=self.joining.leave,
@@ -314,6 +314,8 @@ class Parts:
         self.forwarding = Forwarding(self.operations, self.live)
         self.dispatcher = Dispatcher(context, accounting=self.accounting, schedule=self.schedule, forwarding=self.forwarding)
         self.admission = Admission(self.dispatcher)
+        self.handover = Handover(self.operations, forwarding=self.forwarding, membership=self.membership, topology=self.topology)
+        self.stopping = Stopping(self.local, self.handover, admission=self.admission, forwarding=self.forwarding, handoff=self.handoff)
         self.call_server = CallServer(self.operations, self.accounting, statistics=self.statistics, handlers=self._calls())
         self.peers = Peers(
             cluster=self.cluster,
@@ -324,6 +326,7 @@ class Parts:
             messages=self.messages,
             tracking=self.tracking,
             late_calls=self.call_server.late_calls,
+            topology=self.topology,
         )
         self.framing = Framing(self._turn)
 
@@ -388,6 +391,7 @@ class Parts:
         self.waiting: tuple[Waiting, ...] = (
             *(self.coordinator, self.operations, self.forwarding, self.handoff, self.expiry, self.persistence, self.schedule),
             *self.machines,
+            self.stopping,
         )
         self._look_at = 0.0
         """When to look at them next. Before that, turns only handle what arrives."""
@@ -400,6 +404,7 @@ class Parts:
         )
         return {
             forwarding.CALL: self.forwarding.serve,
+            handover.CALL: self.handover.serve,
             "value": self.cluster.serve_value,
             SUBSCRIPTIONS_CALL: self.subscriptions.serve,
             hint_survey.CALL: self.topology.survey.answer,
@@ -435,13 +440,8 @@ class Parts:
     def _fetch_scripts(self, wanted: list[bytes], then: Callable[[], None]) -> None:
         self.operations.start(self.scripts.texts.fetch(wanted), on_done=lambda _: then())
 
-    def _stop(self, code: int) -> None:
-        """Refuse new requests, and stop once the pending ones are answered, or after `shutdown-timeout`."""
-        if self._stopping is None:
-            self.admission.is_closed = True
-            self._stopping = (code, self._turn.now + self.settings.shutdown_timeout)
-            for run in list(self.scripts.running):
-                run.kill()
+    def _start_again(self) -> None:
+        self.stopping.abandon(turns.START_AGAIN)
 
     def _on_rebuild_change(self) -> None:
         rebuild = self.rebuild

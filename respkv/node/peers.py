@@ -20,6 +20,7 @@ from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.node import turns
 from respkv.node.late_calls import LateCalls
+from respkv.node.topology import Topology
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.tracking import Tracking
 from respkv.repair.handoff import Handoff
@@ -49,6 +50,7 @@ class Peers:
         messages: Messages,
         tracking: Tracking,
         late_calls: LateCalls,
+        topology: Topology,
     ) -> None:
         calls, coordinator = operations.calls, operations.coordinator
         self._turn = coordinator.turn
@@ -73,7 +75,7 @@ class Peers:
             frames.TOO_LONG: coordinator.reads.on_too_long,
             frames.REQUEST: calls.on_request,
             frames.RESULT: calls.on_result,
-            frames.GOSSIP: self._on_gossip,
+            frames.GOSSIP: topology.on_gossip,
             frames.REPAIR: replica.repair,
             frames.REFUSED: self._on_refused,
             frames.OUTDATED: _wait_for_ring,
@@ -137,10 +139,6 @@ class Peers:
         self._turn.events.append(("notice", f"{peer[:8]} refused a request: {body[:100].decode('utf-8', 'replace')}"))
         self._coordinator.on_refused(peer, sequence)
         self._handoff.on_refused(peer, sequence)
-
-    def _on_gossip(self, peer: NodeId, sequence: int, body: bytes) -> None:
-        for target, payload in self._membership.receive(peer, body, self._turn.now):
-            self._turn.post(target, frames.GOSSIP, 0, payload)
 
 
 def _wait_for_ring(peer: NodeId, sequence: int, body: bytes) -> None:

@@ -44,6 +44,7 @@ class Pulse:
         slow_events: SlowEvents,
         background: Background,
     ) -> None:
+        self._me = coordinator.me
         self._deadlines = coordinator.deadlines
         self._facts = facts
         self._slow_events = slow_events
@@ -76,7 +77,8 @@ class Pulse:
         publish(published.KEYS, self._store.keys_count())
         publish(published.BYTES, self._size.update())
         publish(published.HINTS, published.encode_hints({owner: len(rows) for owner, rows in hints.rows.items()}))
-        publish(published.REFUSES, self._replica.writes_disabled)
+        if self._membership.application_value(self._me, published.REFUSES) != published.STOPPING:
+            publish(published.REFUSES, self._replica.writes_disabled)
 
     def _check_lag(self) -> None:
         """While this node's own turns are late, it must not conclude that other nodes are slow."""

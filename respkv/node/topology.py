@@ -2,6 +2,8 @@
 
 Rule 1: A node is asked for data only while the link to it is open and it is not DOWN.
 Rule 2: When this changes, the routes are updated before the next request is coordinated.
+Rule 3: A node that learns that another one stops tells all others before it sends commands to the new leaders. Otherwise a new leader
+could pass the first commands of a pipeline back to the former one, and run later ones before them.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from respkv.node.takeovers import Takeovers
 from respkv.repair.handoff import Handoff
 from respkv.repair.hint_survey import HintSurvey
 from respkv.storage.hints import HintBook
+from respkv.transport import frames
 
 REDRAW_INTERVAL_S = 1.0
 TRANSITION_PATIENCE_S = 5.0
@@ -71,6 +74,8 @@ class Topology:
         self._rule: tuple[object, ...] = ()
         """The settings from which the present quorums follow."""
         self._quorums: Callable[[int], Quorums]
+        self._stopping: frozenset[NodeId] = frozenset()
+        """The live nodes that have published that they stop."""
         self._transition_mark = 0
         self._transition_since = 0.0
 
@@ -107,6 +112,28 @@ class Topology:
         if self._is_redraw_due:
             self.redraw()
         self._takeovers.look(now)
+
+    def on_gossip(self, peer: NodeId, sequence: int, body: bytes) -> None:
+        """Handle a message of gossip. If a node stops or is back, that applies to the next command."""
+        self._post_gossip(self._membership.receive(peer, body, self._turn.now))
+        if self._stopping != self._stopping_among(self._live.usable()):
+            self.redraw()
+
+    def stop_leading(self) -> None:
+        """Let other replicas lead the partitions of this node, and tell all nodes."""
+        membership = self._membership
+        if any(membership.application_value(node, published.FORMAT) is None for node in self._live.usable()):
+            # Nodes of format 2 apply published values only once a second, but a new incarnation at once.
+            membership.renew_generation()
+        membership.publish(published.REFUSES, published.STOPPING)
+        self.redraw()
+
+    def _stopping_among(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
+        return frozenset([node for node in nodes if self._membership.application_value(node, published.REFUSES) == published.STOPPING])
+
+    def _post_gossip(self, messages: list[tuple[NodeId, bytes]]) -> None:
+        for target, payload in messages:
+            self._turn.post(target, frames.GOSSIP, 0, payload)
 
     def has_met_enough(self) -> bool:
         """Return whether a starting node can serve clients. Before that, most commands would fail or be answered by fallbacks.
@@ -198,6 +225,8 @@ class Topology:
         self._is_redraw_due = False
         cluster, coordinator = self._cluster, self._coordinator
         usable = self._live.usable()
+        stopping = self._stopping_among(usable)
+        news, self._stopping = stopping - self._stopping, stopping
         self.survey.see(frozenset(cluster.members), usable)
         view, set_aside = self._view(usable), self._set_aside(usable)
         distrusted = self._distrusted()
@@ -217,6 +246,8 @@ class Topology:
             pass
         coordinator.use_routes(table)
         self._takeovers.use_leaders(table.first_live, view, self._turn.now)
+        for node in sorted(news):
+            self._post_gossip(self._membership.spread(node, self._turn.now))
         self._replica.use_routes(table, me=view.me, distrusted=distrusted)
         self._hints.close(closed)
         self._handoff.use_members(usable=frozenset() if self._is_held else usable - {view.me}, set_aside=set_aside)

@@ -135,7 +135,7 @@ class ClientChannel(Channel):
         if not out and self.client_id in self._clients.by_id:
             self._watch()
             if self._closing:
-                self._clients.close(self)
+                self._clients.close_when_delivered(self)
 
     def _check_limits(self) -> None:
         """Close clients that have too many unread replies, as Redis does."""
@@ -169,7 +169,7 @@ class ClientChannel(Channel):
         """Close the connection after the last reply."""
         self._closing = True
         if not self._out:
-            self._clients.close(self)
+            self._clients.close_when_delivered(self)
 
     @property
     def buffered_bytes(self) -> int:
@@ -226,6 +226,8 @@ class Clients:
         """Clients from which this turn has read."""
         self.paused: set[ClientChannel] = set()
         """Clients whose input waits until fewer of their commands are pending. Held clients are not among them."""
+        self.lingering: set[ClientChannel] = set()
+        """Clients of a stopping node whose last replies are still in the kernel."""
         self._last_id = 0
         self._unread_bytes = 0
         """How much the buffers of replies have grown since `close_hoarders`."""
@@ -240,8 +242,19 @@ class Clients:
     def close(self, channel: ClientChannel) -> None:
         if self.by_id.pop(channel.client_id, None) is not None:
             self.paused.discard(channel)
+            self.lingering.discard(channel)
             self.sockets.remove(channel)
             self.sockets.arrivals.append((turns.CLIENT_CLOSED, channel.client_id))
+
+    def close_when_delivered(self, channel: ClientChannel) -> None:
+        """Close a client whose replies are all in the kernel.
+
+        The clients of a stopping node go on sending. That resets a closed connection, and the kernel drops the replies that it still has.
+        """
+        if self.sockets.node.admission.is_draining and channel.client_id in self.by_id and unacknowledged_bytes(channel.socket):
+            self.lingering.add(channel)
+        else:
+            self.close(channel)
 
     def throttle(self) -> None:
         """Pause the input of clients that have too many waiting commands, and continue it when few are left."""

@@ -116,6 +116,9 @@ class Reactor:
             client = self.clients.by_id.get(client_id)
             if client is not None:
                 client.close_when_sent()
+        if self.clients.lingering:
+            for client in list(self.clients.lingering):
+                client.close_when_sent()
         for peer in departures.peer_closes:
             channel = self.peers.incoming.get(peer)
             if channel is not None:

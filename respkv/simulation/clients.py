@@ -117,7 +117,9 @@ class Connection:
     def hang_up(self, *, process_died: bool = False, power_lost: bool = False) -> None:
         """Close the connection from the node's side. Open requests stay unanswered."""
         delay_s = SILENCE_S if power_lost else self.world.client_delay() if process_died else 0.0
-        self.world.schedule.after(delay_s + TINY_S, self._closed)
+        schedule = self.world.schedule
+        # A node that closes a connection has sent its replies before.
+        schedule.at(max(schedule.now + delay_s, 0.0 if process_died else self._last_received_at) + TINY_S, self._closed)
 
     def _closed(self) -> None:
         if self.is_open:

@@ -1,0 +1,263 @@
+"""Moves the lead of partitions away from a node that stops, and back to one that starts. Pure.
+
+Nodes learn of a new leader at different times. If both leaders ran commands meanwhile, two INCRs could return the same number. So the
+node that comes or goes holds the commands of its partitions for a moment, and decides alone when the new leader begins.
+
+Rule 1: The new leader begins when the former one has no unfinished command, no write without its quorum, and no reserved key.
+Rule 2: A reservation ends by further commands. So while there is one, the former leader runs all commands that cannot make another.
+Rule 3: A stopping node publishes that it stops only after rule 1 is met. It passes later commands to the new leader, which runs them
+even if it has not heard the news. Waits are sent back to their nodes once all agree, because they would outlast this process.
+Rule 4: A starting node first waits until all nodes see it as the leader. Then it asks them about rule 1.
+Rule 5: No command is held until it would time out. Then the new leader begins as it does after a crash.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Generator
+from typing import Any, Final
+
+import msgspec
+
+from respkv.cluster import published
+from respkv.cluster.gossip import Membership
+from respkv.commands.across import RESERVE
+from respkv.coordinator.calls import is_error
+from respkv.coordinator.jobs import HOPS_MAX, Job
+from respkv.coordinator.operations import Operations
+from respkv.coordinator.waits import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE, MOVE, RELEASE, WAIT, decode_wait
+from respkv.errors import ClientError
+from respkv.ids import NodeId
+from respkv.node.forwarding import Forwarding
+from respkv.node.takeovers import DISPUTE_MAX_S
+from respkv.node.topology import Topology
+from respkv.transport import border
+from respkv.transport.steps import Ask, Call, Pause, Step, Steps, Until
+
+CALL: Final = "unfinished"
+STEP_S: Final = 0.002
+"""How often a node looks whether the former leader has finished."""
+GOSSIP_S: Final = 0.01
+"""How often it asks the nodes that do not agree on the leaders yet. Regular gossip would take several times as long."""
+QUIET_S: Final = 0.2
+"""A node of format 2 does not answer `CALL`. It counts as finished after this time, or this long after the last use of a reservation."""
+
+
+class Unfinished(msgspec.Struct, array_like=True):
+    """What a node still does in the partitions of a new leader."""
+
+    has_commands: bool
+    has_reservations: bool
+    needs_replicas: bool = False
+    """Whether it is stopping, and has not answered all its clients yet."""
+
+
+_decode: Final = border.reader(Unfinished)
+
+
+class Handover:
+    """Decides where the commands run whose leader is changing to or from this node."""
+
+    def __init__(self, operations: Operations, *, forwarding: Forwarding, membership: Membership, topology: Topology) -> None:
+        self._coordinator = operations.coordinator
+        self._turn = operations.coordinator.turn
+        self._me = operations.coordinator.me
+        self._operations = operations
+        self._forwarding = forwarding
+        self._membership = membership
+        self._topology = topology
+        self.needs_replicas = False
+        """See `Unfinished`. Only `stopping` changes it."""
+        self._held: list[Job] = []
+        self._waits: dict[bytes, Job] = {}
+        """The waits that are held, by token."""
+        self._held_until = math.inf
+        self._run_meanwhile: Callable[[Job], None] | None = None
+        """Runs a command on the former leader (rule 2). None while all commands are held."""
+        self._passed: list[Job] = []
+        """Commands that a starting node has sent to former leaders."""
+        self._reserved_at = 0.0
+        """When the last of them used a reservation."""
+        self._given: frozenset[int] = frozenset()
+        """The partitions that this node has given up, until all nodes know that."""
+
+    @property
+    def is_under_way(self) -> bool:
+        return self._forwarding.divert is not None
+
+    # --- A node that starts.
+
+    def take_over(self) -> None:
+        """Hold the commands of this node's partitions until their former leaders have finished. Call it before the first command."""
+        if not self.is_under_way and self._peers():
+            self._begin_holding(until=self._turn.now + DISPUTE_MAX_S)
+            self._operations.start(self._take_over())
+
+    def _take_over(self) -> Steps:
+        turn = self._turn
+        yield from self._await_agreement(until=lambda: self._held_until)
+        self._reserved_at = turn.now
+        while turn.now < self._held_until:
+            self._passed = [job for job in self._passed if not job.reply]
+            was_quiet = self._run_meanwhile is None and not self._passed
+            answers = yield from self.ask_peers(until=self._held_until)
+            told = [answer for answer in answers if answer is not None]
+            may_be_reserved = len(told) < len(answers) and turn.now < self._reserved_at + QUIET_S
+            if may_be_reserved or any(answer.has_reservations for answer in told):
+                self._let_run(self._pass_to_former_leader)
+            elif was_quiet and not any(answer.has_commands for answer in told):
+                break
+            else:
+                self._run_meanwhile = None
+            yield Pause(turn.now + STEP_S)
+        self._forwarding.divert, self._passed = None, []
+        self._end_holding()
+        return b""
+
+    def _pass_to_former_leader(self, job: Job) -> None:
+        table = self._coordinator.table
+        able = [node for node in table.ring.placements[job.partition].counting if node != self._me and node in table.usable]
+        former = next((node for node in able if not self._membership.application_value(node, published.REFUSES)), None)
+        if former is None:
+            self._forwarding.submit(job)
+            return
+        if job.words[0] in {INSIDE, RELEASE, ISOLATE}:
+            self._reserved_at = self._turn.now
+        self._passed.append(job)
+        self._forwarding.pass_on(job, former)
+
+    # --- A node that stops.
+
+    def hand_over(self, *, until: float) -> Generator[Step, Any, bool]:
+        """Give up all partitions that another replica can lead. Returns whether all nodes have agreed on the new leaders in time."""
+        turn, forwarding = self._turn, self._forwarding
+        while self.is_under_way:
+            yield Pause(turn.now + STEP_S)
+        self._begin_holding(until=until)
+        while turn.now < self._held_until:
+            left = self._unfinished(self._me)
+            if left.has_reservations:
+                self._let_run(forwarding.submit)
+            elif left.has_commands:
+                self._run_meanwhile = None
+            else:
+                break
+            yield Pause(turn.now + STEP_S)
+        self._given = frozenset(self._led_by(self._me))
+        forwarding.divert = self._pass_to_new_leader
+        self._topology.stop_leading()
+        self._end_holding()
+        has_agreed = yield from self._await_agreement(until=lambda: until)
+        self._given = frozenset()
+        self.return_waits()
+        return has_agreed
+
+    def _pass_to_new_leader(self, job: Job, leader: NodeId) -> bool:
+        if leader == self._me or not (job.hops_count or job.partition in self._given):
+            return False
+        if not self._holds_wait(job):
+            self._forwarding.pass_on(job, leader)
+        return True
+
+    def return_waits(self) -> None:
+        """Let the nodes of the held waits repeat them at the new leaders."""
+        waits, self._waits = self._waits, {}
+        for job in waits.values():
+            _end(job, ELSEWHERE)
+
+    # --- Holding commands.
+
+    def _begin_holding(self, *, until: float) -> None:
+        self._held_until, self._run_meanwhile = until, None
+        self._forwarding.divert = self._hold
+
+    def _hold(self, job: Job, leader: NodeId) -> bool:
+        if leader != self._me and job.hops_count < HOPS_MAX:
+            return False
+        # The former leader may change the key after the sender has looked at it.
+        job.witness = None
+        if self._holds_wait(job):
+            return True
+        if self._run_meanwhile is not None and not _reserves(job):
+            self._run_meanwhile(job)
+            return True
+        timeout_s = self._coordinator.request_timeout_s
+        self._held_until = min(self._held_until, (job.held_since or self._turn.now) + timeout_s, job.write_by - timeout_s / 2)
+        self._held.append(job)
+        return True
+
+    def _holds_wait(self, job: Job) -> bool:
+        """Hold a command if it is a wait. A release ends the held wait with its token, because no leader knows of that one."""
+        if job.words[0] == WAIT:
+            token = decode_wait(job.words[1]).token
+            former, self._waits[token] = self._waits.get(token), job
+            if former is not None:
+                _end(former, ELSEWHERE)
+            return True
+        if job.words[0] == RELEASE and len(job.words) > 2 and job.words[2] in self._waits:
+            _end(self._waits.pop(job.words[2]), AGAIN)
+        return False
+
+    def _let_run(self, run: Callable[[Job], None]) -> None:
+        """Run the held commands that make no reservation, and those that arrive from now on."""
+        self._run_meanwhile = run
+        held, self._held = self._held, [job for job in self._held if _reserves(job)]
+        for job in held:
+            if not _reserves(job):
+                try:
+                    run(job)
+                except ClientError as error:
+                    job.fail(error)
+
+    def _end_holding(self) -> None:
+        held = [*self._waits.values(), *self._held]
+        self._held, self._waits = [], {}
+        for job in held:
+            self._forwarding.run(job)
+
+    # --- Other nodes.
+
+    def _peers(self) -> list[NodeId]:
+        return sorted(self._membership.up() - {self._me})
+
+    def _await_agreement(self, *, until: Callable[[], float]) -> Generator[Step, Any, bool]:
+        """Wait until all live nodes see the same leaders as this one. Returns False if that takes too long."""
+        while (others := self._disagreeing()) and self._turn.now < until():
+            self._membership.greet(others, self._turn.now)
+            yield Until(lambda: not self._disagreeing(), self._turn.now + GOSSIP_S)
+        return not others
+
+    def _disagreeing(self) -> list[NodeId]:
+        value = self._membership.application_value
+        return [node for node in self._peers() if value(node, published.LEADERS) != value(self._me, published.LEADERS)]
+
+    def ask_peers(self, *, until: float) -> Generator[Step, Any, list[Unfinished | None]]:
+        """Ask all live nodes what they have not finished. None stands for a node that has not told.
+
+        Links keep the order. So afterwards this node has all that a peer sent before its answer, and the peer all that this node sent.
+        """
+        timeout_s = min(until - self._turn.now, self._coordinator.request_timeout_s / 2)
+        answers = yield Ask(self._peers(), CALL, timeout_s=timeout_s, decode=_decode)
+        return [None if is_error(answer) else answer for answer in answers.values()]
+
+    def serve(self, call: Call) -> None:
+        call.answer(msgspec.msgpack.encode(self._unfinished(call.source)))
+
+    def _led_by(self, node: NodeId) -> set[int]:
+        return {partition for partition, leader in enumerate(self._coordinator.table.first_live) if leader == node}
+
+    def _unfinished(self, leader: NodeId) -> Unfinished:
+        """Return what this node still does in the partitions of a leader."""
+        leading, partitions = self._coordinator.leading, self._led_by(leader)
+        has_reservations = any(leading.keyspace.partition(key) in partitions for key in leading.keyspace.reserved)
+        return Unfinished(not all(map(leading.is_idle, partitions)), has_reservations, self.needs_replicas)
+
+
+def _reserves(job: Job) -> bool:
+    """Return whether a command may begin a reservation."""
+    return job.words[0] in {RESERVE, MOVE} or (job.words[0] == ISOLATE and job.words[-1] == COPY)
+
+
+def _end(job: Job, reply: bytes) -> None:
+    job.reply = reply
+    job.finish()
