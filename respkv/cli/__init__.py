@@ -25,5 +25,6 @@
 `up` runs a local cluster. Its parts:
 `local_cluster` manages the folder with the files of all nodes
 `processes`     starts and stops nodes
+`legacy`        decides when `--restart` starts a node again
 `readiness`     checks whether all nodes agree
 """

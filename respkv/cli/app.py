@@ -46,9 +46,9 @@ PARSING: dict[str, dict[str, Any]] = {"server": {"help_option_names": sorted(HEL
 
 def run_app(arguments: list[str]) -> int:
     """Run one command. Typer ends the process with its exit code, unless it raises an error."""
-    arguments = ["version"] if arguments == ["--version"] else arguments
-    app = typer.Typer(no_args_is_help=True, pretty_exceptions_enable=False, rich_markup_mode="markdown", result_callback=sys.exit)
-    app.callback(help="A Redis-protocol server cluster that keeps its data the way Amazon's Dynamo does.")(lambda: None)
+    arguments = ["version"] if arguments[:1] == ["--version"] else arguments
+    app = typer.Typer(no_args_is_help=True, pretty_exceptions_enable=False, rich_markup_mode="markdown", result_callback=_exit)
+    app.callback(help="A Redis-protocol server cluster that keeps its data the way Amazon's Dynamo does.")(_options)
     for name in COMMANDS.keys() & arguments[:1] or COMMANDS:
         command, epilog = resolve_name(f"respkv.cli.{COMMANDS[name]}"), None
         if "client" in inspect.signature(command).parameters:
@@ -61,6 +61,14 @@ def run_app(arguments: list[str]) -> int:
     except RespkvError as error:
         complain(error)
         return EXIT_UNREACHABLE if isinstance(error, UnreachableError) else EXIT_PROBLEM
+
+
+def _exit(code: int | None, **_given: bool) -> None:
+    sys.exit(code)
+
+
+def _options(*, _version: Annotated[bool, typer.Option("--version", help="The same as the command `version`.")] = False) -> None:
+    """Declare the options before a command, for the help. `run_app` recognizes them by itself."""
 
 
 def supplied(command: Callable[..., Any], name: str, *, by: Callable[..., int]) -> Callable[..., int]:

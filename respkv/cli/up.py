@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shlex
 import signal
 import subprocess
@@ -13,6 +14,7 @@ import typer
 
 from respkv.cli import processes
 from respkv.cli.compilation import compile_in_background
+from respkv.cli.legacy import Restart
 from respkv.cli.local_cluster import LocalCluster, LocalNode, directives_of, held_by_this_process, how_to_stop, open_cluster
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, own_command, say
 from respkv.cli.readiness import problem_among
@@ -38,6 +40,7 @@ def run_cluster(
         ),
     ] = None,
     folder: Annotated[Path, typer.Option("--dir", help="Where the data is kept.")] = Path("respkv-data"),
+    restart: Annotated[bool, typer.Option("--restart", help="Start nodes again that die, but not those that were told to stop.")] = False,
 ) -> int:
     """Run a local cluster until Ctrl-C: one process per node, on consecutive ports.
 
@@ -45,8 +48,8 @@ def run_cluster(
     (--directive value ...) are written into each node's respkv.conf and stay there: `respkv up --write-quorum all --maxmemory 100mb`.
     CONFIG SET changes a running cluster, and takes precedence over the files.
 
-    A node that dies stays down, so that you can watch the others continue. The output shows the command that starts it again. Ctrl-C does
-    not stop nodes that you started yourself, but shows how to stop them.
+    Without --restart, a node that dies stays down, so that you can watch the others continue. The output shows the
+    command that starts it again. Ctrl-C does not stop nodes that you started yourself, but shows how to stop them.
 
     Exit code 0: stopped as requested; 1: the cluster could not start, or all nodes have ended.
     """
@@ -54,7 +57,7 @@ def run_cluster(
         cluster = open_cluster(folder, node_count=nodes, first_port=port, directives=directives_of(arguments or []))
         with held_by_this_process(cluster):
             cluster.write()
-            return Supervisor(cluster).run()
+            return Supervisor(cluster, restart=restart).run()
     except OSError as error:
         raise RefusedError(f"cannot work in {folder}: {error.filename or folder}: {error.strerror or error}") from None
 
@@ -66,8 +69,10 @@ def server_line(node: LocalNode) -> str:
 class Supervisor:
     """Starts, watches and stops the processes. Its loop runs ten times a second."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
+    def __init__(self, cluster: LocalCluster, *, restart: bool = False) -> None:
         self._cluster = cluster
+        self._is_restarting = restart
+        self._restarts = {node: Restart() for node in cluster.nodes}
         removed = cluster.removed_nodes()
         self._nodes = [node for node in cluster.nodes if node not in removed]
         self._running: dict[LocalNode, subprocess.Popen[bytes]] = {}
@@ -100,20 +105,21 @@ class Supervisor:
     def _watch(self) -> int:
         while not self._signals_received:
             now = time.monotonic()
-            self._reap()
-            self._start_again()
-            if not self._running:
+            self._reap(now)
+            self._start_again(now)
+            if not self._running and all(restart.due == math.inf for restart in self._restarts.values()):
                 say("All nodes of this `respkv up` have ended.")
                 return EXIT_PROBLEM
-            if not self._is_announced:
+            if self._running and not self._is_announced:
                 self._announce_if_ready(now)
             time.sleep(TICK_S)
         return EXIT_OK
 
     def _start(self, node: LocalNode) -> None:
         self._running[node] = processes.start(processes.respkv_command("server", str(node.conf_path)), log_path=node.log_path)
+        self._restarts[node].note_start(time.monotonic())
 
-    def _reap(self) -> None:
+    def _reap(self, now: float) -> None:
         for node, process in list(self._running.items()):
             if process.poll() is None:
                 continue
@@ -121,13 +127,17 @@ class Supervisor:
             say(f"{node.name} (port {node.port}, process {process.pid}) {processes.ending_of(process.returncode)}.")
             if process.returncode > 0:
                 say(tail_of(node.log_path))
-            say(f"It stays down; start it again with: {server_line(node)}")
+            if self._is_restarting and process.returncode != EXIT_OK:
+                say(f"{node.name} is started again in {self._restarts[node].note_death(now):.0f} s.")
+            else:
+                say(f"It stays down; start it again with: {server_line(node)}")
 
-    def _start_again(self) -> None:
-        """Start the nodes that `respkv console` has asked for."""
+    def _start_again(self, now: float) -> None:
+        """Start the nodes that `respkv console` has asked for, and those whose restart is due."""
         for node in self._nodes:
-            if node not in self._running and node.start_path.exists():
-                node.start_path.unlink()
+            if node not in self._running and (node.start_path.exists() or self._restarts[node].due <= now):
+                node.start_path.unlink(missing_ok=True)
+                self._restarts[node].cancel()
                 if not node.is_running():
                     self._start(node)
                     say(f"{node.name} is started again (process {self._running[node].pid}).")
