@@ -22,7 +22,7 @@ Messages: `pubsub`.
 Commands on the server: `configuration` for CONFIG, `command_info` for COMMAND, `info` with `info_respkv`, `latency` for LATENCY and
 SLOWLOG, `memory` for MEMORY, `debugging` for DEBUG, and `server` for the rest.
 Commands on the cluster: `cluster` for CLUSTER, `respkv_commands` for RESPKV, and `ring_commands` for what changes the ring.
-`legacy` has what earlier releases offered.
+`legacy` has fields of replies that earlier releases offered, and `legacy_commands` their subcommands.
 
 What they share:
 `across` runs commands whose keys are in several partitions, and `blocking` those that wait, like BLPOP. `internal` has the commands that

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from respkv.commands import legacy
 from respkv.commands.context import Request
 from respkv.commands.entry import Command
 from respkv.commands.options import parse_choice
@@ -10,13 +11,13 @@ from respkv.commands.table import COMMANDS, all_entries, command, find_shown, fi
 from respkv.commands.users import BOTH, EITHER, READ, WRITE, access_of, categories_of
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.resp.glob import matches
-from respkv.resp.writer import array, bulk, bulks, encode, integer, mapping, status_set
+from respkv.resp.writer import Encoded, array, bulk, bulks, encode, integer, mapping, set_of, status_set
 
 _FLAGS = "loading stale"
 _POLICIES = {
     "request_policy:all_nodes": (
         "CONFIG|SET CONFIG|REWRITE CONFIG|RESETSTAT CLIENT|SETNAME CLIENT|SETINFO LATENCY|RESET SLOWLOG|RESET LATENCY|LATEST "
-        "LATENCY|HISTORY LATENCY|HISTOGRAM SLOWLOG|GET SLOWLOG|LEN"
+        "LATENCY|HISTORY LATENCY|HISTOGRAM LATENCY|DOCTOR LATENCY|GRAPH SLOWLOG|GET SLOWLOG|LEN"
     ),
     "request_policy:all_shards": "PING FLUSHALL FLUSHDB INFO KEYS DBSIZE RANDOMKEY MEMORY|STATS MEMORY|DOCTOR MEMORY|PURGE",
     "request_policy:multi_shard": "DEL UNLINK EXISTS TOUCH MGET MSET",
@@ -25,10 +26,12 @@ _POLICIES = {
         "CONFIG|SET CONFIG|REWRITE CONFIG|RESETSTAT CLIENT|SETNAME CLIENT|SETINFO SLOWLOG|RESET PING FLUSHALL FLUSHDB MSET MEMORY|PURGE"
     ),
     "response_policy:agg_sum": "DEL UNLINK EXISTS TOUCH DBSIZE SLOWLOG|LEN LATENCY|RESET",
-    "response_policy:special": "LATENCY|LATEST LATENCY|HISTORY LATENCY|HISTOGRAM INFO RANDOMKEY SCAN MEMORY|STATS MEMORY|DOCTOR",
+    "response_policy:special": (
+        "LATENCY|LATEST LATENCY|HISTORY LATENCY|HISTOGRAM LATENCY|DOCTOR LATENCY|GRAPH INFO RANDOMKEY SCAN MEMORY|STATS MEMORY|DOCTOR"
+    ),
 }
 """How clients of a cluster send a command to its nodes, and what they make of the replies."""
-_FLAGS_OF_ACCESS = {READ: [b"RO", b"access"], WRITE: [b"RW", b"update"], BOTH: [b"RW", b"access", b"update"], EITHER: [b"RO"]}
+_FLAGS_OF_ACCESS = {READ: ["RO", "access"], WRITE: ["RW", "update"], BOTH: ["RW", "access", "update"], EITHER: ["RO"]}
 WHOLE_CLUSTER = frozenset(("DBSIZE", "KEYS", "SCAN", "RANDOMKEY", "FLUSHALL", "FLUSHDB"))
 """Any node answers these for the whole cluster if `scan-scope` is `cluster`. A client that added up the replies of all nodes would count
 keys several times."""
@@ -102,7 +105,8 @@ def command_getkeysandflags(request: Request) -> bytes:
     line = request.args[2:]
     entry, keys = _keys_in(line)
     uses = access_of(entry, line)
-    flags = [bulks(_FLAGS_OF_ACCESS[uses[min(place, len(uses) - 1)]]) for place in range(len(keys))]
+    encoded = [status_set(legacy.key_flags(entry, _FLAGS_OF_ACCESS[use], line), request.resp).reply for use in uses]
+    flags = [encoded[min(place, len(uses) - 1)] for place in range(len(keys))]
     return array([array([bulk(key), each]) for key, each in zip(keys, flags, strict=True)])
 
 
@@ -125,7 +129,7 @@ help_subcommand("COMMAND")
 
 
 def _describe(entry: Command, request: Request) -> list[object]:
-    """Return a command's part of the reply of COMMAND. Its key specifications are left out: no client needs them."""
+    """Return a command's part of the reply of COMMAND."""
     keys, resp = entry.keys, request.resp
     nothing: set[object] = set()
     return [
@@ -136,9 +140,33 @@ def _describe(entry: Command, request: Request) -> list[object]:
         keys.last,
         keys.step,
         status_set([f"@{category}" for category in categories_of(entry)], resp),
-        dict.fromkeys(tips(entry.name, scan_scope=request.context.settings.scan_scope)).keys(),
-        nothing,
+        dict.fromkeys(legacy.output_tips(entry.name) + tips(entry.name, scan_scope=request.context.settings.scan_scope)).keys(),
+        Encoded(set_of([encode(each, resp) for each in _key_specifications(entry, resp)], resp)),
         [_describe(each, request) for each in entry.subcommands.values()] or nothing,
+    ]
+
+
+def _key_specifications(entry: Command, resp: int) -> list[dict[str, object]]:
+    """Describe where the keys of a command are. For those of the type `unknown`, clients ask COMMAND GETKEYS."""
+    keys, uses = entry.keys, access_of(entry, [b"", b"", b"SET"])  # With SET, BITFIELD does all that it can.
+    places: list[tuple[int, str, dict[str, int]]] = []
+    if keys.first:
+        first = keys.first
+        if len(uses) > 1 and keys.last != first:
+            places.append((first, "range", {"lastkey": 0, "keystep": 1, "limit": 0}))
+            first += keys.step
+        places.append((first, "range", {"lastkey": keys.last - first if keys.last > 0 else keys.last, "keystep": keys.step, "limit": 0}))
+    if keys.count_at:
+        places.append((keys.count_at, "keynum", {"keynumidx": 0, "firstkey": 1, "keystep": 1}))
+    if keys.find:
+        places.append((0, "unknown", {}))
+    return [
+        {
+            "flags": status_set(legacy.key_flags(entry, _FLAGS_OF_ACCESS[uses[min(number, len(uses) - 1)]]), resp),
+            "begin_search": {"type": "index", "spec": {"index": index}} if index else {"type": kind, "spec": {}},
+            "find_keys": {"type": kind, "spec": spec},
+        }
+        for number, (index, kind, spec) in enumerate(places)
     ]
 
 

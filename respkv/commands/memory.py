@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from respkv.commands import legacy
 from respkv.commands.context import Request
 from respkv.commands.info import memory_fields
 from respkv.commands.options import options_in
@@ -42,7 +43,7 @@ def memory_stats(request: Request) -> bytes:
         "dataset.percentage": 100 * dataset / max(used, 1),
         "peak.percentage": 100 * used / max(fields["used_memory_peak"], 1),
     }
-    return encode(stats, request.resp)
+    return encode(stats | legacy.memory_stats(request.context, fields), request.resp)
 
 
 @command("MEMORY|DOCTOR", since="4.0.0")

@@ -41,6 +41,10 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     change: Change | None = None
     waits: bool = False
     """Whether partitions are to move, and no change has begun."""
+    handoff: str | None = None
+    """`no` if this node keeps no hints for nodes that are down. None from nodes that do not report it."""
+    resize: dict[str, int | str] | None = None
+    """A change of N that is due or under way: `from`, `to`, `stage`, and how many nodes are `done`."""
     problem: str = ""
     """Why this node belongs to no cluster, or why the ring cannot change, and what an operator can do."""
     format: int = formats.BASE
@@ -70,6 +74,8 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """Whether it must set its data aside when it returns."""
     behind: bool = False
     """Whether it is known to lack writes: hints wait for it, or it got none and has not been repaired since."""
+    resize: str = ""
+    """How far it is with a change of N: a percentage, or `done`."""
     standing: str = "member"
     """Or `joining`, `leaving` or `left`."""
     release: str | None = None

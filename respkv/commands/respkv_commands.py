@@ -11,6 +11,7 @@ import msgspec
 from respkv.cluster.members import MemberState
 from respkv.cluster.published import BYTES, KEYS, REBUILDING, REFUSES, RING_EPOCH
 from respkv.cluster.upgrades import release_of
+from respkv.commands import legacy
 from respkv.commands.across import lead_or_raise
 from respkv.commands.context import Context, Request
 from respkv.commands.members import (
@@ -138,7 +139,7 @@ def _describe(held: KeyState | None, newest: bytes, seen: Seen, *, now_ms: int) 
     if record:
         fields |= {
             "version": records.describe(record),
-            "vector": _describe_seen(context_of(record)) if records.is_collection(record) else describe_vector(record),
+            "vector": describe_seen(context_of(record)) if records.is_collection(record) else describe_vector(record),
             "siblings": records.siblings_count(record),
         }
     if records.is_visible(record, now_ms):
@@ -148,7 +149,7 @@ def _describe(held: KeyState | None, newest: bytes, seen: Seen, *, now_ms: int) 
     return fields
 
 
-def _describe_seen(seen: Seen) -> list[str]:
+def describe_seen(seen: Seen) -> list[str]:
     """Return up to which version of each actor all writes have been seen, the newest first, for people."""
     versions = [records.pack_stamp(intervals[-1]) + actor for actor, intervals in seen.intervals.items()]
     if seen.floor != NO_FLOOR:
@@ -240,7 +241,7 @@ def respkv_last(request: Request) -> bytes:
         return encode(None, request.resp)
     if isinstance(last, str):
         return encode({"kind": "passed on", "node": last}, request.resp)
-    batches = [_describe_batch(batch) for batch in (last if isinstance(last, list) else [last])]
+    batches = [_describe_batch(batch) | legacy.batch_fields(batch) for batch in (last if isinstance(last, list) else [last])]
     # A command with several keys can have several batches. Show the one that is furthest from its quorum.
     return encode(min(batches, key=lambda batch: batch["answered"] - batch["needed"]), request.resp)
 
@@ -282,6 +283,7 @@ def respkv_status(request: Request) -> bytes:
     short = sum(not down.isdisjoint(table.primaries(partition)) for partition in range(ring.size)) if down else 0
     cluster = Cluster(
         **context.coordinator.quorum._asdict(),
+        **legacy.cluster_fields(context),
         sloppy=yes_or_no(context.coordinator.table.sloppy),
         epoch=ring.epoch,
         agreed=f"{agreed}/{len(present)}",
@@ -317,6 +319,7 @@ def respkv_status(request: Request) -> bytes:
                 must_rebuild=bool(mark_of(context.cluster.value, node)),
                 behind=node in behind,
                 standing=standing[node],
+                resize=legacy.resize_of(context, node),
                 release=release.version or None,
                 newest_format=release.newest_format or None,
             )

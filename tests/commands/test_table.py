@@ -22,6 +22,8 @@ EXCEPTIONS = {
         *(b"sort", b"sort_ro", b"zadd", b"geoadd", b"bitfield_ro", b"client|tracking"),  # Only the names and flags of options.
         *(b"georadius", b"georadiusbymember"),
     },
+    # Keys that follow a keyword have the type `unknown` here.
+    "key places": {b"georadius", b"georadiusbymember", b"sort", b"sort_ro", b"xread", b"xreadgroup"},
     "policies": {
         *(b"wait", b"waitaof"),
         # Any node does these for all.
@@ -40,7 +42,7 @@ CHANGED = {
     "arguments": {
         *(b"acl|cat", b"command|getkeys", b"client|list", b"config|get", b"zrank", b"zrevrank", b"xsetid", b"xclaim"),
         *(b"xgroup|create", b"xgroup|createconsumer", b"xgroup|delconsumer", b"xgroup|destroy"),
-        *(b"xinfo|consumers", b"xinfo|stream", b"bitop", b"geohash", b"geopos", b"lcs", b"pfmerge", b"psubscribe"),
+        *(b"xinfo|consumers", b"xinfo|stream", b"bitop", b"geohash", b"geopos", b"lcs", b"pfmerge", b"psubscribe", b"module|loadex"),
     },
     "policies": {
         *(b"client|setname", b"config|resetstat", b"config|rewrite", b"latency|reset", b"msetnx", b"randomkey", b"scan"),
@@ -65,7 +67,7 @@ def descriptions(client: Connection | StockConnection) -> dict[bytes, dict[str, 
     """Return what COMMAND and COMMAND DOCS say about each command and subcommand."""
     found: dict[bytes, dict[str, Any]] = {}
     entries, docs = ask(client, "COMMAND", "COMMAND DOCS")
-    for name, arity, flags, first, last, step, categories, told_tips, _, subcommands in entries:
+    for name, arity, flags, first, last, step, categories, told_tips, specifications, subcommands in entries:
         entries += subcommands
         policies = {tip for tip in told_tips if b"_policy:" in tip}
         found[name] = {
@@ -74,6 +76,7 @@ def descriptions(client: Connection | StockConnection) -> dict[bytes, dict[str, 
             "keys": (first, last, step),
             "policies": policies,
             "categories": set(categories),
+            "key places": [(pairs(each)["begin_search"], pairs(each)["find_keys"]) for each in specifications],
         }
     while docs:
         name, flat, *docs = docs
