@@ -15,6 +15,7 @@ sys.path.insert(0, str(ROOT))
 
 import respkv.commands.registry  # noqa: E402, F401 - fills the table
 from respkv.commands.table import COMMANDS  # noqa: E402
+from respkv.config import legacy  # noqa: E402
 from respkv.config.directive import AnyDirective  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
 from tools.generate_conf import documentation, range_of, title_of  # noqa: E402
@@ -74,6 +75,12 @@ def node_directives_table() -> str:
     return _table("group | directives with their defaults", rows)
 
 
+def earlier_directives_table() -> str:
+    """Return the directives of earlier releases, with their successors."""
+    rows = [f"`{name}` | `{successor}`" for name, successor in legacy.SUCCESSORS.items()]
+    return _table("directive | successor", [*rows, f"{', '.join(f'`{name}`' for name in legacy.IGNORED)} | no effect"])
+
+
 def _with_default(directive: AnyDirective) -> str:
     default = directive.default or '""'
     return f"`{directive.name} {default}`{' (at start)' if directive.at_start else ''}"
@@ -87,6 +94,7 @@ TABLES: dict[str, Callable[[], str]] = {
     "commands": commands_table,
     "directives of the cluster": cluster_directives_table,
     "directives of a node": node_directives_table,
+    "directives of earlier releases": earlier_directives_table,
 }
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-
 from respkv.placement.slots import key_slot
 from tests.commands.harness import World
 from tests.commands.test_respkv_commands import pairs, whereabouts

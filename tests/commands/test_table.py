@@ -20,7 +20,7 @@ EXCEPTIONS = {
     "arguments": {
         *(b"command|getkeysandflags", b"client|kill", b"debug", b"cluster|setslot", b"xgroup|setid"),
         *(b"sort", b"sort_ro", b"zadd", b"geoadd", b"bitfield_ro", b"client|tracking"),  # Only the names and flags of options.
-        *(b"georadius", b"georadiusbymember"),
+        *(b"georadius", b"georadiusbymember", b"module|loadex"),
     },
     # Keys that follow a keyword have the type `unknown` here.
     "key places": {b"georadius", b"georadiusbymember", b"sort", b"sort_ro", b"xread", b"xreadgroup"},
@@ -42,7 +42,7 @@ CHANGED = {
     "arguments": {
         *(b"acl|cat", b"command|getkeys", b"client|list", b"config|get", b"zrank", b"zrevrank", b"xsetid", b"xclaim"),
         *(b"xgroup|create", b"xgroup|createconsumer", b"xgroup|delconsumer", b"xgroup|destroy"),
-        *(b"xinfo|consumers", b"xinfo|stream", b"bitop", b"geohash", b"geopos", b"lcs", b"pfmerge", b"psubscribe", b"module|loadex"),
+        *(b"xinfo|consumers", b"xinfo|stream", b"bitop", b"geohash", b"geopos", b"lcs", b"pfmerge", b"psubscribe"),
     },
     "policies": {
         *(b"client|setname", b"config|resetstat", b"config|rewrite", b"latency|reset", b"msetnx", b"randomkey", b"scan"),
