@@ -20,8 +20,7 @@ HINTS = "hints"
 AWAY = "away"
 """ID,ID,...: the members that it cannot reach."""
 BEHIND = "behind"
-"""ID,ID,...: the replicas that got no hints for some writes, and that it has not been compared with since. Releases that do not publish
-this lack the calls "list" and "census"."""
+"""ID,ID,...: the replicas that got no hints for some writes, and that it has not been compared with since."""
 UNCOMPARED = "uncompared"
 """ID,ID,...: the replicas that it has not been compared with since either of the two was away. ALL if there is no room for them."""
 ALL = "*"
@@ -54,7 +53,8 @@ DISK = "disk"
 RELEASE = "release"
 """Its version of respkv."""
 FORMAT = "format"
-"""The newest format that it reads. Release 0.1.0 publishes neither this nor its version."""
+"""The newest format that it reads. Release 0.1.0 publishes neither this nor its version, and lacks the calls "list"
+and "census"."""
 ID_DIGITS = 8
 
 
