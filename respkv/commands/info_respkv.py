@@ -8,6 +8,7 @@ from typing import Any
 
 from respkv.cluster.members import MemberState
 from respkv.cluster.published import ID_DIGITS
+from respkv.commands import legacy
 from respkv.commands.context import Context
 from respkv.commands.members import change_progress, yes_or_no
 from respkv.config.cluster_value import marked_nodes
@@ -83,13 +84,12 @@ def flatten(name: str, value: object) -> Iterator[tuple[str, Any]]:
 
 
 def _quorum(context: Context) -> Fields:
-    value, quorum, statistics = context.cluster.value, context.coordinator.quorum, context.coordinator.statistics
+    quorum, statistics = context.coordinator.quorum, context.coordinator.statistics
     sloppy = context.coordinator.table.sloppy
     fields: Fields = {
         **quorum._asdict(),
         "sloppy": yes_or_no(sloppy),
         "overlap": yes_or_no(quorum.r + quorum.w > quorum.n and not sloppy),
-        "changing": int(bool(value.transition)),
         "reads": statistics.reads_total,
         "writes": statistics.writes_total,
         "reads_refused": statistics.reads_refused_total,
@@ -161,14 +161,14 @@ def _ring(context: Context) -> Fields:
     return fields
 
 
-def _with_prefix(section: Callable[[Context], Mapping[str, Any]]) -> Callable[[Context], Fields]:
-    return lambda context: {f"respkv_{name}": value for name, value in section(context).items()}
+def _with_prefix(title: str, section: Callable[[Context], Mapping[str, Any]]) -> Callable[[Context], Fields]:
+    return lambda context: {f"respkv_{name}": value for name, value in {**section(context), **legacy.info_fields(context, title)}.items()}
 
 
 OWN_SECTIONS: dict[str, Callable[[Context], Fields]] = {
-    "respkv": _with_prefix(_respkv),
-    "quorum": _with_prefix(_quorum),
-    "hints": _with_prefix(_hints),
-    "repair": _with_prefix(lambda context: context.repair_figures()),
-    "ring": _with_prefix(_ring),
+    "respkv": _with_prefix("respkv", _respkv),
+    "quorum": _with_prefix("quorum", _quorum),
+    "hints": _with_prefix("hints", _hints),
+    "repair": _with_prefix("repair", lambda context: context.repair_figures()),
+    "ring": _with_prefix("ring", _ring),
 }

@@ -68,9 +68,13 @@ def cluster_fields(context: Context) -> dict[str, Any]:
 
 def _replica_counts(context: Context) -> tuple[int, int]:
     """Return how many replicas a partition has, and how many it is to have."""
-    ring = context.cluster.ring
-    wanted = min(context.settings.replication_factor, sum(member.weight > 0 for member in ring.members))
-    return (ring.replica_count, wanted) if ring.epoch else (0, 0)
+    ring, factor = context.cluster.ring, context.settings.replication_factor
+
+    def count() -> tuple[int, int]:
+        return (ring.replica_count, min(factor, sum(member.weight > 0 for member in ring.members))) if ring.epoch else (0, 0)
+
+    counts: tuple[int, int] = context.cached("replica counts", (ring, factor), count)
+    return counts
 
 
 def _resize(context: Context) -> dict[str, int | str] | None:

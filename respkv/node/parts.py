@@ -15,6 +15,7 @@ from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
 from respkv.commands.acl import follow_users
 from respkv.commands.context import Context, NodeStatistics
+from respkv.commands.legacy import publish_ring_hash
 from respkv.commands.monitoring import show_line
 from respkv.commands.nested import host_of
 from respkv.commands.server import SYNCED
@@ -464,6 +465,7 @@ class Parts:
         membership.apply_settings(settings, self._turn.now)
         self.addresses.follow_ring()
         membership.publish(published.RING_EPOCH, cluster.ring.epoch)
+        publish_ring_hash(membership, cluster.ring)
         membership.publish(published.TLS_PORT, settings.tls_port if settings.port else 0)
         membership.publish(published.VALUE_MARK, f"{cluster.value_mark:016x}")
         libraries = libraries_in(cluster.value)

@@ -2,6 +2,11 @@
 
 from __future__ import annotations
 
+import json
+
+import msgspec
+
+from respkv.commands import legacy
 from respkv.placement.slots import key_slot
 from tests.commands.harness import World
 from tests.commands.test_respkv_commands import pairs, whereabouts
@@ -94,3 +99,44 @@ def test_an_ignored_directive_causes_one_notice():
     assert [client("CONFIG", "SET", "gossip-fanout", value) for value in "45"] == [b"OK"] * 2
     assert client("CONFIG", "GET", "gossip-f*") == [b"gossip-fanout", b"5"]
     assert [level for level, text in world.events if "gossip-fanout" in text] == ["notice"]
+
+
+def test_without_hinted_handoff_replicas_are_marked_for_repair():
+    world = World(3)
+    client = world.connect()
+    before = info(client)
+    assert (before["respkv_hinted_handoff"], before["respkv_pairs_marked"]) == ("yes", "0")
+    assert client("CONFIG", "SET", "hinted-handoff", "no", "sloppy-quorum", "no") == b"OK"
+    world.crash(1)
+    world.run(2.0)
+    assert client("SET", "a", "1") == b"OK"
+    world.run(3.0)
+    assert [info(client)[f"respkv_{name}"] for name in ("hinted_handoff", "hints_held", "pairs_marked")] == ["no", "0", "1"]
+    assert json.loads(client("RESPKV", "STATUS"))["cluster"]["handoff"] == "no"
+
+
+def test_a_change_of_n_shows_from_config_set_to_its_end():
+    world = World(4, replication_factor="2")
+    client = world.connect()
+    assert client("CONFIG", "SET", "replication-factor", "3") == b"OK"
+    assert (info(client)["respkv_resize"], info(client)["respkv_changing"]) == ("from=2,to=3,stage=preparing,done=0/4", "1")
+    seen = set()
+    while (status := json.loads(client("RESPKV", "STATUS")))["cluster"]["resize"]:
+        seen |= {status["cluster"]["resize"]["stage"], *(node["resize"] for node in status["nodes"])}
+        assert world.wall_ms - world.nodes[0].context.started_wall_ms < 120_000
+        world.run(0.05)
+    assert seen >= {"preparing", "switched", "0", "done"}
+    assert (status["cluster"]["n"], {node["resize"] for node in status["nodes"]}) == (3, {""})
+    assert (info(client)["respkv_resize"], info(client)["respkv_changing"]) == ("", "0")
+
+
+def test_another_ring_of_the_same_epoch_is_a_conflict():
+    world = World(3)
+    clients = [world.connect(index) for index in range(3)]
+    world.run(1.0)
+    own = pairs(clients[0]("RESPKV", "RING"))["hash"].decode()
+    assert {(info(each)["respkv_ring_hash"], info(each)["respkv_ring_conflicts"]) for each in clients} == {(own, "0")}
+    other = world.nodes[1].context
+    assert world.nodes[0].context.membership.application_value(other.me, legacy.RING_HASH) == own
+    legacy.publish_ring_hash(other.membership, msgspec.structs.replace(other.cluster.ring, is_due=True))
+    assert world.run_until(lambda: info(clients[0])["respkv_ring_conflicts"] == "1")
