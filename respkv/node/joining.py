@@ -16,7 +16,6 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from respkv import formats
 from respkv.cluster.choosing import Choosing
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
@@ -65,7 +64,7 @@ class Joining:
         choosing: Choosing,
         has_keys: Callable[[], bool],
         dismiss_clients: Callable[[bool], None],
-        newest_format: int = formats.NEWEST,
+        newest_format: int,
     ) -> None:
         self._me = me
         self._addresses = addresses

@@ -258,6 +258,7 @@ class Parts:
             choosing=self.choosing,
             has_keys=self._has_keys,
             dismiss_clients=lambda is_on: self.admission.dismiss(is_on=is_on),
+            newest_format=self.upgrades.newest,
         )
 
     def _build_context(self, *, rng: random.Random, facts: dict[str, Any]) -> None:

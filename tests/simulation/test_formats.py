@@ -1,0 +1,173 @@
+"""The switch to format 3, with nodes of an earlier release, crashes and changes of the members."""
+
+from __future__ import annotations
+
+import random
+
+import pytest
+
+from respkv.cluster.state import RING_FILE
+from respkv.errors import ConfigurationError
+from respkv.placement.ring import format_of_file
+from respkv.storage.small_files import FORMAT_NAME
+from tests.simulation.scene import Scene, both_ways
+
+SLOW_DISKS = {"sync_s": (0.02, 0.03)}
+STEP_S = 0.002
+
+
+def marks(scene):
+    """Return the format of each directory, as an earlier release would find it."""
+    return [format_of_file(process.disk.files[RING_FILE]) for process in scene.world.processes if process.disk.files]
+
+
+def in_use(scene):
+    return [node.upgrades.in_use for _, node in scene.world.nodes()]
+
+
+def restart(scene, index, *, newest_format):
+    process = scene.process(index)
+    if process.node is not None:
+        process.kill()
+    process.newest_format = newest_format
+    process.start()
+
+
+def test_a_cluster_stays_in_format_2_until_a_feature_wants_more_and_then_keeps_format_3():
+    scene = Scene()
+    scene.ask(0, "SET k v")
+    scene.run(20.0)
+    assert in_use(scene) == marks(scene) == [2, 2, 2]
+    assert [node.upgrades.want(3) for _, node in scene.world.nodes()] == [False] * 3
+    scene.wait_until(lambda: in_use(scene) == [3, 3, 3])
+    scene.wait_for_rest()
+    for process in scene.world.processes:
+        process.kill(power_lost=True)
+    scene.process(0).start()
+    assert scene.node(0).upgrades.want(3)
+    with pytest.raises(ConfigurationError, match=r"has format 3, and respkv \S+ reads formats up to 2"):
+        restart(scene, 1, newest_format=2)
+    assert [process.disk.files[FORMAT_NAME] for process in scene.world.processes] == [b"3"] * 3
+    assert "cannot go back" in str(scene.ask(0, "RESPKV FORMAT 2"))
+
+
+def test_a_command_names_the_nodes_that_are_behind_or_away_and_nothing_is_marked():
+    scene = Scene(nodes=4)
+    restart(scene, 1, newest_format=2)
+    scene.process(2).kill()
+    scene.run(6.0)
+    away = scene.process(2).me[:8]
+    (address,) = (each for each in scene.node(0).membership.addresses() if each.node == scene.process(1).me)
+    (reply,) = scene.ask(0, "RESPKV FORMAT 3")
+    assert f"behind and must be upgraded: {address.node[:8]} at {address.host}:{address.port} (respkv 0.1.0, format 2);" in str(reply)
+    assert f"away and must be started, or removed from the cluster: {away} at " in str(reply)
+    assert not scene.node(0).upgrades.want(3)
+    scene.run(1.0)
+    assert (marks(scene), scene.node(0).cluster.ring.epoch) == ([2] * 4, 1)
+    restart(scene, 1, newest_format=3)
+    scene.process(2).start()
+    scene.wait_for_rest()
+    scene.run(2.0)
+    readers = [scene.send(index, "RESPKV FORMAT 3") for index in (0, 0, 3)]
+    scene.run(5.0)
+    assert [reader.replies for reader in readers] == [[b"OK"]] * 3
+
+
+def test_a_node_that_has_gone_back_stops_the_switch_although_gossip_does_not_know_it(monkeypatch):
+    scene = Scene()
+    restart(scene, 2, newest_format=2)
+    scene.wait_for_rest()
+    monkeypatch.setattr(scene.node(0).upgrades, "obstacle", lambda _: "")
+    (reply,) = scene.ask(0, "RESPKV FORMAT 3")
+    assert f"did not confirm that they read it: {scene.process(2).me[:8]}" in str(reply)
+    assert marks(scene) == [3, 3, 2]
+    scene.wait_until(lambda: marks(scene) == [2, 2, 2], within_s=2.0)
+    restart(scene, 1, newest_format=2)
+    scene.wait_for_rest()
+    assert scene.ask(1, "RESPKV QUORUM W 3", "SET k v") == [b"OK", b"OK"]
+    assert in_use(scene) == [2, 2, 2]
+
+
+def test_marks_are_removed_if_the_node_that_began_the_switch_dies():
+    scene = Scene(**SLOW_DISKS)
+    scene.send(0, "RESPKV FORMAT 3")
+    scene.wait_until(lambda: scene.node(1).cluster.directory_format == 3, step_s=STEP_S)
+    scene.process(0).kill()
+    scene.wait_until(lambda: marks(scene)[1:] == [3, 3], step_s=STEP_S)
+    restart(scene, 1, newest_format=3)
+    scene.wait_until(lambda: marks(scene)[1:] == [2, 2], within_s=15.0)
+    assert in_use(scene) == [2, 2]
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_no_node_uses_format_3_unless_all_directories_are_marked(seed):
+    """A node crashes at some point of the switch, and goes back if its directory allows that."""
+    scene, rng = Scene(seed=seed, **SLOW_DISKS), random.Random(seed)
+
+    def run(seconds, *, step_s):
+        for _ in range(round(seconds / step_s)):
+            scene.run(step_s)
+            assert 3 not in in_use(scene) or marks(scene) == [3, 3, 3]
+
+    scene.send(0, "RESPKV FORMAT 3")
+    run(0.004 + 0.014 * seed, step_s=STEP_S)
+    victim = rng.randrange(3)
+    scene.process(victim).kill(power_lost=True)
+    run(rng.choice((0.01, 0.5)), step_s=STEP_S)
+    restart(scene, victim, newest_format=marks(scene)[victim])
+    run(25.0, step_s=0.05)
+    assert in_use(scene) == marks(scene) == [marks(scene)[0]] * 3
+    assert scene.ask(victim, "RESPKV QUORUM W 3", "SET k v") == [b"OK", b"OK"]
+    assert scene.world.trace.problems == []
+
+
+def test_a_node_that_misses_the_new_ring_learns_it_later():
+    scene = Scene(**SLOW_DISKS)
+    reader = scene.send(0, "RESPKV FORMAT 3")
+    scene.wait_until(lambda: scene.node(0).choosing.votes.epoch == 2, step_s=STEP_S)
+    scene.cut(*both_ways(2, 0, 1), breaks=True)
+    scene.run(30.0)
+    assert reader.replies == [b"OK"]
+    assert (in_use(scene), marks(scene)) == ([3, 3, 2], [3, 3, 3])
+    scene.mend(*both_ways(2, 0, 1), breaks=True)
+    scene.wait_until(lambda: in_use(scene) == [3, 3, 3])
+
+
+def test_a_fresh_node_is_marked_before_it_uses_the_ring_and_is_free_again_after_it_has_left():
+    scene = Scene(nodes=4, newcomers=1, **SLOW_DISKS)
+    assert scene.ask(0, "SET k v", "RESPKV FORMAT 3") == [b"OK", b"OK"]
+    newcomer = scene.process(3)
+    newcomer.start()
+    assert marks(scene)[3] == 2
+    scene.wait_until(lambda: scene.node(3).cluster.is_founded, step_s=STEP_S)
+    assert marks(scene)[3] == 3
+    scene.wait_until(lambda: newcomer.me in scene.node(0).cluster.ring.voters)
+    node = newcomer.me
+    assert scene.ask(0, f"RESPKV LEAVE {node}") == [b"OK"]
+    scene.wait_until(lambda: scene.ask(0, f"RESPKV FORGET {node}") == [b"OK"], within_s=200.0)
+    scene.wait_until(lambda: newcomer.wipes)
+    assert (marks(scene), newcomer.disk.files[FORMAT_NAME]) == ([3, 3, 3, 2], b"2")
+
+
+def test_a_forgotten_node_is_marked_before_it_is_a_member_again():
+    scene = Scene(**SLOW_DISKS)
+    old = scene.process(2)
+    old.kill()
+    scene.run(6.0)
+    assert scene.ask(0, f"RESPKV LEAVE {old.me}") == [b"OK"]
+    scene.wait_until(lambda: scene.ask(0, f"RESPKV FORGET {old.me}") == [b"OK"], within_s=200.0)
+    assert scene.ask(0, "RESPKV FORMAT 3") == [b"OK"]
+    old.start()
+    scene.wait_until(lambda: old.me in scene.node(0).cluster.members, step_s=STEP_S)
+    scene.wait_until(lambda: scene.node(2).upgrades.in_use == 3, step_s=STEP_S)
+    assert marks(scene) == [3, 3, 3]
+
+
+def test_a_node_of_an_earlier_release_that_asks_to_join_during_the_switch_is_not_added():
+    scene = Scene(nodes=4, newcomers=1)
+    restart(scene, 3, newest_format=2)
+    scene.wait_until(lambda: any(node.joining._newcomers._waiting() for _, node in scene.world.nodes()), step_s=STEP_S)
+    assert scene.ask(0, "RESPKV FORMAT 3") == [b"OK"]
+    scene.run(15.0)
+    assert scene.node(0).cluster.members_count == 3
+    assert marks(scene) == [3, 3, 3, 2]
