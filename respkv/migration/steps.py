@@ -26,7 +26,10 @@ from respkv.storage.directory import DataDirectory
 from respkv.storage.small_files import COMPLETE_NAME
 
 INHERITED_FILE = "inherited-settings"
-"""Directives of this node that were shared in format 1, as JSON. They apply until the configuration names them."""
+"""Directives of this node that CONFIG SET made for all nodes in format 1. JSON: name -> [that value, the configured value].
+
+Each applies until its configured value changes.
+"""
 
 Log = Callable[[str, str], None]
 """Takes a level and a line."""
@@ -46,13 +49,13 @@ def migrate(directory: DataDirectory, settings: Settings, *, given: Collection[s
     # The start reports files that no release has written.
     with suppress(msgspec.DecodeError, PeerProtocolError):
         _doubt_ring_if_marked(directory)
-    _apply_inherited(directory, settings, given=given, log=log)
+    _apply_inherited(directory, settings, log)
 
 
 def _convert(directory: DataDirectory, ring: OldRing | None, old: OldValue, *, settings: Settings, given: Collection[str]) -> None:
     """`ring` is None if it was converted before an interruption, or is damaged."""
     value = format_1.convert_value(old, settings, given=given)
-    inherited = {name: text for name, text in format_1.node_settings(old).items() if settings.show(name) != text}
+    inherited = {name: (text, settings.show(name)) for name, text in format_1.node_settings(old).items() if settings.show(name) != text}
     if inherited:
         directory.keep(INHERITED_FILE, msgspec.json.encode(inherited))
     if ring is not None:
@@ -83,13 +86,14 @@ def _doubt_ring_if_marked(directory: DataDirectory) -> None:
         directory.keep(RING_FILE, doubtful.marked(format_of_file(files[RING_FILE])))
 
 
-def _apply_inherited(directory: DataDirectory, settings: Settings, *, given: Collection[str], log: Log) -> None:
+def _apply_inherited(directory: DataDirectory, settings: Settings, log: Log) -> None:
     if INHERITED_FILE not in directory.small_files:
         return
-    inherited = msgspec.json.decode(directory.small_files[INHERITED_FILE], type=dict[str, str])
-    applied = {name: text for name, text in inherited.items() if name not in given}
+    inherited = msgspec.json.decode(directory.small_files[INHERITED_FILE], type=dict[str, tuple[str, str]])
+    applied = {name: text for name, (text, configured) in inherited.items() if settings.show(name) == configured}
     settings.update(applied)
     for name, text in applied.items():
-        log("notice", f"{name} is {text}, as CONFIG SET made it in format 1; name it in the configuration to change that")
+        advice = f"To end that, configure another value, or delete state/{INHERITED_FILE}"
+        log("notice", f"{name} is {text}, as CONFIG SET made it in format 1. {advice}")
     if not applied:
         directory.forget(INHERITED_FILE)

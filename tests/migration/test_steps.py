@@ -205,11 +205,11 @@ def test_directives_that_became_shared_or_have_successors_keep_their_effect(fold
     assert not {"failure-detector", "gossip-fanout"} & settings.keys()
 
 
-def test_hints_stay_off_until_the_configuration_names_their_window(folder):
+def test_hints_stay_off_until_the_configured_window_changes(folder):
     change(folder, "cluster-value", OldValue, settings={"hinted-handoff": "no", "sloppy-quorum": "no"})
-    assert [migrated(folder)[1].max_hint_window for _ in range(2)] == [0, 0]
+    assert [migrated(folder, "--max-hint-window", "60")[1].max_hint_window for _ in range(2)] == [0, 0]
     assert migrated(folder, "--max-hint-window", "5")[1].max_hint_window == 5
-    assert migrated(folder)[1].hinted_handoff
+    assert migrated(folder, "--max-hint-window", "60")[1].max_hint_window == 60
 
 
 def test_the_addresses_of_the_other_members_are_saved_with_their_ids(folder):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.processes.harness import wait_until
 from tests.processes.wire import errors_in
 
-DIRECTIVES = ("--ring-size", "16", "--memtable-size", "1mb")
+DIRECTIVES = ("--ring-size", "16", "--memtable-size", "1mb", "--request-timeout", "15000")
 """Every node needs them. A small memtable lets `fill` reach the tables."""
 SETTINGS = {"conflict-resolution-prefix": "cart: siblings", "tombstone-grace": "2000000000", "request-timeout": "20000"}
 YEAR_2100_MS = 4_102_444_800_000

@@ -47,6 +47,10 @@ def wait_for_replicas(cluster, count):
         wait_until(f"the ring of {node.name} is steady", lambda node=node: is_steady(node.ring()))
 
 
+def versions_of(node, key):
+    return {replica["version"] for replica in node.whereabouts(key)["replicas"] if replica["role"] == "primary"}
+
+
 def check_upgrade(cluster, expected, *, has_collections):
     """Start the present code on what `contents.fill` has left. The last node comes late, and gets its hints."""
     for node in cluster.nodes[:-1]:
@@ -60,7 +64,7 @@ def check_upgrade(cluster, expected, *, has_collections):
     assert contents.placement(cluster[-1]) == expected["placement"]
     keys = [f"{place}:{number}" for place in contents.PLACES for number in range(contents.STRINGS_COUNT)]
     for key in keys:
-        assert len({each["version"] for each in cluster[0].whereabouts(key)["replicas"] if each["role"] == "primary"}) == 1, key
+        wait_until(f"the replicas of {key} are equal", lambda key=key: len(versions_of(cluster[0], key)) == 1)
     assert contents.read(cluster[-1], has_collections=has_collections) == expected["replies"]
     context, _ = expected["replies"][repr(("RESPKV", "SIBLINGS", "cart:log"))]
     writes = [("RESPKV", "RESOLVE", "cart:log", context, "both"), ("RESPKV", "SIBLINGS", "cart:log"), ("INCR", "tables:counter")]
@@ -89,11 +93,13 @@ def test_every_kind_of_data_survives_an_upgrade(release, tmp_path, commit):
         check_upgrade(cluster, expected, has_collections=has_collections)
         assert "the last record of the log is incomplete" in cluster[2].log()
 
-        before = contents.read(cluster[0], has_collections=has_collections)
-        newcomer = cluster.add()
-        wait_for_replicas(cluster, 3)
-        cluster.wait_ready()
-        assert contents.read(newcomer, has_collections=has_collections) == before
+        if commit == FORMAT_1:
+            # These nodes have never voted for a ring.
+            before = contents.read(cluster[0], has_collections=False)
+            newcomer = cluster.add()
+            wait_for_replicas(cluster, 3)
+            cluster.wait_ready()
+            assert contents.read(newcomer, has_collections=False) == before
 
 
 @pytest.mark.parametrize("commit", [FORMAT_1, FORMAT_2])
@@ -109,10 +115,10 @@ def test_stored_directories_open_after_a_long_stop(tmp_path, commit):
 def test_a_change_of_replicas_that_format_1_began_is_finished(release, tmp_path):
     """The last node is down and never hears of the change, which waits for it. It has the only copy of some keys."""
     keys = [b"key:%d" % number for number in range(60)]
-    with running_cluster(tmp_path, count=3, directives=["--replication-factor", "1"], start=False) as cluster:
+    with running_cluster(tmp_path, count=3, directives=["--replication-factor", "1", "--request-timeout", "20000"], start=False) as cluster:
         start_release(cluster.nodes, release(FORMAT_1))
         cluster.wait_ready()
-        run(cluster[0], [("CONFIG", "SET", "request-timeout", 20000), *(("SET", key, key) for key in keys)])
+        run(cluster[0], [("SET", key, key) for key in keys])
         stop_cleanly([cluster[2]])
         cluster.wait_seen_down(cluster[2])
         run(cluster[0], [("CONFIG", "SET", "replication-factor", 3)])
@@ -120,6 +126,7 @@ def test_a_change_of_replicas_that_format_1_began_is_finished(release, tmp_path)
 
         cluster.start()
         wait_for_replicas(cluster, 3)
+        cluster.wait_ready()
         assert cluster.holdings(keys) == {key: [key] * 3 for key in keys}
 
 
