@@ -160,6 +160,8 @@ def _in_pieces(items: list[Item], tally: Tally) -> Iterator[Item | Large]:
             yield _divided(item) if len(item.payload) > GROUP_BYTES_MAX else item
         except MalformedDumpError:
             tally.fail(item.key, why_refused(item.payload))
+        except ClientError as error:
+            tally.fail(item.key, str(error))
 
 
 def _divided(item: Item) -> Item | Large:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, NamedTuple
 
 from respkv.datatypes.context import Context
@@ -101,15 +102,22 @@ def why_refused(payload: bytes) -> str:
         return FIELDS_EXPIRE
     if number in _READERS:
         return "the value is damaged or too large, or a node is too old to read it"
-    what = f"module {module_name(Reader(payload, 1).length())}" if number == MODULE_VALUE else f"type {number} of the RDB format"
+    what = f"type {number} of the RDB format"
+    if number == MODULE_VALUE:
+        with suppress(MalformedDumpError):
+            what = f"module {module_name(Reader(payload, 1).length())}"
     return f"respkv cannot hold values of this type ({what})"
 
 
 def why_incomplete(payload: bytes) -> str:
     """Explain what `restored` leaves out of a payload that it has accepted. Returns an empty string if that is nothing."""
-    if remembers_producers(Reader(payload)):
-        return "what XADD IDMP remembers of its producers, because respkv has no such option. Entries and groups have arrived"
-    return ""
+    try:
+        is_complete = not remembers_producers(Reader(payload))
+    except MalformedDumpError:
+        # `restored` does not read so far.
+        is_complete = False
+    reason = "what XADD IDMP remembers of its producers, because respkv has no such option. Entries and groups have arrived"
+    return "" if is_complete else reason
 
 
 # --- what follows each of Redis's types
@@ -123,14 +131,13 @@ def _nodes(reader: Reader) -> list[bytes]:
     """Read a list that is divided into listpacks."""
     elements: list[bytes] = []
     for _ in range(reader.length()):
-        is_plain, node = reader.length() == _PLAIN_NODE, reader.string()
-        elements += [node] if is_plain else listpack_elements(node)
+        elements += [reader.string()] if reader.length() == _PLAIN_NODE else reader.elements(listpack_elements)
     return elements
 
 
 def _old_nodes(reader: Reader) -> list[bytes]:
     """Read a list that is divided into ziplists."""
-    return [element for _ in range(reader.length()) for element in ziplist_elements(reader.string())]
+    return [element for _ in range(reader.length()) for element in reader.elements(ziplist_elements)]
 
 
 def _pairs(reader: Reader) -> list[bytes]:
@@ -151,7 +158,7 @@ def _lasting_pairs(reader: Reader) -> list[bytes]:
 def _lasting_listpack(reader: Reader) -> list[bytes]:
     """Do the same with a listpack that has an expiry after each value."""
     reader.skip(8)
-    words = listpack_elements(reader.string())
+    words = reader.elements(listpack_elements)
     if len(words) % 3 or set(words[2::3]) != {b"0"}:
         raise MalformedDumpError
     del words[2::3]
@@ -205,18 +212,18 @@ _READERS: Final[dict[int, tuple[int, Callable[[Reader], Elements]]]] = {
     3: (SORTED_SET, _old_scores),
     4: (HASH, lambda reader: _hash(_pairs(reader))),
     5: (SORTED_SET, _scores),
-    9: (HASH, lambda reader: _hash(zipmap_elements(reader.string()))),
-    10: (LIST, lambda reader: ziplist_elements(reader.string())),
-    11: (SET, lambda reader: _set(intset_elements(reader.string()))),
-    12: (SORTED_SET, lambda reader: _sorted_set(ziplist_elements(reader.string()))),
-    13: (HASH, lambda reader: _hash(ziplist_elements(reader.string()))),
+    9: (HASH, lambda reader: _hash(reader.elements(zipmap_elements))),
+    10: (LIST, lambda reader: reader.elements(ziplist_elements)),
+    11: (SET, lambda reader: _set(reader.elements(intset_elements))),
+    12: (SORTED_SET, lambda reader: _sorted_set(reader.elements(ziplist_elements))),
+    13: (HASH, lambda reader: _hash(reader.elements(ziplist_elements))),
     14: (LIST, _old_nodes),
     15: (STREAM, lambda reader: read_stream(reader, 1)),
-    16: (HASH, lambda reader: _hash(listpack_elements(reader.string()))),
-    17: (SORTED_SET, lambda reader: _sorted_set(listpack_elements(reader.string()))),
+    16: (HASH, lambda reader: _hash(reader.elements(listpack_elements))),
+    17: (SORTED_SET, lambda reader: _sorted_set(reader.elements(listpack_elements))),
     18: (LIST, _nodes),
     19: (STREAM, lambda reader: read_stream(reader, 2)),
-    20: (SET, lambda reader: _set(listpack_elements(reader.string()))),
+    20: (SET, lambda reader: _set(reader.elements(listpack_elements))),
     21: (STREAM, lambda reader: read_stream(reader, 3)),
     24: (HASH, lambda reader: _hash(_lasting_pairs(reader))),
     25: (HASH, lambda reader: _hash(_lasting_listpack(reader))),

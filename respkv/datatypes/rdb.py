@@ -16,14 +16,15 @@ The footer has the version of the format (2 bytes) and a checksum of everything 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import islice
 from typing import Final
 
 import anycrc  # type: ignore[import-untyped]
 import lzf  # type: ignore[import-not-found]
 
 from respkv.errors import ClientError, MalformedDumpError
-from respkv.resp.budget import Budget
+from respkv.resp.budget import PART_BYTES, Budget
 
 VERSION: Final = 9
 """What Redis 5 and later versions read."""
@@ -31,8 +32,12 @@ VERSION_MAX: Final = 999
 """The highest that fits into a file of Valkey. New versions only add types, so the type decides whether a value can be read."""
 FOOTER_BYTES: Final = 10
 UNPACKED_BYTES_MAX: Final = 512 << 20
-"""The most that the compressed strings of a payload may take in memory. LZF can pack 88 bytes into one."""
+"""The most that the compressed strings of a payload may take in memory."""
+UNPACKED_ELEMENTS_MAX: Final = UNPACKED_BYTES_MAX // PART_BYTES
+"""How many more elements than bytes a payload may have. Only compression makes that possible."""
 
+_TOO_MUCH: Final = "the value would take too much memory"
+_LZF_RATIO_MAX: Final = 88
 _INTEGER_BYTES: Final = {0: 1, 1: 2, 2: 4}
 _LZF: Final = 3
 checksum: Final[Callable[..., int]] = anycrc.Model("CRC64-REDIS").calc
@@ -71,7 +76,8 @@ class Reader:
         self._data = data
         self.position = position
         self._unpacked_bytes = 0
-        self.budget = Budget(UNPACKED_BYTES_MAX, "the value would take too much memory")
+        self._elements_left = len(data) + UNPACKED_ELEMENTS_MAX
+        self.budget = Budget(UNPACKED_BYTES_MAX, _TOO_MUCH)
         """For names that a stream saves once, and that are copied into each of its entries."""
 
     def skip(self, size: int) -> None:
@@ -115,6 +121,14 @@ class Reader:
             raise MalformedDumpError
         return b"%d" % int.from_bytes(self.take(_INTEGER_BYTES[form]), "little", signed=True)
 
+    def elements(self, unpack: Callable[[bytes], Iterator[bytes]]) -> list[bytes]:
+        """Read a string in one of the forms of `rdb_packed`. Raises ClientError if the payload has too many elements."""
+        found = list(islice(unpack(self.string()), self._elements_left + 1))
+        self._elements_left -= len(found)
+        if self._elements_left < 0:
+            raise ClientError(_TOO_MUCH)
+        return found
+
     def skip_string(self) -> None:
         """Pass a string without copying or unpacking it."""
         first = self.byte()
@@ -132,7 +146,7 @@ class Reader:
         packed_size, size = self.length(), self.length()
         packed = self.take(packed_size)
         self._unpacked_bytes += size
-        if self._unpacked_bytes > UNPACKED_BYTES_MAX:
+        if self._unpacked_bytes > UNPACKED_BYTES_MAX or size > _LZF_RATIO_MAX * packed_size:
             raise MalformedDumpError
         try:
             value = lzf.decompress(packed, size)

@@ -11,7 +11,7 @@ Damaged data may also raise KeyError or IndexError, which `dumps.restored` turns
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from respkv.errors import MalformedDumpError
@@ -25,14 +25,13 @@ _LONG: Final = 254
 """In ziplists and zipmaps, a length of 4 bytes follows this one."""
 
 
-def listpack_elements(data: bytes) -> list[bytes]:
-    """Return the elements of a listpack.
+def listpack_elements(data: bytes) -> Iterator[bytes]:
+    """Yield the elements of a listpack.
 
     The first bits of an element tell its form. After it stands its size again, so that lists can be read backwards.
     """
     position, end = 6, len(data) - 1
     _check_size(data)
-    found: list[bytes] = []
     while position < end:
         first = data[position]
         if first < 0x80:
@@ -52,12 +51,11 @@ def listpack_elements(data: bytes) -> list[bytes]:
         else:
             size = 1 + _LISTPACK_INTEGERS[first]
             element = _integer(data[position + 1 : position + size])
-        found.append(element)
+        yield element
         position += size
         # Up to 8.6, Redis repeats the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1 with a leading zero. No other size begins with one.
         position += _size_bytes(size) + (size > 127 and not data[position])
     _check_end(data, position)
-    return found
 
 
 def listpack(elements: Sequence[bytes | int]) -> bytes:
@@ -98,11 +96,10 @@ def _size_bytes(size: int) -> int:
     return (size.bit_length() + 6) // 7
 
 
-def ziplist_elements(data: bytes) -> list[bytes]:
-    """Return the elements of a ziplist. Before each stands the size of the previous one."""
+def ziplist_elements(data: bytes) -> Iterator[bytes]:
+    """Yield the elements of a ziplist. Before each stands the size of the previous one."""
     position, end = 10, len(data) - 1
     _check_size(data)
-    found: list[bytes] = []
     while position < end:
         position += 5 if data[position] == _LONG else 1
         first = data[position]
@@ -121,36 +118,34 @@ def ziplist_elements(data: bytes) -> list[bytes]:
         else:
             size = _ZIPLIST_INTEGERS[first]
             element = _integer(data[position : position + size])
-        found.append(element)
+        yield element
         position += size
     _check_end(data, position)
-    return found
 
 
-def zipmap_elements(data: bytes) -> list[bytes]:
-    """Return the names and values of a zipmap. After the length of a value stands the number of unused bytes behind it."""
-    position = 1
-    found: list[bytes] = []
+def zipmap_elements(data: bytes) -> Iterator[bytes]:
+    """Yield the names and values of a zipmap. After the length of a value stands the number of unused bytes behind it."""
+    position, is_value = 1, False
     while position < len(data) - 1:
         size, unused = data[position], 0
         position += 1
         if size == _LONG:
             size = int.from_bytes(data[position : position + 4], "little")
             position += 4
-        if len(found) % 2:
+        if is_value:
             unused = data[position]
             position += 1
-        found.append(data[position : position + size])
+        yield data[position : position + size]
+        is_value = not is_value
         position += size + unused
     _check_end(data, position)
-    return found
 
 
-def intset_elements(data: bytes) -> list[bytes]:
+def intset_elements(data: bytes) -> Iterator[bytes]:
     size, count = int.from_bytes(data[:4], "little"), int.from_bytes(data[4:8], "little")
     if size not in {2, 4, 8} or len(data) != 8 + size * count:
         raise MalformedDumpError
-    return [_integer(data[start : start + size]) for start in range(8, len(data), size)]
+    return (_integer(data[start : start + size]) for start in range(8, len(data), size))
 
 
 def _check_size(data: bytes) -> None:

@@ -87,8 +87,11 @@ def _pack_group(group: Group, known: Context) -> bytes:
     packed += [each.entry_id + _pack_time(each.delivered_ms) + length(each.deliveries_count) for each in pending]
     consumers = group.consumers() + ([_LATE] if late and group.consumer(_LATE.name) is None else [])
     packed.append(length(len(consumers)))
+    ids_by_consumer: dict[bytes, list[bytes]] = {}
+    for each in pending:
+        ids_by_consumer.setdefault(each.consumer, []).append(each.entry_id)
     for consumer in consumers:
-        ids = [each.entry_id for each in pending if each.consumer == consumer.name]
+        ids = ids_by_consumer.get(consumer.name, [])
         packed += [string(consumer.name), _pack_time(consumer.seen_ms), length(len(ids)), *ids]
     return b"".join(packed)
 
@@ -102,7 +105,7 @@ def read_stream(reader: Reader, version: int) -> Stream:
     stream = Stream(Cells(is_ordered=True))
     stream.version, stream.context = NO_VERSION, Context()
     for _ in range(reader.length()):
-        for entry_id, fields in _entries_in(reader.string(), listpack_elements(reader.string()), reader.budget):
+        for entry_id, fields in _entries_in(reader.string(), reader.elements(listpack_elements), reader.budget):
             stream.put(entry_id, fields)
     count, last_id = reader.length(), _read_id(reader)
     if count != len(stream) or (count and stream.last_id() > last_id):

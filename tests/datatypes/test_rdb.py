@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import lzf
 import pytest
 
 from respkv.datatypes import rdb
-from respkv.datatypes.dumps import dumped_string, restored
+from respkv.datatypes.dumps import dumped_string, restored, why_incomplete, why_refused
 from respkv.datatypes.entry_ids import FIRST_ID
 from respkv.datatypes.rdb_files import Entry, File, Omission
 from respkv.datatypes.rdb_packed import listpack, listpack_elements
 from respkv.errors import ClientError, MalformedDumpError
+from respkv.versions.records import STREAM
 
 
 def test_a_stream_with_negative_counts_is_refused() -> None:
@@ -91,4 +93,34 @@ def test_both_forms_of_a_size_at_the_border_are_read_and_the_short_one_is_writte
     short = listpack(elements)
     assert b"x" + behind + b"\x84last" in short
     long = (len(short) + 1).to_bytes(4, "little") + short[4:].replace(b"x\x7f", b"x\x00\xff")
-    assert listpack_elements(short) == listpack_elements(long) == elements
+    assert list(listpack_elements(short)) == list(listpack_elements(long)) == elements
+
+
+def compressed(text: bytes, *, size: int = 0) -> bytes:
+    packed = lzf.compress(text)
+    return b"\xc3" + rdb.length(len(packed)) + rdb.length(size or len(text)) + packed
+
+
+@pytest.mark.parametrize(("start", "nodes_count"), [(b"\x12\x01\x02", 1), (b"\x12\x02\x02", 2)], ids=["one node", "two nodes"])
+def test_compression_cannot_make_any_number_of_elements(monkeypatch: pytest.MonkeyPatch, start: bytes, nodes_count: int) -> None:
+    payload = rdb.sealed(start + b"\x02".join([compressed(listpack([1] * (3000 // nodes_count)))] * nodes_count))
+    assert restored(payload).elements == [b"1"] * 3000
+    monkeypatch.setattr(rdb, "UNPACKED_ELEMENTS_MAX", 2000)
+    with pytest.raises(ClientError, match="too much memory"):
+        restored(payload)
+    assert restored(rdb.sealed(b"\x12\x01\x02" + rdb.string(listpack([1] * 3000)))).elements == [b"1"] * 3000
+
+
+def test_the_densest_compression_is_read_and_no_memory_is_reserved_for_a_denser_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    text = bytes(1 << 20)
+    assert restored(rdb.sealed(b"\x00" + compressed(text))).elements == [text]
+    monkeypatch.delattr(lzf, "decompress")
+    with pytest.raises(MalformedDumpError):
+        restored(rdb.sealed(b"\x00" + compressed(text, size=500 << 20)))
+
+
+def test_damaged_payloads_can_be_explained() -> None:
+    assert "type 7" in why_refused(rdb.sealed(b"\x07\xff"))
+    without_producers = rdb.sealed(b"\x1a" + bytes(10) + b"\xff")
+    assert restored(without_producers).kind == STREAM
+    assert "IDMP" in why_incomplete(without_producers)
