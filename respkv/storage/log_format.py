@@ -53,6 +53,10 @@ RECORD_OVERHEAD_BYTES: Final = _RECORD.size
 SEGMENT_HEADER_BYTES: Final = _HEADER.size + _CHECKSUM.size
 MARK_BYTES: Final = _MARK.size + _CHECKSUM.size
 
+_NUMBER_MAX: Final = 2**62
+"""Positions and sequence numbers need room to grow."""
+_SEGMENT_MAX: Final = 10**15
+"""The names of later segments must have 16 digits."""
 _MASK: Final = 2**64 - 1
 # Multiplying by this odd number spreads the offset over all bits of the seed. For short bodies, xxh3 is weak if the seed and
 # the body differ in the same few bits.
@@ -103,7 +107,10 @@ class Mark:
     @classmethod
     def unpack(cls, content: bytes) -> Mark:
         """Read a mark. Raises DamageError if it is not valid."""
-        return cls(*_unpack(_MARK, MARK_MAGIC, content, what="durable mark"))
+        mark = cls(*_unpack(_MARK, MARK_MAGIC, content, what="durable mark"))
+        if mark.first_segment > _SEGMENT_MAX:
+            raise DamageError("durable mark has an impossible number")
+        return mark
 
 
 def _pack(layout: struct.Struct, magic: bytes, fields: list[int | bytes]) -> bytes:
@@ -122,6 +129,8 @@ def _unpack(layout: struct.Struct, magic: bytes, content: bytes, *, what: str) -
     found_magic, version, *fields = layout.unpack_from(content)
     if found_magic != magic or version != VERSION:
         raise DamageError(f"{what} has magic {found_magic!r} and version {version}")
+    if any(isinstance(field, int) and field > _NUMBER_MAX for field in fields):
+        raise DamageError(f"{what} has an impossible number")
     return fields
 
 

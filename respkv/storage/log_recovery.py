@@ -12,6 +12,7 @@ import os
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -99,14 +100,16 @@ class LogRecovery:
         """Yield (kind, body, position of its end) of every readable record, in order."""
         assert not self.is_complete
         for index, found in enumerate(self._found):
-            if not self.torn_tail and not self._enter(found):
-                self._tear(found.problem or f"segment {found.number} does not follow")
-            if self.torn_tail:
+            headers = (later.header for later in islice(self._found, index + 1, None) if later.header)
+            if self.torn_tail or not self._enter(found):
+                # An earlier start may have kept a damaged segment without records, and begun a new one at the same position.
+                if not self.torn_tail and all(header.first_position != self.position for header in headers):
+                    self._tear(found.problem or f"segment {found.number} does not follow")
                 self._rejected.append(found)
                 continue
             found.first_position = self.position
             self.kept_segments.append(found)
-            following = next((later.header for later in self._found[index + 1 :] if later.header), None)
+            following = next(headers, None)
             yield from self._records_of(found, end_position=following.first_position if following else None)
         if self.position < self.mark.position:
             self._damage(self.mark.position, "the end of the log is missing")

@@ -18,7 +18,7 @@ from respkv.storage.log_format import MARK_BYTES, Mark
 
 MARK_NAME: Final = "mark"
 # Larger than the blocks of any disk, so that a failed write to one slot cannot damage the other one.
-_SLOT_BYTES: Final = 4096
+SLOT_BYTES: Final = 4096
 # A write returns when the bytes are on the disk. The file never grows, so no metadata has to be synced.
 _WRITE_THROUGH: Final = getattr(os, "O_DSYNC", os.O_SYNC)
 
@@ -34,7 +34,7 @@ def read_marks(directory: Path) -> list[Mark]:
     marks: list[Mark] = []
     for slot in range(2):
         with suppress(DamageError):
-            marks.append(Mark.unpack(content[slot * _SLOT_BYTES :][:MARK_BYTES]))
+            marks.append(Mark.unpack(content[slot * SLOT_BYTES :][:MARK_BYTES]))
     if not marks:
         raise DamageError("both slots of the durable mark are damaged")
     return sorted(marks, key=lambda mark: -mark.sequence)
@@ -47,13 +47,13 @@ class MarkFile:
         """Replace the file by one with the same mark in both slots."""
         path = directory / MARK_NAME
         with trying_to(f"begin the durable mark {path}"):
-            replace_file(path, first.pack().ljust(_SLOT_BYTES, b"\0") * 2)
+            replace_file(path, first.pack().ljust(SLOT_BYTES, b"\0") * 2)
             self._descriptor = os.open(path, os.O_WRONLY | os.O_CLOEXEC | _WRITE_THROUGH)
 
     def write(self, mark: Mark) -> None:
         """Write a mark. It is durable afterwards."""
         with trying_to("write the durable mark"):
-            written = os.pwrite(self._descriptor, mark.pack(), (mark.sequence & 1) * _SLOT_BYTES)
+            written = os.pwrite(self._descriptor, mark.pack(), (mark.sequence & 1) * SLOT_BYTES)
         if written != MARK_BYTES:
             raise StorageError(f"wrote {written} of {MARK_BYTES} bytes of the durable mark")
 

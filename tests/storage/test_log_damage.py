@@ -6,6 +6,7 @@ import os
 import random
 import re
 import shutil
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -13,6 +14,7 @@ import pytest
 from respkv.errors import ConfigurationError
 from respkv.storage.log_format import RECORD_MAGIC_BYTES, RECORD_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES
 from respkv.storage.log_recovery import LogRecovery
+from respkv.storage.mark import MarkFile, read_marks
 from tests.storage.logs import Records, appended_bytes, fill, flip, is_subsequence, last_segment, open_log, recover, some_records
 
 
@@ -260,3 +262,25 @@ def test_every_synced_record_is_there_or_reported_as_lost(tmp_path: Path, seed: 
     recovery, again = recover(tmp_path)
     assert again == [*records, (9, b"after")], "a second start finds the same"
     assert not recovery.torn_tail
+
+
+def test_a_damaged_segment_without_records_does_not_cut_off_later_writes(tmp_path: Path) -> None:
+    fill(tmp_path, synced=[(1, b"old")], unsynced=[])
+    fill(tmp_path, synced=[], unsynced=[])
+    flip(last_segment(tmp_path), 0)
+    flip(tmp_path / "mark", 0)
+    log, _, recovery = open_log(tmp_path)
+    assert recovery.damages
+    log.append_all([(1, b"new")])
+    log.close()
+    assert recover(tmp_path)[1] == [(1, b"old"), (1, b"new")]
+
+
+@pytest.mark.parametrize("change", [{"sequence": 2**64 - 1}, {"position": 2**64 - 1}, {"first_segment": 10**16}], ids=str)
+def test_a_mark_with_an_impossible_number_is_damage(tmp_path: Path, change: dict[str, int]) -> None:
+    fill(tmp_path, synced=[(1, b"old")], unsynced=[])
+    MarkFile(tmp_path, replace(read_marks(tmp_path)[0], **change)).close()
+    log, records, recovery = open_log(tmp_path)
+    log.close()
+    assert records == [(1, b"old")]
+    assert "mark" in str(recovery.damages[0])
