@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import random
+import re
 
 NodeId = str
 """40 lowercase hexadecimal digits, as Redis Cluster shows them."""
+
+is_node_id = re.compile(r"[0-9a-f]{40}").fullmatch
 
 ACTOR_BYTES = 8
 CLUSTER_BYTES = 16

@@ -13,15 +13,16 @@ from collections.abc import Callable, Iterable, Sequence
 
 import msgspec
 
+from respkv.datatypes.validity import is_well_formed
 from respkv.errors import DamageError
-from respkv.ids import NodeId
+from respkv.ids import NodeId, is_node_id
 from respkv.storage.freeze import HINTS_PARTITION, REAPED_PARTITION, SECTIONS_PARTITION
 from respkv.storage.hints import HintBook
 from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED, LOG_HINTS, LOG_HINTS_DROPPED, LOG_KEYS_DROPPED, LOG_REAPED, LOG_WRITES
 from respkv.storage.section_rows import read_sections, refers_to_rows, section_of
 from respkv.storage.store import Store
 from respkv.versions.clock import HybridClock
-from respkv.versions.records import ABSENT, newest_stamp_of, pack_stamp
+from respkv.versions.records import ABSENT, are_well_formed, newest_stamp_of, pack_stamp
 
 LogRecord = tuple[int, bytes, int]
 """(kind, body, position of its end)"""
@@ -31,6 +32,15 @@ Row = tuple[int, bytes, bytes]
 _decode_list = msgspec.msgpack.Decoder(list[bytes]).decode
 _encode = msgspec.msgpack.Encoder().encode
 _decode_owned = msgspec.msgpack.Decoder(tuple[str, list[bytes]]).decode
+_STAMP_MAX = 2**63 - 1
+"""The year 6429. The clock needs room above all stamps that it absorbs."""
+
+
+def _owned(body: bytes) -> tuple[NodeId, list[bytes]]:
+    owner, words = _decode_owned(body)
+    if not is_node_id(owner):
+        raise DamageError("the owner of a hint is no node")
+    return owner, words
 
 
 class Restoration:
@@ -60,7 +70,7 @@ class Restoration:
             self.log_bytes += len(body)
             try:
                 self._replay_one(kind, body, position)
-            except msgspec.MsgspecError as error:
+            except (msgspec.MsgspecError, UnicodeDecodeError, DamageError) as error:
                 raise DamageError(f"log record of kind {kind} before position {position}: {error}") from None
 
     def _replay_one(self, kind: int, body: bytes, position: int) -> None:
@@ -69,11 +79,11 @@ class Restoration:
             self._merge(pairs)
             self._tail.append((position, pairs[::2]))
         elif kind == LOG_HINTS:
-            owner, pairs = _decode_owned(body)
+            owner, pairs = _owned(body)
             self._merge(pairs)
             self.hints.replay_add(owner, pairs[::2], self._now)
         elif kind == LOG_HINTS_DROPPED:
-            self.hints.replay_drop(*_decode_owned(body))
+            self.hints.replay_drop(*_owned(body))
         elif kind == LOG_CHECKPOINT:
             self._checkpoints[int.from_bytes(body)] = position
         elif kind == LOG_CONFIRMED:
@@ -87,15 +97,19 @@ class Restoration:
                 self.store.forget(self.store.partition(key), key, in_tables=True)
                 self._forgotten.add(key)
         else:
-            raise DamageError(f"log record of unknown kind {kind}")
+            raise DamageError("unknown kind")
 
     def _raise_reaped(self, below: bytes) -> None:
         if len(below) != len(pack_stamp(0)):
             raise DamageError("a stamp of the wrong length")
+        if int.from_bytes(below) > _STAMP_MAX:
+            raise DamageError("an impossible stamp")
         self.store.raise_reaped(below)
         self.clock.absorb(int.from_bytes(below) - 1)
 
     def _merge(self, pairs: list[bytes]) -> None:
+        if len(pairs) % 2 or not are_well_formed(pairs[1::2], stamp_max=_STAMP_MAX, is_valid=is_well_formed):
+            raise DamageError("no list of keys and well-formed records")
         self.store.merge_pairs(pairs)
         for record in pairs[1::2]:
             self.clock.absorb(newest_stamp_of(record))

@@ -14,7 +14,6 @@ After that, the next set is the only one.
 from __future__ import annotations
 
 import hashlib
-import re
 import struct
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -26,7 +25,7 @@ import msgspec
 
 from respkv import formats
 from respkv.errors import ConfigurationError
-from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
+from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId, is_node_id
 from respkv.placement.claim import first_sets
 
 RING_SIZE_MIN = 16
@@ -43,7 +42,6 @@ NOBODY = 0xFFFF
 """Fills up the rows of small replica sets."""
 RECOVERY_LEAP = 1000
 """By how much a recovery raises the epoch. The lost nodes may have chosen a few rings that nobody else knows."""
-_NODE_ID = re.compile(r"[0-9a-f]{40}")
 
 ReplicaSet = tuple[int, ...]
 """Places in the list of members. The first node is the owner."""
@@ -431,7 +429,7 @@ def _problem(ring: Ring) -> str:
         return f"ring of epoch {ring.epoch}"
     if size & (size - 1):
         return f"ring of {size} partitions"
-    if not nodes or any(_NODE_ID.fullmatch(node) is None for node in nodes) or len(set(nodes)) != len(nodes):
+    if not nodes or not all(map(is_node_id, nodes)) or len(set(nodes)) != len(nodes):
         return "ring with members that are no nodes, or twice the same"
     if any(not 0 <= member.weight <= EPOCH_MAX for member in ring.members):
         return "ring with a member of an impossible weight"

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from respkv.errors import DamageError
 from respkv.node.restore import Restoration
 from respkv.storage.freeze import HINTS_PARTITION
-from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED, LOG_HINTS, LOG_HINTS_DROPPED, LOG_KEYS_DROPPED, LOG_WRITES
+from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED, LOG_HINTS, LOG_HINTS_DROPPED, LOG_KEYS_DROPPED, LOG_REAPED, LOG_WRITES
 from respkv.storage.store import Store
 from respkv.versions.records import string, tombstone
 
@@ -155,3 +155,22 @@ def test_result_does_not_depend_on_how_much_was_flushed(entries: list[tuple[byte
         assert [start.store.get(key) for key in (b"a", b"b", b"c")] == [whole.store.get(key) for key in (b"a", b"b", b"c")]
         assert start.store.census.live == whole.store.census.live
         assert start.clock.last == whole.clock.last
+
+
+MALFORMED = {
+    "a key without a record": writes(b"a"),
+    "a record that is cut off": writes(b"a", record(1)[:10]),
+    "a record of an unknown type": writes(b"a", record(1)[:17] + b"?"),
+    "a collection without elements": hints(A, b"a", record(1)[:16] + b"\x04S" + bytes(50)),
+    "the last stamp": writes(b"a", record(2**64 - 1)),
+    "reaped up to the last stamp": (LOG_REAPED, b"\xff" * 8),
+    "a hint for no node": hints("nobody", b"a", record(1)),
+    "a dropped hint for no node": hints_dropped("nobody", b"a"),
+    "an owner that is no text": (LOG_HINTS, b"\x92\xa1\xff\x90"),
+}
+
+
+@pytest.mark.parametrize("entry", MALFORMED.values(), ids=MALFORMED)
+def test_malformed_body_with_a_valid_checksum_is_damage(entry: Entry) -> None:
+    with pytest.raises(DamageError, match=f"log record of kind {entry[0]} before position 2: "):
+        Start([writes(b"b", record(1)), entry])
