@@ -119,6 +119,9 @@ _BLANK: Final = re.compile(rb"[\s\0]")
 _PASSWORD: Final = re.compile(rb"(?<![^( ])([<>#!]).*", re.DOTALL)
 _HIDDEN: Final = rb"\1(redacted)"
 _HASH: Final = re.compile(rb"[0-9a-f]{64}")
+SELECTORS_MAX: Final = 20_000
+"""More than a cluster can store. It limits the memory of rules that are being read: a selector can take 30 KB."""
+_ERRORS_SHOWN_MAX: Final = 20
 _ALL: Final = b"*"
 _PUBLISHING: Final = frozenset(("PUBLISH", "SPUBLISH"))
 _SUBSCRIBING: Final = frozenset(("SUBSCRIBE", "SSUBSCRIBE", "PSUBSCRIBE"))
@@ -269,6 +272,8 @@ class User:
             case _ if rule[:1] in {b">", b"<", b"#", b"!"}:
                 self._apply_password(rule)
             case _ if rule.startswith(b"(") and rule.endswith(b")"):
+                if len(self.selectors) >= SELECTORS_MAX:
+                    raise ClientError("Too many selectors")
                 self.selectors.append(Selector())
                 for inner in rule[1:-1].split():
                     if inner.endswith(b")"):
@@ -330,19 +335,19 @@ class User:
 
 def _joined(rules: Iterable[bytes]) -> list[bytes]:
     """Join the words of each selector, which may be several arguments. Raises ClientError if a parenthesis is missing."""
-    joined: list[bytes] = []
+    joined: list[list[bytes]] = []
     is_open = False
     for rule in rules:
         if is_open:
-            joined[-1] += b" " + rule
+            joined[-1].append(rule)
         else:
-            joined.append(rule)
+            joined.append([rule])
             is_open = rule.startswith(b"(")
         is_open = is_open and not rule.endswith(b")")
     if is_open:
-        start = as_text(joined[-1].split(b" ")[0])
+        start = as_text(joined[-1][0].split(b" ")[0])
         raise ClientError(f"Unmatched parenthesis in acl selector starting at '{start}'.")
-    return joined
+    return [b" ".join(words) for words in joined]
 
 
 def hash_of(password: bytes) -> bytes:
@@ -406,15 +411,16 @@ class Users:
 
 
 def read_file(text: str, *, source: str) -> dict[str, User]:
-    """Return the users in the text of an ACL file. Raises ClientError with all that is wrong."""
+    """Return the users in the text of an ACL file. Raises ClientError with the first errors."""
     lines = text.encode("utf-8", "surrogateescape").splitlines()
     return read_lines([line.strip().split(b" ") for line in lines], source=source)
 
 
 def read_lines(lines: Iterable[list[bytes]], *, source: str) -> dict[str, User]:
-    """Return the users in lines like `user NAME RULES`, which are given as words. Raises ClientError with all that is wrong."""
+    """Return the users in lines like `user NAME RULES`, which are given as words. Raises ClientError with the first errors."""
     found: dict[str, User] = {}
-    errors = []
+    errors: list[str] = []
+    selectors_count = 0
     for number, (word, *words) in enumerate(lines, 1):
         if not word:
             continue
@@ -425,8 +431,13 @@ def read_lines(lines: Iterable[list[bytes]], *, source: str) -> dict[str, User]:
             if name in found:
                 raise ClientError(f"Duplicate user '{name}' found")
             found[name] = User(words[0]).with_rules(words[1:])
+            selectors_count += len(found[name].selectors)
+            if selectors_count > SELECTORS_MAX:
+                raise ClientError("Too many users and selectors")
         except ClientError as error:
             errors.append(f"{source}:{number}: {error}.")
+            if len(errors) == _ERRORS_SHOWN_MAX or selectors_count > SELECTORS_MAX:
+                break
     if errors:
         raise ClientError(" ".join(errors))
     return found

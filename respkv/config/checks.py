@@ -59,6 +59,8 @@ def start_problems(settings: Settings) -> Iterator[str]:
         if ports[one] == ports[other] != 0:
             yield f"{one} and {other} are both {ports[one]}"
     for address in settings.bind:
+        if not _can_be_looked_up(address):
+            yield f"bind {address} is no IP address or host name"
         if not settings.cluster_secret and not is_loopback(address):
             yield (
                 f"bind {address} is open to other machines, and without a cluster-secret anybody who reaches the cluster port "
@@ -66,3 +68,11 @@ def start_problems(settings: Settings) -> Iterator[str]:
             )
     if settings.cluster_nodes and not settings.cluster_announce_ip and is_wildcard(settings.bind[0]):
         yield f"bind {settings.bind[0]} is no address at which other nodes can reach this one: set cluster-announce-ip"
+
+
+def _can_be_looked_up(address: str) -> bool:
+    """Sockets encode other text than ASCII in this way, and raise TypeError if that fails."""
+    try:
+        return address.isascii() or bool(address.encode("idna"))
+    except UnicodeError:
+        return False

@@ -17,7 +17,7 @@ from respkv.config.directive import InvalidArgumentError
 from respkv.config.directives import BY_NAME, SHARED
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.config.settings import Settings
-from respkv.errors import OverloadedError, PeerProtocolError
+from respkv.errors import ConfigurationError, OverloadedError, PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
 
 ENCODED_BYTES_MAX = 1 << 19
@@ -59,9 +59,15 @@ _decoder = msgspec.msgpack.Decoder(ClusterValue)
 
 
 def founding_value(settings: Settings, users: Mapping[str, bytes]) -> ClusterValue:
-    """Return the value of a new cluster. It is older than any value that CONFIG SET makes. `users` are the rules of each user."""
+    """Return the value of a new cluster. It is older than any value that CONFIG SET makes. `users` are the rules of each user.
+
+    Raises `ConfigurationError` if it is so long that `decode` would refuse it.
+    """
     shared = {directive.name: settings.show(directive.name) for directive in SHARED}
-    return ClusterValue(0, bytes(ACTOR_BYTES), shared, users={name: (0, rules) for name, rules in users.items()})
+    value = ClusterValue(0, bytes(ACTOR_BYTES), shared, users={name: (0, rules) for name, rules in users.items()})
+    if (size := len(encode(value))) > ENCODED_BYTES_MAX:
+        raise ConfigurationError(f"the users and the directives that all nodes share take {size} bytes, and may take {ENCODED_BYTES_MAX}")
+    return value
 
 
 def value_before_joining() -> ClusterValue:
@@ -135,8 +141,12 @@ def with_users(value: ClusterValue, changed: Mapping[str, bytes], stamp: int) ->
 
 
 def with_other_users(value: ClusterValue, users: Mapping[str, bytes]) -> ClusterValue:
+    """Replace all users by those of the configuration. Raises `ConfigurationError` if there are too many."""
     stamp = max([stamp for stamp, _ in value.users.values()], default=0) + 1
-    return with_users(value, {**dict.fromkeys(value.users, b""), **users}, stamp)
+    try:
+        return with_users(value, {**dict.fromkeys(value.users, b""), **users}, stamp)
+    except OverloadedError as error:
+        raise ConfigurationError(f"restore-users: {error}") from None
 
 
 def _bounded(value: ClusterValue) -> ClusterValue:

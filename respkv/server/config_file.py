@@ -2,33 +2,57 @@
 
 from __future__ import annotations
 
+import codecs
+import errno
 import glob
 import sys
+from collections.abc import Iterable
 from pathlib import Path
+from typing import BinaryIO
 
-from respkv.config.conf_file import STANDARD_INPUT
+from respkv.config.conf_file import STANDARD_INPUT, TEXT_BYTES_MAX
 from respkv.storage.files import replace_file
 
 
-def read_files(path: str) -> list[tuple[str, str]]:
+def read_files(path: str) -> Iterable[tuple[str, str]]:
     """Return (name, text) of each configuration file that a path or pattern names. `-` is standard input."""
     if path == STANDARD_INPUT:
-        return [("standard input", sys.stdin.buffer.read().decode("utf-8", "surrogateescape"))]
-    names = sorted(glob.glob(path)) if glob.has_magic(path) else [path]  # noqa: PTH207 - the pattern may be absolute
-    return [(name, Path(name).read_bytes().decode("utf-8", "surrogateescape")) for name in names]
+        return [("standard input", _text_in(sys.stdin.buffer))]
+    try:
+        names = sorted(glob.glob(path)) if glob.has_magic(path) else [path]  # noqa: PTH207 - the pattern may be absolute
+    except RecursionError:
+        raise OSError(errno.ENAMETOOLONG, "The pattern has too many folders") from None
+    return ((name, ConfigFile(name).read()) for name in names)
+
+
+def _text_in(file: BinaryIO) -> str:
+    """Read text as editors save it: UTF-8 with or without a byte order mark, or UTF-16 with one. Raises OSError."""
+    content = file.read(TEXT_BYTES_MAX + 1)
+    if len(content) > TEXT_BYTES_MAX:
+        raise OSError(errno.EFBIG, f"The file is longer than {TEXT_BYTES_MAX >> 20} MB")
+    if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        try:
+            text = content.decode("utf-16")
+        except UnicodeDecodeError:
+            raise OSError(errno.EILSEQ, "The file begins like UTF-16, but is not. Save it as UTF-8") from None
+    else:
+        text = content.removeprefix(codecs.BOM_UTF8).decode("utf-8", "surrogateescape")
+    # If lines end with CR alone, a comment in the first one would hide all others.
+    return text if "\n" in text.rstrip() else text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 class ConfigFile:
     """The file that a node was started with. It is read each time, because somebody may have edited it."""
 
     def __init__(self, path: str, *, is_private: bool = False) -> None:
-        """`path` has to be absolute. A private file can only be read by its owner once it was replaced."""
+        """A private file can only be read by its owner once it was replaced."""
         self.path = Path(path)
         self._is_private = is_private
 
     def read(self) -> str:
         """Return the text of the file. Raises OSError."""
-        return self.path.read_bytes().decode("utf-8", "surrogateescape")
+        with self.path.open("rb") as file:
+            return _text_in(file)
 
     def replace(self, text: str) -> None:
         """Replace the file. After an OSError the old file is unchanged."""

@@ -41,7 +41,7 @@ REDIS_FILE = "dump.rdb"
 def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAddress) -> tuple[Node, CommitLog, Tables]:
     """Return the node, its log and its tables."""
     settings = start.settings
-    users, rng = _read_users(start), random.SystemRandom()
+    users, rng = read_users(start), random.SystemRandom()
     if NODE_FILE not in directory.small_files and (owner := directory.find_owner()):
         # Only the small file is lost. A new id would not fit to the data.
         directory.keep(NODE_FILE, owner.hex().encode())
@@ -94,7 +94,7 @@ def _mention_redis_file(folder: Path, journal: Journal, me: MemberAddress, *, is
         journal.write("warning", f"{REDIS_FILE} is not loaded at the start. To load its keys once the cluster runs: {command}")
 
 
-def _read_users(start: Start) -> dict[str, bytes]:
+def read_users(start: Start) -> dict[str, bytes]:
     """Return the rules of the users in the configuration. Raises ConfigurationError."""
     path = start.settings.aclfile
     if path and start.users:
