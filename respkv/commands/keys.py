@@ -8,6 +8,7 @@ from respkv.commands.expiry import MILLISECONDS, SECONDS, UNIX_MILLISECONDS, UNI
 from respkv.commands.lookup import read_command
 from respkv.commands.table import key_command
 from respkv.coordinator.keyspace import Keyspace
+from respkv.resp.numbers import INTEGER_MAX
 from respkv.resp.writer import ONE, ZERO, integer, simple
 from respkv.versions.records import FOREVER, TYPE_NAMES
 
@@ -89,4 +90,5 @@ def ttl(keys: Keyspace, words: list[bytes]) -> bytes:
         return integer(NO_EXPIRY)
     unit = _UNITS[words[0].upper()]
     start = keys.now_ms if unit.is_relative else 0
-    return integer((when - start + unit.length_ms // 2) // unit.length_ms)
+    # A record has room for later times than a reply.
+    return integer((min(when, INTEGER_MAX) - start + unit.length_ms // 2) // unit.length_ms)

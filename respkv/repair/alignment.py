@@ -39,7 +39,7 @@ from respkv.resp.writer import OK
 from respkv.transport import border
 from respkv.transport.bounds import transfer_s
 from respkv.transport.steps import Ask, Call, Rest, Steps
-from respkv.versions.records import VERSION_BYTES
+from respkv.versions.records import VERSION_BYTES, is_identity
 
 ANSWER_S: Final = 5.0
 KEPT_S: Final = 30.0
@@ -106,7 +106,7 @@ def align(
     """
     ask = partial(_ask, local, peer, until)
     theirs: Seen = yield from ask("large", _encode((key, may_lack_data)), _decode_seen)
-    check_records([theirs.identity], wall_ms=local.turn.wall_ms)
+    _check_identity(theirs.identity, wall_ms=local.turn.wall_ms)
     other = open_record(theirs.identity + _encode(({}, theirs.gone)))
     mine = yield from local.when_loaded([key], partial(_snapshot, local, key))
     for _ in mine.prepare():
@@ -160,6 +160,12 @@ def _ask(  # noqa: PLR0917
     if answer is None or is_error(answer):
         raise AlignmentFailedError("no answer" if answer is None else answer[1:].decode("utf-8", "replace").strip())
     return answer
+
+
+def _check_identity(identity: bytes, *, wall_ms: int) -> None:
+    if not is_identity(identity):
+        raise PeerProtocolError("a malformed identity of a collection")
+    check_records([identity], wall_ms=wall_ms)
 
 
 def _range(mine: Snapshot, kind: int, start: bytes, end: bytes) -> Range:
@@ -344,7 +350,7 @@ class AlignmentCalls:
 
     def _end(self, call: Call) -> None:
         key, identity = _decode_end(call.argument)
-        check_records([identity], wall_ms=self._local.turn.wall_ms)
+        _check_identity(identity, wall_ms=self._local.turn.wall_ms)
         if self._snapshots.pop((call.source, key), None) is None:
             call.answer(b"-ERR it has forgotten what was compared\r\n")
             return

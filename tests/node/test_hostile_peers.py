@@ -16,7 +16,7 @@ from respkv.datatypes.collection import Collection
 from respkv.datatypes.context import Context
 from respkv.node import turns
 from respkv.transport import frames
-from respkv.versions.records import SET, identity
+from respkv.versions.records import SET, identity, string
 from tests.commands.harness import World
 
 ODD: list[Any] = [None, True, -1, 0, 1, 2**31, 2**63, 2**64 - 1, -(2**63), 1.5, "", "x" * 300, b"", b"\x00", b"\xff" * 17, b"\x02" * 18]
@@ -199,13 +199,18 @@ MALFORMED_RECORDS = {
 }
 
 
+def frame_of(world: World, kind: int, body: bytes, *, sequence: int) -> turns.Arrival:
+    """Return the arrival at the first node of one section of the second."""
+    node = world.nodes[0]
+    header = frames.pack_header(node.clock.last, node.cluster.ring.epoch, node.cluster.value_mark)
+    return turns.PEER_FRAME, world.addresses[1].node, header + frames.pack_section(kind, sequence, body)
+
+
 def feed(world: World, kind: int, body: bytes, *, sequence: int = 1) -> bool:
     """Send the first node one section of the second. Returns whether the link was closed for it."""
     process, peer = world.processes[0], world.processes[1].address.node
-    node = process.node
     before = len(process.turned_away)
-    header = frames.pack_header(node.clock.last, node.cluster.ring.epoch, node.cluster.value_mark)
-    world.arrive(0, (turns.PEER_FRAME, peer, header + frames.pack_section(kind, sequence, body)))
+    world.arrive(0, frame_of(world, kind, body, sequence=sequence))
     closed = process.turned_away[before:]
     assert closed in ([], [peer])
     assert bool(closed) == (bool(process.events) and process.events[-1][1].startswith("closing the link from"))
@@ -326,3 +331,22 @@ def test_malformed_ring_is_not_adopted() -> None:
     assert feed(world, frames.RING, newer.encoded[:-5])
     assert feed(world, frames.RING, b"\x93\x07\x91\x92\xa1\xff\xa0\x90")
     assert world.processes[0].node.cluster.ring == ring
+
+
+@pytest.mark.parametrize("wrong", [b"", DELTA], ids=["absent", "with elements"])
+def test_a_comparison_of_collections_needs_an_identity(wrong: bytes) -> None:
+    world = World(3)
+    # After a silence, this node would ask whether the call is still wanted. So let the peer send something first.
+    world.connect(1)("SET", KEY, "v")
+    for name, argument in ((b"large", [KEY, False]), (b"large-equal", [KEY, wrong])):
+        world.arrive(0, frame_of(world, frames.REQUEST, msgspec.msgpack.encode([name, msgspec.msgpack.encode(argument)]), sequence=ASKED))
+        world.run(0.1)
+    assert "malformed call large-equal" in world.processes[0].events[-1][1]
+    assert world.nodes[0].statistics.internal_errors_total == 0
+
+
+def test_an_expiry_beyond_the_range_of_replies_is_shown_as_the_latest_one() -> None:
+    world = World(3)
+    record = string(b"v", stamp=world.nodes[0].clock.last, actor=b"an actor", expire_at_ms=2**64 - 2)
+    assert not feed(world, frames.WRITE, msgspec.msgpack.encode([KEY, record]))
+    assert world.connect()("PEXPIRETIME", KEY) == 2**63 - 1
