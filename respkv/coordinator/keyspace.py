@@ -20,7 +20,7 @@ from respkv.coordinator.limits import Limits
 from respkv.coordinator.scripts import Scripts
 from respkv.coordinator.succession import Succession
 from respkv.coordinator.undo import Undo
-from respkv.datatypes.cells import versions_in
+from respkv.datatypes.cells import anchors_in
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.groups import keep_late_entries
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, value_in
@@ -251,7 +251,7 @@ class Keyspace:
             collection = self._store.open(partition, key)
             for kind in list(collection.parts):
                 part = collection.part(kind, self._version(partition, record))
-                for name in [name for name, cell in part.cells.items() if all(map(context.has_seen, versions_in(cell)))]:
+                for name in [name for name, cell in part.cells.items() if all(map(context.has_seen, anchors_in(cell)))]:
                     part.remove(name)
             self._changed.append((partition, key, collection))
 

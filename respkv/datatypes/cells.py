@@ -5,10 +5,13 @@ After concurrent writes, and for numbers that were incremented, a cell has sever
     value   version (16 bytes), then what was written. Of several values, clients see the latest
     total   version (16 bytes), the stamp at which it began (8 bytes), the version of the value that it was added to (16 bytes, zeros for
             none), then two numbers with a blank between them: the sum of all increments that one leader has made, and the result
+    sum     a total of the actor FOLDER, which replaces totals of dead leaders (see `folding`; format 3). It has the
+            version of its anchor in place of that of the value, and the versions that it replaces in place of the result
 
 Rule 1: A leader keeps one running total in a cell. Its new total replaces its old one, so an increment is never counted twice, and the
 totals of several leaders add up.
 Rule 2: A total counts only if it began after the latest value was written.
+Rule 3: A sum belongs to its anchor, a total that stays in the cell. Whatever removes the anchor removes the sum.
 """
 
 from __future__ import annotations
@@ -18,7 +21,8 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.versions.records import ABSENT, VERSION_BYTES, context_end, stamp_at
+from respkv.datatypes.context import FOLDER
+from respkv.versions.records import ABSENT, SORTED_SET, VERSION_BYTES, context_end, stamp_at
 
 Cell = Any
 """One entry (bytes), or [values, totals]."""
@@ -32,6 +36,8 @@ _NOTHING_READ: Final[tuple[bytes, Any]] = (ABSENT, None)
 _last_read: Final[list[tuple[bytes, Any]]] = [_NOTHING_READ]
 """The last record that `read_body` has decoded, with its body. They are replaced in one step, because scripts run in threads."""
 TOTAL_HEADER_BYTES: Final = 40
+SCORE_TOTAL_BYTES: Final = TOTAL_HEADER_BYTES + 16
+"""The numbers in a total of a sorted set are two doubles."""
 NO_VERSION: Final = bytes(VERSION_BYTES)
 _EXACT: Final = Context(prec=10_000)
 
@@ -71,6 +77,29 @@ def versions_in(cell: Cell) -> list[bytes]:
     return [entry[:VERSION_BYTES] for entries in cell for entry in entries]
 
 
+def is_sum(total: bytes) -> bool:
+    return total[8:16] == FOLDER
+
+
+def anchor_of(total: bytes) -> bytes:
+    """Return the version of the entry with which a total is removed: its own, unless it is a sum."""
+    return total[24:TOTAL_HEADER_BYTES] if is_sum(total) else total[:VERSION_BYTES]
+
+
+def anchors_in(cell: Cell) -> list[bytes]:
+    """Return the versions of the entries, but for a sum that of its anchor. Clients have written all of these."""
+    values, totals = entries_of(cell)
+    return [value[:VERSION_BYTES] for value in values] + [anchor_of(total) for total in totals]
+
+
+def replaced_by(kind: int, total: bytes) -> list[bytes]:
+    """Return the versions of the totals that a sum has replaced, as long as a replica may still hold them."""
+    if not is_sum(total):
+        return []
+    start = SCORE_TOTAL_BYTES if kind == SORTED_SET else total.index(b" ", TOTAL_HEADER_BYTES) + 1
+    return [total[at : at + VERSION_BYTES] for at in range(start, len(total), VERSION_BYTES)]
+
+
 def joined(values: list[bytes], totals: list[bytes]) -> Cell | None:
     """Return the cell with these entries, or None without any."""
     if not totals:
@@ -82,13 +111,13 @@ def joined(values: list[bytes], totals: list[bytes]) -> Cell | None:
 
 
 def without(cell: Cell, versions: list[bytes]) -> Cell | None:
-    """Return a cell without the entries of these versions, or None if none is left."""
+    """Return a cell without the entries of these versions and their sums, or None if none is left."""
     if isinstance(cell, bytes):
         return None if cell[:VERSION_BYTES] in versions else cell
     values, totals = cell
     return joined(
         [entry for entry in values if entry[:VERSION_BYTES] not in versions],
-        [entry for entry in totals if entry[:VERSION_BYTES] not in versions],
+        [entry for entry in totals if entry[:VERSION_BYTES] not in versions and anchor_of(entry) not in versions],
     )
 
 

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from respkv.datatypes import sections
-from respkv.datatypes.cells import Cell, entries_of, joined, take_body, take_short_body, value_of, versions_in, without
+from respkv.datatypes.cells import Cell, anchor_of, entries_of, is_sum, joined, take_body, take_short_body, value_of, versions_in, without
 from respkv.datatypes.context import ONE_INTERVAL, Context, context_of
 from respkv.datatypes.parts import COLLECTION_FORMS, ORDER, Changes, Part, delta_of, first_kind, new_part
 from respkv.datatypes.sections import Cells
@@ -241,7 +241,7 @@ class Collection:
         if other.context.is_within(self.context):
             self._drop_old_expiry()
             return
-        if not other.context.is_news_for(self.context):
+        if not other.context.is_news_for(self.context) or other.context.precedes_fold_in(self.context):
             self._drop_removed(other)
         for place, versions in other.gone.items():
             self._remove(place, versions)
@@ -348,7 +348,10 @@ class Collection:
             return version not in held and version not in gone and not self.context.has_seen(version)
 
         their_values, their_totals = entries_of(theirs)
-        return joined([*values, *filter(is_new, their_values)], [*totals, *filter(is_new, their_totals)])
+        new_totals = [
+            total for total in their_totals if is_new(total) and (not is_sum(total) or anchor_of(total) in held or is_new(anchor_of(total)))
+        ]
+        return joined([*values, *filter(is_new, their_values)], totals + new_totals)
 
     def _drop_empty(self) -> None:
         if any(not part.cells for part in self.parts.values()):

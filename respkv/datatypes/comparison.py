@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh64_digest
 
-from respkv.datatypes.cells import Cell, entries_of, joined
+from respkv.datatypes.cells import Cell, entries_of, is_sum, joined, replaced_by
 from respkv.datatypes.collection import Collection, identity_of
 from respkv.datatypes.context import STAMP_MAX, Context
 from respkv.datatypes.parts import first_kind
@@ -35,7 +35,9 @@ _DIGESTS: Final = 2**64
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 Entry = Any
-"""(version, type, name, what it is: REMOVED, VALUE or TOTAL, its bytes)."""
+"""(version, type, name, what it is: REMOVED, VALUE or TOTAL, its bytes).
+
+The bytes of a removal are empty, or the removed version if the removal has to wait for a later one."""
 REMOVED, VALUE, TOTAL = range(3)
 
 
@@ -146,8 +148,12 @@ class Comparison:
                 _sort_out([(their_cell[:VERSION_BYTES], kind, name, VALUE, their_cell)], self._mine.context, incoming, outgoing)
             elif my_cell != their_cell:
                 my_entries, their_entries = _entries(kind, name, my_cell), _entries(kind, name, their_cell)
-                _sort_out(their_entries - my_entries, self._mine.context, incoming, outgoing)
-                _sort_out(my_entries - their_entries, self._theirs.context, outgoing, incoming)
+                taken: list[Entry] = []
+                given: list[Entry] = []
+                _sort_out(their_entries - my_entries, self._mine.context, taken, given)
+                _sort_out(my_entries - their_entries, self._theirs.context, given, taken)
+                incoming += _with_whole_folds(taken)
+                outgoing += _with_whole_folds(given)
         for found, entries in ((self._incoming, incoming), (self._outgoing, outgoing)):
             if entries:
                 entries.sort()
@@ -192,6 +198,20 @@ def _sort_out(extra: Iterable[Entry], seen: Context, news: list[Entry], removed:
             news.append(entry)
 
 
+def _with_whole_folds(entries: list[Entry]) -> list[Entry]:
+    """Move the removal of what a sum replaces into the delta of that sum. In an earlier one, it would lower the number."""
+    for version, kind, name, what, total in entries:
+        if what == TOTAL and is_sum(total):
+            replaced = replaced_by(kind, total)
+            return [
+                (version, kind, name, REMOVED, entry[0])
+                if entry[3] == REMOVED and entry[0] < version and (entry[0] in replaced or is_sum(entry[0]))
+                else entry
+                for entry in entries
+            ]
+    return entries
+
+
 def _deltas(  # noqa: PLR0917
     found: list[list[Entry]], context: Context, seen: Context, expiry: bytes, writers: set[bytes]
 ) -> Iterator[bytes]:
@@ -210,8 +230,8 @@ def _deltas(  # noqa: PLR0917
             yield _pack(news.between(after, stamp), expiry, cells, gone)
             cells, gone, after, size, count = {}, set(), stamp, 0, 0
         if what == REMOVED:
-            if version < newest:
-                gone.add((kind, name, version))
+            if (entry or version) < newest:
+                gone.add((kind, name, entry or version))
             last = b""
         else:
             cells.setdefault(kind, {}).setdefault(name, ([], []))[what == TOTAL].append(entry)

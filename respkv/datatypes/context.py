@@ -27,6 +27,8 @@ _INTERVAL: Final = struct.Struct(">8sQQ")
 STAMP_MAX: Final = 2**64 - 1
 ONE_INTERVAL: Final = b"\x00\x01"
 """The number of intervals in the record of a key that a single actor has changed."""
+FOLDER: Final = b"\xff" * 7 + b"\xfe"
+"""The actor of all folds (see `folding`). The one above it is that of floors."""
 
 
 class Context:
@@ -131,6 +133,16 @@ class Context:
                 # Usually it follows what the other copy has seen. It may also fill a gap.
                 return False
         return True
+
+    def precedes_fold_in(self, other: Context) -> bool:
+        """Return whether this may have writes of a folded actor that the other copy lacks, although it has the fold."""
+        folds = other.intervals.get(FOLDER)
+        if folds is not None:
+            for actor, mine in self.intervals.items():
+                theirs = other.intervals.get(actor)
+                if theirs is not None and mine[0] < theirs[-1] <= folds[-1]:
+                    return True
+        return False
 
     def beyond(self, other: Context, actors: set[bytes]) -> Context:
         """Return what this copy has seen of some actors and another one has not, without a floor."""

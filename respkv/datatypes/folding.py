@@ -1,32 +1,39 @@
-"""Shorten what dead actors have left in a collection that is still in use: their totals, and their intervals in the context. Pure.
+"""Shorten what dead actors have left in a collection that is in use: their totals, and their intervals. Pure.
 
-Each restart of a leader adds a total to every number that it increments. A fold replaces the totals of dead actors by their sum. It is an
-ordinary delta, so the copies need not be equal or at rest.
+Each restart of a leader adds a total to every number that it increments. A fold leaves the oldest total of the dead
+actors as the *anchor*, and replaces the others by their *sum*. It is an ordinary delta, so the copies need not be at rest.
 
-Rule 1: All folds have the actor FOLDER, and a sum begins when its oldest total began. So of two sums that were made without knowing of each
-other only the later one counts, as with two totals of a leader (see `cells.counting`).
-Rule 2: A fold has seen all writes of the actors that it folds. A later total that appeared afterwards would count its increments twice.
-Rule 3: A total of a living actor is never folded, because that actor may be adding to it.
+Clients cannot tell a history with folds from one without, for these reasons:
+
+Rule 1: Only totals are folded that all replicas have seen, and that are too old for a write to come between them. So
+a later write removes or overrides all of them or none, whether it knows of the fold or not.
+Rule 2: What removes the anchor removes the sum (see `cells`). This covers a deletion that does not know of the fold.
+A removal is never undone, so the order of merges does not matter.
+Rule 3: A new sum names the totals that it has replaced, and a command that removes it removes these too. This covers
+a replica that gets the deletion before the fold. Once all replicas have the sum, another fold drops the names.
+Rule 4: A fold has seen all writes of the actors that it folds, and says so in its context. A later total that appeared
+afterwards would count its increments twice. So a total of a living actor is never folded.
+Rule 5: A sum begins when its anchor began, and all folds have the same actor. So of two sums only the later one counts,
+as with two totals of a leader (see `cells.counting`). It includes the earlier one, even if it does not know of it.
 """
 
 from __future__ import annotations
 
 import struct
 from math import isnan
-from typing import Final
+from typing import Final, NamedTuple
 
-from respkv.datatypes.cells import NO_VERSION, TOTAL_HEADER_BYTES, Cell, counting, joined, sum_of, value_of
+from respkv.datatypes.cells import TOTAL_HEADER_BYTES, Cell, anchor_of, counting, is_sum, joined, replaced_by, sum_of, value_of
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.context import Context
+from respkv.datatypes.context import FOLDER, Context
 from respkv.datatypes.parts import new_part, score_of
 from respkv.versions.records import HASH, NEVER, SORTED_SET, STRING, VERSION_BYTES, stamp_at, stamped
 
-FOLDER: Final = b"\xff" * 7 + b"\xfe"
-"""The actor of folds. The one above it is that of floors."""
-TOTALS_MAX: Final = 2
-"""A sum, and the total of the present leader."""
+TOTALS_MAX: Final = 3
+"""An anchor, its sum, and the total of the present leader."""
 INTERVALS_MAX: Final = 4
 NOTED_MAX: Final = 100_000
+_ROUNDINGS_MAX: Final = 3
 _COUNTING: Final = (HASH, SORTED_SET, STRING)
 _SCORE_TOTAL: Final = struct.Struct(">dd")
 
@@ -47,14 +54,14 @@ class Crowded:
     def note(self, key: bytes, collection: Collection) -> None:
         """Look at what was changed since the last delta."""
         if _intervals_count(collection.context) > INTERVALS_MAX:
-            self._add(key, None)
+            self.add(key, None)
         for kind, part in collection.parts.items():
             if kind in _COUNTING:
                 for name, cell in part.touched.after.items():
-                    if isinstance(cell, list) and len(cell[1]) > TOTALS_MAX:
-                        self._add(key, (kind, name))
+                    if isinstance(cell, list) and len(cell[1]) >= TOTALS_MAX and _is_crowded(kind, cell[1]):
+                        self.add(key, (kind, name))
 
-    def _add(self, key: bytes, place: Place | None) -> None:
+    def add(self, key: bytes, place: Place | None) -> None:
         if self._count < NOTED_MAX:
             if key not in self.places:
                 self.places[key] = set()
@@ -75,55 +82,107 @@ def _intervals_count(context: Context) -> int:
     return count
 
 
-def fold(collection: Collection, places: list[Place], *, living: frozenset[bytes], ripe: int, after: int, stamp: int) -> bytes:
-    """Return the delta that folds some cells, or nothing if that would not shorten them. The collection is not changed.
+def _is_crowded(kind: int, totals: list[bytes]) -> bool:
+    if len(totals) > TOTALS_MAX:
+        return True
+    for total in totals:  # noqa: SIM110 - a generator would take longer than the check
+        if is_sum(total) and replaced_by(kind, total):
+            return True
+    return False
 
-    Totals above the stamp `ripe` stay: their actors may have begun after the `living` ones were listed.
-    Nobody else has made a fold between `after` and `stamp`. Only living actors may have written the collection since `stamp`.
+
+class Survey(NamedTuple):
+    """What a leader has learned from all members before it folds a key."""
+
+    stamp: int
+    """The stamp of the fold. It was taken before the members were asked."""
+    living: frozenset[bytes]
+    """The actors of the members."""
+    ripe: int
+    """Totals above this stamp stay: an older write may be under way, or their actor may have begun after the survey."""
+    replicas: list[Context]
+    """What each replica has seen of the key."""
+
+
+def fold(collection: Collection, places: list[Place], survey: Survey, *, after: int) -> Collection | None:
+    """Return the delta that folds some cells, or None if that would not shorten them. The collection is not changed.
+
+    Nobody else has made a fold between `after` and the stamp of the survey.
     """
-    context, version = collection.context, stamped(stamp, FOLDER)
-    ends = [intervals[-1] for actor, intervals in context.intervals.items() if actor not in living]
+    context, stamp, version = collection.context, survey.stamp, stamped(survey.stamp, FOLDER)
+    ends = [intervals[-1] for actor, intervals in context.intervals.items() if actor not in survey.living]
     if max([stamp_at(context.floor, 0), *ends]) >= stamp:
-        return b""
+        return None
     delta = Collection(Context())
     if collection.expiry[:VERSION_BYTES] < version:
         # No record is older than its expiry. A later one reaches the other copies by its own delta.
         delta.expiry = collection.expiry
     for kind, name in places:
         cell = collection.parts[kind].cells.get(name) if kind in collection.parts else None
-        if not isinstance(cell, list):
-            continue
-        latest, totals = counting(cell)
-        actors = {FOLDER, *[total[8:16] for total in totals if stamp_at(total, 0) <= ripe]} - living
-        dead = sorted([total for total in totals if total[8:16] in actors])
-        total = _sum(kind, latest, dead, version=version) if len(dead) > 1 else b""
+        dead = _foldable(kind, cell, survey)
+        total = _sum(kind, cell, dead, version=version) if dead else b""
         if not total:
             continue
         if kind not in delta.parts:
             delta.parts[kind] = new_part(kind)
         delta.parts[kind].replace(name, joined([], [total]))
-        delta.gone[kind, name] = [entry[:VERSION_BYTES] for entry in cell[1] if entry[8:16] in actors]
-        for actor in actors - {FOLDER}:
+        delta.gone[kind, name] = [entry[:VERSION_BYTES] for entry in dead[1:]]
+        # `Context.precedes_fold_in` relies on the interval of the anchor's actor.
+        for actor in {entry[8:16] for entry in dead} - {FOLDER}:
             seen = context.intervals.get(actor)
-            last = seen[-1] if seen else context.covered_stamp(actor)
-            delta.context.intervals[actor] = [last, stamp]
+            delta.context.intervals[actor] = [seen[-1] if seen else context.covered_stamp(actor), stamp]
     if not delta.parts:
-        return b""
+        return None
     delta.context.intervals[FOLDER] = [after, stamp]
-    return delta.pack()
+    return delta
 
 
-def _sum(kind: int, latest: bytes | None, totals: list[bytes], *, version: bytes) -> bytes:
-    """Return one total that means the same as several, or nothing if there is none."""
-    header = version + min([total[16:24] for total in totals]) + (NO_VERSION if latest is None else latest[:VERSION_BYTES])
-    cell: Cell = joined([] if latest is None else [latest], totals)
-    if kind == SORTED_SET:
-        amount = 0.0
-        for total in totals:
-            amount += _SCORE_TOTAL.unpack(total[TOTAL_HEADER_BYTES:])[0]
-        return b"" if isnan(amount) else header + _SCORE_TOTAL.pack(amount, score_of(cell))
-    amounts = [total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)] for total in totals]
-    return b"%b%b %b" % (header, sum_of(amounts), value_of(cell))
+def totals_count(collection: Collection, place: Place) -> int:
+    cell = collection.parts[place[0]].cells.get(place[1]) if place[0] in collection.parts else None
+    return len(cell[1]) if isinstance(cell, list) else 0
+
+
+def _foldable(kind: int, cell: Cell, survey: Survey) -> list[bytes]:
+    """Return the anchor and then the totals to replace, or nothing if a fold is not safe or would gain nothing."""
+    totals = counting(cell)[1]
+    if not totals or len(totals) != len(cell[1]):
+        # The next increment removes the totals that do not count.
+        return []
+    sums = [total for total in totals if is_sum(total)]
+    others = sorted([total for total in totals if not is_sum(total)])
+    dead = [total for total in others if total[8:16] not in survey.living and stamp_at(total, 0) <= survey.ripe]
+    anchors = [total for total in others if total[:VERSION_BYTES] == anchor_of(sums[0])] if sums else dead[:1]
+    replaced = sorted([total for total in dead + sums if total not in anchors])
+    if not anchors or not replaced or (len(replaced) == 1 and not replaced_by(kind, replaced[0])):
+        return []
+    is_everywhere = all(seen.has_seen(total[:VERSION_BYTES]) for seen in survey.replicas for total in anchors + replaced)
+    return anchors + replaced if is_everywhere else []
+
+
+def _sum(kind: int, cell: Cell, dead: list[bytes], *, version: bytes) -> bytes:
+    """Return the sum for what `_foldable` has returned, or nothing if there is none that leaves the number as it is."""
+    anchor, replaced = dead[0], dead[1:]
+    header = version + anchor[16:24] + anchor[:VERSION_BYTES]
+    # An earlier sum needs no name, because it has the same anchor.
+    names = b"".join([total[:VERSION_BYTES] for total in replaced if not is_sum(total)])
+    kept = [total for total in cell[1] if total not in replaced]
+    if kind != SORTED_SET:
+        amounts = [total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)] for total in replaced]
+        made = b"%b%b %b" % (header, sum_of(amounts), names)
+        return made if value_of(joined(cell[0], [*kept, made])) == value_of(cell) else b""
+    amount = 0.0
+    for total in replaced:
+        amount += _SCORE_TOTAL.unpack_from(total, TOTAL_HEADER_BYTES)[0]
+    # Doubles that are added in another order may be rounded differently. The sum makes up for that.
+    for _ in range(_ROUNDINGS_MAX):
+        if isnan(amount):
+            break
+        made = header + _SCORE_TOTAL.pack(amount, 0.0) + names
+        score = score_of(joined(cell[0], [*kept, made]))
+        if score == score_of(cell):
+            return made
+        amount += score_of(cell) - score
+    return b""
 
 
 def floor_for(collection: Collection, stamp: int) -> bytes:

@@ -20,10 +20,12 @@ from respkv.datatypes.cells import (
     NO_VERSION,
     TOTAL_HEADER_BYTES,
     Cell,
+    anchors_in,
     counting,
     is_result_current,
     joined,
     next_total,
+    replaced_by,
     value_of,
     versions_in,
     with_increment,
@@ -133,7 +135,9 @@ class Part:
                     changed.append((name, None))
                 continue
             held = versions_in(their_cell) if their_cell is not None else []
-            removed = [version for version in versions_in(cell) if version not in held and seen.has_seen(version)]
+            # A sum that has overtaken its anchor is removed with it, too.
+            versions = versions_in(cell) + anchors_in(cell)
+            removed = [version for version in versions if version not in held and seen.has_seen(version)]
             if removed:
                 changed.append((name, without(cell, removed)))
         for name, left in changed:
@@ -253,7 +257,7 @@ def score_of(cell: Cell) -> float:
     if isinstance(cell, bytes):
         return float(_SCORE.unpack_from(cell, VERSION_BYTES)[0])
     latest, totals = counting(cell)
-    sums = [_SCORE_TOTAL.unpack(total[TOTAL_HEADER_BYTES:]) for total in totals]
+    sums = [_SCORE_TOTAL.unpack_from(total, TOTAL_HEADER_BYTES) for total in totals]
     if is_result_current(latest, totals):
         return float(sums[0][1])
     score = _SCORE.unpack_from(latest, VERSION_BYTES)[0] if latest is not None else 0.0
@@ -456,6 +460,10 @@ def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list
             before = versions_in(old)
             now = versions_in(cell) if cell is not None else []
             gone += [(kind, name, version) for version in before if version not in now]
+            for total in old[1] if isinstance(old, list) and len(old[1]) > 1 else ():
+                if total[:VERSION_BYTES] not in now:
+                    # A replica that has missed the fold still holds the totals.
+                    gone += [(kind, name, version) for version in replaced_by(kind, total)]
             if cell is not None:
                 # The entries that stay are not part of this change.
                 changed[name] = without(cell, before)

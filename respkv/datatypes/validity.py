@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.datatypes.cells import TOTAL_HEADER_BYTES, Cell, entries_of, read_body
+from respkv.datatypes.cells import SCORE_TOTAL_BYTES, TOTAL_HEADER_BYTES, Cell, anchor_of, entries_of, is_sum, read_body, replaced_by
 from respkv.datatypes.context import ONE_INTERVAL, Context, unpack_context
 from respkv.datatypes.groups import is_of_group
 from respkv.datatypes.packed import is_counter
@@ -177,10 +177,22 @@ def _is_value(kind: int, entry: bytes, context: Context) -> bool:
 def _is_total(kind: int, entry: bytes, context: Context) -> bool:
     if len(entry) < TOTAL_HEADER_BYTES or not context.has_seen(entry[:VERSION_BYTES]):
         return False
+    if is_sum(entry):
+        return _are_numbers(kind, entry[:SCORE_TOTAL_BYTES] if kind == SORTED_SET else entry) and _names_older_totals(kind, entry)
+    return _are_numbers(kind, entry)
+
+
+def _are_numbers(kind: int, total: bytes) -> bool:
     if kind == SORTED_SET:
-        return _are_scores(entry[TOTAL_HEADER_BYTES:], count=2)
-    amount, blank, _ = entry[TOTAL_HEADER_BYTES:].partition(b" ")
+        return _are_scores(total[TOTAL_HEADER_BYTES:], count=2)
+    amount, blank, _ = total[TOTAL_HEADER_BYTES:].partition(b" ")
     return kind in {HASH, STRING} and bool(blank) and _is_amount(amount) is not None
+
+
+def _names_older_totals(kind: int, total: bytes) -> bool:
+    """Return whether the anchor of a sum, and all that it has replaced, are versions of earlier totals."""
+    named = [anchor_of(total), *replaced_by(kind, total)]
+    return all(len(version) == VERSION_BYTES and version[:8] < total[:8] and not is_sum(version) for version in named)
 
 
 def _are_scores(packed: bytes, *, count: int) -> bool:

@@ -22,7 +22,7 @@ import msgspec
 from respkv.cluster.published import LEFTOVERS
 from respkv.coordinator.calls import is_error
 from respkv.coordinator.replica import decode_pairs
-from respkv.datatypes.cells import entries_of
+from respkv.datatypes.cells import entries_of, is_sum
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.context import context_of
 from respkv.errors import PeerProtocolError
@@ -71,7 +71,7 @@ def _writes_in(record: bytes) -> Iterator[bytes]:
         for name in part.cells:
             values, totals = entries_of(part.cells[name])
             yield from [value[:VERSION_BYTES] for value in values]
-            yield from [total[16:24] + total[8:16] for total in totals]
+            yield from [total[16:24] + total[8:16] for total in totals if not is_sum(total)]
 
 
 class Leftovers:

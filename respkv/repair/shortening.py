@@ -10,6 +10,8 @@ Rule 1: The leader shortens a key only if it has seen all that any member has, a
 Rule 2: A floor is older than `tombstone-grace`, so that no request can still bring a write below it.
 Rule 3: A replica that misses either step differs from the others, and is repaired like any other.
 Rule 4: A fold has a stamp from before the look. So it cannot outlive a FLUSHALL or an expiry that the members get after they have answered.
+Rule 5: From its look to its fold, a node lets no other one shorten the key. So of two leaders, one knows the other's fold.
+Rule 6: Folds need format 3. The switch ends the way back to earlier releases, so a few totals do not begin it.
 """
 
 from __future__ import annotations
@@ -25,9 +27,11 @@ import msgspec
 from respkv.coordinator.calls import is_error
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_records, decode_keys
+from respkv.coordinator.routes import RouteTable
+from respkv.datatypes.cells import replaced_by
 from respkv.datatypes.collection import identity_of
-from respkv.datatypes.context import context_of
-from respkv.datatypes.folding import Place, floor_for, fold
+from respkv.datatypes.context import FOLDER, context_of
+from respkv.datatypes.folding import Place, Survey, floor_for, fold, totals_count
 from respkv.errors import PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair.local_node import LocalNode
@@ -40,6 +44,9 @@ from respkv.versions.records import ABSENT, NO_EXPIRY, is_collection, is_visible
 PAUSE_S: Final = 1.0
 ANSWER_S: Final = 5.0
 CELLS_PER_STEP: Final = 100
+FORMAT: Final = 3
+TOTALS_BEFORE_SWITCH_MAX: Final = 6
+"""An upgrade of one node after the other adds two or three totals to a number."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -48,7 +55,7 @@ class Seen(msgspec.Struct, array_like=True):
 
     actor: Annotated[bytes, msgspec.Meta(min_length=ACTOR_BYTES, max_length=ACTOR_BYTES)]
     contexts: list[bytes | None]
-    """For each key an identity with what it has seen, or None if it holds a hint."""
+    """For each key an identity with what it has seen, or None if it holds a hint or is about to fold the key."""
 
 
 _decode_seen = border.reader(Seen)
@@ -65,6 +72,10 @@ class Shortening:
         self._members = members
         self._ripe_age_ms = ripe_age_ms
         self._due = 0.0
+        self._surveyed: frozenset[bytes] = frozenset()
+        """The keys for which this node has asked the members, until their folds are written."""
+        self._is_switching = False
+        """Whether a fold of this pass waits for a switch of the format that can succeed."""
 
     def next_due(self) -> float:
         return self._due if self._crowded.places else math.inf
@@ -84,25 +95,49 @@ class Shortening:
         local = self._local
         table = local.table
         folded: dict[bytes, int] = {}
+        self._is_switching = False
         for step in _steps(crowded):
-            keys = [key for key in step if table.first_live[local.store.partition(key)] == local.me]
-            stamp = local.coordinator.clock.next()
-            answers = yield Ask(self._members(), "shorten-look", _encode(keys), ANSWER_S, partial(self._decode, len(keys)))
-            if any(answer is None or is_error(answer) for answer in answers.values()):
+            led = {key: places for key, places in step.items() if table.first_live[local.store.partition(key)] == local.me}
+            self._surveyed = frozenset(led)
+            try:
+                is_done = yield from self._shorten(led, table, folded)
+            finally:
+                self._surveyed = frozenset()
+            if not is_done:
                 break
-            yield from local.when_loaded(keys, lambda: None)
-            age_ms = self._ripe_age_ms()
-            if age_ms is None or local.table.ring is not table.ring or local.table.first_live != table.first_live:
-                break
-            # Commands that ran in this turn send their changes first.
-            local.coordinator.leading.flush()
-            agreed = [key for index, key in enumerate(keys) if self._has_seen(key, [seen.contexts[index] for seen in answers.values()])]
-            living = frozenset(seen.actor for seen in answers.values())
-            ripe = max(local.coordinator.clock.last - (age_ms << LOGIC_BITS), 0)
-            self._raise_floors(agreed, ripe)
-            yield from self._fold({key: step[key] for key in agreed}, living=living, ripe=ripe, stamp=stamp, folded=folded)
             yield from local.background.step()
+        if self._is_switching or local.table.ring is not table.ring:
+            # The switch makes a new ring. The folds that wait for it must not need another change of their keys.
+            for key, places in crowded.items():
+                for place in [None, *places]:
+                    self._crowded.add(key, place)
         return b""
+
+    def _shorten(self, places: dict[bytes, list[Place]], table: RouteTable, folded: dict[bytes, int]) -> Generator[Step, Any, bool]:
+        """Ask the members about some keys, and shorten them. Returns whether the cluster is still calm."""
+        local, keys = self._local, list(places)
+        stamp = local.coordinator.clock.next()
+        answers = yield Ask(self._members(), "shorten-look", _encode(keys), ANSWER_S, partial(self._decode, len(keys)))
+        if any(answer is None or is_error(answer) for answer in answers.values()):
+            return False
+        yield from local.when_loaded(keys, lambda: None)
+        age_ms = self._ripe_age_ms()
+        if age_ms is None or local.table.ring is not table.ring or local.table.first_live != table.first_live:
+            return False
+        # Commands that ran in this turn send their changes first.
+        local.coordinator.leading.flush()
+        living = frozenset(seen.actor for seen in answers.values())
+        ripe = max(local.coordinator.clock.last - (age_ms << LOGIC_BITS), 0)
+        surveys: dict[bytes, Survey] = {}
+        for index, key in enumerate(keys):
+            if self._has_seen(key, [seen.contexts[index] for seen in answers.values()]):
+                replicas = [answers[node] for node in table.stored(local.store.partition(key)) if node in answers]
+                surveys[key] = Survey(stamp, living, ripe, [context_of(seen.contexts[index]) for seen in replicas])
+        self._raise_floors(list(surveys), ripe)
+        pairs = [(key, delta) for key, survey in surveys.items() if (delta := self._fold(key, places[key], survey, folded))]
+        if pairs:
+            yield Write(pairs)
+        return True
 
     def _decode(self, count: int, answer: bytes) -> Seen:
         seen: Seen = _decode_seen(answer)
@@ -119,19 +154,27 @@ class Shortening:
         mine = context_of(record)
         return all(other is not None and context_of(other).is_within(mine) for other in others)
 
-    def _fold(
-        self, places: dict[bytes, list[Place]], *, living: frozenset[bytes], ripe: int, stamp: int, folded: dict[bytes, int]
-    ) -> Generator[Step, Any, None]:
-        """`folded` has the stamp of the last fold of each key in this pass. Such folds share an interval in the context."""
-        store = self._local.store
-        pairs: list[tuple[bytes, bytes]] = []
-        for key, cells in places.items():
-            collection = store.open(store.partition(key), key)
-            if delta := fold(collection, cells, living=living, ripe=ripe, after=folded.get(key, stamp - 1), stamp=stamp):
-                folded[key] = stamp
-                pairs.append((key, delta))
-        if pairs:
-            yield Write(pairs)
+    def _fold(self, key: bytes, places: list[Place], survey: Survey, folded: dict[bytes, int]) -> bytes:
+        """Return the delta, or nothing. `folded` has the stamp of the last fold of each key in this pass."""
+        store, upgrades = self._local.store, self._local.upgrades
+        collection = store.open(store.partition(key), key)
+        if upgrades.in_use < FORMAT:
+            places = [place for place in places if totals_count(collection, place) > TOTALS_BEFORE_SWITCH_MAX]
+        # The folds of a pass share an interval in the context, unless another node has made one between them.
+        is_next = key in folded and collection.context.intervals.get(FOLDER, [0])[-1] == folded[key]
+        delta = fold(collection, places, survey, after=folded[key] if is_next else survey.stamp - 1)
+        if delta is None:
+            return b""
+        if not upgrades.want(FORMAT):
+            self._is_switching = not upgrades.obstacle(FORMAT)
+            return b""
+        folded[key] = survey.stamp
+        for kind, part in delta.parts.items():
+            for name, cell in part.cells.items():
+                if replaced_by(kind, cell[1][0]):
+                    # The next pass drops the names.
+                    self._crowded.add(key, (kind, name))
+        return delta.pack()
 
     def _raise_floors(self, keys: list[bytes], stamp: int) -> None:
         local, store = self._local, self._local.store
@@ -154,7 +197,8 @@ class Shortening:
         local, keys = self._local, decode_keys(call.argument)
 
         def answer() -> None:
-            contexts = [None if local.hints.is_held(key) else _context_only(local.store.get(key)) for key in keys]
+            taken = frozenset() if call.source == local.me else self._surveyed
+            contexts = [None if key in taken or local.hints.is_held(key) else _context_only(local.store.get(key)) for key in keys]
             call.answer(_encode(Seen(local.coordinator.actor, contexts)))
 
         if local.replica.rebuilding:

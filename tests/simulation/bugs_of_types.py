@@ -11,14 +11,15 @@ from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.leading import Leading
 from respkv.coordinator.routes import Route
 from respkv.coordinator.writes import Writes
-from respkv.datatypes import parts
+from respkv.datatypes import cells, parts
+from respkv.datatypes import collection as collection_module
 from respkv.datatypes.cells import Cell, with_increment
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.context import Context
 from respkv.datatypes.groups import Group
 from respkv.datatypes.parts import Part
 from respkv.storage.store import Store
-from respkv.versions.records import COLLECTION, identity, is_visible
+from respkv.versions.records import COLLECTION, VERSION_BYTES, identity, is_visible
 from tests.simulation.bug import SLOPPY, STRICT, Patch, bug
 
 BUSY: dict[str, Any] = {"keys": 2, "clients": 9, "think_s": 0.03, "fault_pause_s": 0.4, "factors": (), "rules": (), "flushes": False}
@@ -148,6 +149,16 @@ def totals_folded() -> list[Patch]:
         self.put(name, result)
 
     return [(Part, "add", add), (Keyspace, "_packed", lambda self, key, record: None)]
+
+
+@bug("fold is an ordinary write", faults=("cut", "stop"), directives=SLOPPY, **BUSY)
+def fold_is_an_ordinary_write() -> list[Patch]:
+    """A sum of totals stays when its anchor is removed. So a deletion that does not know of the fold leaves the number."""
+
+    def own_version(total: bytes) -> bytes:
+        return total[:VERSION_BYTES]
+
+    return [(cells, "anchor_of", own_version), (collection_module, "anchor_of", own_version)]
 
 
 @bug("replica removes expired elements", directives=SLOPPY, skew_ms=1500.0, **BUSY)

@@ -34,6 +34,7 @@ from tests.simulation import (
     test_reaping,
     test_returns,
     test_ring_changes,
+    test_shortening,
 )
 from tests.simulation import test_rare_ring_changes as rare_rings
 from tests.simulation.bug import BUGS, Bug
@@ -50,6 +51,9 @@ SCENES: dict[str, Callable[[], None]] = {
     "both of two vote": test_ring_changes.test_of_two_nodes_a_dead_one_leaves,
     "copied directory votes": rare_rings.test_the_votes_of_a_copied_directory_do_not_count,
     "empty node counts": test_rare_orders.test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing,
+    "fold is an ordinary write": partial(
+        test_shortening.test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_a_fold, "HINCRBY {} f 10", "HDEL {} f"
+    ),
     "forgotten node is read": test_forgotten_nodes.test_old_copies_are_not_read_while_they_are_handed_over,
     "former replicas unaware": test_rare_orders.test_a_replica_that_is_cut_off_while_it_leaves_returns_no_old_value,
     "hints kept for removed nodes": moves.test_hints_for_a_node_that_has_left_go_to_the_present_replicas,
