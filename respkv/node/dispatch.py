@@ -264,7 +264,11 @@ def joined(replies: list[bytes]) -> bytes:
     """
     failures = [reply for reply in replies if reply.startswith(b"-")]
     if not failures:
-        return OK if replies[0] == OK else b":%d\r\n" % sum(int(reply[1:-2]) for reply in replies)
+        if replies[0] == OK:
+            return OK
+        if not all(reply[1:-2].isdigit() and len(reply) < 24 for reply in replies):
+            return b"-TIMEOUT a leader gave an unknown answer; the command may have taken effect\r\n"
+        return b":%d\r\n" % sum(int(reply[1:-2]) for reply in replies)
     refusals = [reply for reply in failures if not reply.startswith(b"-TIMEOUT")]
     if len(refusals) == len(replies):
         return refusals[0]

@@ -15,6 +15,7 @@ from respkv.coordinator.waits import WAIT, Wait
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.context import Context
 from respkv.node import turns
+from respkv.node.dispatch import joined
 from respkv.transport import frames
 from respkv.versions.records import SET, identity, string
 from tests.commands.harness import World
@@ -350,3 +351,8 @@ def test_an_expiry_beyond_the_range_of_replies_is_shown_as_the_latest_one() -> N
     record = string(b"v", stamp=world.nodes[0].clock.last, actor=b"an actor", expire_at_ms=2**64 - 2)
     assert not feed(world, frames.WRITE, msgspec.msgpack.encode([KEY, record]))
     assert world.connect()("PEXPIRETIME", KEY) == 2**63 - 1
+
+
+@pytest.mark.parametrize("replies", [[b"+FINE\r\n", b"+OK\r\n"], [b":1\r\n", b"$1\r\n1\r\n"]])
+def test_parts_of_a_command_with_replies_of_the_wrong_type_have_an_unknown_result(replies: list[bytes]) -> None:
+    assert joined(replies).startswith(b"-TIMEOUT")
