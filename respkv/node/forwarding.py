@@ -240,6 +240,9 @@ class Forwarding:
                 self.reply(call, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
                 continue
             job = _PassedJob(self, command, passed, call=call, place=place)
+            if not job.keys:
+                self.reply(call, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
+                continue
             job.write_by = write_by
             if testimony is not None:
                 job.witness, job.witnessed = witness, testimony

@@ -16,6 +16,7 @@ from respkv.datatypes.collection import Collection
 from respkv.datatypes.context import Context
 from respkv.node import turns
 from respkv.node.dispatch import joined
+from respkv.node.forwarding import NOT_KNOWN
 from respkv.transport import frames
 from respkv.versions.records import SET, identity, string
 from tests.commands.harness import World
@@ -356,3 +357,13 @@ def test_an_expiry_beyond_the_range_of_replies_is_shown_as_the_latest_one() -> N
 @pytest.mark.parametrize("replies", [[b"+FINE\r\n", b"+OK\r\n"], [b":1\r\n", b"$1\r\n1\r\n"]])
 def test_parts_of_a_command_with_replies_of_the_wrong_type_have_an_unknown_result(replies: list[bytes]) -> None:
     assert joined(replies).startswith(b"-TIMEOUT")
+
+
+def test_a_command_without_keys_is_not_led() -> None:
+    world = ListeningWorld(3)
+    # After a silence, this node would ask whether the call is still wanted. So let the peer send something first.
+    world.connect(1)("SET", KEY, "v")
+    passed = msgspec.msgpack.encode((1, [([b"XREAD", b"RIVERS", KEY, b"0"], [], 2, None, None, 1, None)]))
+    assert not feed(world, frames.REQUEST, msgspec.msgpack.encode([b"commands", passed]), sequence=ASKED)
+    world.run_until(lambda: bool(world.results))
+    assert [msgspec.msgpack.decode(answer) for answer in world.results] == [[[0, False, NOT_KNOWN]]]
