@@ -9,7 +9,7 @@ for such a moment.
 Rule 2: Only the leader ends a wait, because it may have taken an element for it already.
 Rule 3: A leader ends a wait with AGAIN after some time, and with ELSEWHERE when another node may lead the key. The node of the client then
 repeats it, unless the client is gone. So no wait is forgotten.
-Rule 4: A reservation ends after a timeout, because the node that made it may have died.
+Rule 4: A reservation ends after a timeout, because the node that made it may have died, or may send the release to a new leader.
 Rule 5: Several commands like LMOVE can move elements of one key at the same time. Each reserves its own. They join only as long as no other
 command waits for the key.
 """
@@ -260,6 +260,13 @@ class Waits:
         writes = [job for job in ended if job.is_write and job.reply != AGAIN and job.words[0].upper() not in _TAKING]
         self._run_again_on({key for job in writes for key in job.keys} - self._collecting.keys())
         return ended
+
+    def shorten_reservations(self, is_orphaned: Callable[[bytes, bytes], bool], *, until: float) -> None:
+        """Let the reservations end by this time whose release will not arrive here, given their keys and tokens (rule 4)."""
+        for key, owners in self._keyspace.reserved.items():
+            for token, (end, element) in owners.items():
+                if end > until and is_orphaned(key, token):
+                    owners[token] = until, element
 
     def _release(self, is_over: Callable[[bytes, float], bool]) -> list[bytes]:
         """End some reservations, given their tokens and ends. Returns the keys that nobody has reserved any more."""

@@ -132,6 +132,8 @@ class Parts:
         self.statistics = NodeStatistics()
         self.parking = Parking(store)
         self._build_cluster(address, actor=actor, ring=ring, value=value, rng=rng, directory_format=directory_format)
+        self._is_returning = self.cluster.is_founded
+        """Whether it was a member before this start, so that others may lead its partitions."""
         self.coordinator = Coordinator(me=me, actor=actor, store=store, clock=clock, turn=turn, hints=hints, parking=self.parking)
         self.operations = Operations(
             self.coordinator,
@@ -149,8 +151,6 @@ class Parts:
         self._build_service()
         self._build_upkeep()
         self._connect()
-        self._is_returning = self.cluster.is_founded
-        """Whether it was a member before this start, so that others may lead its partitions."""
         self.coordinator.succession.rng = random.Random(rng.random())
         self._apply_changes()
 
@@ -330,7 +330,7 @@ class Parts:
             late_calls=self.call_server.late_calls,
             topology=self.topology,
         )
-        self.framing = Framing(self._turn)
+        self.framing = Framing(self._turn, is_returning=self._is_returning)
 
     def _build_upkeep(self) -> None:
         """Build the background work that only concerns this node."""

@@ -31,6 +31,8 @@ from respkv.versions.clock import highest_credible, milliseconds
 
 _decode_numbers: Final = border.reader(list[int])
 FRAME_HELD_S: Final = 0.002
+FIRST_LINK_S: Final = 5.0
+"""Peers send requests to a node that is back before it has a link to answer on. For so long after its start, it keeps those answers."""
 OLD_S: Final = 1.0
 """After a silence of this length, the caller may have given up on the requests that arrive."""
 _NEEDS_EPOCH: Final = frozenset((frames.WRITE, frames.STAND_IN, frames.READ, frames.READ_STAND_IN, frames.COMPARE, frames.COMPARE_STAND_IN))
@@ -153,8 +155,9 @@ class Framing:
     delayed, because their answers take long or do not exist.
     """
 
-    def __init__(self, turn: Turn) -> None:
+    def __init__(self, turn: Turn, *, is_returning: bool) -> None:
         self._turn = turn
+        self._keeps_until = turn.now + FIRST_LINK_S if is_returning else -math.inf
         self.unanswered: dict[NodeId, float] = {}
         """When reads and writes were sent to each peer that has sent nothing since."""
         self.held_until = math.inf
@@ -164,8 +167,11 @@ class Framing:
         """Add one frame for each peer that has a link, or several if it would be very long."""
         turn, unanswered = self._turn, self.unanswered
         held: list[NodeId] = []
+        unlinked: list[NodeId] = []
         for peer, sections in turn.sections.items():
             if peer not in links:
+                if turn.now < self._keeps_until:
+                    unlinked.append(peer)
                 continue
             sent_at = unanswered.get(peer)
             if sent_at is not None and peer not in turn.urgent and turn.now < sent_at + FRAME_HELD_S:
@@ -177,7 +183,7 @@ class Framing:
                 out.frames.append((peer, b"".join([header, *sections])))
             else:
                 out.frames += [(peer, header + part) for part in self._parts(peer, sections)]
-        turn.framed(held=held)
+        turn.framed(held=held + unlinked if unlinked else held)
         self.held_until = min(unanswered[peer] for peer in held) + FRAME_HELD_S if held else math.inf
 
     def _parts(self, peer: NodeId, sections: list[bytes]) -> Iterator[bytes]:

@@ -58,7 +58,8 @@ class Topology:
         self._cluster = cluster
         self._live = live
         self.survey = HintSurvey(me=cluster.me, turn=turn, operations=operations, hints=hints, on_change=self.plan_redraw)
-        self._takeovers = Takeovers(membership, operations.coordinator.leading.waits)
+        self._waits = operations.coordinator.leading.waits
+        self._takeovers = Takeovers(membership, self._waits)
         self._lacks_data = False
         self._is_held = False
         """Whether the hints of this node must not be delivered, because its data may be outdated."""
@@ -93,6 +94,9 @@ class Topology:
         was_open = peer in self._live.links
         self._turn.drop(peer)
         self._membership.link_closed(peer, self._turn.now, refused=refused)
+        if refused:
+            # Its process has ended. A token begins with the id of its node.
+            self._waits.shorten_reservations(lambda _, token: token.startswith(peer.encode()), until=self._turn.now)
         if was_open:
             self.redraw()
             self._coordinator.on_peer_closed(peer)
@@ -246,6 +250,10 @@ class Topology:
             pass
         coordinator.use_routes(table)
         self._takeovers.use_leaders(table.first_live, view, self._turn.now)
+        # Only a new leader that takes over in order (see `handover`) passes releases on to this node.
+        self._waits.shorten_reservations(
+            lambda key, _: coordinator.leader_of(key) != view.me, until=self._turn.now + coordinator.request_timeout_s
+        )
         for node in sorted(news):
             self._post_gossip(self._membership.spread(node, self._turn.now))
         self._replica.use_routes(table, me=view.me, distrusted=distrusted)

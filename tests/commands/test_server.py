@@ -53,7 +53,7 @@ def test_a_node_that_stops_does_not_wait_for_the_disk_for_others() -> None:
         process.node.parking.when_loaded([key], lambda: None)
         process.node.parking.requests.clear()
     process.arrivals.append((turns.SIGNALLED, "TERM"))
-    world.settle()
+    world.run(0.1)
     assert process.stopped == 0
 
 

@@ -7,7 +7,7 @@ import math
 import pytest
 
 from respkv.ids import NodeId
-from respkv.node.peers import FRAME_HELD_S, Framing
+from respkv.node.peers import FIRST_LINK_S, FRAME_HELD_S, Framing
 from respkv.node.turns import Departures
 from respkv.transport import frames
 from respkv.transport.turn import Turn
@@ -19,15 +19,16 @@ HEADER = b"h" * frames.HEADER_BYTES
 class Sender:
     """The turns of a node that has one peer."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_returning: bool = False) -> None:
         self.turn = Turn()
-        self.framing = Framing(self.turn)
+        self.links = {PEER}
+        self.framing = Framing(self.turn, is_returning=is_returning)
 
     def sends(self, now: float) -> tuple[list[bytes], float]:
         """Return the bodies that are sent in a turn, and when the next turn is due."""
         self.turn.now = now
         out = Departures()
-        self.framing.frame(out, HEADER, {PEER})
+        self.framing.frame(out, HEADER, self.links)
         return [frame[len(HEADER) :] for _, frame in out.frames], self.framing.held_until
 
     def reads(self) -> bytes:
@@ -69,3 +70,14 @@ def test_urgent_section_is_sent_with_those_that_were_held() -> None:
     assert sender.sends(1.0001)[0] == []
     sender.turn.post(PEER, frames.WRITE_ACK, 7, b"body")
     assert sender.sends(1.0002) == ([held + frames.pack_section(frames.WRITE_ACK, 7, b"body")], math.inf)
+
+
+@pytest.mark.parametrize(("now", "is_kept"), [(0.1, True), (FIRST_LINK_S, False)])
+def test_a_node_that_is_back_keeps_its_answers_until_it_has_a_link(now, is_kept):
+    """Otherwise the peer waits for them until its timeout."""
+    sender = Sender(is_returning=True)
+    sender.links.clear()
+    section = sender.reads()
+    assert sender.sends(now) == ([], math.inf)
+    sender.links.add(PEER)
+    assert sender.sends(now + 0.1)[0] == [section] * is_kept

@@ -20,6 +20,7 @@ from tests.node import test_joining, test_rings
 from tests.repair import test_ring_changes as moves
 from tests.simulation import (
     bugs_of_copies,
+    bugs_of_handovers,
     bugs_of_quorums,
     bugs_of_repair,
     bugs_of_rings,
@@ -28,6 +29,7 @@ from tests.simulation import (
     bugs_of_types,
     test_absences,
     test_forgotten_nodes,
+    test_handover,
     test_listings,
     test_lost_disks,
     test_rare_orders,
@@ -39,7 +41,16 @@ from tests.simulation import (
 from tests.simulation import test_rare_ring_changes as rare_rings
 from tests.simulation.bug import BUGS, Bug
 
-FILES = (bugs_of_copies, bugs_of_quorums, bugs_of_repair, bugs_of_rings, bugs_of_siblings, bugs_of_storage, bugs_of_types)
+FILES = (
+    bugs_of_copies,
+    bugs_of_handovers,
+    bugs_of_quorums,
+    bugs_of_repair,
+    bugs_of_rings,
+    bugs_of_siblings,
+    bugs_of_storage,
+    bugs_of_types,
+)
 """Importing them fills `BUGS`."""
 
 SCENES: dict[str, Callable[[], None]] = {
@@ -82,9 +93,12 @@ SCENES: dict[str, Callable[[], None]] = {
     "rebuilt unjudged": test_absences.test_nobody_is_marked_while_another_replica_lacks_data,
     "replica removes expired elements": test_rare_orders.test_a_replica_that_hears_late_of_persist_still_has_the_elements,
     "reply before what it saw": test_rare_orders.test_a_reply_tells_of_no_element_that_lacks_its_quorum,
+    "reservations left behind": partial(test_handover.test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader, "stops"),
+    "returning leader overlaps": partial(test_handover.test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader, "returns"),
     "ring announced unsaved": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "stale read counted": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
     "stand-in leads": test_rare_orders.test_stand_ins_do_not_show_their_part_of_a_collection_as_the_whole,
+    "stopping leader overlaps": test_handover.test_the_new_leader_waits_for_a_command_that_the_stopping_one_has_begun,
     "sync lies": test_rare_orders.test_with_appendfsync_always_a_write_survives_a_power_cut_right_after_its_reply,
     "stranger is a witness": test_rare_orders.test_a_node_without_a_copy_is_no_witness,
     "witness not compared": test_rare_orders.test_a_replica_that_passes_a_command_on_saves_the_question_if_it_holds_the_same,

@@ -1,0 +1,56 @@
+"""Nodes are told to stop, one at a time and all at once."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+
+from tests.cli.running import respkv
+from tests.processes.harness import running_cluster, wait_until
+from tests.processes.mixed_load import NO_REPLY, PATIENT, MixedLoad
+from tests.processes.wire import packed
+
+pytestmark = pytest.mark.cluster
+
+
+def shut_down(node):
+    with node.connect(timeout_s=180.0) as wire:
+        wire.send(packed("SHUTDOWN"))
+        assert wire.bytes_until_close() == b""
+
+
+def test_no_command_fails_while_nodes_restart_one_at_a_time(tmp_path):
+    with running_cluster(tmp_path, count=3, directives=PATIENT) as cluster:
+        first, second, third = cluster.nodes
+        tells = {first: lambda: first.signal(signal.SIGTERM), second: lambda: second.signal(signal.SIGINT), third: lambda: shut_down(third)}
+        stopping = {}
+        with MixedLoad(cluster) as load:
+            load.wait_more(100)
+            for node, tell in tells.items():
+                stopping[node.port] = load.stop_node(node, tell)
+                load.start_node(node)
+        assert [entry for entry in load.entries if entry.has_failed] == []
+        for entry in load.entries:
+            if entry.reply is NO_REPLY:
+                since, until = stopping[entry.port]
+                assert entry.ended_at >= since, entry
+                assert entry.sent_at <= until, entry
+        assert load.repeats() == []
+        load.check_ledger(may_be_done=lambda _: False)
+        for node in cluster.nodes:
+            node.signal(signal.SIGTERM)
+        # Each of them would wait for two minutes if it waited for `shutdown-timeout`.
+        assert [node.wait_ended(within_s=50.0) for node in cluster.nodes] == [0, 0, 0]
+
+
+def test_a_stopping_node_is_not_ready_and_a_second_signal_ends_its_wait(tmp_path, capsys):
+    with running_cluster(tmp_path, count=2, directives=PATIENT) as cluster:
+        node, silent = cluster.nodes
+        silent.signal(signal.SIGSTOP)
+        node.signal(signal.SIGTERM)
+        wait_until("it is stopping", lambda: node.info("respkv")["respkv_stopping"] == "1")
+        assert (respkv("ready", "-p", node.port), capsys.readouterr().out.strip()) == (1, "not ready: this node is stopping")
+        node.signal(signal.SIGTERM)
+        assert node.wait_ended() == 0
+        assert "shutting down at once" in node.log()

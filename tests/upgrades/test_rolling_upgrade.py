@@ -1,0 +1,47 @@
+"""A cluster of format 2 is upgraded one node at a time, under load."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+
+from tests.processes.harness import running_cluster
+from tests.processes.mixed_load import PATIENT, MixedLoad
+from tests.upgrades.releases import FORMAT_2
+
+pytestmark = pytest.mark.cluster
+
+
+def overlaps(entry, period):
+    return entry.ended_at >= period[0] and entry.sent_at <= period[1]
+
+
+def test_only_commands_in_flight_at_a_node_of_the_earlier_release_fail_and_no_write_is_lost(tmp_path, release):
+    earlier = [*release(FORMAT_2), "server"]
+    with running_cluster(tmp_path, count=3, directives=PATIENT, start=False) as cluster:
+        first, second, third = cluster.nodes
+        present = first.entry
+        for node in cluster.nodes:
+            node.entry = earlier
+        cluster.start()
+        crashes, handovers = [], []
+        # A node of the earlier release keeps a key reserved for five timeouts if the release goes to another node, or is never sent.
+        with MixedLoad(cluster, pause_s=0.01, reserves=False) as load:
+            load.wait_more(50)
+            # The first node goes back once, so it hands over to nodes of the earlier release.
+            for node, entry in ((first, present), (first, earlier), (second, present), (first, present), (third, present)):
+                period = load.stop_node(node, lambda node=node: node.signal(signal.SIGTERM))
+                (crashes if node.entry is earlier else handovers).append(period)
+                node.entry = entry
+                load.start_node(node)
+
+        def may_fail(entry):
+            return any(overlaps(entry, period) for period in crashes)
+
+        def may_be_refused(entry):
+            return not entry.has_failed and entry.port == first.port and overlaps(entry, handovers[0])
+
+        assert [entry for entry in load.entries if not (entry.is_acknowledged or may_fail(entry) or may_be_refused(entry))] == []
+        load.check_ledger(may_be_done=may_fail)
+        assert "handed over its partitions" in first.log()
