@@ -362,8 +362,8 @@ def test_parts_of_a_command_with_replies_of_the_wrong_type_have_an_unknown_resul
 def test_a_command_without_keys_is_not_led() -> None:
     world = ListeningWorld(3)
     # After a silence, this node would ask whether the call is still wanted. So let the peer send something first.
-    world.connect(1)("SET", KEY, "v")
+    world.connect(1)("INCR", next(key for key in KEYS if world.leader_of(key) == 0))
     passed = msgspec.msgpack.encode((1, [([b"XREAD", b"RIVERS", KEY, b"0"], [], 2, None, None, 1, None)]))
     assert not feed(world, frames.REQUEST, msgspec.msgpack.encode([b"commands", passed]), sequence=ASKED)
     world.run_until(lambda: bool(world.results))
-    assert [msgspec.msgpack.decode(answer) for answer in world.results] == [[[0, False, NOT_KNOWN]]]
+    assert world.results == [msgspec.msgpack.encode([[0, False, NOT_KNOWN]])]
