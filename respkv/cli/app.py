@@ -113,8 +113,10 @@ def server(arguments: Annotated[list[str] | None, typer.Argument(metavar="[CONF_
     CONF_FILE contains directives like those of redis.conf (- reads standard input). Each directive can also be given as an option, which
     takes precedence over the file: `respkv server my.conf --port 7001 --maxmemory 1gb`. conf/respkv.conf explains all directives.
 
-    SIGTERM and SIGINT shut the node down cleanly. Exit code 0: stopped as requested; 1: it could not start (configuration, ports, directory
-    in use); 2: the disk failed; 3: durable data is damaged and no other node has a copy; 70: a bug.
+    After SIGTERM or SIGINT the node hands over what it leads, and stops. A second signal stops it at once.
+
+    Exit code 0: stopped as requested; 1: it could not start (configuration, ports, directory in use); 2: the disk
+    failed; 3: durable data is damaged and no other node has a copy; 70: a bug.
     """
     raise AssertionError("`entry` runs the server before typer is imported")
 

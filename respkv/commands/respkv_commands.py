@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from respkv.cluster.members import MemberState
-from respkv.cluster.published import BYTES, KEYS, REBUILDING, REFUSES, RING_EPOCH
+from respkv.cluster.published import BYTES, KEYS, REBUILDING, REFUSES, RING_EPOCH, STOPPING
 from respkv.cluster.upgrades import release_of
 from respkv.commands import legacy
 from respkv.commands.across import lead_or_raise
@@ -315,7 +315,7 @@ def respkv_status(request: Request) -> bytes:
                 uptime_s=None if node in down or not member.generation else max(context.turn.wall_ms - member.generation, 0) // 1000,
                 zone=zones[node],
                 rebuilding=bool(published.get(REBUILDING)),
-                refuses_writes=str(published.get(REFUSES) or ""),
+                refuses_writes=str(published.get(REFUSES) or "").removeprefix(STOPPING),
                 must_rebuild=bool(mark_of(context.cluster.value, node)),
                 behind=node in behind,
                 standing=standing[node],

@@ -444,7 +444,10 @@ class Reports:
     While it is set, writes are slower.
     """
     shutdown_timeout = Integer("10", unit="seconds")
-    """How long SHUTDOWN, SIGTERM and SIGINT wait for running commands. Raise it if commands take long."""
+    """How long SHUTDOWN, SIGTERM and SIGINT may take to hand over partitions, answer clients and deliver hints.
+
+    Raise it if commands take long, but keep it below the grace period of systemd, Docker or Kubernetes.
+    """
 
 
 class Compatibility:

@@ -24,7 +24,8 @@ from respkv.resp.writer import OK, ONE, ZERO
 from respkv.scripting.machine import Caller, Library, Machine, Script, sha1_of
 from respkv.storage.elements import Elements
 from respkv.storage.garbage import Garbage
-from respkv.transport import border
+from respkv.transport import border, frames
+from respkv.transport.bounds import SECTION_BYTES_MAX
 from respkv.transport.steps import Ask, Call, Result, Steps
 from respkv.transport.turn import Turn
 
@@ -206,6 +207,14 @@ class Texts:
         self._take_in(sources)
         self._write()
         yield Ask(self._peers(), SHARE, _encode(sources))
+        return OK
+
+    def hand_on(self) -> Steps:
+        """Send all texts to the live nodes, because this one stops. It may be the only one that knows those of EVAL."""
+        sources = [text.source for text in (self._older | self._recent).values()]
+        for part in frames.parts([len(source) for source in sources], bytes_max=SECTION_BYTES_MAX):
+            if part:
+                yield Ask(self._peers(), SHARE, _encode(sources[part.start : part.stop]))
         return OK
 
     def forget_everywhere(self) -> Steps:

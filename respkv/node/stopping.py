@@ -4,7 +4,7 @@ A node that is told to stop goes through these steps, all within `shutdown-timeo
 
 1. It hands over what it leads (see `handover`). It still serves its clients, and shows them the new leaders.
 2. It closes its clients, each between two commands.
-3. It delivers its hints to the nodes that stay, and waits until replicas have acknowledged its writes, or hints are kept for them.
+3. It sends its scripts and hints to the nodes that stay, and waits until its writes are acknowledged by all replicas or have hints.
 4. It answers the last commands that other nodes have sent. If these stop as well, it stays until they have answered their clients.
 """
 
@@ -72,8 +72,8 @@ class Stopping:
         """Refuse new requests, and stop once the pending ones are answered. For a node that cannot go on with its data or its id."""
         if self.code is None:
             self.code, self._deadline = code, self._turn.now + self._settings.shutdown_timeout
-            self._admission.is_closed = True
-            self._kill_scripts(older_than_s=0.0)
+        self._admission.is_closed = True
+        self._kill_scripts(older_than_s=0.0)
 
     def is_over(self) -> bool:
         """Return whether a stopping node ends with this turn."""
@@ -104,6 +104,7 @@ class Stopping:
         yield from self._close_clients()
         self._handover.needs_replicas = False
         if has_peers:
+            yield from self._local.coordinator.leading.keyspace.scripts.texts.hand_on()
             yield from self._await(lambda: not self._has_undelivered(), until=self._deadline - LAST_COMMANDS_S)
             yield from self._answer_peers()
         return b""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import socket
 
 import pytest
 
@@ -54,3 +55,18 @@ def test_a_stopping_node_is_not_ready_and_a_second_signal_ends_its_wait(tmp_path
         node.signal(signal.SIGTERM)
         assert node.wait_ended() == 0
         assert "shutting down at once" in node.log()
+
+
+def test_a_slow_reader_gets_its_whole_reply_although_it_sends_more(tmp_path):
+    """Input after the close would reset the connection, and the kernel would drop what it has not sent."""
+    value = b"v" * 500_000
+    with running_cluster(tmp_path, count=1, directives=PATIENT) as cluster, cluster[0].connect() as wire, cluster[0].connect() as idle:
+        assert (cluster[0].ask("SET", "k", value), idle.ask("PING")) == (b"OK", b"PONG")
+        wire.send(packed("GET", "k"))
+        assert wire.socket.recv(1, socket.MSG_PEEK) == b"$"
+        cluster[0].signal(signal.SIGTERM)
+        assert idle.bytes_until_close() == b""
+        wire.send(packed("PING"))
+        assert wire.reply() == value
+        assert wire.bytes_until_close() == b""
+        assert cluster[0].wait_ended() == 0

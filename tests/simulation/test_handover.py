@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
 import itertools
+import json
 import random
 from collections import Counter
 
@@ -15,6 +17,13 @@ from tests.simulation.scene import Scene, both_ways
 
 SCRIPT = "return(redis.call('INCR',KEYS[1]))"
 KEYS = range(6)
+BLOCKING = (
+    "BLMOVE a b LEFT LEFT 0",
+    "BZPOPMIN a b c 0",
+    "XREAD BLOCK 0 STREAMS jobs more $ $",
+    "XREADGROUP GROUP all me BLOCK 0 STREAMS jobs >",
+    "XREADGROUP GROUP all me BLOCK 0 STREAMS jobs more > >",
+)
 
 
 class Caller:
@@ -160,7 +169,7 @@ def test_pipelines_keep_their_order_and_get_each_number_once(change):
 
 
 def test_the_new_leader_waits_for_a_command_that_the_stopping_one_has_begun():
-    scene = Scene(nodes=5)
+    scene = Scene(nodes=5, directives={"request-timeout": "3000"})
     key = scene.key_of(primary=0)
     replicas = [process.index for process in scene.world.primaries(key.encode())[1:]]
     slow = [(index, 0) for index in replicas]
@@ -172,7 +181,7 @@ def test_the_new_leader_waits_for_a_command_that_the_stopping_one_has_begun():
     second = scene.send(replicas[0], f"INCR {key}")
     scene.run(0.2)
     scene.mend(*slow)
-    scene.run(1.0)
+    scene.wait_until(lambda: not (first.waiting or second.waiting))
     assert (first.replies, second.replies) == ([1], [2])
 
 
@@ -196,7 +205,7 @@ def test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader(change):
     popping = scene.send(receiver, f"LPOP {source}")
     scene.run(0.1)
     scene.mend((mover, receiver))
-    scene.run(1.5)
+    scene.wait_until(lambda: not (moving.waiting or popping.waiting))
     assert (moving.replies, popping.replies) == ([b"a"], [b"b"])
 
 
@@ -225,6 +234,8 @@ def test_clients_of_a_stopping_node_see_the_new_masters_and_are_closed_between_r
     scene = Scene(nodes=3)
     queue = scene.key_of(primary=1)
     blocked, subscriber = scene.send(0, f"BLPOP {queue} 0", "SET behind 1"), scene.send(0, "SUBSCRIBE news")
+    scene.ask(0, "XGROUP CREATE jobs all 0 MKSTREAM", "XGROUP CREATE more all 0 MKSTREAM")
+    others = [scene.send(0, line) for line in BLOCKING]
     prompt, slow = scene.send(0, "MULTI", "INCR prompt"), scene.send(0, "MULTI", "INCR slow")
     scene.run(0.1)
     operator = scene.send(0, "SHUTDOWN")
@@ -236,7 +247,7 @@ def test_clients_of_a_stopping_node_see_the_new_masters_and_are_closed_between_r
     scene.wait_until(lambda: not operator.is_open, within_s=1.0, step_s=0.0005)
     assert not scene.process(0).is_running(operator.incarnation)
     assert (blocked.replies, slow.replies, late.replies, operator.replies) == ([None, None], [b"OK", None], [None], [None])
-    assert {request.outcome for request in blocked.history.requests} == {Outcome.OPEN}
+    assert {request.outcome for client in (blocked, *others) for request in client.history.requests} == {Outcome.OPEN}
     assert scene.ask(1, "MGET behind slow", f"RPUSH {queue} x", f"LLEN {queue}") == [[None, None], 1, 1]
 
 
@@ -250,6 +261,15 @@ def test_a_stopping_node_first_delivers_its_hints():
     assert scene.node(0).hints.rows
     stop(scene, 0)
     assert scene.node(2).store.keys_count() == 300
+
+
+def test_scripts_stay_known_and_status_has_no_warning_about_writes():
+    scene = Scene(nodes=5)
+    key = scene.key_of(primary=0)
+    assert scene.ask(0, f"EVAL {SCRIPT} 1 {key}") == [1]
+    stop(scene, 0)
+    assert scene.ask(1, f"EVALSHA {hashlib.sha1(SCRIPT.encode(), usedforsecurity=False).hexdigest()} 1 {key}") == [2]
+    assert {node["refuses_writes"] for node in json.loads(scene.ask(1, "RESPKV STATUS")[0])["nodes"]} == {""}
 
 
 @pytest.mark.parametrize("nodes", [1, 5])

@@ -47,7 +47,8 @@ class Controls:
 
     def stop(self, node: Node, client: Any) -> None:
         self._found(node)
-        with contextlib.suppress(redis.ConnectionError):
+        # The connection stays silent while the node hands over, and is closed when it ends.
+        with contextlib.suppress(redis.ConnectionError, redis.TimeoutError):
             client.execute_command("SHUTDOWN")
 
     def kill(self, node: Node) -> None:
