@@ -38,6 +38,24 @@ class Entry:
         return self.reply is not NO_REPLY and not self.has_failed
 
 
+@dataclass
+class Restart:
+    """When a node was told to stop, when all others had noticed its end, and when it served again."""
+
+    port: int
+    told_at: float
+    gone_at: float
+    back_at: float
+
+    def overlaps(self, entry):
+        """Return whether a command was in flight while the node stopped."""
+        return entry.ended_at >= self.told_at and entry.sent_at <= self.gone_at
+
+    def has_closed(self, entry):
+        """Return whether a command has no reply because its node stopped. A client may notice that late."""
+        return entry.reply is NO_REPLY and entry.port == self.port and entry.ended_at >= self.told_at and entry.sent_at <= self.back_at
+
+
 class MixedClient(Client):
     """A client that never repeats a command. If its connection is closed, it uses the next node."""
 
@@ -105,17 +123,19 @@ class MixedLoad(Clients[MixedClient]):
     def entries(self):
         return [entry for client in self.clients for entry in client.entries]
 
-    def stop_node(self, node, tell):
-        """Stop a node by calling `tell`. Returns from when until when it was stopping, as far as any other node knew."""
+    def restart(self, node, tell, *, entry=None):
+        """Stop a node by calling `tell`, and start it again, perhaps as another release."""
         told_at = time.monotonic()
         tell()
         assert node.wait_ended() == 0
         self._cluster.wait_seen_down(node)
-        stopping = told_at, time.monotonic()
+        gone_at = time.monotonic()
         self.wait_more(50)
-        return stopping
+        node.entry = node.entry if entry is None else entry
+        self._start(node)
+        return Restart(node.port, told_at, gone_at, time.monotonic())
 
-    def start_node(self, node):
+    def _start(self, node):
         """Start a node, and wait for what the manual tells operators to wait for."""
         node.start()
         self._cluster.wait_ready()
@@ -149,7 +169,9 @@ class MixedLoad(Clients[MixedClient]):
             left = {element for key in self._lists for element in wire.ask("LRANGE", key, 0, -1)}
             stream = {entry_id for entry_id, _ in wire.ask("XRANGE", "jobs", "-", "+")}
         missing = {entry.words[2].encode() for entry in acknowledged if entry.words[0] == "LPUSH"} - left - taken.keys()
-        assert len(missing) <= sum(words[0] in {"RPOP", "BLPOP"} for words in unsure), missing
+        # A BLPOP whose leader is gone is repeated, so even one with a reply may have taken another element before.
+        waits_count = sum(entry.words[0] == "BLPOP" and may_be_done(entry) for entry in self.entries)
+        assert len(missing) <= waits_count + sum(words[0] == "RPOP" for words in unsure), missing
         assert {entry.reply for entry in acknowledged if entry.words[0] == "XADD"} <= stream
         assert {entry.words[0] for entry in acknowledged} >= {"SET", "INCR", "LPUSH", "XADD", "LMOVE", "EXEC"}
 

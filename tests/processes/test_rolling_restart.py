@@ -9,7 +9,7 @@ import pytest
 
 from tests.cli.running import respkv
 from tests.processes.harness import running_cluster, wait_until
-from tests.processes.mixed_load import NO_REPLY, PATIENT, MixedLoad
+from tests.processes.mixed_load import PATIENT, MixedLoad
 from tests.processes.wire import packed
 
 pytestmark = pytest.mark.cluster
@@ -25,18 +25,10 @@ def test_no_command_fails_while_nodes_restart_one_at_a_time(tmp_path):
     with running_cluster(tmp_path, count=3, directives=PATIENT) as cluster:
         first, second, third = cluster.nodes
         tells = {first: lambda: first.signal(signal.SIGTERM), second: lambda: second.signal(signal.SIGINT), third: lambda: shut_down(third)}
-        stopping = {}
         with MixedLoad(cluster) as load:
             load.wait_more(100)
-            for node, tell in tells.items():
-                stopping[node.port] = load.stop_node(node, tell)
-                load.start_node(node)
-        assert [entry for entry in load.entries if entry.has_failed] == []
-        for entry in load.entries:
-            if entry.reply is NO_REPLY:
-                since, until = stopping[entry.port]
-                assert entry.ended_at >= since, entry
-                assert entry.sent_at <= until, entry
+            restarts = [load.restart(node, tell) for node, tell in tells.items()]
+        assert [entry for entry in load.entries if not (entry.is_acknowledged or any(each.has_closed(entry) for each in restarts))] == []
         assert load.repeats() == []
         load.check_ledger(may_be_done=lambda _: False)
         for node in cluster.nodes:

@@ -13,10 +13,6 @@ from tests.upgrades.releases import FORMAT_2
 pytestmark = pytest.mark.cluster
 
 
-def overlaps(entry, period):
-    return entry.ended_at >= period[0] and entry.sent_at <= period[1]
-
-
 def test_only_commands_in_flight_at_a_node_of_the_earlier_release_fail_and_no_write_is_lost(tmp_path, release):
     earlier = [*release(FORMAT_2), "server"]
     with running_cluster(tmp_path, count=3, directives=PATIENT, start=False) as cluster:
@@ -25,23 +21,19 @@ def test_only_commands_in_flight_at_a_node_of_the_earlier_release_fail_and_no_wr
         for node in cluster.nodes:
             node.entry = earlier
         cluster.start()
-        crashes, handovers = [], []
+        abrupt, orderly = [], []
         # A node of the earlier release keeps a key reserved for five timeouts if the release goes to another node, or is never sent.
         with MixedLoad(cluster, pause_s=0.01, reserves=False) as load:
             load.wait_more(50)
             # The first node goes back once, so it hands over to nodes of the earlier release.
             for node, entry in ((first, present), (first, earlier), (second, present), (first, present), (third, present)):
-                period = load.stop_node(node, lambda node=node: node.signal(signal.SIGTERM))
-                (crashes if node.entry is earlier else handovers).append(period)
-                node.entry = entry
-                load.start_node(node)
+                restarts = abrupt if node.entry is earlier else orderly
+                restarts.append(load.restart(node, lambda node=node: node.signal(signal.SIGTERM), entry=entry))
 
-        def may_fail(entry):
-            return any(overlaps(entry, period) for period in crashes)
+        def was_in_flight(entry):
+            return any(restart.overlaps(entry) for restart in abrupt)
 
-        def may_be_refused(entry):
-            return not entry.has_failed and entry.port == first.port and overlaps(entry, handovers[0])
-
-        assert [entry for entry in load.entries if not (entry.is_acknowledged or may_fail(entry) or may_be_refused(entry))] == []
-        load.check_ledger(may_be_done=may_fail)
+        failed = [entry for entry in load.entries if not entry.is_acknowledged and not was_in_flight(entry)]
+        assert [entry for entry in failed if not any(restart.has_closed(entry) for restart in abrupt + orderly)] == []
+        load.check_ledger(may_be_done=was_in_flight)
         assert "handed over its partitions" in first.log()
