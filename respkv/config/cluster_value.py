@@ -14,7 +14,7 @@ import xxhash
 
 from respkv.config.checks import combination_problems
 from respkv.config.directive import InvalidArgumentError
-from respkv.config.directives import BY_NAME, SHARED
+from respkv.config.directives import BY_NAME, REPLICAS_MAX, SHARED
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, OverloadedError, PeerProtocolError
@@ -261,7 +261,9 @@ def _problem(value: ClusterValue) -> str:
         return "invalid library"
     if not all(0 <= stamp <= _STAMP_MAX for stamp, _ in value.users.values()):
         return "invalid user"
-    return next(filter(None, map(_settings_problem, (value.settings, *value.transition))), "")
+    # A former quorum does not tell for how many replicas it was meant.
+    former = [{"replication-factor": str(REPLICAS_MAX), **rule} for rule in value.transition]
+    return next(filter(None, map(_settings_problem, (value.settings, *former))), "")
 
 
 def _settings_problem(settings: Mapping[str, str]) -> str:

@@ -37,6 +37,7 @@ def secret_problem(text: str) -> str:
 
 
 POLICIES = ("lww", "siblings")
+REPLICAS_MAX = 16
 PREFIX_BYTES_MAX = 256
 
 
@@ -248,7 +249,7 @@ class QuorumRules:
     way, and ignores this file from then on.
     """
 
-    replication_factor = Integer("3", alias="n-val", minimum=1, maximum=16, unit="nodes", is_shared=True)
+    replication_factor = Integer("3", alias="n-val", minimum=1, maximum=REPLICAS_MAX, unit="nodes", is_shared=True)
     """N: how many nodes keep each key, at most all of them. Raise it to survive more failures at once; each write then costs one more
     message and one more copy. A change takes effect in the background: new replicas are filled before they count, and copies are
     dropped only when the other replicas have the data.

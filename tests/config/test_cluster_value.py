@@ -190,3 +190,12 @@ def test_the_longest_prefixes_fit_into_the_value() -> None:
     settings.update({"conflict-resolution-prefix": " ".join([f"{'x' * PREFIX_BYTES_MAX} siblings"] * 500)})
     value = founding_value(settings, {})
     assert decode(encode(value)) == value
+
+
+def test_a_former_quorum_above_the_default_replication_factor_can_be_read():
+    """Peers refused the value, and so did the next start of the node that had saved it."""
+    settings = Settings()
+    settings.update({"replication-factor": "5", "write-quorum": "4"})
+    value = successor(founding_value(settings, {}), {"write-quorum": "3"}, stamp=1 << 60, actor=b"an actor")
+    assert value.transition
+    assert decode(encode(value)) == value
