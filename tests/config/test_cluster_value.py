@@ -110,7 +110,7 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
         ({"settings": {"n-val": "3"}}, "n-val does not belong to the cluster"),
         ({"settings": {"read-quorum": "some"}}, "read-quorum: argument must be"),
         ({"settings": {"read-quorum": "ALL"}}, "read-quorum: not in the form that nodes write"),
-        ({"transition": ({"write-quorum": "9"},)}, "write-quorum 9 is more than replication-factor 3"),
+        ({"transition": ({"primary-write-quorum": "9", "write-quorum": "2"},)}, "primary-write-quorum 9 is more than write-quorum 2"),
         ({"transition": ({},) * (RULES_MAX + 1)}, "too many rules in transition"),
         ({"settings": {"x" * ENCODED_BYTES_MAX: ""}}, "bytes"),
     ],
