@@ -16,6 +16,7 @@ from respkv.coordinator.batches import ReadBatch, WriteBatch
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH, Ring
 from respkv.repair.moving import progress_of
+from respkv.versions.records import newest_stamp_of
 
 RING_HASH = "ring_hash"
 """The key under which a node publishes the hash of its ring."""
@@ -102,9 +103,15 @@ def resize_of(context: Context, node: NodeId) -> str:
 
 def batch_fields(batch: ReadBatch | WriteBatch) -> dict[str, int]:
     if isinstance(batch, ReadBatch):
-        return {"asked": len(batch.asked) + batch.local, "waiting": len(batch.waiting)}
+        stamp = newest_stamp_of(batch.best[-1]) if batch.best else batch.stamp
+        return {
+            "asked": len(batch.asked) + batch.local,
+            "waiting": len(batch.waiting),
+            "keys": len(batch.keys) or batch.count,
+            "stamp": stamp,
+        }
     asked = len(batch.route.write_peers) + len(batch.route.stand_ins) + batch.route.local_write
-    return {"asked": asked, "waiting": len(batch.waiting), "keys": batch.count}
+    return {"asked": asked, "waiting": len(batch.waiting), "keys": batch.count, "stamp": batch.stamp}
 
 
 def memory_stats(context: Context, info: Mapping[str, Any]) -> dict[str, Any]:

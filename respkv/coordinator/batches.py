@@ -126,6 +126,7 @@ class WriteBatch(Parcel):
         "original",
         "route",
         "size",
+        "stamp",
         "tally",
         "turn",
     )
@@ -152,6 +153,8 @@ class WriteBatch(Parcel):
         """The batch whose records this one sends again with new stamps."""
         self.turn = 0
         """The number of the turn in which it was sent."""
+        self.stamp = 0
+        """Of the last record, for RESPKV LAST."""
         self.count = 0
         self.diverted: dict[NodeId, StandIn] = {}
         """The fallbacks of each owner that did not take its records."""
@@ -215,6 +218,7 @@ class ReadBatch(ReadTally):
         "cells",
         "compares",
         "conns",
+        "count",
         "differs",
         "keys",
         "local",
@@ -223,6 +227,7 @@ class ReadBatch(ReadTally):
         "queue_was_full",
         "repair",
         "sequence",
+        "stamp",
     )
 
     def __init__(self, route: Route, quorum: Quorums, *, local: bool) -> None:
@@ -244,6 +249,8 @@ class ReadBatch(ReadTally):
         self.conns: list[Any] = []
         """For each key the connection (Waiter) or the operation (Reading) that waits."""
         self.answers: list[tuple[NodeId, list[bytes]]] = []
+        self.count = self.stamp = 0
+        """For RESPKV LAST, once `keys` and `best` are dropped: their number, and the stamp of the last record."""
         self.long_bytes = 0
         """What it adds to `Accounts.long_bytes`."""
         self.differs = False

@@ -25,7 +25,7 @@ from respkv.storage.store import Store
 from respkv.transport import border, frames
 from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES, SECTION_BYTES_MAX
 from respkv.transport.turn import Turn
-from respkv.versions.records import ABSENT, COLLECTION, HEADER_BYTES, STRING, VALUE, context_end, is_visible
+from respkv.versions.records import ABSENT, COLLECTION, HEADER_BYTES, STRING, VALUE, context_end, is_visible, newest_stamp_of
 
 _decode_lengths = border.reader(list[int])
 
@@ -392,6 +392,8 @@ class Reads:
     def _forget(self, batch: ReadBatch) -> None:
         """Forget a batch that needs no further answers. Its clients keep it (`Waiter.last`), but it must not keep their long values."""
         self._in_flight.pop(batch.sequence, None)
+        if batch.best:
+            batch.count, batch.stamp = len(batch.keys), newest_stamp_of(batch.best[-1])
         batch.keys, batch.best, batch.answers = [], [], []
 
     # --- Nodes that do not answer.

@@ -34,7 +34,7 @@ from respkv.transport import frames
 from respkv.transport.bounds import LONG_BYTES, SECTION_BYTES_MAX, bytes_in
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
-from respkv.versions.records import stamped
+from respkv.versions.records import stamp_of, stamped
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -259,6 +259,7 @@ class Writes:
     def send(self, batch: WriteBatch) -> None:
         route, turn, me = batch.route, self._turn, self._me
         batch.count = len(batch.items) >> 1
+        batch.stamp = stamp_of(batch.items[-1]) if batch.items else 0
         self._accounts.statistics.writes_total += batch.count
         body = _encode(batch.items)
         if route.local_write:

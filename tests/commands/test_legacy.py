@@ -66,6 +66,15 @@ def test_version():
     assert len(set(pairs(client("RESPKV", "VERSION", "cart:1"))["siblings"])) == 2
 
 
+def test_last_has_the_stamp_of_the_record():
+    client = World(3).connect()
+    client("SET", "a", "1")
+    stamp = pairs(client("RESPKV", "LAST"))["stamp"]
+    assert whereabouts(client, "a").replicas[0].version.startswith(f"{stamp >> 16}.{stamp & 0xFFFF}@")
+    client("GET", "a")
+    assert pairs(client("RESPKV", "LAST"))["stamp"] == stamp
+
+
 def test_keys_in_a_slot():
     client = World(5).connect()
     slot = key_slot(b"a")
