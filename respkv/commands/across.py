@@ -82,19 +82,21 @@ def _run_on_copies(request: Request, command: Command, records: dict[bytes, byte
     while True:
         yield from _fetch(request, records, {key: _fetching(command, key) for key in wanted if key not in records})
         keyspace = new_keyspace(request, Store(ring_size=1))
-        wanted = keyspace.missing = set()
+        missing = keyspace.missing = set()
         for key, record in records.items():
             if record:
                 keyspace.load(key, record)
         try:
             reply = keyspace.call(command.run, request.args, keys)
         except ClientError:
-            if wanted <= records.keys():
+            if missing <= records.keys():
                 raise
-            continue
-        if wanted <= records.keys():
-            keyspace.end()
-            return reply, keyspace
+        else:
+            if missing <= records.keys():
+                keyspace.end()
+                return reply, keyspace
+        # The order of a set differs between processes, and a simulation must not.
+        wanted = sorted(missing)
 
 
 def _fetching(command: Command, key: bytes) -> list[bytes]:
