@@ -28,7 +28,8 @@ This file is generated. Every line shows the default, so you only need the lines
 Each line has the name of a directive, in any case, and its arguments. Put an argument with blanks between double quotes, \
 where \\n, \\t and \\xHH are understood, or between single quotes. `include PATH` reads another file, or all files that match a \
 pattern like /etc/respkv/*.conf. If a directive is set several times, the last line counts. Options of the command line, such as \
---port 7001, count more than this file.
+--port 7001, count more than this file. The file may be UTF-8, or UTF-16 with a byte order mark. With all that it includes, \
+it may have 4 MB.
 
 Numbers of bytes may have a unit: 1k is 1000 bytes and 1kb is 1024 bytes, and so on for m, mb, g and gb.
 

@@ -1,0 +1,68 @@
+"""Damaged input for each parser: it is accepted, or refused with a clear error. `tools/fuzz.py` searches for longer."""
+
+from __future__ import annotations
+
+import random
+import sys
+import tracemalloc
+from itertools import islice
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from respkv.transport import frames
+from tools import fuzz, fuzz_cluster
+from tools.fuzz_targets import TARGETS
+
+COUNTS = {"resp": 300, "dump": 2000, "rdb": 200, "conf": 150, "acl": 100, "link": 1500, "frames": 25, "log": 80, "records": 150}
+MEMORY_BYTES_MAX = 64 << 20
+
+
+@pytest.mark.parametrize("name", TARGETS)
+def test_damaged_input_is_accepted_or_refused(name: str, tmp_path: Path) -> None:
+    target, verdicts = TARGETS[name], set()
+    # Whole nodes take too long under tracemalloc.
+    if not target.is_structured:
+        tracemalloc.start()
+    try:
+        for data in [b"", b"\xff" * 100, *islice(target.inputs(random.Random(name)), COUNTS[name])]:
+            try:
+                verdicts.add(target.accepts(data))
+                assert tracemalloc.get_traced_memory()[1] < MEMORY_BYTES_MAX
+            except Exception as error:
+                (tmp_path / "input").write_bytes(data)
+                error.add_note(f"python tools/fuzz.py {name} --replay {tmp_path / 'input'}")
+                raise
+    finally:
+        tracemalloc.stop()
+    # Otherwise the mistakes would be harmless, or would never get past the first check.
+    assert verdicts == {True, False} or name in {"frames", "log"}
+
+
+@pytest.mark.parametrize("name", sorted(TARGETS.keys() - {"resp"}))
+def test_seeds_are_valid(name: str) -> None:
+    assert all(map(TARGETS[name].accepts, TARGETS[name].seeds()))
+
+
+def test_conversations_have_each_kind_of_section_and_each_call() -> None:
+    """For a new one, add a scene to `fuzz_cluster.frame_seeds`."""
+    conversations = [msgspec.msgpack.decode(seed, type=fuzz_cluster.Conversation) for seed in fuzz_cluster.frame_seeds()]
+    found = {each for conversation in conversations for each in fuzz_cluster.sections_in(conversation)}
+    process = fuzz_cluster.stopped_world().processes[0]
+    process.start()
+    assert process.node.peers._handlers.keys() - {kind for kind, _ in found} == set()
+    assert process.node.call_server._handlers.keys() - {name.decode() for kind, name in found if kind == frames.REQUEST} == set()
+
+
+def test_the_tool_replays_an_input(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    (tmp_path / "input").write_bytes(b"port many")
+    monkeypatch.setattr("sys.argv", ["fuzz.py", "conf", "--replay", str(tmp_path / "input")])
+    assert fuzz.main() == 0
+    assert capsys.readouterr().out == "refused with a clear error\n"
+
+
+def test_the_tool_says_how_to_install_atheris(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "atheris", None)
+    monkeypatch.setattr("sys.argv", ["fuzz.py"])
+    assert "pip install atheris" in fuzz.main()

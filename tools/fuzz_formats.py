@@ -1,0 +1,228 @@
+"""Targets for what clients and operators hand over: requests, DUMP payloads, RDB, configuration and ACL files."""
+
+from __future__ import annotations
+
+import codecs
+import struct
+import tempfile
+from collections.abc import Iterable
+from contextlib import chdir, suppress
+from pathlib import Path
+
+import lzf  # type: ignore[import-not-found]
+
+from respkv.commands.users import CATEGORIES, read_user
+from respkv.config import cluster_value
+from respkv.config.conf_file import Start, configure, line_for, rewrite
+from respkv.config.directives import DIRECTIVES
+from respkv.config.founders import MemberAddress
+from respkv.config.settings import Settings
+from respkv.datatypes import dumps, rdb, rdb_files
+from respkv.datatypes.collection import Collection
+from respkv.datatypes.context import Context
+from respkv.datatypes.entry_ids import pack_id
+from respkv.datatypes.groups import Consumer, Group, Pending
+from respkv.datatypes.parts import Stream, pack_score
+from respkv.datatypes.rdb_packed import listpack
+from respkv.datatypes.validity import is_well_formed
+from respkv.errors import ClientError
+from respkv.node.startup import Startup
+from respkv.resp.reader import RequestReader
+from respkv.resp.writer import bulks
+from respkv.server.config_file import ConfigFile, read_files
+from respkv.server.start import read_users
+from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
+from tools.fuzz_checks import no_refusal
+
+# --- requests
+
+REQUEST_WORDS = [b"\r\n", b"\n", b"*", b"$", b'"', b"'", b"\\", b"\\x", b" ", b"-1", b"1025", b"4097", b"16385", b"9" * 19]
+
+
+def read_requests(data: bytes) -> None:
+    """The first byte gives the size of the chunks, and whether the client is authenticated."""
+    mode, stream = int.from_bytes(data[:1]), data[1:]
+    reader, size = RequestReader(authenticated=bool(mode & 1)), max((mode >> 1) ** 2, 1 + len(stream) // 1000)
+    for start in range(0, len(stream), size):
+        commands = reader.feed(stream[start : start + size])
+        if reader.awaits_authentication:
+            commands += reader.feed(b"")
+        assert all(commands), "a command without words"
+        assert 0 <= reader.pending_bytes <= start + size
+        if reader.error is not None:
+            assert reader.error.reply().count(b"\n") == 1, "the error is not one line"
+            raise reader.error
+
+
+def request_seeds() -> list[bytes]:
+    small = bulks([b"SET", b"key", b"value"]) + bulks([b"GET", b""])
+    streams = [small, small + bulks([b"x" * 17000]), small + bulks([b"k"] * 1025), b"*0\r\n*-1\r\n\r\n\nPING\r\n"]
+    streams.append(b"SET \"a\\x41\\n\" 'b\\'c' d\n" + small)
+    return [mode + stream for stream in streams for mode in (b"\x02", b"\x05", b"\xfe", b"\xff")]
+
+
+# --- DUMP and RDB
+
+RDB_WORDS = [*map(rdb.length, (64, 2**14, 2**28, 2**32, 2**63, 2**64 - 1)), b"\xc0\x80", b"\xc2", b"nan", b"1e999", b"-1"]
+_VERSION = bytes(7) + b"\x05an actor"
+
+
+def restore_dump(data: bytes) -> None:
+    """Restore a payload without its footer. What is accepted must be fit to send to replicas, and to dump again."""
+    payload = rdb.sealed(data)
+    with no_refusal():
+        assert dumps.why_refused(payload)
+    value = dumps.restored(payload)
+    with no_refusal():
+        dumps.why_incomplete(payload)
+        if value.kind != STRING:
+            collection = Collection(Context())
+            part = collection.part(value.kind, _VERSION)
+            value.fill(part)
+            assert all(map(is_well_formed, collection.take_deltas())), "replicas would refuse the value"
+            assert dumps.restored(dumps.dumped(value.kind, part, collection.context)).kind == value.kind
+
+
+def _compressed(text: bytes) -> bytes:
+    packed = lzf.compress(text)
+    return b"\xc3" + rdb.length(len(packed)) + rdb.length(len(text)) + bytes(packed)
+
+
+def _stream() -> bytes:
+    collection = Collection(Context())
+    stream = collection.part(STREAM, _VERSION)
+    assert isinstance(stream, Stream)
+    for number in (1, 2, 3):
+        stream.put(pack_id(number, 0), bulks([b"field", b"%d" % number]))
+    stream.remove_entries([pack_id(3, 0)], deleted_id=pack_id(3, 0))
+    group = Group(stream, b"g")
+    group.start(pack_id(2, 0), 2)
+    group.put_consumer(Consumer(b"c", 5, 5))
+    group.put_pending(Pending(pack_id(1, 0), b"c", 5, 1))
+    group.put_late(pack_id(2, 0))
+    return dumps.dumped(STREAM, stream, collection.context)
+
+
+def dump_seeds() -> list[bytes]:
+    """Return a value of each type of Redis that respkv reads. It has no encoder for the oldest forms."""
+    written = [dumps.dumped_string(b"text"), dumps.dumped_elements(LIST, [b"a", b"b"]), _stream()]
+    written += [dumps.dumped_elements(kind, {b"a": pack_score(1.5), b"b": pack_score(2)}) for kind in (SET, HASH, SORTED_SET)]
+    pack = rdb.string(listpack([b"a", 1, b"b" * 70, -5000, 2**40, b"1.5"]))
+    entries = b"\x00\x01a\x03\xf2\x02\x40\x01b\x04\xc0\x01\x02\xff"
+    ziplist = rdb.string(struct.pack("<IIH", 10 + len(entries), 19, 4) + entries)
+    common_names = listpack([1, 1, 1, b"f", 0, 2, 0, 0, b"v", 4, 3, 1, 0, b"w", 4])
+    node = b"\x01" + rdb.string(pack_id(1, 0)) + rdb.string(common_names) + b"\x01\x02\x00"
+    group = b"\x01\x00\x02\x00\x02" + b"\x01\x01g\x01\x00\x01\x01" + pack_id(1, 0) + bytes(8) + b"\x01"
+    group += b"\x01\x01c" + bytes(16) + b"\x01" + pack_id(1, 0)
+    producers = b"\x05\x05\x01\x01p\x01\x01i\x01\x00\x01\x00"
+    by_type = {
+        0: _compressed(b"abc" * 30),
+        1: b"\x03\xc0\x01\xc1\x01\x02\xc2\x01\x02\x03\x04",
+        3: b"\x02\x01a\x031.5\x01b\xfe",
+        9: rdb.string(b"\x01\x01a\x01\x01b?\xff"),
+        11: rdb.string(struct.pack("<IIhh", 2, 2, -1, 7)),
+        14: b"\x01" + ziplist,
+        15: node + b"\x00",
+        18: b"\x02\x01\x01a\x02" + _compressed(listpack([1] * 40)),
+        21: node + group,
+        24: bytes(8) + b"\x01\x00\x01a\x01b",
+        25: bytes(8) + rdb.string(listpack([b"a", b"b", 0])),
+        26: node + group + producers,
+        27: node + group + b"\x01" + pack_id(1, 0) + producers,
+        **dict.fromkeys((10, 12, 13), ziplist),
+        **dict.fromkeys((16, 17, 20), pack),
+    }
+    return [payload[: -rdb.FOOTER_BYTES] for payload in written] + [bytes((kind,)) + body for kind, body in by_type.items()]
+
+
+def read_rdb_file(data: bytes) -> None:
+    """Read a file as `respkv restore` does. A checksum of 0, which the seeds have, is not checked."""
+    for record in rdb_files.File(data).records():
+        if isinstance(record, rdb_files.Entry):
+            with suppress(ClientError):
+                restore_dump(record.payload[: -rdb.FOOTER_BYTES])
+
+
+def rdb_file_seeds() -> list[bytes]:
+    keys = [rdb_files.packed_entry(b"key", 1 << 41, rdb.sealed(body)) for body in dump_seeds()]
+    module = rdb.length(1 << 60) + b"\x01\x05\x03" + bytes(4) + b"\x05\x01x\x00"
+    others = [
+        b"\xfa\x01a\xc0\x40\xfe\x00\xfb\x01\x00\xf4\x01\x01\x00\xf8\x01\xf9\x01\xfd\x01\x02\x03\x04",
+        rdb_files.packed_libraries(rdb_files.dumped_library(b"#!lua name=a")) + b"\xf7" + module + b"\x07\x01k" + module,
+        b"\xf3\x01name\x00\x1c\x01k\x01\x01\x00\x00\x00\x01v",
+    ]
+    files = [b"".join(rdb_files.packed_file([record, keys[0]])) for record in keys + others]
+    valkey = b"VALKEY080\xf3\x01m\x01\x00\x05\x16\x01k\x01\x01a\x01b" + bytes(8) + b"\xff" + bytes(8)
+    return [files[0], b"REDIS0004" + keys[0] + b"\xff", valkey, *[file[:-8] + bytes(8) for file in files]]
+
+
+# --- configuration and ACL files
+
+_TEXT_WORDS = [b"\n", b"\r\n", b"\r", b" ", b"\t", b'"', b"'", b"\\", b"\\x00", b"\\xff", b"#", b"*", b"-1", b"9" * 5000]
+_TEXT_WORDS += [codecs.BOM_UTF8, codecs.BOM_UTF16_LE, "\u00a0".encode(), "\u00b2".encode(), "\u0130".encode()]
+CONF_WORDS = [*_TEXT_WORDS, b"\ninclude ", b"\nuser ", *[f"\n{directive.name} ".encode() for directive in DIRECTIVES]]
+_RULES = (
+    "on off nopass resetpass reset allkeys resetkeys allchannels resetchannels allcommands nocommands clearselectors ( ) ~ %R~ & > < # !"
+)
+ACL_WORDS = [*_TEXT_WORDS, b"\nuser ", b"|", *[f" {rule}".encode() for rule in [*_RULES.split(), *[f"-@{name}" for name in CATEGORIES]]]]
+_ADDRESS = MemberAddress(host="127.0.0.1", port=7001, cluster_port=17001, node="ab" * 20)
+_NEXT_FILE = b"\n---\n"
+
+
+def read_conf_file(data: bytes) -> None:
+    """Start from the file `0`, and rewrite it. A line `---` begins the files `1` and `2`, which can be included."""
+    with tempfile.TemporaryDirectory() as folder, chdir(folder):
+        for number, content in enumerate(data.split(_NEXT_FILE, 2)):
+            Path(str(number)).write_bytes(content)
+        start = configure(["0"], read=_read_in_folder)
+        start.settings.aclfile = ""
+        _found_cluster(start)
+        with no_refusal():
+            rewrite(ConfigFile("0").read(), start.settings).encode("utf-8", "surrogateescape")
+
+
+def _read_in_folder(path: str) -> Iterable[tuple[str, str]]:
+    """Keep generated paths away from standard input and the other files of the machine."""
+    return read_files("./" + path.replace("/", "_"))
+
+
+def _found_cluster(start: Start) -> dict[str, bytes]:
+    """Return the users. The next start and other nodes must be able to read what a node makes of its configuration."""
+    users = read_users(start)
+    Startup(_ADDRESS, settings=start.settings, files={}, given=start.given, users=users)
+    with no_refusal():
+        cluster_value.decode(cluster_value.encode(cluster_value.founding_value(start.settings, users)))
+    return users
+
+
+def _as_people_save(text: str) -> list[bytes]:
+    windows = text.replace("\n", "\r\n")
+    return [text.encode(), windows.encode("utf-8-sig"), windows.encode("utf-16"), text.replace("\n", "\r").encode()]
+
+
+def conf_seeds() -> list[bytes]:
+    defaults = Settings()
+    lines = [line_for(each.name, each.words(defaults.value(each))) + "\n" for each in DIRECTIVES]
+    cluster = 'cluster-nodes a:1 [::1]:2@3/z b:4\nconflict-resolution-prefix "s\\x41" siblings\nuser a on >b (~c +get)\n'
+    included = b"include 1\nport 1" + _NEXT_FILE + b"include [2]*\ninclude 2" + _NEXT_FILE + b"maxmemory 1gb"
+    some = ["".join(lines[start : start + 6]).encode() for start in range(0, len(lines), 6)]
+    return [*some, cluster.encode(), included, *_as_people_save("# A node\nport 7001\nrequirepass 'a b'\n")]
+
+
+def read_acl_file(data: bytes) -> None:
+    """Start with an ACL file. The rules that are stored must give the same users."""
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write(data)
+        start = Start()
+        start.settings.aclfile = file.name
+        for name, rules in _found_cluster(start).items():
+            assert read_user(name.encode(), rules).rules() == rules, "other nodes would give the user other rights"
+
+
+def acl_seeds() -> list[bytes]:
+    users = [
+        "user default on nopass ~* &* +@all\n",
+        f"user a on >secret >old <old #{'0' * 64} ~a:* %R~b &c +@read -get +config|get\n\nuser b off reset\n",
+        "user c on nopass (~a +get) (%W~b &c +@all -@admin) skip-sanitize-payload\n",
+    ]
+    return [*(user.encode() for user in users), *_as_people_save("".join(users))]

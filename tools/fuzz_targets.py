@@ -1,0 +1,66 @@
+"""The parsers that get generated input, in the tests and in the campaigns of `fuzz.py`.
+
+Rule: A target takes any bytes. It returns, or raises one of its `errors`. Every other exception is a bug.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from functools import partial
+
+from respkv.errors import ClientError, ConfigurationError, DamageError, PeerProtocolError, ProtocolError
+from tools import fuzz_cluster, fuzz_formats, fuzz_storage
+from tools.fuzz_mutations import damaged_bytes
+
+
+@dataclass(frozen=True)
+class Target:
+    """A parser, and how its input is generated."""
+
+    parse: Callable[[bytes], None]
+    errors: tuple[type[Exception], ...]
+    seeds: Callable[[], list[bytes]]
+    """Returns valid inputs."""
+    damage: Callable[[bytes, random.Random], bytes] = damaged_bytes
+    is_structured: bool = False
+    """Whether only `damage` may change an input, because it has a structure that belongs to the target."""
+
+    def accepts(self, data: bytes) -> bool:
+        """Run one input, and return whether it was accepted."""
+        try:
+            self.parse(data)
+        except self.errors as error:
+            assert str(error), "an error without a reason"  # noqa: PT017
+            return False
+        return True
+
+    def inputs(self, rng: random.Random) -> Iterator[bytes]:
+        """Yield each seed in turn with a few mistakes, without end."""
+        seeds = self.seeds()
+        while True:
+            for seed in seeds:
+                data = seed
+                for _ in range(rng.choice((1, 1, 2, 4))):
+                    data = self.damage(data, rng)
+                yield data
+
+
+def _with(words: list[bytes]) -> Callable[[bytes, random.Random], bytes]:
+    return partial(damaged_bytes, words=words)
+
+
+TARGETS = {
+    "resp": Target(fuzz_formats.read_requests, (ProtocolError,), fuzz_formats.request_seeds, _with(fuzz_formats.REQUEST_WORDS)),
+    "dump": Target(fuzz_formats.restore_dump, (ClientError,), fuzz_formats.dump_seeds, _with(fuzz_formats.RDB_WORDS)),
+    "rdb": Target(fuzz_formats.read_rdb_file, (ClientError,), fuzz_formats.rdb_file_seeds, _with(fuzz_formats.RDB_WORDS)),
+    "conf": Target(fuzz_formats.read_conf_file, (ConfigurationError,), fuzz_formats.conf_seeds, _with(fuzz_formats.CONF_WORDS)),
+    "acl": Target(fuzz_formats.read_acl_file, (ConfigurationError,), fuzz_formats.acl_seeds, _with(fuzz_formats.ACL_WORDS)),
+    "link": Target(fuzz_cluster.read_link, (PeerProtocolError,), fuzz_cluster.link_seeds),
+    "frames": Target(fuzz_cluster.receive_frames, (), fuzz_cluster.frame_seeds, fuzz_cluster.damaged_conversation, is_structured=True),
+    "log": Target(fuzz_storage.recover_log, (ConfigurationError,), fuzz_storage.log_seeds, _with(fuzz_storage.LOG_WORDS)),
+    "records": Target(
+        fuzz_storage.replay_records, (DamageError,), fuzz_storage.record_seeds, fuzz_storage.damaged_records, is_structured=True
+    ),
+}
