@@ -71,16 +71,17 @@ def fuzz(name: str, options: argparse.Namespace) -> None:
     folder: Path = options.dir / name
     for seed in target.seeds():
         (folder / "corpus" / hashlib.sha1(seed, usedforsecurity=False).hexdigest()).write_bytes(seed)
-    places: set[tuple[str, int | None]] = set()
+    places: set[str] = set()
     inputs = target.inputs(random.Random())
 
     def run(data: bytes) -> None:
         try:
             target.accepts(data)
         except Exception as error:
-            last = traceback.extract_tb(error.__traceback__)[-1]
-            if (last.filename, last.lineno) not in places:
-                places.add((last.filename, last.lineno))
+            # The message may be a traceback that a node has logged.
+            place = re.findall(r'File ".*", line \d+', "".join(traceback.format_exception(error.__cause__ or error)))[-1]
+            if place not in places:
+                places.add(place)
                 traceback.print_exc()
                 (folder / "failures" / hashlib.sha1(data, usedforsecurity=False).hexdigest()).write_bytes(data)
 
