@@ -1,6 +1,6 @@
 """The folder of a local cluster.
 
-DIR/cluster.json        the number of nodes, how many of them founded the cluster, and the first port
+DIR/cluster.json        its format, the number of nodes, how many of them founded the cluster, and the first port
 DIR/n1/respkv.conf      the configuration of a node; `respkv up` changes only its own lines
 DIR/n1/respkv.log       the output of a node
 DIR/n1/start            asks `respkv up` to start a node again; `respkv console` creates it
@@ -19,13 +19,16 @@ from pathlib import Path
 
 import msgspec
 
+from respkv import formats
 from respkv.cli.connection import LOOPBACK, Address
 from respkv.cli.output import RefusedError
 from respkv.cluster.state import NODE_FILE, RING_FILE
 from respkv.config.conf_file import configure, option_lines, with_directives
 from respkv.config.directives import lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, MemberAddress
+from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError
+from respkv.migration.steps import awaits_migration
 from respkv.placement.ring import Ring, decode_ring
 from respkv.server.config_file import read_files
 from respkv.storage.files import LOCK_NAME, read_checked, replace_file
@@ -105,12 +108,22 @@ class LocalCluster:
         model = next(filter(None, held.values()), f"{CONF_HEADING}cluster-secret {secrets.token_hex(SECRET_BYTES)}\n")
         confs = {node: with_directives(text or model, self._directives_for(node)) for node, text in held.items()}
         for node, text in confs.items():
-            check_conf(str(node.conf_path), text)
+            wanted = check_conf(str(node.conf_path), text).replication_factor
+            if "replication-factor" in self.directives and held[node] and awaits_migration(node.folder):
+                self._refuse_other_replicas(check_conf(str(node.conf_path), held[node]).replication_factor, wanted=wanted)
         about = About(nodes=len(self.nodes), founders=self.founders_count, port=self.nodes[0].port)
         replace_file(self.folder / ABOUT_NAME, msgspec.json.encode(about) + b"\n")
         for node, text in confs.items():
             node.folder.mkdir(exist_ok=True)
             replace_file(node.conf_path, text.encode("utf-8", "surrogateescape"))
+
+    def _refuse_other_replicas(self, held: int, *, wanted: int) -> None:
+        """Format 1 did not save N, so only the configuration tells the migration which nodes hold a key."""
+        if wanted != held:
+            raise RefusedError(
+                f"{self.folder} has format 1 with replication-factor {held}, and with another one the nodes would miss keys. "
+                f"Start it without that option, and then run CONFIG SET replication-factor {wanted}"
+            )
 
     def _directives_for(self, node: LocalNode) -> dict[str, Sequence[str]]:
         founders = self.nodes[: self.founders_count]
@@ -240,12 +253,18 @@ def is_taken(port: int) -> bool:
     return False
 
 
-def check_conf(path: str, text: str) -> None:
-    """Raise `ConfigurationError` if a node would refuse this text in its configuration file, which may include others."""
-    configure([path], read=lambda name: [(path, text)] if name == path else read_files(name))
+def check_conf(path: str, text: str) -> Settings:
+    """Return the settings of a configuration file with this text. Raise `ConfigurationError` if a node would refuse it."""
+    return configure([path], read=lambda name: [(path, text)] if name == path else read_files(name)).settings
 
 
-class About(msgspec.Struct, kw_only=True):
+class Versioned(msgspec.Struct, kw_only=True):
+    """The field that the file about the cluster keeps in all later formats. Earlier releases neither write nor read it."""
+
+    format: int = formats.BASE
+
+
+class About(Versioned, kw_only=True):
     """The file about the cluster. Zeros if there is none."""
 
     nodes: int
@@ -256,8 +275,11 @@ class About(msgspec.Struct, kw_only=True):
 
 def read_about(path: Path) -> About:
     text = read_text(path)
+    if not text:
+        return About(nodes=0, founders=0, port=0)
     try:
-        return msgspec.json.decode(text, type=About) if text else About(nodes=0, founders=0, port=0)
+        formats.check_readable(msgspec.json.decode(text, type=Versioned).format, where=str(path))
+        return msgspec.json.decode(text, type=About)
     except (msgspec.DecodeError, UnicodeError):
         raise RefusedError(f'{path} is damaged; it should read like {{"nodes": 5, "founders": 5, "port": 7001}}') from None
 

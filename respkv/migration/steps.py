@@ -11,18 +11,20 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from contextlib import suppress
+from pathlib import Path
 
 import msgspec
 
 from respkv.cluster.state import NODE_FILE, RING_FILE, VALUE_FILE
 from respkv.config import cluster_value
 from respkv.config.settings import Settings
-from respkv.errors import PeerProtocolError, StorageError
+from respkv.errors import DamageError, PeerProtocolError, StorageError
 from respkv.migration import format_1
 from respkv.migration.format_1 import NO_VALUE, OldRing, OldValue
 from respkv.node.addresses import ADDRESSES_FILE, encode_addresses
 from respkv.placement.ring import decode_ring, format_of_file
-from respkv.storage.directory import DataDirectory
+from respkv.storage.directory import DataDirectory, state_path
+from respkv.storage.files import read_checked
 from respkv.storage.small_files import COMPLETE_NAME
 
 INHERITED_FILE = "inherited-settings"
@@ -33,6 +35,14 @@ Each applies until its configured value changes.
 
 Log = Callable[[str, str], None]
 """Takes a level and a line."""
+
+
+def awaits_migration(folder: Path) -> bool:
+    """Return whether a directory still has the ring of format 1. Changes nothing."""
+    try:
+        return format_1.decode(read_checked(state_path(folder, RING_FILE)) or b"", OldRing) is not None
+    except DamageError:
+        return False
 
 
 def migrate(directory: DataDirectory, settings: Settings, *, given: Collection[str], log: Log) -> None:

@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from respkv import formats
 from respkv.cli.connection import LOOPBACK
 from respkv.cli.local_cluster import LocalCluster, held_by_this_process, open_cluster
 from respkv.cli.output import RefusedError
@@ -15,6 +16,8 @@ from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
 from respkv.placement.ring import Member, first_ring, unfounded_ring
 from respkv.storage.files import DirectoryLock, write_atomic
+from tests.upgrades import stored
+from tests.upgrades.releases import FORMAT_1, FORMAT_2
 
 
 def open_new(folder: Path, **directives: str) -> LocalCluster:
@@ -83,6 +86,32 @@ def test_all_nodes_of_a_folder_of_format_1_are_founders(folder: Path) -> None:
     (folder / "cluster.json").write_text('{"nodes": 3, "port": 7101}\n')
     grown = open_cluster(folder, node_count=4, first_port=None, directives={})
     assert (grown.founders_count, [node.port for node in grown.new_nodes]) == (3, [7104])
+
+
+def test_the_folder_names_its_format(folder: Path) -> None:
+    open_new(folder).write()
+    assert msgspec.json.decode((folder / "cluster.json").read_bytes())["format"] == formats.BASE
+
+
+@pytest.mark.parametrize("rest", ['"nodes": 3, "port": 7101', '"nodes": [{"port": 7101}]'])
+def test_a_folder_of_a_newer_format_is_refused(folder: Path, rest: str) -> None:
+    (folder / "cluster.json").write_text(f'{{"format": 99, {rest}}}')
+    with pytest.raises(ConfigurationError, match=f"cluster.json has format 99, and respkv .* reads formats up to {formats.NEWEST}"):
+        open_new(folder)
+
+
+def test_the_replication_factor_cannot_change_before_format_1_is_migrated(folder: Path) -> None:
+    open_new(folder, replication_factor="2").write()
+    stored.extract(FORMAT_1, folder)
+    before = (folder / "n1" / "respkv.conf").read_text()
+    with pytest.raises(RefusedError, match="format 1 with replication-factor 2.*CONFIG SET replication-factor 1"):
+        open_new(folder, replication_factor="1").write()
+    assert (folder / "n1" / "respkv.conf").read_text() == before
+    open_new(folder, replication_factor="2").write()
+
+    stored.extract(FORMAT_2, folder)
+    open_new(folder, replication_factor="1").write()
+    assert settings_of(folder / "n1" / "respkv.conf").replication_factor == 1
 
 
 def test_a_node_that_was_removed_from_the_ring_is_left_out(folder: Path) -> None:
