@@ -123,6 +123,9 @@ class DataDirectory:
                 self.small_files[name] = read_checked(state_path(path, name)) or b""
             except DamageError:
                 damaged_names.append(name)
+            except ConfigurationError:
+                self.close()
+                raise
         for name in damaged_names:
             # The ring names the format, too, so the start writes that file again.
             if name != FORMAT_NAME:

@@ -29,6 +29,15 @@ def trying_to(action: str) -> Iterator[None]:
         raise StorageError(f"cannot {action}: {error}") from error
 
 
+@contextmanager
+def reading(path: Path) -> Iterator[None]:
+    """Stop the start if permissions forbid reading a file. It is intact, so it must not be given up or replaced as damaged."""
+    try:
+        yield
+    except PermissionError as error:
+        raise ConfigurationError(f"cannot read {path}: {error.strerror}. Give the directory to the user who runs the node") from error
+
+
 def sync_directory(directory: Path) -> None:
     """Make new, renamed and deleted names in a directory durable."""
     with trying_to(f"sync the directory {directory}"):
@@ -78,7 +87,8 @@ def replace_file(path: Path, content: bytes | Iterable[bytes], *, mode: int = 0o
 def read_checked(path: Path) -> bytes | None:
     """Read a file of `write_atomic`, or return None if there is none. Raises DamageError if the checksum is wrong."""
     try:
-        content = path.read_bytes()
+        with reading(path):
+            content = path.read_bytes()
     except FileNotFoundError:
         return None
     except OSError as error:

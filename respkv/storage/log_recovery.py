@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from respkv.errors import ConfigurationError, DamageError
-from respkv.storage.files import sync_data, sync_directory, trying_to
+from respkv.storage.files import reading, sync_data, sync_directory, trying_to
 from respkv.storage.log_format import (
     OWNER_BYTES,
     RECORD_MAGIC,
@@ -178,7 +178,7 @@ class LogRecovery:
 
     def _read_header(self, found: _Found) -> None:
         try:
-            with found.path.open("rb") as file:
+            with reading(found.path), found.path.open("rb") as file:
                 header = SegmentHeader.unpack(file.read(SEGMENT_HEADER_BYTES))
         except (OSError, DamageError) as error:
             found.problem = f"segment {found.number}: {error}"

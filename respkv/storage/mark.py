@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from respkv.errors import DamageError, StorageError
-from respkv.storage.files import replace_file, trying_to
+from respkv.storage.files import reading, replace_file, trying_to
 from respkv.storage.log_format import MARK_BYTES, Mark
 
 MARK_NAME: Final = "mark"
@@ -26,7 +26,8 @@ _WRITE_THROUGH: Final = getattr(os, "O_DSYNC", os.O_SYNC)
 def read_marks(directory: Path) -> list[Mark]:
     """Return the marks of the readable slots, the newest first, or none if there is no file. Raises DamageError if no slot is readable."""
     try:
-        content = (directory / MARK_NAME).read_bytes()
+        with reading(directory / MARK_NAME):
+            content = (directory / MARK_NAME).read_bytes()
     except FileNotFoundError:
         return []
     except OSError as error:

@@ -104,7 +104,7 @@ def test_the_replication_factor_cannot_change_before_format_1_is_migrated(folder
     open_new(folder, replication_factor="2").write()
     stored.extract(FORMAT_1, folder)
     before = (folder / "n1" / "respkv.conf").read_text()
-    with pytest.raises(RefusedError, match="format 1 with replication-factor 2.*CONFIG SET replication-factor 1"):
+    with pytest.raises(RefusedError, match=r"format 1 with replication-factor 2.*CONFIG SET replication-factor 1"):
         open_new(folder, replication_factor="1").write()
     assert (folder / "n1" / "respkv.conf").read_text() == before
     open_new(folder, replication_factor="2").write()

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import errno
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from respkv import formats
 from respkv.errors import ConfigurationError, DamageError
 from respkv.storage.directory import DataDirectory, pack_watermark, state_path
 from respkv.storage.files import write_atomic
+from respkv.storage.format_file import write_format
 from respkv.storage.log import CommitLog
 from respkv.storage.small_files import COMPLETE_NAME, TABLES_DAMAGED_NAME
 from respkv.storage.tables import Tables
@@ -287,3 +290,23 @@ def test_a_copied_directory_is_noticed_until_it_is_accepted(path: Path, tmp_path
         assert directory.is_copied is is_copied
         directory.remember_place()
         directory.close()
+
+
+@pytest.mark.parametrize("pattern", ["state/complete", "state/format", "log/mark", "log/*.seg"])
+def test_a_file_of_another_user_is_no_damage(path: Path, monkeypatch: pytest.MonkeyPatch, pattern: str) -> None:
+    write_format(path, formats.BASE)
+    real_open = Path.open
+
+    # The modes of files do not stop root, who may run this test.
+    def refusing_open(file: Path, *arguments, **options):
+        if file.match(pattern):
+            raise PermissionError(errno.EACCES, "Permission denied", str(file))
+        return real_open(file, *arguments, **options)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "open", refusing_open)
+        with pytest.raises(ConfigurationError, match=f"cannot read {path}.*Permission denied"):
+            Node(path)
+    node = Node(path)
+    assert (node.damages, node.is_complete, node.keys()) == ([], True, {b"a", b"b", b"c"})
+    node.stop()
