@@ -294,6 +294,8 @@ class AlignmentCalls:
         self._may_set_aside = may_set_aside
         self._snapshots: dict[tuple[NodeId, bytes], tuple[Snapshot, float]] = {}
         """(node, key) -> the copy as that node has found it, and when it asked last."""
+        self._shared: set[tuple[NodeId, bytes]] = set()
+        """The copies that a node may use for several comparisons at once. The first one that ends must not release them."""
         self._look_at = 0.0
 
     def table(self) -> dict[str, Callable[[Call], None]]:
@@ -307,6 +309,7 @@ class AlignmentCalls:
         now = self._local.turn.now
         self._look_at = now + KEPT_S
         self._snapshots = {place: kept for place, kept in self._snapshots.items() if kept[1] + KEPT_S > now}
+        self._shared.intersection_update(self._snapshots)
 
     def _begin(self, call: Call) -> None:
         local = self._local
@@ -319,6 +322,8 @@ class AlignmentCalls:
     def _keep(self, call: Call, key: bytes) -> None:
         local = self._local
         snapshot = _snapshot(local, key)
+        if (call.source, key) in self._snapshots:
+            self._shared.add((call.source, key))
         self._snapshots[call.source, key] = snapshot, local.turn.now
         local.operations.start(self._prepare(snapshot), on_done=call.answer)
 
@@ -351,8 +356,10 @@ class AlignmentCalls:
     def _end(self, call: Call) -> None:
         key, identity = _decode_end(call.argument)
         _check_identity(identity, wall_ms=self._local.turn.wall_ms)
-        if self._snapshots.pop((call.source, key), None) is None:
+        if (call.source, key) not in self._snapshots:
             call.answer(b"-ERR it has forgotten what was compared\r\n")
             return
+        if (call.source, key) not in self._shared:
+            del self._snapshots[call.source, key]
         self._local.parking.when_loaded([key], partial(_raise_floor, self._local, key, open_record(identity + _NOTHING)))
         call.answer(OK)

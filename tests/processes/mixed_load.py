@@ -15,7 +15,11 @@ from tests.processes.wire import errors_in, packed
 KEYS = range(4)
 SCRIPT = "return redis.call('INCR', KEYS[1])"
 NO_REPLY = object()
-PATIENT = ("--request-timeout", "8000", "--shutdown-timeout", "120", "--phi-threshold", "100")
+PATIENT = (
+    *("--request-timeout", "8000", "--shutdown-timeout", "120", "--lua-time-limit", "60000"),
+    # A link is dialled again after a silence of 12.5 intervals.
+    *("--phi-threshold", "100", "--gossip-interval", "600"),
+)
 """With these directives a timeout means a lost request, not a slow machine."""
 
 

@@ -13,6 +13,7 @@ import pytest
 
 from respkv.simulation.clients import Reader
 from respkv.simulation.history import Outcome
+from respkv.transport.steps import Pause
 from tests.simulation.scene import Scene, both_ways
 
 SCRIPT = "return(redis.call('INCR',KEYS[1]))"
@@ -306,3 +307,23 @@ def test_a_key_is_free_once_the_process_that_reserved_it_has_ended():
     scene.wait_until(lambda: scene.node(1).coordinator.leading.keyspace.reserved, step_s=0.001)
     scene.process(0).kill()
     assert scene.ask(2, f"RPOP {source}") == [b"b"]
+
+
+def test_a_repair_that_ends_does_not_fail_the_commands_that_wait_for_the_same_collection():
+    """A former leader has no deputy. If the returning node is ahead, commands wait until the two have compared their copies."""
+    scene = Scene(nodes=3, delay_s=(0.001, 0.001))
+    scene.ask(0, "RPUSH long " + " ".join(map(str, range(600))))
+    scene.wait_for_rest()
+    node, peer, results = scene.node(0), scene.process(1).me, []
+
+    def take(after_s):
+        yield Pause(0.0)
+        node.alignments.repair(peer, b"long")
+        yield Pause(node.coordinator.turn.now + after_s)
+        results.append((yield from node.alignments.align(peer, b"long", gives=False)))
+        return b""
+
+    for number in range(20):
+        node.operations.start(take(number / 1000))
+        scene.run(0.2)
+    assert results == [True] * 20
