@@ -93,6 +93,9 @@ class Connection:
         self._reader.feed(data)
         answered = []
         while (reply := self._reader.gets()) is not False:
+            if not self._sent and isinstance(reply, hiredis.ReplyError):
+                # The node refuses the connection, and closes it.
+                return
             if not self.waiting:
                 self.world.trace.problems.append(f"connection {self.number} got a reply that nobody asked for: {reply!r}")
                 return
