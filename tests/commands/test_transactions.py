@@ -223,13 +223,22 @@ class Holding:
         return not any(node.coordinator.leading.keyspace.reserved for node in self.world.nodes)
 
 
-def test_the_place_is_free_again_after_its_holder_has_died() -> None:
+def test_the_place_is_free_at_once_after_the_process_of_its_holder_has_ended() -> None:
+    holding = Holding()
+    holding.client.post("EXEC")
+    holding.world.run_until(lambda: not holding.is_free())
+    holding.world.crash(holding.client.index)
+    holding.world.run(0.1)
+    assert holding.is_free()
+
+
+def test_the_place_is_free_again_after_its_holder_has_fallen_silent() -> None:
     holding = Holding()
     other = holding.world.connect((holding.index + 2) % 3)
     other.ask("WATCH k l", "MULTI", "SET k 2")
     holding.client.post("EXEC")
     holding.world.run_until(lambda: not holding.is_free())
-    holding.world.crash(holding.client.index)
+    holding.world.processes[holding.client.index].is_alive = False
     assert other.ask("EXEC").startswith((b"-BUSY", b"-TIMEOUT"))
     holding.world.run(5.0)
     assert holding.is_free()
