@@ -58,7 +58,10 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--blind", action="store_true", help="damage the seeds without watching coverage: several times as many inputs")
     parser.add_argument("--replay", type=Path, metavar="FILE", help="run this input only; that needs no atheris")
     parser.add_argument("--child", action="store_true", help=argparse.SUPPRESS)
-    return parser.parse_args()
+    options = parser.parse_args()
+    if min(options.seconds, options.input_seconds, options.memory_mb) < 1:
+        parser.error("--seconds, --input-seconds and --memory-mb must be at least 1")
+    return options
 
 
 def fuzz(name: str, options: argparse.Namespace) -> None:

@@ -18,6 +18,8 @@ from tests.cli.running import respkv
 from tests.processes.harness import PATIENCE_S, NodeProcess, free_ports, running_cluster, wait_until
 from tests.upgrades.releases import FORMAT_1, FORMAT_2
 
+pytestmark = pytest.mark.cluster
+
 NEWER = formats.NEWEST + 1
 REFUSAL = f"has format {NEWER}, and respkv {__version__} reads formats up to {formats.NEWEST}"
 PATIENT = ("--request-timeout", "20000")
