@@ -142,7 +142,7 @@ def new_keyspace(request: Request, store: Store, *, clock: HybridClock | None = 
     )
     keyspace.resp = request.resp
     keyspace.limits = request.context.limits
-    keyspace.observer = coordinator.leading.keyspace.observer
+    keyspace.observer = request.context.executor.keyspace.observer
     return keyspace
 
 

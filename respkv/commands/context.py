@@ -20,6 +20,7 @@ from respkv.commands.users import Users
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.leading import Executor
 from respkv.coordinator.limits import Limits
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
@@ -89,6 +90,8 @@ class Context:
     """Which nodes take requests now."""
     coordinator: Coordinator
     """Reads and writes with quorums, and the current routes."""
+    executor: Executor
+    """Runs the commands of the keys that this node leads."""
     operations: Operations
     """Runs generators of steps that do not belong to a client's command."""
     store: Store
@@ -162,7 +165,7 @@ class Context:
 
     @property
     def limits(self) -> Limits:
-        return self.coordinator.leading.keyspace.limits
+        return self.executor.keyspace.limits
 
     def cached(self, name: str, inputs: object, compute: Callable[[], Any]) -> Any:
         """Return the result of `compute`. It is called again only when the inputs have changed."""

@@ -115,7 +115,7 @@ def memory_fields(context: Context) -> Fields:
     used, dataset, total = facts.get("rss_bytes", 0), context.store.used_bytes, facts.get("total_system_memory", 0)
     peak = max(facts.get("rss_peak_bytes", 0), used)
     overhead = max(used - dataset, 0)
-    scripts = context.coordinator.leading.keyspace.scripts
+    scripts = context.executor.keyspace.scripts
     lua, libraries = scripts.used_bytes(), scripts.loaded_libraries()
     return {
         "used_memory": used,

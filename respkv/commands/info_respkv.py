@@ -45,7 +45,7 @@ def _respkv(context: Context) -> Fields:
         "keys_with_siblings": sum(store.census.conflicted),
         "siblings_refused": coordinator.succession.refused_total,
         "collection_merges": store.merges_total,
-        "leader_caught_up": coordinator.leading.caught_up_total,
+        "leader_caught_up": context.executor.caught_up_total,
         "loads_waiting": len(coordinator.parking),
         "loads_waiting_keys": coordinator.parking.keys_waiting,
         "loads_waiting_bytes": coordinator.parking.bytes_waiting,

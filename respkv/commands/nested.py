@@ -75,7 +75,7 @@ def host_of(context: Context) -> Host:
         monitors=context.monitors,
         partition=context.store.partition,
         receivers=context.subscriptions.receivers,
-        check_room=context.coordinator.leading.check_room,
+        check_room=context.executor.check_room,
         check_caller=partial(check_in_script, context),
         ask_node=partial(_answer, context),
     )

@@ -45,7 +45,7 @@ def script_command(syntax: str, *, since: str) -> Callable[[AnyRun], AnyRun]:
 
 
 def scripts_of(request: Request) -> Scripts:
-    return request.context.coordinator.leading.keyspace.scripts
+    return request.context.executor.keyspace.scripts
 
 
 def for_caller(client: Client | None, *, is_write: bool) -> list[bytes]:
@@ -70,7 +70,7 @@ def _without_leader(request: Request, command: Command) -> Steps:
         raise CrossSlotError
     command, words = with_rights(request.client, command, request.args)
     assert command.run is not None
-    keys = request.context.coordinator.leading.keyspace
+    keys = request.context.executor.keyspace
     while True:
         keys.asked, keys.usable, keys.resp = [], None, request.resp
         try:

@@ -13,8 +13,6 @@ from respkv.config.settings import Settings
 from respkv.coordinator.accounts import NEVER_SLOW, Accounts
 from respkv.coordinator.batches import Batch, Cell, ReadBatch, Waiter, WriteBatch
 from respkv.coordinator.deadlines import Deadlines
-from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.leading import Leading
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.reads import Reads
 from respkv.coordinator.routes import RouteTable
@@ -34,9 +32,18 @@ class Coordinator:
     """The reads and writes that this node coordinates."""
 
     def __init__(
-        self, *, me: NodeId, actor: bytes, store: Store, clock: HybridClock, turn: Turn, hints: HintBook, parking: Parking
+        self,
+        *,
+        me: NodeId,
+        actor: bytes,
+        store: Store,
+        clock: HybridClock,
+        turn: Turn,
+        hints: HintBook,
+        parking: Parking,
+        on_late: Callable[[NodeId], None],
     ) -> None:
-        """`use_routes` has to follow before the first request."""
+        """`use_routes` has to follow before the first request. See `Deadlines` for `on_late`."""
         self.me = me
         self.store = store
         self.clock = clock
@@ -49,7 +56,7 @@ class Coordinator:
         """The epoch of the ring from which the present routes were drawn."""
         self.accounts = accounts = Accounts(turn)
         self.statistics = accounts.statistics
-        self.deadlines = deadlines = Deadlines(turn, accounts.statistics)
+        self.deadlines = deadlines = Deadlines(turn, accounts.statistics, on_late=on_late)
         self.repairs = ReadRepairs(me=me, store=store, turn=turn, accounts=accounts, deadlines=deadlines, take_in=self.take_in)
         self.reads = Reads(me=me, store=store, parking=parking, turn=turn, accounts=accounts, deadlines=deadlines, repairs=self.repairs)
         self.succession = Succession(actor=actor, store=store, clock=clock, turn=turn)
@@ -65,15 +72,6 @@ class Coordinator:
             hints=hints,
             take_in=self.take_in,
         )
-        keyspace = Keyspace(
-            store=store,
-            clock=clock,
-            turn=turn,
-            succession=self.succession,
-            statistics=accounts.statistics,
-            rng=self.succession.rng,
-        )
-        self.leading = Leading(me=me, store=store, parking=parking, turn=turn, keyspace=keyspace, reads=self.reads, writes=self.writes)
 
     @property
     def actor(self) -> bytes:
@@ -84,7 +82,6 @@ class Coordinator:
         self.table = self.repairs.table = table
         self.reads.routes = self.succession.routes = table.routes
         self.writes.use_routes(table)
-        self.leading.use_routes(table)
         self.quorum = table.quorums(table.ring.replica_count)
         if self._epoch not in {None, table.ring.epoch}:
             self.writes.reroute()
@@ -98,7 +95,6 @@ class Coordinator:
         thresholds_us = (settings.slowlog_log_slower_than, settings.latency_monitor_threshold * 1000)
         self.accounts.slow_us = min((threshold for threshold in thresholds_us if threshold > 0), default=NEVER_SLOW)
         self.succession.apply_settings(settings)
-        self.leading.keyspace.limits.apply_settings(settings)
 
     @property
     def request_timeout_s(self) -> float:
@@ -114,10 +110,6 @@ class Coordinator:
         return pairs
 
     # --- Keys.
-
-    def leader_of(self, key: bytes) -> NodeId:
-        """Return the first live replica of a key, which runs its commands."""
-        return self.table.first_live[self.leading.keyspace.partition(key)]
 
     def replicas(self, partition: int) -> Sequence[NodeId]:
         return self.table.stored(partition)
@@ -154,21 +146,16 @@ class Coordinator:
 
         Answers that come at once may open more batches. Call this until it returns False.
         """
-        self.leading.flush()
         reads, writes = self.reads.take(), self.writes.take()
         for read in reads:
             self.reads.send(read)
         for write in writes:
             self.writes.send(write)
-        # After the writes, because these questions compare what the replicas have with what was written in this turn.
-        asked = self.leading.ask()
-        return bool(reads or writes or asked)
+        return bool(reads or writes)
 
     def next_due(self) -> float:
         """Return when the node needs another turn."""
-        if self.leading.is_resting():
-            return self.turn.now
-        due = min(self.deadlines.next_due(), self.leading.next_due())
+        due = self.deadlines.next_due()
         if self.repairs:
             due = min(due, self.repairs.next_due())
         return due
@@ -184,7 +171,6 @@ class Coordinator:
                 self.writes.give_up(batch)
         if self.repairs:
             self.repairs.expire()
-        self.leading.expire()
 
     def _on_slow(self, batch: Batch, peers: list[NodeId]) -> None:
         for peer in peers:

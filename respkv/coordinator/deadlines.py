@@ -28,14 +28,14 @@ SPECULATION_RATIO: Final = 0.05
 class Deadlines:
     """The batches in flight, by the time when something has to be done about them."""
 
-    def __init__(self, turn: Turn, statistics: CoordinatorStatistics) -> None:
+    def __init__(self, turn: Turn, statistics: CoordinatorStatistics, *, on_late: Callable[[NodeId], None]) -> None:
         self._turn = turn
         self._statistics = statistics
         self.request_timeout_s = 1.0
         self.speculative_retry_s = 0.05
         """0 turns speculation off."""
         self.speculation_allowed = True
-        self.on_late: Callable[[NodeId], None] = lambda _: None
+        self.on_late = on_late
         """Called for each replica that is slower than `speculative-retry`: evidence for the failure detector."""
         self.far_peers: dict[NodeId, float] = {}
         """The round trip in seconds to each peer that is not near. Membership keeps it up to date."""

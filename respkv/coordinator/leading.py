@@ -17,7 +17,6 @@ Otherwise the testimony may be old, or the replicas may no longer hear this node
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from functools import partial
 from itertools import takewhile
@@ -26,17 +25,17 @@ from typing import Any, Final
 import msgspec
 
 from respkv.config.quorums import Quorums, strictest
+from respkv.config.settings import Settings
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.comparisons import Inequality
+from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.events import Event, Message
 from respkv.coordinator.groups import Group, Lane, Question
 from respkv.coordinator.jobs import HOPS_MAX, Job
 from respkv.coordinator.keyspace import Keyspace, Run
-from respkv.coordinator.reads import Reads
 from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import NO_REPLICA
 from respkv.coordinator.waits import ELSEWHERE, WAIT, Waits
-from respkv.coordinator.writes import Writes
 from respkv.datatypes.folding import Crowded
 from respkv.errors import (
     ClientError,
@@ -50,10 +49,7 @@ from respkv.errors import (
 from respkv.ids import NodeId
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.storage.log_format import LOG_WRITES
-from respkv.storage.parking import Parking
-from respkv.storage.store import Store
 from respkv.transport.bounds import bytes_in
-from respkv.transport.turn import Turn
 from respkv.versions.records import identity, is_collection
 
 WAITING_MAX: Final = 100_000
@@ -69,23 +65,41 @@ ALIGNMENTS_MAX: Final = 5
 """How often a group waits for this node and a replica to agree on a collection. While other nodes write to it, they might never agree."""
 
 
-class Leading:
+class Executor:
     """The commands that this node runs as the leader of their keys."""
 
-    def __init__(self, *, me: NodeId, store: Store, parking: Parking, turn: Turn, keyspace: Keyspace, reads: Reads, writes: Writes) -> None:
-        self._me = me
+    def __init__(
+        self,
+        coordinator: Coordinator,
+        *,
+        publish: Callable[[list[Event | Message]], None],
+        fetch: Callable[[list[bytes], Callable[[], None]], None],
+        growing: frozenset[Run],
+        internal_error: Callable[[Exception], object],
+    ) -> None:
+        """`fetch` gets scripts from other nodes. `growing` are the functions of the commands that may add to a collection."""
+        store, turn = coordinator.store, coordinator.turn
+        self._coordinator = coordinator
+        self._me = coordinator.me
         self._store = store
-        self._parking = parking
+        self._parking = coordinator.parking
         self._turn = turn
-        self.keyspace = keyspace
-        self._reads = reads
-        self._writes = writes
-        self.internal_error: Callable[[Exception], object] = lambda _: None
-        """Reports a bug. Set by the owner."""
+        self._reads = coordinator.reads
+        self._writes = coordinator.writes
+        keyspace = self.keyspace = Keyspace(
+            store=store,
+            clock=coordinator.clock,
+            turn=turn,
+            succession=coordinator.succession,
+            statistics=coordinator.statistics,
+            rng=coordinator.succession.rng,
+        )
+        self.publish = publish
+        self.fetch = fetch
+        self.growing = growing
+        self.internal_error = internal_error
         self.redirect: Callable[[list[Job]], None]
         """Brings commands to another leader. Set by the owner."""
-        self.publish: Callable[[list[Event | Message]], None] = lambda _: None
-        """Publishes events. Set by the owner."""
         self.hold: Callable[[Group, dict[bytes, Inequality]], None]
         """Takes over a group that cannot run because copies of large collections differ (see `node.catching_up`). Set by the owner."""
         self.repair: Callable[[dict[bytes, Inequality]], None] = lambda _: None
@@ -98,10 +112,6 @@ class Leading:
         self._leaders: list[NodeId] = []
         """The leader of each partition."""
         self.waits = Waits(turn=turn, keyspace=keyspace, execute=self.execute, resume=self.resume)
-        self.growing: frozenset[Run] = frozenset()
-        """The functions of commands that may add to a collection. Set by the owner."""
-        self.fetch: Callable[[list[bytes], Callable[[], None]], None]
-        """Gets scripts from other nodes. Set by the owner."""
         self.crowded = Crowded()
         self.caught_up_total = 0
         """Keys of which a replica knew more than this node, their leader."""
@@ -122,22 +132,45 @@ class Leading:
         return self._lanes[partition].is_idle()
 
     def use_routes(self, table: RouteTable) -> None:
+        """Call this before `Coordinator.use_routes`, because requests that are sent again there can run commands."""
         self._routes, self._leaders, self._epoch = table.routes, table.first_live, table.ring.epoch
         self.keyspace.places = table.places
         self._has_new_routes = True
 
+    def apply_settings(self, settings: Settings) -> None:
+        self._coordinator.apply_settings(settings)
+        self.keyspace.limits.apply_settings(settings)
+
+    def leader_of(self, key: bytes) -> NodeId:
+        """Return the first live replica of a key, which runs its commands."""
+        return self._leaders[self.keyspace.partition(key)]
+
+    def seal(self) -> bool:
+        """Send the changes and requests of this turn. Returns whether there were any.
+
+        Answers that come at once may cause more. Call this until it returns False.
+        """
+        self.flush()
+        has_sent = self._coordinator.seal()
+        # After the writes, because these questions compare what the replicas have with what was written in this turn.
+        return self.ask() or has_sent
+
     def next_due(self) -> float:
-        """Return when `expire` has to be called again."""
-        if not self.keyspace.is_followed:
-            return math.inf
-        return self._turn.now if self._has_new_routes else self.waits.next_due()
+        """Return when this and the coordinator need another turn."""
+        if self.is_resting():
+            return self._turn.now
+        due = self._coordinator.next_due()
+        if self.keyspace.is_followed:
+            due = min(due, self._turn.now if self._has_new_routes else self.waits.next_due())
+        return due
 
     def expire(self) -> None:
-        """End the waits that are over, and those for keys that another node leads now."""
+        """End the requests and waits that are over, and the waits for keys that another node leads now."""
+        self._coordinator.expire()
         if self.keyspace.is_followed:
             if self._has_new_routes:
                 self._has_new_routes = False
-                self.waits.follow_leaders(lambda key: self._leaders[self.keyspace.partition(key)] == self._me)
+                self.waits.follow_leaders(lambda key: self.leader_of(key) == self._me)
             self.waits.expire()
 
     def submit(self, job: Job) -> None:

@@ -112,7 +112,7 @@ class Host:
     receivers: Callable[[int, bytes], int]
     """Returns how many clients receive a message to a channel of this kind."""
     check_room: Callable[[Any, list[bytes]], None]
-    """See `Leading.check_room`."""
+    """See `Executor.check_room`."""
     check_caller: Callable[[bytes, Any, list[bytes]], None]
     """Raises a ClientError if this caller may not run a command."""
     ask_node: Callable[[list[bytes], int], bytes]

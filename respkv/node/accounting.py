@@ -6,7 +6,7 @@ import traceback
 from typing import Final
 
 from respkv.commands.client import Client
-from respkv.commands.context import Context
+from respkv.commands.context import Context, NodeStatistics
 from respkv.commands.entry import Command
 from respkv.commands.latency import note_slow_command
 from respkv.commands.table import COMMANDS
@@ -14,6 +14,7 @@ from respkv.coordinator.accounts import ENDED_SHOWN_MAX, Ended
 from respkv.errors import ClientError
 from respkv.resp.replies import split_replies
 from respkv.resp.writer import INTERNAL_ERROR
+from respkv.transport.turn import Turn
 
 ERROR_CODES_MAX: Final = 128
 SLOW_S: Final = 0.1
@@ -73,7 +74,7 @@ class Accounting:
     def script_ended(self, arguments: list[bytes], client: Client) -> None:
         """Report a script that has run at once, if it was slow. Other commands that run at once are not timed."""
         context = self._context
-        microseconds = int(context.coordinator.leading.keyspace.scripts.take_last_s() * 1_000_000)
+        microseconds = int(context.executor.keyspace.scripts.take_last_s() * 1_000_000)
         if microseconds >= context.coordinator.accounts.slow_us:
             if 0 < context.settings.slowlog_log_slower_than <= microseconds:
                 note_slow_command(context, arguments, client, microseconds)
@@ -119,7 +120,12 @@ class Accounting:
             statistics.errors[code] = statistics.errors.get(code, 0) + count
 
     def internal_error(self, error: Exception) -> bytes:
-        self._context.statistics.internal_errors_total += 1
-        text = "".join(traceback.format_exception(error))[-TRACEBACK_CHARACTERS_MAX:]
-        self._context.turn.events.append(("warning", f"internal error: {text}"))
-        return INTERNAL_ERROR
+        return report_bug(self._context.statistics, self._context.turn, error)
+
+
+def report_bug(statistics: NodeStatistics, turn: Turn, error: Exception) -> bytes:
+    """Count and log an exception that no code expects, and return the reply for the client."""
+    statistics.internal_errors_total += 1
+    text = "".join(traceback.format_exception(error))[-TRACEBACK_CHARACTERS_MAX:]
+    turn.events.append(("warning", f"internal error: {text}"))
+    return INTERNAL_ERROR

@@ -18,6 +18,7 @@ from respkv.commands.across import RESERVE
 from respkv.coordinator.comparisons import Inequality
 from respkv.coordinator.groups import Group
 from respkv.coordinator.jobs import HOPS_MAX, Job
+from respkv.coordinator.leading import Executor
 from respkv.coordinator.waits import INSIDE, ISOLATE, MOVE, RELEASE, WAIT, decode_wait
 from respkv.errors import QuorumTimeoutError
 from respkv.ids import NodeId
@@ -37,10 +38,10 @@ _NOT_SENT: Final = "a replica did not send what it knows of a large collection; 
 class CatchingUp:
     """Decides what becomes of a group whose question has found unequal copies."""
 
-    def __init__(self, local: LocalNode, alignments: Alignments, forwarding: Forwarding) -> None:
+    def __init__(self, local: LocalNode, executor: Executor, alignments: Alignments, forwarding: Forwarding) -> None:
         self._local = local
         self._turn = local.turn
-        self._leading = local.coordinator.leading
+        self._executor = executor
         self._alignments = alignments
         self._forwarding = forwarding
         self._far_behind_until: dict[int, float] = {}
@@ -70,7 +71,7 @@ class CatchingUp:
             for peer in self._in_order(group, found.behind)[: found.lacking_count]:
                 if not (yield from self._alignments.align(peer, key, gives=True, until=until)):
                     self.repair({key: found})
-        self._leading.load_and_ask(group)
+        self._executor.load_and_ask(group)
         return b""
 
     def _take(self, group: Group, ahead: dict[bytes, Inequality]) -> Steps:
@@ -83,16 +84,16 @@ class CatchingUp:
                     break
             else:
                 # Replicas that agreed with this node before may lack what it has just got.
-                self._leading.load_and_ask(group)
+                self._executor.load_and_ask(group)
                 return b""
             self._far_behind_until[partition] = self._turn.now + FAR_BEHIND_S
         deputy = self._deputy(group, ahead)
         if deputy is None:
             self.repair(ahead)
-            self._leading.fail(group, QuorumTimeoutError(_NOT_SENT))
+            self._executor.fail(group, QuorumTimeoutError(_NOT_SENT))
         elif own := list(takewhile(lambda job: ahead.keys().isdisjoint(job.keys), group.jobs)):
-            self._leading.resume(group.keep_first(len(own)))
-            self._leading.load_and_ask(group)
+            self._executor.resume(group.keep_first(len(own)))
+            self._executor.load_and_ask(group)
         else:
             # The deputy's own question finds that this node is behind, and starts the repair.
             yield from self._pass_on(group, deputy, ahead)
@@ -108,14 +109,14 @@ class CatchingUp:
 
     def _pass_on(self, group: Group, deputy: NodeId, ahead: dict[bytes, Inequality]) -> Steps:
         """Let the deputy run the commands up to the first one that has to run here."""
-        leading, waits = self._leading, self._leading.waits
+        executor, waits = self._executor, self._executor.waits
 
         def is_passed(job: Job) -> bool:
             is_free = job.words[0] != WAIT and not _reserves(job) and not any(map(waits.concern, job.keys))
             return is_free or not ahead.keys().isdisjoint(job.keys)
 
         waits.give_up(group.take_late(self._turn.now), QuorumTimeoutError(_NOT_SENT))
-        leading.resume(group.keep_first(len(list(takewhile(is_passed, group.jobs)))))
+        executor.resume(group.keep_first(len(list(takewhile(is_passed, group.jobs)))))
         jobs: list[Job] = []
         postponed: list[Job] = []
         for job in group.jobs:
@@ -131,10 +132,10 @@ class CatchingUp:
             for job in waits.after_deputy(jobs):
                 job.last = deputy
                 job.finish()
-        leading.go_on(group)
+        executor.go_on(group)
         if postponed:
             yield Pause(self._turn.now + PATIENCE_S)
-            leading.resume(postponed)
+            executor.resume(postponed)
         return b""
 
 

@@ -34,11 +34,12 @@ WAITING_MAX: Final = 100_000
 class Dispatcher:
     """Runs commands for sessions."""
 
-    __slots__ = ("accounting", "context", "coordinator", "forwarding", "overloaded", "redirects", "runs_plain", "schedule")
+    __slots__ = ("accounting", "context", "coordinator", "executor", "forwarding", "overloaded", "redirects", "runs_plain", "schedule")
 
     def __init__(self, context: Context, *, accounting: Accounting, schedule: Schedule, forwarding: Forwarding) -> None:
         self.context = context
         self.coordinator = context.coordinator
+        self.executor = context.executor
         self.accounting = accounting
         self.schedule = schedule
         self.forwarding = forwarding
@@ -52,7 +53,7 @@ class Dispatcher:
     @property
     def notifies(self) -> bool:
         """Whether keyspace notifications are on, so that all writes run on the leaders of their keys."""
-        return self.coordinator.leading.keyspace.observer is not None
+        return self.executor.keyspace.observer is not None
 
     def begin_turn(self) -> None:
         """Check whether this node can take more requests."""
@@ -120,7 +121,7 @@ class Dispatcher:
     def users_of(self, command: Command, arguments: list[bytes], keys: list[bytes]) -> dict[bytes, str]:
         """Return who uses each key of a command, as in `Waiter.busy`."""
         if self.is_led(command, arguments, keys):
-            return {key: self.coordinator.leader_of(key) for key in keys}
+            return {key: self.executor.leader_of(key) for key in keys}
         write = BLIND_WRITES if command.is_blind(arguments) else ONE_COMMAND
         return dict.fromkeys(keys, write if command.is_write else READS)
 

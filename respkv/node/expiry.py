@@ -20,6 +20,7 @@ from respkv.cluster.gossip import Membership
 from respkv.commands.context import NodeStatistics
 from respkv.coordinator.jobs import Job
 from respkv.coordinator.keyspace import Keyspace
+from respkv.coordinator.leading import Executor
 from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError
 from respkv.pubsub.notifications import EXPIRED, Notifications
@@ -78,6 +79,7 @@ class Expiry:
     def __init__(
         self,
         *,
+        executor: Executor,
         operations: Operations,
         membership: Membership,
         notifications: Notifications,
@@ -88,6 +90,7 @@ class Expiry:
         coordinator = self._coordinator = operations.coordinator
         turn = self._turn = coordinator.turn
         self._store = coordinator.store
+        self._executor = executor
         self._operations = operations
         self._membership = membership
         self._notifications = notifications
@@ -175,7 +178,7 @@ class Expiry:
         self._tracking.expired(expired)
         if self._notifications.is_on:
             # All replicas see that a string has expired. Its leader says so.
-            self._notifications.publish([("expired", key) for key in expired if coordinator.leader_of(key) == coordinator.me])
+            self._notifications.publish([("expired", key) for key in expired if self._executor.leader_of(key) == coordinator.me])
         for key in keys:
             partition = store.partition(key)
             if key in self._census.volatile[partition]:
@@ -203,7 +206,7 @@ class Expiry:
             self._tracking.expired([key])
             return
         try:
-            self._coordinator.leading.submit(_Deletion(key, self._deleted))
+            self._executor.submit(_Deletion(key, self._deleted))
         except ClientError:
             # It is tried again when the key comes up next.
             return

@@ -23,6 +23,7 @@ from respkv.commands.table import INTERNAL, TABLE, find_with_subcommand
 from respkv.config.quorums import Quorums
 from respkv.coordinator.calls import TIMED_OUT, is_error
 from respkv.coordinator.jobs import HOPS_MAX, Job, Witness
+from respkv.coordinator.leading import Executor
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.routes import RouteTable
 from respkv.coordinator.waits import RELEASE, WAIT, WAIT_MAX_S, decode_wait
@@ -46,7 +47,7 @@ NOT_KNOWN: Final = b"-ERR this node does not know the command that was passed on
 
 Passed = tuple[list[bytes], list[list[bytes]], int, Quorums | None, bytes | None, int, bytes | None]
 """A command on its way to the leader of its keys: words, joined calls (see `Job.joined`), version of the protocol, quorum, what the client
-has read of a key that keeps siblings, how many nodes have passed it on, and the `Leading.testimony` of the last one."""
+has read of a key that keeps siblings, how many nodes have passed it on, and the `Executor.testimony` of the last one."""
 _decode_commands: Final = border.reader(tuple[int, list[Passed]])
 """The epoch of the sender's ring, and commands."""
 _decode_answers: Final = border.reader(list[tuple[int, bool, bytes]])
@@ -56,9 +57,10 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 class Forwarding:
     """Commands that run on the leaders of their keys."""
 
-    def __init__(self, operations: Operations, live: LiveNodes) -> None:
+    def __init__(self, operations: Operations, executor: Executor, live: LiveNodes) -> None:
         self.live = live
         self._operations = operations
+        self._executor = executor
         self._coordinator = operations.coordinator
         self._turn = operations.coordinator.turn
         self._opened: defaultdict[NodeId, list[Job]] = defaultdict(list)
@@ -81,7 +83,7 @@ class Forwarding:
         if self._held:
             # Commands that wait for their leader come first.
             self.tick()
-        job.partition = coordinator.leading.keyspace.partition(job.keys[0])
+        job.partition = self._executor.keyspace.partition(job.keys[0])
         leader = coordinator.table.first_live[job.partition]
         # A leader that sends a command to its deputy waits for the reply. So the deputy must neither hold it nor send it back.
         if self.divert is not None and job.hops_count <= HOPS_MAX and self.divert(job, leader):
@@ -101,7 +103,7 @@ class Forwarding:
         job.write_by = min(job.write_by, self._turn.now + PASSED_ON_TIMEOUTS * coordinator.request_timeout_s)
         if job.held_since:
             job.write_by = min(job.write_by, job.held_since + self._patience_s())
-        coordinator.leading.submit(job)
+        self._executor.submit(job)
 
     def pass_on(self, job: Job, node: NodeId) -> None:
         """Run a command on another node, whether or not that node sees itself as the leader."""
@@ -159,13 +161,13 @@ class Forwarding:
         return [each.ended for each in passed]
 
     def _send(self, leader: NodeId, jobs: list[Job], *, wait_s: float) -> None:
-        leading, table = self._coordinator.leading, self._coordinator.table
+        executor, table = self._executor, self._coordinator.table
         if leader not in self.live.links and (leader in table.suspects or table.first_live[jobs[0].partition] != leader):
             # The link broke in this turn. Nothing would end the call before its timeout.
             for job in jobs:
                 self.run(job)
             return
-        passed = [(job.words, job.joined, job.resp, job.quorum, job.seen, job.hops_count + 1, leading.testimony(job)) for job in jobs]
+        passed = [(job.words, job.joined, job.resp, job.quorum, job.seen, job.hops_count + 1, executor.testimony(job)) for job in jobs]
         body = _encode((table.ring.epoch, passed))
         # Commands that have waited for a leader do not get their whole time once more.
         now, unit_s = self._turn.now, self._coordinator.request_timeout_s

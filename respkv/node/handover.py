@@ -24,6 +24,7 @@ from respkv.cluster.gossip import Membership
 from respkv.commands.across import RESERVE
 from respkv.coordinator.calls import is_error
 from respkv.coordinator.jobs import HOPS_MAX, Job
+from respkv.coordinator.leading import Executor
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.waits import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE, MOVE, RELEASE, WAIT, decode_wait
 from respkv.errors import ClientError
@@ -58,7 +59,10 @@ _decode: Final = border.reader(Unfinished)
 class Handover:
     """Decides where the commands run whose leader is changing to or from this node."""
 
-    def __init__(self, operations: Operations, *, forwarding: Forwarding, membership: Membership, topology: Topology) -> None:
+    def __init__(
+        self, operations: Operations, *, executor: Executor, forwarding: Forwarding, membership: Membership, topology: Topology
+    ) -> None:
+        self._executor = executor
         self._coordinator = operations.coordinator
         self._turn = operations.coordinator.turn
         self._me = operations.coordinator.me
@@ -248,9 +252,9 @@ class Handover:
 
     def _unfinished(self, leader: NodeId) -> Unfinished:
         """Return what this node still does in the partitions of a leader."""
-        leading, partitions = self._coordinator.leading, self._led_by(leader)
-        has_reservations = any(leading.keyspace.partition(key) in partitions for key in leading.keyspace.reserved)
-        return Unfinished(not all(map(leading.is_idle, partitions)), has_reservations, self.needs_replicas)
+        executor, partitions = self._executor, self._led_by(leader)
+        has_reservations = any(executor.keyspace.partition(key) in partitions for key in executor.keyspace.reserved)
+        return Unfinished(not all(map(executor.is_idle, partitions)), has_reservations, self.needs_replicas)
 
 
 def _reserves(job: Job) -> bool:

@@ -110,24 +110,24 @@ class Node(Parts):
 
     def _seal(self) -> None:
         """Send requests to the replicas, and let sessions go on, until there is nothing more to do in this turn."""
-        coordinator, schedule = self.coordinator, self.schedule
+        executor, schedule = self.executor, self.schedule
         if schedule.long_readers:
             schedule.resume_long_readers()
         for _ in range(SEALS_PER_TURN_MAX):
-            has_sealed = coordinator.seal()
+            has_sealed = executor.seal()
             has_sealed |= self.forwarding.seal()
             if schedule.resumable:
                 schedule.resume()
             elif not has_sealed:
                 return
-        while coordinator.seal() or self.forwarding.seal():
+        while executor.seal() or self.forwarding.seal():
             pass
 
     def _timers(self, now: float, *, is_idle: bool) -> None:
         self._look_at = math.inf
-        coordinator, membership = self.coordinator, self.membership
-        if coordinator.next_due() <= now:
-            coordinator.expire()
+        executor, membership = self.executor, self.membership
+        if executor.next_due() <= now:
+            executor.expire()
         self.operations.expire(is_idle=is_idle)
         self.forwarding.tick()
         if membership.next_due <= now:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from respkv import formats
@@ -24,11 +25,12 @@ from respkv.config.cluster_value import ClusterValue, libraries_in
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.leading import Executor
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.scripts import Scripts, Texts
 from respkv.node import forwarding, handover, joining, turns
-from respkv.node.accounting import Accounting
+from respkv.node.accounting import Accounting, report_bug
 from respkv.node.addresses import Addresses
 from respkv.node.admission import Admission
 from respkv.node.call_server import CallServer
@@ -134,17 +136,28 @@ class Parts:
         self._build_cluster(address, actor=actor, ring=ring, value=value, rng=rng, directory_format=directory_format)
         self._is_returning = self.cluster.is_founded
         """Whether it was a member before this start, so that others may lead its partitions."""
-        self.coordinator = Coordinator(me=me, actor=actor, store=store, clock=clock, turn=turn, hints=hints, parking=self.parking)
+        self.coordinator = Coordinator(
+            me=me,
+            actor=actor,
+            store=store,
+            clock=clock,
+            turn=turn,
+            hints=hints,
+            parking=self.parking,
+            on_late=lambda peer: self.membership.late_answer(peer, turn.now),
+        )
+        self.coordinator.deadlines.far_peers = self.membership.far_peers
         self.operations = Operations(
             self.coordinator,
             serve=lambda call: self.call_server.serve(call),  # noqa: PLW0108 - it is built later
-            internal_error=lambda error: self.accounting.internal_error(error),  # noqa: PLW0108
+            internal_error=partial(report_bug, self.statistics, turn),
         )
         self.upgrades = Upgrades(self.cluster, self.choosing, self.membership, start=self._start, newest=newest_format)
         self.replica = Replica(store=store, turn=turn, hints=hints, parking=self.parking)
         self.persistence = Persistence(coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics)
         self.freeze_soon = self.persistence.freeze_soon
         self._build_background(rng)
+        self._build_executor()
         self._build_repair(rng)
         self._build_joining(address, listed=listed, saved=saved_addresses, value=founding_value)
         self._build_context(rng=rng, facts=facts if facts is not None else {})
@@ -209,6 +222,22 @@ class Parts:
             upgrades=self.upgrades,
         )
 
+    def _build_executor(self) -> None:
+        """Build what runs the commands of the keys that this node leads, and what it publishes to."""
+        self.clients: dict[int, Session] = {}
+        self.subscriptions = Subscriptions(live=self.live, calls=self.operations.calls, on_new_link=lambda: self.tracking.forget_all())  # noqa: PLW0108
+        self.messages = Messages(self.subscriptions, turn=self._turn)
+        self.notifications = Notifications(self.messages, show_line=lambda line: show_line(self.context, line))
+        self.tracking = Tracking(self.subscriptions, clients=self.clients, settings=self.settings, turn=self._turn)
+        self._texts = Texts(turn=self._turn, save=self._save, peers=lambda: sorted(self.live.usable() - {self.me}))
+        self.executor = Executor(
+            self.coordinator,
+            publish=self.notifications.publish,
+            fetch=self._fetch_scripts,
+            growing=frozenset(each.run for each in COMMANDS.values() if "denyoom" in each.flags and each.run is not None),
+            internal_error=self.operations.internal_error,
+        )
+
     def _build_repair(self, rng: random.Random) -> None:
         """Build what makes replicas equal, deletes tombstones, and moves partitions between nodes."""
         self.alignments = Alignments(self.local)
@@ -223,6 +252,7 @@ class Parts:
             align=self.alignments.repair,
         )
         self.topology = Topology(
+            executor=self.executor,
             cluster=self.cluster,
             handoff=self.handoff,
             hints=self.hints,
@@ -235,7 +265,13 @@ class Parts:
         self.anti_entropy = AntiEntropy(local, returns=topology.returns, is_flushing=self.flush.is_under_way, rng=rng)
         self.alignment_calls = AlignmentCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside)
         self.reaping = Reaping(local)
-        self.shortening = Shortening(local, members=self.reaping.members, ripe_age_ms=self.reaping.ripe_age_ms)
+        self.shortening = Shortening(
+            local,
+            crowded=self.executor.crowded,
+            flush=self.executor.flush,
+            members=self.reaping.members,
+            ripe_age_ms=self.reaping.ripe_age_ms,
+        )
         self.rebuild = Rebuild(local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=self._start_again)
         self.moving = Moving(local, self.anti_entropy)
         self.leftovers = Leftovers(local, freeze_soon=self.freeze_soon)
@@ -262,11 +298,6 @@ class Parts:
         )
 
     def _build_context(self, *, rng: random.Random, facts: dict[str, Any]) -> None:
-        self.clients: dict[int, Session] = {}
-        self.subscriptions = Subscriptions(live=self.live, calls=self.operations.calls, on_new_link=lambda: self.tracking.forget_all())  # noqa: PLW0108
-        self.messages = Messages(self.subscriptions, turn=self._turn)
-        self.notifications = Notifications(self.messages, show_line=lambda line: show_line(self.context, line))
-        self.tracking = Tracking(self.subscriptions, clients=self.clients, settings=self.settings, turn=self._turn)
         self.context = Context(
             me=self.me,
             settings=self.settings,
@@ -276,6 +307,7 @@ class Parts:
             membership=self.membership,
             live=self.live,
             coordinator=self.coordinator,
+            executor=self.executor,
             operations=self.operations,
             store=self.store,
             hints=self.hints,
@@ -309,15 +341,18 @@ class Parts:
 
     def _build_service(self) -> None:
         context = self.context
-        texts = Texts(turn=self._turn, save=self._save, peers=lambda: sorted(self.live.usable() - {self.me}))
-        self.scripts = self.coordinator.leading.keyspace.scripts = Scripts(turn=self._turn, texts=texts, host=host_of(context))
+        self.scripts = Scripts(turn=self._turn, texts=self._texts, host=host_of(context))
         self.accounting = Accounting(context)
-        self.schedule = Schedule(self.coordinator, self.clients, context.pause)
-        self.forwarding = Forwarding(self.operations, self.live)
+        self.schedule = Schedule(self.coordinator, self.executor.keyspace.limits, self.clients, context.pause)
+        self.forwarding = Forwarding(self.operations, self.executor, self.live)
         self.dispatcher = Dispatcher(context, accounting=self.accounting, schedule=self.schedule, forwarding=self.forwarding)
         self.admission = Admission(self.dispatcher)
-        self.handover = Handover(self.operations, forwarding=self.forwarding, membership=self.membership, topology=self.topology)
-        self.stopping = Stopping(self.local, self.handover, admission=self.admission, forwarding=self.forwarding, handoff=self.handoff)
+        self.handover = Handover(
+            self.operations, executor=self.executor, forwarding=self.forwarding, membership=self.membership, topology=self.topology
+        )
+        self.stopping = Stopping(
+            self.local, self.handover, executor=self.executor, admission=self.admission, forwarding=self.forwarding, handoff=self.handoff
+        )
         self.call_server = CallServer(self.operations, self.accounting, statistics=self.statistics, handlers=self._calls())
         self.peers = Peers(
             cluster=self.cluster,
@@ -337,6 +372,7 @@ class Parts:
         self.clock_watch = ClockWatch(coordinator=self.coordinator, membership=self.membership, settings=self.settings)
         self.pressure = Pressure(coordinator=self.coordinator, replica=self.replica, settings=self.settings, freeze_soon=self.freeze_soon)
         self.expiry = Expiry(
+            executor=self.executor,
             operations=self.operations,
             membership=self.membership,
             notifications=self.notifications,
@@ -358,17 +394,10 @@ class Parts:
     def _connect(self) -> None:
         """Let parts call those that were built after them."""
         self.operations.lead = self.coordinator.accounts.lead = self.forwarding.run_words
-        self.coordinator.leading.internal_error = self.accounting.internal_error
-        self.coordinator.leading.fetch = self._fetch_scripts
-        self.coordinator.leading.redirect = self.forwarding.redirect
-        self.coordinator.leading.publish = self.notifications.publish
-        self.coordinator.leading.growing = frozenset(
-            command.run for command in COMMANDS.values() if "denyoom" in command.flags and command.run is not None
-        )
-        catching_up = CatchingUp(self.local, self.alignments, self.forwarding)
-        self.coordinator.leading.hold, self.coordinator.leading.repair = catching_up.hold, catching_up.repair
-        self.coordinator.deadlines.on_late = lambda peer: self.membership.late_answer(peer, self._turn.now)
-        self.coordinator.deadlines.far_peers = self.membership.far_peers
+        self.executor.keyspace.scripts = self.scripts
+        self.executor.redirect = self.forwarding.redirect
+        catching_up = CatchingUp(self.local, self.executor, self.alignments, self.forwarding)
+        self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         self.coordinator.accounts.on_ended = self.accounting.plain_ended
         self.machines: tuple[Machine, ...] = (
@@ -391,7 +420,7 @@ class Parts:
         )
         """The background work, in the order in which it runs."""
         self.waiting: tuple[Waiting, ...] = (
-            *(self.coordinator, self.operations, self.forwarding, self.handoff, self.expiry, self.persistence, self.schedule),
+            *(self.executor, self.operations, self.forwarding, self.handoff, self.expiry, self.persistence, self.schedule),
             *self.machines,
             self.stopping,
         )
@@ -440,7 +469,7 @@ class Parts:
         return self.store.keys_count() > 0
 
     def _fetch_scripts(self, wanted: list[bytes], then: Callable[[], None]) -> None:
-        self.operations.start(self.scripts.texts.fetch(wanted), on_done=lambda _: then())
+        self.operations.start(self._texts.fetch(wanted), on_done=lambda _: then())
 
     def _start_again(self) -> None:
         self.stopping.abandon(turns.START_AGAIN)
@@ -457,10 +486,10 @@ class Parts:
     def _apply_changes(self) -> None:
         settings, cluster, membership = self.settings, self.cluster, self.membership
         self._turn.apply_settings(settings)
-        self.coordinator.apply_settings(settings)
+        self.executor.apply_settings(settings)
         self.admission.apply_limits()
         self.notifications.apply_settings(settings)
-        self.coordinator.leading.keyspace.observer = self.notifications if self.notifications.is_on else None
+        self.executor.keyspace.observer = self.notifications if self.notifications.is_on else None
         self.hints.limit(settings.max_hints_size)
         self.store.bound(settings.maxmemory)
         membership.apply_settings(settings, self._turn.now)

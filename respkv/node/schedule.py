@@ -17,6 +17,7 @@ from respkv.commands.pause import ClientPause
 from respkv.config.settings import Settings
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.limits import Limits
 from respkv.node.session import Session
 
 LONG_BYTES_MAX: Final = 8 << 20
@@ -31,8 +32,9 @@ REPLIES_HELD_S: Final = 0.01
 class Schedule:
     """The sessions that have something to do."""
 
-    def __init__(self, coordinator: Coordinator, clients: Mapping[int, Session], pause: ClientPause) -> None:
+    def __init__(self, coordinator: Coordinator, limits: Limits, clients: Mapping[int, Session], pause: ClientPause) -> None:
         self._coordinator = coordinator
+        self._limits = limits
         self._clients = clients
         self._pause = pause
         self.is_starting = True
@@ -114,8 +116,7 @@ class Schedule:
         if unsent_bytes <= SOCKET_BYTES:
             return False
         bytes_max = settings.client_output_buffer_limit.pubsub.hard_bytes if session.topics else 0
-        limits = self._coordinator.leading.keyspace.limits
-        return unsent_bytes - SOCKET_BYTES > (bytes_max or limits.reply_bytes_max)
+        return unsent_bytes - SOCKET_BYTES > (bytes_max or self._limits.reply_bytes_max)
 
     # --- Long values.
 

@@ -205,19 +205,19 @@ class Session(Client):
             key = arguments[3]
         dispatcher, reply = self._dispatcher, None
         user = self.busy.get(key) if self.busy else None
-        is_taken = user is not None and self._is_taken(key, dispatcher.coordinator.leader_of(key), is_write=is_write)
+        is_taken = user is not None and self._is_taken(key, dispatcher.executor.leader_of(key), is_write=is_write)
         if is_taken or (dispatcher.redirects and not dispatcher.is_plain(key)):
             return False
         try:
             if user is None or user == READS:
-                reply = dispatcher.coordinator.leading.run_now(command.quick, arguments, key, is_write=is_write, resp=self.resp)
+                reply = dispatcher.executor.run_now(command.quick, arguments, key, is_write=is_write, resp=self.resp)
                 command.statistics.calls += reply is not None
             if reply is None:
                 if command.keys.count_at and arguments[2] != b"1":
                     return False
                 job = dispatcher.lead(command, arguments, [key], self, quorum=None)
                 self.pending.append(job.waiting.cell)
-                self.busy[key] = ONE_COMMAND if command.keys.count_at else user or dispatcher.coordinator.leader_of(key)
+                self.busy[key] = ONE_COMMAND if command.keys.count_at else user or dispatcher.executor.leader_of(key)
                 self._joinable = job if command.joins and self.reader is not None else None
         except ClientError as error:
             command.statistics.calls += 1

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from respkv.cluster import published
 from respkv.commands.client import Client
+from respkv.coordinator.leading import Executor
 from respkv.node.admission import Admission
 from respkv.node.forwarding import Forwarding
 from respkv.node.handover import Handover
@@ -35,7 +36,10 @@ LAST_COMMANDS_S: Final = 2.0
 class Stopping:
     """Whether and how the node is stopping."""
 
-    def __init__(self, local: LocalNode, handover: Handover, *, admission: Admission, forwarding: Forwarding, handoff: Handoff) -> None:
+    def __init__(
+        self, local: LocalNode, handover: Handover, *, executor: Executor, admission: Admission, forwarding: Forwarding, handoff: Handoff
+    ) -> None:
+        self._executor = executor
         self._local = local
         self._turn = local.turn
         self._settings = local.cluster.settings
@@ -104,7 +108,7 @@ class Stopping:
         yield from self._close_clients()
         self._handover.needs_replicas = False
         if has_peers:
-            yield from self._local.coordinator.leading.keyspace.scripts.texts.hand_on()
+            yield from self._executor.keyspace.scripts.texts.hand_on()
             yield from self._await(lambda: not self._has_undelivered(), until=self._deadline - LAST_COMMANDS_S)
             yield from self._answer_peers()
         return b""
@@ -134,7 +138,7 @@ class Stopping:
 
     def _is_idle(self) -> bool:
         coordinator = self._local.coordinator
-        return self._forwarding.is_idle() and not coordinator.leading and not coordinator.writes
+        return self._forwarding.is_idle() and not self._executor and not coordinator.writes
 
     def _await(self, condition: Callable[[], bool], *, until: float) -> Generator[Step, Any, bool]:
         """Wait for a condition. Returns False if `until` comes first."""
@@ -150,7 +154,7 @@ class Stopping:
         self._kill_scripts(older_than_s=self._settings.lua_time_limit / 1000)
 
     def _kill_scripts(self, *, older_than_s: float) -> None:
-        for run in list(self._local.coordinator.leading.keyspace.scripts.running):
+        for run in list(self._executor.keyspace.scripts.running):
             if self._turn.now - run.started >= older_than_s:
                 run.kill()
 

@@ -18,6 +18,7 @@ from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
 from respkv.config.cluster_value import effective_sloppy, marked_nodes, quorums_among
 from respkv.config.quorums import Quorums
+from respkv.coordinator.leading import Executor
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import RouteTable, View
@@ -39,6 +40,7 @@ class Topology:
     def __init__(
         self,
         *,
+        executor: Executor,
         cluster: ClusterState,
         handoff: Handoff,
         hints: HintBook,
@@ -49,6 +51,7 @@ class Topology:
     ) -> None:
         self._coordinator = operations.coordinator
         self._turn = turn = operations.coordinator.turn
+        self._executor = executor
         self._handoff = handoff
         self._hints = hints
         self._operations = operations
@@ -58,7 +61,7 @@ class Topology:
         self._cluster = cluster
         self._live = live
         self.survey = HintSurvey(me=cluster.me, turn=turn, operations=operations, hints=hints, on_change=self.plan_redraw)
-        self._waits = operations.coordinator.leading.waits
+        self._waits = executor.waits
         self._takeovers = Takeovers(membership, self._waits)
         self._lacks_data = False
         self._is_held = False
@@ -246,13 +249,14 @@ class Topology:
             self._rule, self._quorums = rule, cache(partial(quorums_among, cluster.value))
         table = RouteTable(cluster.ring, view=view, quorums=self._quorums, former=former)
         # Requests that this turn has begun belong to the old routes, so they are sent first.
-        while coordinator.seal():
+        while self._executor.seal():
             pass
+        self._executor.use_routes(table)
         coordinator.use_routes(table)
         self._takeovers.use_leaders(table.first_live, view, self._turn.now)
         # Only a new leader that takes over in order (see `handover`) passes releases on to this node.
         self._waits.shorten_reservations(
-            lambda key, _: coordinator.leader_of(key) != view.me, until=self._turn.now + coordinator.request_timeout_s
+            lambda key, _: self._executor.leader_of(key) != view.me, until=self._turn.now + coordinator.request_timeout_s
         )
         for node in sorted(news):
             self._post_gossip(self._membership.spread(node, self._turn.now))

@@ -31,7 +31,7 @@ from respkv.coordinator.routes import RouteTable
 from respkv.datatypes.cells import replaced_by
 from respkv.datatypes.collection import identity_of
 from respkv.datatypes.context import FOLDER, context_of
-from respkv.datatypes.folding import Place, Survey, floor_for, fold, totals_count
+from respkv.datatypes.folding import Crowded, Place, Survey, floor_for, fold, totals_count
 from respkv.errors import PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair.local_node import LocalNode
@@ -65,10 +65,20 @@ _decode_floors = border.reader(list[tuple[bytes, bytes, Annotated[bytes, msgspec
 class Shortening:
     """Shortens the collections that this node has noted as their leader."""
 
-    def __init__(self, local: LocalNode, *, members: Callable[[], list[NodeId]], ripe_age_ms: Callable[[], int | None]) -> None:
+    def __init__(
+        self,
+        local: LocalNode,
+        *,
+        crowded: Crowded,
+        flush: Callable[[], None],
+        members: Callable[[], list[NodeId]],
+        ripe_age_ms: Callable[[], int | None],
+    ) -> None:
         """`members` have to agree. `ripe_age_ms` tells how old a write must be so that no older one is under way, or None during unrest."""
         self._local = local
-        self._crowded = local.coordinator.leading.crowded
+        self._crowded = crowded
+        self._flush = flush
+        """Sends what the commands of this turn have changed."""
         self._members = members
         self._ripe_age_ms = ripe_age_ms
         self._due = 0.0
@@ -125,7 +135,7 @@ class Shortening:
         if age_ms is None or local.table.ring is not table.ring or local.table.first_live != table.first_live:
             return False
         # Commands that ran in this turn send their changes first.
-        local.coordinator.leading.flush()
+        self._flush()
         living = frozenset(seen.actor for seen in answers.values())
         ripe = max(local.coordinator.clock.last - (age_ms << LOGIC_BITS), 0)
         surveys: dict[bytes, Survey] = {}

@@ -190,8 +190,8 @@ def check_leftovers(world: World) -> Iterator[str]:
 
 
 def _leftovers(node: Node) -> Iterator[str]:
-    if node.coordinator.leading.keyspace.reserved:
-        yield f"{len(node.coordinator.leading.keyspace.reserved)} keys are still reserved"
+    if node.executor.keyspace.reserved:
+        yield f"{len(node.executor.keyspace.reserved)} keys are still reserved"
     if node.coordinator.accounts.waiting_count:
         yield f"{node.coordinator.accounts.waiting_count} requests are still counted as waiting"
     for number, session in node.clients.items():

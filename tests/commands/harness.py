@@ -204,7 +204,7 @@ class World:
 
     def leader_of(self, key: bytes) -> int:
         """Return the index of the node that leads a key."""
-        return self.processes.index(self.by_node[self.nodes[0].coordinator.leader_of(key)])
+        return self.processes.index(self.by_node[self.nodes[0].executor.leader_of(key)])
 
     def connect(self, index: int = 0, *, address: str = "127.0.0.1:50000") -> Connection:
         """Connect a client to a node."""

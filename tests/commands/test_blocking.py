@@ -305,7 +305,7 @@ def test_the_next_client_is_served_when_a_reservation_times_out() -> None:
     blocked(world, "BLPOP p q 0", node=(index + 1) % 3)
     (second,) = blocked(world, "BLPOP q 0", node=index)
     world.connect(index).post("RPUSH q 1")
-    world.run_until(lambda: bool(world.nodes[index].coordinator.leading.keyspace.reserved))
+    world.run_until(lambda: bool(world.nodes[index].executor.keyspace.reserved))
     world.crash((index + 1) % 3)
     world.run(WAIT_MAX_S - 1)
     assert second.take() == bulks("q", "1")

@@ -9,7 +9,8 @@ from contextlib import contextmanager
 import pytest
 
 from respkv.commands import internal, nested
-from respkv.coordinator import leading, limits
+from respkv.coordinator import leading as executor
+from respkv.coordinator import limits
 from respkv.datatypes import rdb
 from respkv.datatypes.entry_ids import pack_id
 from respkv.datatypes.rdb_packed import listpack
@@ -30,7 +31,7 @@ def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "BUDGET_BYTES_MIN", 0)
     monkeypatch.setattr(nested, "WRITTEN_BYTES_MAX", LIMIT_BYTES)
     monkeypatch.setattr(internal, "WRITTEN_BYTES_MAX", LIMIT_BYTES)
-    monkeypatch.setattr(leading, "RUN_BYTES_MAX", LIMIT_BYTES // 64)
+    monkeypatch.setattr(executor, "RUN_BYTES_MAX", LIMIT_BYTES // 64)
     monkeypatch.setattr(schedule, "TURN_REPLY_BYTES_MAX", LIMIT_BYTES // 8)
     monkeypatch.setattr(schedule, "SOCKET_BYTES", 0)
     monkeypatch.setattr(session, "TRANSACTION_WINDOW", 16)

@@ -219,7 +219,7 @@ def stale_leader() -> Connection:
     assert client.ask(*["INCR k"] * 5).endswith(b":15\r\n")
     for index in others:
         world.arrive(index, (turns.PEER_OPENED, name))
-    assert world.run_until(lambda: world.nodes[client.index].coordinator.leader_of(b"k") == name)
+    assert world.run_until(lambda: world.nodes[client.index].executor.leader_of(b"k") == name)
     return world.connect(leader)
 
 

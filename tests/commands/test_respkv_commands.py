@@ -155,7 +155,7 @@ def test_wait_after_a_command_that_was_split() -> None:
     world = World(3)
     client, stopped = world.connect(), world.processes[2]
     names = [f"k{number}" for number in range(20)]
-    keys = [name for name in names if client.process.node.coordinator.leader_of(name.encode()) != stopped.node.me]
+    keys = [name for name in names if client.process.node.executor.leader_of(name.encode()) != stopped.node.me]
     client("MSET", *(word for key in keys for word in (key, "v")))
     assert client("WAIT", "2", "100") == 2
     stopped.is_alive = False
@@ -168,7 +168,7 @@ def test_wait_after_a_command_with_keys_in_several_partitions() -> None:
     world = World(3)
     client = world.connect()
     node = client.process.node
-    names = [b"k%d" % number for number in range(100) if node.coordinator.leader_of(b"k%d" % number) == node.me]
+    names = [b"k%d" % number for number in range(100) if node.executor.leader_of(b"k%d" % number) == node.me]
     source, destination = list({node.store.partition(name): name for name in names}.values())[:2]
     client("SET", source, "v")
     assert client("WAIT", "2", "100") == 2
@@ -182,7 +182,7 @@ def test_wait_after_a_command_that_found_only_some_of_its_keys() -> None:
     world = World(5, read_quorum="1", write_quorum="1")
     client = world.connect()
     node = client.process.node
-    names = [b"k%d" % number for number in range(100) if node.coordinator.leader_of(b"k%d" % number) == node.me]
+    names = [b"k%d" % number for number in range(100) if node.executor.leader_of(b"k%d" % number) == node.me]
     assert client("SET", names[0], "v") == b"OK"
     assert client("WAIT", "2", "100") == 2
     for process in world.processes[1:]:

@@ -65,7 +65,7 @@ def test_others_never_see_half_of_a_script_or_transaction(nodes: int) -> None:
 
 
 def leader_of(world: World, key: bytes) -> int:
-    me = world.nodes[0].coordinator.leader_of(key)
+    me = world.nodes[0].executor.leader_of(key)
     return next(index for index, node in enumerate(world.nodes) if node.me == me)
 
 
@@ -173,7 +173,7 @@ class CountedKey(bytes):
 
 def test_scripts_do_not_look_at_all_keys_again_and_again() -> None:
     """A script with 8,000 keys took seconds, and so did a transaction with 6,000 scripts."""
-    keyspace = World().nodes[0].coordinator.leading.keyspace
+    keyspace = World().nodes[0].executor.keyspace
     keys: list[bytes] = [CountedKey(b"{k}%d" % number) for number in range(1000)]
     keyspace.asked = keys
     source = b"for _, key in ipairs(KEYS) do redis.call('SET', key, 1) end"

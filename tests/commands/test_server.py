@@ -32,7 +32,7 @@ def test_shutdown_stops_the_node_without_a_reply(line: str) -> None:
 def test_a_node_that_stops_answers_first(words: tuple[str, ...], reply: bytes) -> None:
     """It did not wait for the leaders of keys, nor for the disk."""
     world = World(3, read_quorum="1")
-    process = next(process for process in world.processes if process.node.coordinator.leader_of(b"k") != process.node.me)
+    process = next(process for process in world.processes if process.node.executor.leader_of(b"k") != process.node.me)
     client = world.connect(world.processes.index(process))
     assert client("SET", "cold", "v") == b"OK"
     process.flush_to_tables()

@@ -35,6 +35,7 @@ import msgspec
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import Waiter
 from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.leading import Executor
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import RouteTable, View
 from respkv.errors import ClientError
@@ -165,21 +166,32 @@ class Bench:
         self.clock = HybridClock(clock)
         self.hints = HintBook(bytes_max=0)
         self.coordinator = Coordinator(
-            me=me, actor=actor, store=self.store, clock=self.clock, turn=self.turn, hints=self.hints, parking=self.parking
+            me=me,
+            actor=actor,
+            store=self.store,
+            clock=self.clock,
+            turn=self.turn,
+            hints=self.hints,
+            parking=self.parking,
+            on_late=lambda _: None,
+        )
+        self.executor = Executor(
+            self.coordinator, publish=lambda _: None, fetch=lambda _, then: then(), growing=frozenset(), internal_error=lambda _: None
         )
         self.replica = Replica(store=self.store, turn=self.turn, hints=self.hints, parking=self.parking)
 
     def use_routes(self, table: RouteTable) -> None:
         self.seal()
+        self.executor.use_routes(table)
         self.coordinator.use_routes(table)
         self.replica.use_routes(table, me=self.coordinator.me)
 
     def expire(self) -> None:
-        if self.coordinator.next_due() <= self.turn.now:
-            self.coordinator.expire()
+        if self.executor.next_due() <= self.turn.now:
+            self.executor.expire()
 
     def seal(self) -> None:
-        while self.coordinator.seal():
+        while self.executor.seal():
             pass
 
 

@@ -10,7 +10,7 @@ import pytest
 from respkv.coordinator.comparisons import Inequality
 from respkv.coordinator.jobs import Job
 from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.leading import RUN_BYTES_MAX, Leading
+from respkv.coordinator.leading import RUN_BYTES_MAX, Executor
 from respkv.errors import NoQuorumError, QuorumTimeoutError
 from respkv.resp.writer import OK
 from respkv.transport import frames
@@ -25,7 +25,8 @@ class _Count(Job):
 
 def test_blind_writes_run_once_if_several_keys_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
     """The second key that could not be read made the leader refuse writes that it had just done."""
-    coordinator = Lab("abc").coordinator
+    lab = Lab("abc")
+    coordinator = lab.coordinator
     questions: list[Any] = []
     monkeypatch.setattr(coordinator.reads, "compare", lambda question, *_: questions.append(question))
 
@@ -36,22 +37,23 @@ def test_blind_writes_run_once_if_several_keys_cannot_be_read(monkeypatch: pytes
     keys = [b"a{k}", b"b{k}"]
     jobs = [_Count(write, [key], [key], is_write=True, is_blind=True, resp=2, quorum=None) for key in keys]
     for job in jobs:
-        coordinator.leading.submit(job)
-    coordinator.leading.ask()
+        lab.executor.submit(job)
+    lab.executor.ask()
     for _ in keys:
         questions[0].failed(NoQuorumError("no primary"))
     assert [job.reply for job in jobs] == [OK] * 2
 
 
 def test_group_fails_once_if_several_of_its_keys_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
-    coordinator = Lab("abc").coordinator
+    lab = Lab("abc")
+    coordinator = lab.coordinator
     groups: list[Any] = []
     monkeypatch.setattr(coordinator.reads, "compare", lambda group, *_: groups.append(group))
     keys = [b"a{k}", b"b{k}"]
     jobs = [_Count(lambda keyspace, words: b"", [key], [key], is_write=False, is_blind=False, resp=2, quorum=None) for key in keys]
     for job in jobs:
-        coordinator.leading.submit(job)
-    coordinator.leading.ask()
+        lab.executor.submit(job)
+    lab.executor.ask()
     for _ in keys:
         groups[0].failed(NoQuorumError("no primary"))
     assert [(job.ends, job.reply[:9]) for job in jobs] == [(1, b"-NOQUORUM")] * 2
@@ -59,18 +61,19 @@ def test_group_fails_once_if_several_of_its_keys_cannot_be_read(monkeypatch: pyt
 
 def test_group_with_long_replies_runs_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that sent 800 replies of LRANGE in one turn was silent for seconds."""
-    coordinator = Lab("abc").coordinator
+    lab = Lab("abc")
+    coordinator = lab.coordinator
     questions: list[Any] = []
     monkeypatch.setattr(coordinator.reads, "compare", lambda question, *_: questions.append(question))
     reply = bytes(RUN_BYTES_MAX // 2)
     jobs = [_Count(lambda keyspace, words: reply, [b"k"], [b"k"], is_write=False, is_blind=False, resp=2, quorum=None) for _ in range(5)]
     for job in jobs:
-        coordinator.leading.submit(job)
+        lab.executor.submit(job)
     done = []
-    while coordinator.leading.ask():
+    while lab.executor.ask():
         questions.pop().receive(0, b"")
         done.append([hasattr(job, "ends") for job in jobs].count(True))
-        assert not coordinator.leading.ask()
+        assert not lab.executor.ask()
         coordinator.turn.number += 1
     assert done == [2, 4, 5]
 
@@ -78,7 +81,7 @@ def test_group_with_long_replies_runs_in_several_turns(monkeypatch: pytest.Monke
 def test_leader_of_a_counter_is_asked_once_if_a_replica_is_behind() -> None:
     """It was also asked for nobody when the repair began. That question began the next repair, and so on until the replica caught up."""
     key = wire_key("k2")
-    keyspace = Lab().coordinator.leading.keyspace
+    keyspace = Lab().executor.keyspace
     keyspace.add_integer(key, 1)
     keyspace.end()
     _, counter = keyspace.take()
@@ -93,18 +96,18 @@ def test_leader_of_a_counter_is_asked_once_if_a_replica_is_behind() -> None:
     assert asked == [[b"GET", key]]
 
 
-def _asked_together(monkeypatch: pytest.MonkeyPatch, *, writes: str) -> tuple[Leading, list[Any], dict[str, _Count]]:
+def _asked_together(monkeypatch: pytest.MonkeyPatch, *, writes: str) -> tuple[Executor, list[Any], dict[str, _Count]]:
     """Let commands on different partitions ask the replicas. Those in `writes` write their key, and the others read it."""
-    leading = Lab("abc").coordinator.leading
+    executor = Lab("abc").executor
     questions: list[Any] = []
-    monkeypatch.setattr(leading._reads, "compare", lambda question, keys, *_: questions.append((question, keys)))
+    monkeypatch.setattr(executor._reads, "compare", lambda question, keys, *_: questions.append((question, keys)))
     jobs = {}
     for name in "abcd":
         key = name.encode()
         jobs[name] = _Count(lambda keyspace, words: OK, [key], [key], is_write=name in writes, is_blind=False, resp=2, quorum=None)
-        leading.submit(jobs[name])
-    leading.ask()
-    return leading, questions, jobs
+        executor.submit(jobs[name])
+    executor.ask()
+    return executor, questions, jobs
 
 
 def test_partitions_with_the_same_replicas_share_a_question(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -122,9 +125,9 @@ def _set(keyspace: Keyspace, words: list[bytes]) -> bytes:
     return OK
 
 
-def _submit(leading: Leading, key: bytes, *, is_blind: bool) -> _Count:
+def _submit(executor: Executor, key: bytes, *, is_blind: bool) -> _Count:
     job = _Count(_set, [key], [key], is_write=True, is_blind=is_blind, resp=2, quorum=None)
-    leading.submit(job)
+    executor.submit(job)
     return job
 
 
@@ -132,33 +135,33 @@ def _submit(leading: Leading, key: bytes, *, is_blind: bool) -> _Count:
 def test_blind_writes_share_a_question_and_run_if_it_times_out(monkeypatch: pytest.MonkeyPatch, *, has_new_routes: bool) -> None:
     """Routes often change meanwhile, because the silent replicas are suspected. The partition of "d" has both kinds of writes."""
     lab = Lab("abc")
-    leading = lab.coordinator.leading
+    executor = lab.executor
     questions: list[Any] = []
-    monkeypatch.setattr(leading._reads, "compare", lambda question, keys, *_: questions.append((question, keys)))
+    monkeypatch.setattr(executor._reads, "compare", lambda question, keys, *_: questions.append((question, keys)))
     kinds = {b"a": True, b"b": False, b"c": True, b"1{d}": True, b"2{d}": False}
-    jobs = {key: _submit(leading, key, is_blind=is_blind) for key, is_blind in kinds.items()}
-    leading.ask()
+    jobs = {key: _submit(executor, key, is_blind=is_blind) for key, is_blind in kinds.items()}
+    executor.ask()
     assert [keys for _, keys in questions] == [[b"a", b"c"], [b"b"], [b"1{d}", b"2{d}"]]
-    later = _submit(leading, b"later{a}", is_blind=True)
+    later = _submit(executor, b"later{a}", is_blind=True)
     if has_new_routes:
         lab.run("view stale=b")
     for question, _ in questions[:3]:
         question.failed(QuorumTimeoutError("too few replicas have answered"))
     assert [job.reply[:8] for job in (*jobs.values(), later)] == [OK, b"-TIMEOUT", OK, OK, b"", b""]
     assert [key for key in kinds if lab.store.get(key)] == [b"a", b"c", b"1{d}"]
-    leading.ask()
+    executor.ask()
     assert [keys for _, keys in questions[3:]] == [[b"later{a}"], [b"2{d}"]]
 
 
 @pytest.mark.parametrize("is_blind", [False, True])
 def test_commands_on_keys_in_memory_do_not_wait_for_the_disk(monkeypatch: pytest.MonkeyPatch, *, is_blind: bool) -> None:
     lab = cold_lab("abc")
-    leading = lab.coordinator.leading
+    executor = lab.executor
     questions: list[Any] = []
-    monkeypatch.setattr(leading._reads, "compare", lambda question, keys, *_: questions.append((question, keys)))
+    monkeypatch.setattr(executor._reads, "compare", lambda question, keys, *_: questions.append((question, keys)))
     for key in (b"b", b"d"):
         lab.store.loaded(lab.store.partition(key), key, None)
-    jobs = [_submit(leading, key, is_blind=is_blind) for key in (b"a", b"b", b"c", b"d")]
+    jobs = [_submit(executor, key, is_blind=is_blind) for key in (b"a", b"b", b"c", b"d")]
 
     def answer(keys: list[bytes]) -> list[bytes]:
         question, asked = questions.pop()
@@ -167,7 +170,7 @@ def test_commands_on_keys_in_memory_do_not_wait_for_the_disk(monkeypatch: pytest
             question.receive(index, b"")
         return [job.reply for job in jobs]
 
-    leading.ask()
+    executor.ask()
     assert answer([b"b", b"d"]) == [b"", OK, b"", OK]
     ((token, cold),) = lab.parking.requests
     lab.parking.loaded(token, [None] * len(cold))
@@ -175,9 +178,9 @@ def test_commands_on_keys_in_memory_do_not_wait_for_the_disk(monkeypatch: pytest
 
 
 def test_key_that_cannot_be_read_does_not_harm_other_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
-    leading, questions, jobs = _asked_together(monkeypatch, writes="")
+    executor, questions, jobs = _asked_together(monkeypatch, writes="")
     questions.pop()[0].failed(NoQuorumError("no primary"))
-    leading.ask()
+    executor.ask()
     assert [keys for _, keys in questions] == [[b"a"], [b"b"], [b"c"], [b"d"]]
     questions[0][0].failed(NoQuorumError("no primary"))
     for question, _ in questions[1:]:
@@ -187,26 +190,26 @@ def test_key_that_cannot_be_read_does_not_harm_other_partitions(monkeypatch: pyt
 
 def test_commands_follow_their_key_to_another_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients got errors when their key moved while a command waited for the replicas."""
-    leading, questions, jobs = _asked_together(monkeypatch, writes="a")
+    executor, questions, jobs = _asked_together(monkeypatch, writes="a")
     redirected: list[Any] = []
-    leading.redirect = redirected.extend
-    for route in leading._routes:
+    executor.redirect = redirected.extend
+    for route in executor._routes:
         route.local_write = False
     for question, keys in questions:
         for index in range(len(keys)):
             question.receive(index, b"")
     assert sorted(job.words[0] for job in redirected) == [b"a", b"b", b"c", b"d"]
     assert not any(job.reply for job in jobs.values())
-    assert not leading.ask()
+    assert not executor.ask()
 
 
 def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     lab = cold_lab("abc")
-    leading, parking = lab.coordinator.leading, lab.parking
+    executor, parking = lab.executor, lab.parking
     questions: list[Any] = []
     ended: list[Any] = []
-    monkeypatch.setattr(leading._reads, "compare", lambda question, *_: questions.append(question))
-    leading.hold = lambda group, _: ended.append(group)
+    monkeypatch.setattr(executor._reads, "compare", lambda question, *_: questions.append(question))
+    executor.hold = lambda group, _: ended.append(group)
     large, other = b"large{k}", b"other{k}"
 
     def write(keyspace: Keyspace, words: list[bytes]) -> bytes:
@@ -215,14 +218,14 @@ def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_w
 
     jobs = [_Count(write, [key], [key], is_write=True, is_blind=True, resp=2, quorum=None) for key in (large, other)]
     for job in jobs:
-        leading.submit(job)
-    leading.ask()
+        executor.submit(job)
+    executor.ask()
     parking.loaded(1, [None, None])
-    leading._reads.unequal.setdefault(large, Inequality()).ahead.add(node_id("b"))
+    executor._reads.unequal.setdefault(large, Inequality()).ahead.add(node_id("b"))
     for index in range(2):
         questions[0].receive(index, b"")
     lab.store._remove(lab.store.partition(other), other)
-    leading.fail(ended[0], QuorumTimeoutError("a replica did not send it"))
+    executor.fail(ended[0], QuorumTimeoutError("a replica did not send it"))
     assert [job.reply for job in jobs] == [b"", b""]
     parking.loaded(2, [None])
     assert [job.reply for job in jobs] == [OK, OK]
@@ -232,25 +235,25 @@ def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_w
 def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_same_group: bool) -> None:
     """Its large collection was compared up to five more times, and the commands behind it were answered late."""
     large, other = wire_key("k"), wire_key("m")
-    keyspace = Lab().coordinator.leading.keyspace
+    keyspace = Lab().executor.keyspace
     keyspace.add_integer(large, 1)
     keyspace.end()
     _, collection = keyspace.take()
     lab = Lab("abc")
-    leading = lab.coordinator.leading
+    executor = lab.executor
     aligning: list[Any] = []
-    leading.hold = lambda group, _: aligning.append(group)
+    executor.hold = lambda group, _: aligning.append(group)
     late, behind = (_Count(lambda *_: OK, [key], [key], is_write=False, is_blind=False, resp=2, quorum=None) for key in (large, other))
     late.write_by = lab.turn.now + 0.1
-    leading.submit(late)
+    executor.submit(late)
     if not is_same_group:
         lab.run("wait 0")
-    leading.submit(behind)
+    executor.submit(behind)
     lab.run("wait 0")
     lab.coordinator.reads.on_records(node_id("b"), 1, msgspec.msgpack.encode([identity(collection), *[frames.SAME] * is_same_group]))
     lab.run("wait 200")
     lab.out.clear()
-    leading.load_and_ask(aligning.pop())
+    executor.load_and_ask(aligning.pop())
     lab.run("wait 0")
     assert late.reply.startswith(b"-TIMEOUT")
     assert [line.partition(" compare ")[2] for line in lab.out] == ["m"]
@@ -259,16 +262,16 @@ def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_s
 def test_commands_run_at_once_after_one_that_has_waited() -> None:
     """A write that needed no other node made all later ones on its partition wait, until a command read something there."""
     lab = Lab("abc", n="1", r="1", w="1")
-    leading, key = lab.coordinator.leading, wire_key("k")
+    executor, key = lab.executor, wire_key("k")
 
     def write(keyspace: Keyspace, words: list[bytes]) -> bytes:
         keyspace.set_string(key, b"value")
         return OK
 
-    leading.submit(_Count(write, [b"SET"], [key], is_write=True, is_blind=False, resp=2, quorum=None))
-    assert leading.run_now(write, [], key, is_write=True, resp=2) is None
+    executor.submit(_Count(write, [b"SET"], [key], is_write=True, is_blind=False, resp=2, quorum=None))
+    assert executor.run_now(write, [], key, is_write=True, resp=2) is None
     lab.seal()
-    assert leading.run_now(write, [], key, is_write=True, resp=2) == OK
+    assert executor.run_now(write, [], key, is_write=True, resp=2) == OK
 
 
 def test_a_command_fails_if_it_has_seen_a_write_that_has_too_few_copies() -> None:
@@ -282,7 +285,7 @@ def test_a_command_fails_if_it_has_seen_a_write_that_has_too_few_copies() -> Non
 
     jobs = [_Count(write, [name], [name], is_write=True, is_blind=False, resp=2, quorum=None) for name in (key, key, other, key)]
     for job in jobs:
-        lab.coordinator.leading.submit(job)
+        lab.executor.submit(job)
         lab.run("wait 10")
     lab.run("b ack 2 3")
     assert not any(hasattr(job, "ends") for job in jobs)
@@ -295,7 +298,7 @@ def test_a_command_fails_if_it_has_seen_a_write_that_has_too_few_copies() -> Non
 def test_a_command_fails_if_it_has_seen_a_failed_write_that_a_new_ring_has_sent_again() -> None:
     lab = Lab("abcde", n="2", r="1", sloppy="no")
     names = map(wire_key, ("k0", "k1", "k2", "k3", "k4"))
-    key = next(name for name in names if lab.coordinator.leader_of(name) == node_id("a"))
+    key = next(name for name in names if lab.executor.leader_of(name) == node_id("a"))
 
     def write(keyspace: Keyspace, words: list[bytes]) -> bytes:
         keyspace.add_integer(words[0], 1)
@@ -303,7 +306,7 @@ def test_a_command_fails_if_it_has_seen_a_failed_write_that_a_new_ring_has_sent_
 
     jobs = [_Count(write, [key], [key], is_write=True, is_blind=False, resp=2, quorum=None) for _ in range(2)]
     for job in jobs:
-        lab.coordinator.leading.submit(job)
+        lab.executor.submit(job)
         lab.run("wait 10")
     lab.run("view stage=both next=3 next-w=3")
     # These are the second write. The first one has number 3 now.

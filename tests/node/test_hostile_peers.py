@@ -301,7 +301,7 @@ def test_a_malformed_call_is_answered_with_an_error(name: str, argument: object)
     world = ListeningWorld(3)
     process = world.processes[0]
     # After a silence, this node would ask whether the call is still wanted. So let the peer send something first.
-    world.connect(1)("INCR", next(key for key in KEYS if world.processes[1].node.coordinator.leader_of(key) == process.address.node))
+    world.connect(1)("INCR", next(key for key in KEYS if world.processes[1].node.executor.leader_of(key) == process.address.node))
     assert not feed(world, frames.REQUEST, msgspec.msgpack.encode([name.encode(), msgspec.msgpack.encode(argument)]), sequence=ASKED)
     world.run_until(lambda: bool(world.results))
     assert [answer[:4] for answer in world.results] == [b"-ERR"]
@@ -312,10 +312,10 @@ def test_a_malformed_call_is_answered_with_an_error(name: str, argument: object)
 def test_wait_without_a_command_for_its_key_does_not_stop_a_node() -> None:
     world = World(3)
     process = world.processes[0]
-    key = next(key for key in KEYS if process.node.coordinator.leader_of(key) == process.address.node)
+    key = next(key for key in KEYS if process.node.executor.leader_of(key) == process.address.node)
     # After a silence, this node would ask whether the call is still wanted. So let the peer send something first.
     world.connect(1)("INCR", key)
-    process.node.coordinator.leading.keyspace.reserve(key, b"token", seconds=1.0)
+    process.node.executor.keyspace.reserve(key, b"token", seconds=1.0)
     wait = msgspec.msgpack.encode(Wait({key: []}, SET, b"other", 1, 100))
     passed = msgspec.msgpack.encode((0, [([WAIT, wait], [], 2, None, None, 1, None)]))
     assert not feed(world, frames.REQUEST, msgspec.msgpack.encode([b"commands", passed]))

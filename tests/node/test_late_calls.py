@@ -64,7 +64,7 @@ class FaultyWorld(World):
         """Return keys that the node PRIMARY leads."""
         node, me = self.processes[LEFT].node, self.addresses[PRIMARY].node
         names = (f"{prefix}{number}" for number in range(10_000))
-        found = (name for name in names if node.coordinator.leader_of(name.encode()) == me)
+        found = (name for name in names if node.executor.leader_of(name.encode()) == me)
         return [next(found) for _ in range(count)]
 
     def refused(self) -> str:

@@ -88,7 +88,7 @@ def test_long_records_of_many_commands_are_sent_in_parts(quorum: str) -> None:
     """A short command can write a long record. If those of a turn filled the queues to the replicas, all of them timed out."""
     world = Links(3, proto_max_bulk_len="1mb", read_quorum=quorum, write_quorum=quorum)
     hold(world, 96)
-    leader = next(index for index, node in enumerate(world.nodes) if node.coordinator.leader_of(b"{t}0") == node.me)
+    leader = next(index for index, node in enumerate(world.nodes) if node.executor.leader_of(b"{t}0") == node.me)
     clients = [world.connect(leader) for _ in range(8)]
     commands = [b"".join(packed([b"SETRANGE", b"{t}%d" % number, b"0", b"y"]) for number in range(first, 96, 8)) for first in range(8)]
     world.arrive(leader, *((turns.CLIENT_DATA, client.client_id, command) for client, command in zip(clients, commands, strict=True)))

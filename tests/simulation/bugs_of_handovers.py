@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.coordinator.leading import Leading
+from respkv.coordinator.leading import Executor
 from respkv.node import handover
 from respkv.node.handover import Handover, Unfinished
 from tests.simulation.bug import STRICT, Patch, bug
@@ -11,7 +11,7 @@ from tests.simulation.bug import STRICT, Patch, bug
 @bug("stopping leader overlaps", faults=("term",), directives=STRICT)
 def stopping_leader_overlaps() -> list[Patch]:
     """A leader hands over while it still runs commands."""
-    return [(Leading, "is_idle", lambda self, partition: True)]
+    return [(Executor, "is_idle", lambda self, partition: True)]
 
 
 @bug("returning leader overlaps", faults=("term",), directives=STRICT)

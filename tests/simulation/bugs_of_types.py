@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from respkv.coordinator import leading
+from respkv.coordinator import leading as executor
 from respkv.coordinator.jobs import Job
 from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.leading import Leading
+from respkv.coordinator.leading import Executor
 from respkv.coordinator.routes import Route
 from respkv.coordinator.writes import Writes
 from respkv.datatypes import cells, parts
@@ -71,42 +71,42 @@ def one_context_for_all_ranges() -> list[Patch]:
 @bug("question shared too late", faults=("cut", "stop", "slow-link"), directives=STRICT, **BUSY)
 def question_shared_too_late() -> list[Patch]:
     """A command joins a question that the replicas may have answered before it arrived."""
-    submit = Leading.submit
+    submit = Executor.submit
 
-    def join(self: Leading, job: Job) -> None:
+    def join(self: Executor, job: Job) -> None:
         submit(self, job)
         lane = self._lanes[self._store.partition(job.keys[0])]
         if lane.group is not None and set(job.keys) <= set(lane.group.keys):
             lane.waiting.remove(job)
             lane.group.jobs.append(job)
 
-    return [(Leading, "submit", join)]
+    return [(Executor, "submit", join)]
 
 
 @bug("witness not compared", faults=("cut", "slow-link"), directives=STRICT, **BUSY)
 def witness_not_compared() -> list[Patch]:
     """A leader asks nobody about the commands that a replica has passed on, whatever that replica holds."""
-    is_witnessed = Leading._is_witnessed
+    is_witnessed = Executor._is_witnessed
 
-    def believe(self: Leading, job: Job, route: Route) -> bool:
+    def believe(self: Executor, job: Job, route: Route) -> bool:
         job.witnessed = self.testimony(job) or b""
         return is_witnessed(self, job, route)
 
-    return [(Leading, "_is_witnessed", believe)]
+    return [(Executor, "_is_witnessed", believe)]
 
 
 @bug("witness never too old", faults=("cut", "slow-link"), directives=STRICT, **BUSY)
 def witness_never_too_old() -> list[Patch]:
     """What a replica has told counts however long it was on its way."""
-    return [(leading, "TESTIMONY_S", math.inf)]
+    return [(executor, "TESTIMONY_S", math.inf)]
 
 
 @bug("stranger is a witness", faults=("cut", "slow-link"), directives=STRICT, nodes=5, **BUSY)
 def stranger_is_a_witness() -> list[Patch]:
     """A node that is no replica says that a key does not exist, and the leader counts that as an answer."""
     return [
-        (Leading, "testimony", lambda self, job: identity(self._store.get(job.keys[0]))),
-        (Leading, "_is_witnessed", lambda self, job, route: job.witness is not None and job.witnessed == self.testimony(job)),
+        (Executor, "testimony", lambda self, job: identity(self._store.get(job.keys[0]))),
+        (Executor, "_is_witnessed", lambda self, job, route: job.witness is not None and job.witnessed == self.testimony(job)),
     ]
 
 
@@ -120,13 +120,13 @@ def reply_before_what_it_saw() -> list[Patch]:
 @bug("stand-in leads", faults=("cut", "kill"), directives=SLOPPY, nodes=5, **BUSY)
 def stand_in_leads() -> list[Patch]:
     """A node leads a key although it is none of its replicas, and holds fragments only."""
-    run_job = Leading._run_job
+    run_job = Executor._run_job
 
-    def seize(self: Leading, job: Job, served: list[Job]) -> bool:
+    def seize(self: Executor, job: Job, served: list[Job]) -> bool:
         self.keyspace.has_fragments = False
         return run_job(self, job, served)
 
-    return [(Leading, "_run_job", seize)]
+    return [(Executor, "_run_job", seize)]
 
 
 @bug("total counted twice", faults=(), directives=STRICT)

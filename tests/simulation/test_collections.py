@@ -253,9 +253,9 @@ def test_a_stand_in_without_the_collection_is_not_aligned_with() -> None:
     for process in others:
         process.kill()
     scene.run(5.0)
-    leading = scene.node(first.index).coordinator.leading
+    executor = scene.node(first.index).executor
     aligned: list[object] = []
-    leading.hold = lambda _, unequal: aligned.append(unequal)
+    executor.hold = lambda _, unequal: aligned.append(unequal)
     assert scene.ask(first.index, "HGET large f5", "HSET large new 1", "HLEN large") == [b"5", 1, 601]
     assert scene.ask(first.index, "HDEL large new", "HLEN large") == [1, 600]
     assert aligned == []

@@ -135,7 +135,7 @@ def test_no_command_fails_or_is_repeated_while_a_node_stops_and_returns(nodes, s
 
 def keys_led_by(scene, index, count):
     node = scene.node(index)
-    return list(itertools.islice((f"k{n}" for n in itertools.count() if node.coordinator.leader_of(b"k%d" % n) == node.me), count))
+    return list(itertools.islice((f"k{n}" for n in itertools.count() if node.executor.leader_of(b"k%d" % n) == node.me), count))
 
 
 def stream(scene, index, lines, *, seconds):
@@ -304,7 +304,7 @@ def test_a_key_is_free_once_the_process_that_reserved_it_has_ended():
     source, target = scene.key_of(primary=1), scene.key_of(primary=2)
     scene.ask(1, f"RPUSH {source} a b")
     scene.send(0, f"LMOVE {source} {target} LEFT LEFT")
-    scene.wait_until(lambda: scene.node(1).coordinator.leading.keyspace.reserved, step_s=0.001)
+    scene.wait_until(lambda: scene.node(1).executor.keyspace.reserved, step_s=0.001)
     scene.process(0).kill()
     assert scene.ask(2, f"RPOP {source}") == [b"b"]
 

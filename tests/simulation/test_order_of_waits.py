@@ -171,7 +171,7 @@ def test_busy_consumers_of_several_queues_leave_no_key_reserved() -> None:
         scene.run(rng.uniform(0.0, 0.008))
     scene.run(1.0)
     assert not any(consumer.waiting for consumer in consumers)
-    assert not any(node.coordinator.leading.keyspace.reserved for _, node in scene.world.nodes())
+    assert not any(node.executor.keyspace.reserved for _, node in scene.world.nodes())
 
 
 def successor_of(scene: Scene, key: str) -> int:
@@ -183,7 +183,7 @@ def test_a_leader_with_which_others_never_agree_serves_waiting_clients_in_the_en
     key = scene.key_of(primary=0)
     successor = successor_of(scene, key)
     scene.cut(*both_ways(0, successor), breaks=True)
-    scene.wait_until(lambda: scene.node(successor).coordinator.leader_of(key.encode()) != scene.process(0).me, step_s=0.01)
+    scene.wait_until(lambda: scene.node(successor).executor.leader_of(key.encode()) != scene.process(0).me, step_s=0.01)
     # While there is nothing to take, a timeout ends in time.
     early = scene.send(successor, f"BLPOP {key} 0.1")
     scene.run(0.2)

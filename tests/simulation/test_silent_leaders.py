@@ -36,7 +36,7 @@ def test_another_replica_leads_while_the_disk_of_the_leader_is_full() -> None:
     for free_bytes, leader, counts in ((1000, 1, [2, 3, 4]), (1 << 40, 0, [5, 6, 7])):
         scene.process(0).press(free_bytes=free_bytes)
         scene.run(3.0)
-        assert {node.coordinator.leader_of(key.encode()) for _, node in scene.world.nodes()} == {
+        assert {node.executor.leader_of(key.encode()) for _, node in scene.world.nodes()} == {
             scene.world.primaries(key.encode())[leader].me
         }
         assert [scene.ask(index, f"INCR {key}")[0] for index in range(3)] == counts
