@@ -7,8 +7,9 @@ Imports go down only. Rooms on one line do not import each other.
 `migration`              opening the directories of earlier formats
 `node`                   the synchronous object: turns, client sessions, dispatch, timers
 `commands`               one table of commands and their handlers
+`leader`                 runs the commands of a partition in order
 `repair` | `pubsub`      making copies equal again | messages to subscribers
-`coordinator`            quorums: reads, writes, and leading a key
+`coordinator`            quorums: reads and writes
 `cluster`                the ring, shared settings, gossip, failure detection
 `storage`                commit log, memory, tables, hints
 `datatypes` | `scripting`     hashes, sets, sorted sets, lists and counters in memory | Lua

@@ -37,13 +37,14 @@ _HOT_BY_ROOM: Final = {
     "storage": "log_format log timetables census freeze hash_trees section_rows garbage elements tree_changes store parking tables",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "repair": "confirmation rows rebuild handoff calm remains reaping",
-    "coordinator": "routes tallies batches accounts calls comparisons deadlines fallbacks replica reads writes succession scripts events "
-    "limits undo keyspace jobs groups leading operations read_repairs coordinator",
-    "pubsub": "subscriptions messages notifications tracking",
-    "commands": "entry client context counters elements expiry hashes keys lists long_scripts nested options scripting sets "
-    "sorted_sets strings",
-    "node": "turns expiry schedule redirects resolution accounting session transaction forwarding dispatch late_calls call_server "
-    "admission catching_up peers eviction persistence takeovers topology pulse clock_watch parts node",
+    "coordinator": "routes tallies batches accounts calls comparisons deadlines fallbacks replica reads writes "
+    "succession operations read_repairs coordinator",
+    "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers",
+    "pubsub": "subscriptions messages tracking",
+    "commands": "entry client context counters elements expiry hashes keys lists long_scripts nested options "
+    "scripting sets sorted_sets strings",
+    "node": "turns expiry schedule redirects resolution accounting session transaction forwarding dispatch late_calls"
+    " call_server admission catching_up peers eviction persistence topology pulse clock_watch parts node",
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",
 }

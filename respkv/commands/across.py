@@ -17,10 +17,10 @@ from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from respkv.coordinator.calls import TIMED_OUT
-from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.succession import Succession
-from respkv.coordinator.waits import INSIDE, MOVE, NOTHING, RELEASE
 from respkv.errors import ClientError, QuorumTimeoutError, error_from
+from respkv.leader.blocked import INSIDE, MOVE, NOTHING, RELEASE
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.budget import Budget
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import ZERO, bulk

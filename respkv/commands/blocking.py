@@ -1,7 +1,7 @@
 """Run commands that wait until a key holds something: BLPOP and the like.
 
 The node of the client asks the leader of the keys to run the command as soon as it finds something, and asks again when the wait has ended
-without a result, for example because another node leads now (see `coordinator.waits`).
+without a result, for example because another node leads now (see `leader.blocked`).
 
 If the keys have several leaders, each of them only reserves a key. This node takes from the first that is ready, and releases the others.
 """
@@ -19,8 +19,8 @@ from respkv.commands.across import check_words, finish_move, new_token, release,
 from respkv.commands.context import Request
 from respkv.commands.entry import Command
 from respkv.coordinator.calls import TIMED_OUT, TOO_LATE
-from respkv.coordinator.waits import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE, WAIT_MAX_S, Wait
 from respkv.errors import ClientError, SyntaxProblemError
+from respkv.leader.blocked import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE, WAIT_MAX_S, Wait
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least, parse_double
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import null_array

@@ -13,8 +13,8 @@ from respkv.commands.options import options_in
 from respkv.commands.table import at_leader, command
 from respkv.commands.tracking import stop_tracking
 from respkv.commands.users import DEFAULT
-from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError, as_text
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, PONG, RESET, bulk, bulks, encode
 

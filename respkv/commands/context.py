@@ -20,14 +20,14 @@ from respkv.commands.users import Users
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
-from respkv.coordinator.leading import Executor
-from respkv.coordinator.limits import Limits
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.ids import NodeId
+from respkv.leader.executor import Executor
+from respkv.leader.limits import Limits
+from respkv.leader.notifications import Notifications
 from respkv.metrics import SlowEvents
 from respkv.pubsub.messages import Messages
-from respkv.pubsub.notifications import Notifications
 from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking
 from respkv.repair.handoff import Handoff

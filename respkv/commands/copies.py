@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from respkv.commands.options import options_in
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import ClientError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, ONE, ZERO
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final, cast
 
 from respkv.commands.options import parse_mode
-from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.names import sample
 from respkv.datatypes.parts import List, Part, SortedSet, new_part
 from respkv.errors import ClientError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, parse_signed
 from respkv.resp.writer import bulk, integer
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET

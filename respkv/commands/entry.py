@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from respkv.coordinator.keyspace import Run
+from respkv.leader.keyspace import Run
 from respkv.metrics import LatencyHistogram
 from respkv.transport.steps import Steps, Write
 
@@ -143,7 +143,7 @@ class Command:
 
     @property
     def joins(self) -> bool:
-        """Whether several calls on one key can be one job (see `coordinator.jobs`)."""
+        """Whether several calls on one key can be one job (see `leader.jobs`)."""
         return self.quick is not None and "fast" in self.flags and not self.blocks
 
     def is_blind(self, arguments: list[bytes]) -> bool:

@@ -1,6 +1,6 @@
 """FUNCTION and FCALL: named functions in libraries that all nodes know.
 
-The shared value of the cluster says which libraries exist, and `coordinator.scripts` has their texts.
+The shared value of the cluster says which libraries exist, and `leader.script_cache` has their texts.
 
 Clients for Redis Cluster send FUNCTION LOAD and FUNCTION DELETE to each master. So it is no error to repeat on one node what was done on
 another one.
@@ -16,10 +16,10 @@ from respkv.commands.options import parse_mode, parse_options
 from respkv.commands.scripting import keys_count, kill_everywhere, run_script, script_command, scripts_of
 from respkv.commands.table import command, container
 from respkv.config.cluster_value import libraries_in
-from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.scripts import RUNNING
 from respkv.datatypes import rdb
 from respkv.errors import ClientError, as_text
+from respkv.leader.keyspace import Keyspace
+from respkv.leader.script_cache import RUNNING
 from respkv.resp.glob import matches
 from respkv.resp.writer import OK, bulk, encode, status_set
 from respkv.scripting.machine import Function, Library, sha1_of

@@ -8,10 +8,10 @@ from respkv.commands.elements import sorted_set_of
 from respkv.commands.options import leading_flags
 from respkv.commands.sorted_sets import zadd
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.geohash import Place, decode, distance, encode, geohash, is_valid
 from respkv.datatypes.parts import SortedSet
 from respkv.errors import ClientError, SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_double
 from respkv.resp.writer import array, bulk, null_array
 

@@ -12,10 +12,10 @@ from respkv.commands.geo import encode_distance, encode_place, parse_place, pars
 from respkv.commands.options import options_in
 from respkv.commands.sorted_sets import store
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.geohash import Area, Place, decode
 from respkv.datatypes.parts import SortedSet
 from respkv.errors import ClientError, SyntaxProblemError, as_text
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import array, bulk, bulks, integer
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from respkv.commands.elements import elements_of, random_name, random_names, remove_named
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.names import budget_of_repeated
 from respkv.errors import ArgumentCountError, ClientError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, add_floats, format_float, parse_float, parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, bulks, integer, mapping
 from respkv.versions.records import HASH

@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import reduce
 
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.hyperloglog import EMPTY, added, cached, estimate, is_dense, is_packed, packed, united, unpacked
 from respkv.errors import ClientError, WrongTypeError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.writer import OK, ONE, ZERO, integer
 
 

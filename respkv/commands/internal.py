@@ -16,16 +16,16 @@ from respkv.commands.stream_reads import LAST, UNREAD, find_group_to_read
 from respkv.commands.streams import read_stream, write_stream
 from respkv.commands.table import INTERNAL, find, find_with_subcommand, internal
 from respkv.commands.transactions import EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS, TOO_LONG, has_changed
-from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.limits import WRITTEN_BYTES_MAX
-from respkv.coordinator.scripts import ABANDONED_S
-from respkv.coordinator.waits import BUSY, BUSY_FUNCTION, COPY, INSIDE, ISOLATE, MOVE, NOTHING, RELEASE, WAIT, decode_wait
 from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.entry_ids import NO_ID, format_id
 from respkv.datatypes.groups import Group
 from respkv.datatypes.parts import Part
 from respkv.errors import ClientError, WrongTypeError
+from respkv.leader.blocked import BUSY, BUSY_FUNCTION, COPY, INSIDE, ISOLATE, MOVE, NOTHING, RELEASE, WAIT, decode_wait
+from respkv.leader.keyspace import Keyspace
+from respkv.leader.limits import WRITTEN_BYTES_MAX
+from respkv.leader.script_cache import ABANDONED_S
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2, OK, ONE, ZERO, bulk, bulks
 from respkv.transport import border
@@ -262,7 +262,7 @@ def inside(keys: Keyspace, words: list[bytes]) -> bytes:
 
 @internal(RELEASE)
 def release(keys: Keyspace, words: list[bytes]) -> bytes:
-    """Run a command on a reserved key, and end the reservation or the wait with this token (see `coordinator.waits`)."""
+    """Run a command on a reserved key, and end the reservation or the wait with this token (see `leader.blocked`)."""
     return _run(keys, words[3:]) if len(words) > 3 else OK
 
 
@@ -274,7 +274,7 @@ def _keys_of_wait(words: list[bytes]) -> list[bytes]:
 
 @internal(WAIT, keys=KeyPositions(1, 0, 1, find=_keys_of_wait))
 def wait(keys: Keyspace, words: list[bytes]) -> bytes:
-    """Run a command on the first of some keys that holds something. If there is none, `coordinator.waits` lets it wait."""
+    """Run a command on the first of some keys that holds something. If there is none, `leader.blocked` lets it wait."""
     asked = decode_wait(words[1])
     for key, inner in asked.commands.items():
         kind = keys.kind(key)

@@ -13,8 +13,8 @@ from respkv.commands.elements import index_range, list_of, remove
 from respkv.commands.entry import Command
 from respkv.commands.options import options_in, parse_choice
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import ArgumentCountError, ClientError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_signed
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array
 from respkv.transport.steps import Steps

@@ -24,10 +24,10 @@ from respkv.commands.entry import Command
 from respkv.commands.nested import RESERVED_S
 from respkv.commands.scripting import scripts_of, with_rights
 from respkv.commands.transactions import EXECUTE
-from respkv.coordinator.jobs import RESTARTS_MAX
-from respkv.coordinator.scripts import ABANDONED_S, Beside, shown_name
-from respkv.coordinator.waits import BUSY, BUSY_FUNCTION, COPY, HOLD, INSIDE, ISOLATE
 from respkv.errors import BusyScriptError, ClientError, NotReadyError, as_text
+from respkv.leader.blocked import BUSY, BUSY_FUNCTION, COPY, HOLD, INSIDE, ISOLATE
+from respkv.leader.jobs import RESTARTS_MAX
+from respkv.leader.script_cache import ABANDONED_S, Beside, shown_name
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2
 from respkv.scripting.machine import sha1_of

@@ -9,7 +9,7 @@ from respkv.commands.across import lead_or_raise, new_keyspace
 from respkv.commands.context import Request
 from respkv.commands.entry import Command, Where
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.replies import blobs_in
 from respkv.storage.store import Store
 from respkv.transport.steps import Read, Steps

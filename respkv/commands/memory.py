@@ -7,8 +7,8 @@ from respkv.commands.context import Request
 from respkv.commands.info import memory_fields
 from respkv.commands.options import options_in
 from respkv.commands.table import command, container, key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, encode, integer, verbatim
 

@@ -21,12 +21,12 @@ from respkv.commands.entry import FIRST, Command, Where
 from respkv.commands.monitoring import line_of
 from respkv.commands.stream_reads import parse_reading
 from respkv.commands.table import REDIS_VERSION, find_with_subcommand
-from respkv.coordinator.events import CALLED
-from respkv.coordinator.keyspace import Keyspace, Run
-from respkv.coordinator.limits import WRITTEN_BYTES_MAX
-from respkv.coordinator.scripts import FIXED_S_MAX, SCRIPT_S_MAX, Host
-from respkv.coordinator.undo import Undo
 from respkv.errors import ClientError, CrossSlotError, NotReadyError, RespkvError, as_text
+from respkv.leader.events import CALLED
+from respkv.leader.keyspace import Keyspace, Run
+from respkv.leader.limits import WRITTEN_BYTES_MAX
+from respkv.leader.script_cache import FIXED_S_MAX, SCRIPT_S_MAX, Host
+from respkv.leader.undo import Undo
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.numbers import parse_integer, parse_milliseconds
 from respkv.resp.writer import NULL_ARRAY_2, ZERO, bulk

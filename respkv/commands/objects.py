@@ -7,10 +7,10 @@ from typing import Final
 
 from respkv.commands.elements import elements_of
 from respkv.commands.table import container, key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.parts import Part
 from respkv.datatypes.sections import Cells
 from respkv.errors import ClientError, NotAnIntegerError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import ONE, bulk, integer
 from respkv.versions.clock import milliseconds

@@ -5,8 +5,8 @@ from __future__ import annotations
 from respkv.commands.context import Request
 from respkv.commands.entry import ALL, FIRST
 from respkv.commands.table import at_leader, command, container, wrong_subcommand
-from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import ClientError
+from respkv.leader.keyspace import Keyspace
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.resp.glob import PATTERN_BYTES_MAX, matches
 from respkv.resp.writer import array, bulk, bulks, integer

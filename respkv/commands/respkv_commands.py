@@ -31,12 +31,12 @@ from respkv.config.cluster_value import mark_of
 from respkv.config.directive import QUORUM_WORDS
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.coordinator.batches import ReadBatch, WriteBatch
-from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.collection import merge
 from respkv.datatypes.context import Context as Seen
 from respkv.datatypes.context import context_of
 from respkv.errors import ClientError, PeerProtocolError, SyntaxProblemError
 from respkv.ids import NodeId
+from respkv.leader.keyspace import Keyspace
 from respkv.placement.slots import key_slot
 from respkv.repair.anti_entropy import Progress, RepairRequest
 from respkv.resp.numbers import parse_integer

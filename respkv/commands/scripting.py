@@ -1,7 +1,7 @@
 """EVAL and SCRIPT. Functions are in `functions`.
 
 A script runs on the leader of its keys, like any command that reads before it writes (see `nested`). If that node does not know the text,
-it asks the others (see `coordinator.scripts`).
+it asks the others (see `leader.script_cache`).
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from respkv.commands.entry import Command
 from respkv.commands.nested import TAKES_LONG, ScriptRun
 from respkv.commands.options import parse_choice, parse_mode
 from respkv.commands.table import COMMANDS, INTERNAL, AnyRun, command, container, key_command
-from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.scripts import KILL, OTHERS, Scripts
 from respkv.errors import BusyScriptError, ClientError, CrossSlotError, NoScriptError, NotBusyError, NotReadyError
+from respkv.leader.keyspace import Keyspace
+from respkv.leader.script_cache import KILL, OTHERS, Scripts
 from respkv.resp.numbers import parse_integer
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer

@@ -9,8 +9,8 @@ from respkv.commands.context import Request
 from respkv.commands.lookup import keyless_command
 from respkv.commands.table import command, container
 from respkv.coordinator.batches import WriteBatch
-from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import ClientError, SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_milliseconds
 from respkv.resp.writer import EMPTY_ARRAY, array, bulk, bulks, integer
 from respkv.transport.steps import Ask, Step, Steps, Until

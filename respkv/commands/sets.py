@@ -15,11 +15,11 @@ from respkv.commands.objects import in_order_of_redis
 from respkv.commands.options import parse_options
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.waits import NOTHING
 from respkv.datatypes.names import sample
 from respkv.datatypes.sections import Cells
 from respkv.errors import ClientError, SyntaxProblemError
+from respkv.leader.blocked import NOTHING
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least
 from respkv.resp.writer import ONE, ZERO, array, bulk, bulks, integer, set_of
 from respkv.transport.steps import Lead, Steps

@@ -9,8 +9,8 @@ from respkv.commands.elements import elements_of, sorted_set_of
 from respkv.commands.options import options_in, parse_choice
 from respkv.commands.sorted_sets import Scored, scored, store
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import ClientError, SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.numbers import parse_at_least, parse_double, parse_integer
 from respkv.resp.writer import bulks, integer

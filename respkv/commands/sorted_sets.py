@@ -10,9 +10,9 @@ from respkv.commands.elements import random_name, random_names, remove_named, so
 from respkv.commands.options import leading_flags, parse_mode
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.parts import score_of
 from respkv.errors import ArgumentCountError, ClientError, NotAFloatError, SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import format_double, parse_at_least, parse_double
 from respkv.resp.writer import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulks, double, integer, null_array
 from respkv.versions.records import SORTED_SET

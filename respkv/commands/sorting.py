@@ -9,9 +9,9 @@ from respkv.commands.elements import elements_of, list_of, sorted_set_of
 from respkv.commands.entry import KeyPositions, Where
 from respkv.commands.options import options_in
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.datatypes.parts import List
 from respkv.errors import ClientError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import bulks, integer

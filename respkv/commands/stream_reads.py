@@ -15,12 +15,12 @@ from respkv.commands.entry import Command, KeyPositions
 from respkv.commands.options import options_in
 from respkv.commands.streams import encode_entries, parse_id, read_stream, write_stream
 from respkv.commands.table import key_command
-from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.limits import TOO_MUCH
-from respkv.coordinator.waits import NOTHING
 from respkv.datatypes.entry_ids import LAST_ID, NO_ID, format_id
 from respkv.datatypes.groups import UNKNOWN, Consumer, Group
 from respkv.errors import ClientError, SyntaxProblemError, as_text
+from respkv.leader.blocked import NOTHING
+from respkv.leader.keyspace import Keyspace
+from respkv.leader.limits import TOO_MUCH
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_integer, parse_milliseconds
 from respkv.resp.replies import blobs_in

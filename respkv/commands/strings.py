@@ -12,8 +12,8 @@ from respkv.commands.entry import Where
 from respkv.commands.expiry import GETEX_OPTIONS, SET_OPTIONS, moment_in, parse_expiring
 from respkv.commands.lookup import heading, read_command
 from respkv.commands.table import at_leader, command, key_command
-from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import ArgumentCountError, ClientError
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import EMPTY_BULK, OK, ONE, ZERO, bulk, bulks, integer
 from respkv.transport.steps import Read, Steps, Write

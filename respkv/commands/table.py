@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from respkv.commands.across import run_across
 from respkv.commands.entry import FIRST, Command, Handler, KeyPositions, Where, WhereOf
 from respkv.commands.syntax import arguments_of, key_positions, usage_of, words_count
-from respkv.coordinator.keyspace import Run
 from respkv.errors import ClientError, as_text
+from respkv.leader.keyspace import Run
 from respkv.resp.writer import array, simple
 from respkv.transport.steps import Steps
 
@@ -104,7 +104,7 @@ def key_command(
     where: Where | WhereOf = Where.LEADER,
     across: Across = run_across,
 ) -> Callable[[AnyRun], AnyRun]:
-    """Add a function that runs on the leader of its keys (see `coordinator.keyspace`). `across` runs it if there is no single leader."""
+    """Add a function that runs on the leader of its keys (see `leader.keyspace`). `across` runs it if there is no single leader."""
     name = syntax.partition(" ")[0]
 
     def add(run: AnyRun) -> AnyRun:

@@ -171,7 +171,7 @@ class Route:
         self.consulted = (*self.read_peers, *sorted(holders - {me, *self.read_peers})) if holders else ()
         """Nodes to ask before a command writes what depends on the answers. Empty unless replicas may lack hinted writes."""
         self.witnesses = frozenset(clean if self.local_confirms and not holders else ())
-        """Replicas whose forwarded commands may need no question (rule 6 of `leading`). Empty while a replica may lack hinted writes."""
+        """Replicas whose forwarded commands may need no question (rule 6 of `leader.executor`). Empty while a replica may lack hinted writes."""
         # A fallback does not know what it lacks, so it has to ask a primary.
         self.instant_read = self.local_read and me in self.primary_set and quorum.r <= 1 and quorum.pr <= 1 and me not in view.stale
         self.turn_peer = 0

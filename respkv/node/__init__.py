@@ -16,7 +16,7 @@ Other nodes:
 `addresses`    decides which addresses are dialled.
 `joining`      finds the cluster of a fresh node. `newcomers` adds such nodes to the ring; `founding` makes the first ring.
 `topology`     follows which nodes can be reached, and updates the routes; `clock_watch` compares clocks.
-`takeovers`    keeps blocked clients in order while the leader of their keys changes.
+`leader.takeovers`    keeps blocked clients in order while the leader of their keys changes.
 `handover`     lets only one leader at a time run commands while a node stops or starts.
 `catching_up`  lets another replica run commands while their leader gets a large collection.
 `peers`        receives frames, and builds those that are sent.

@@ -16,12 +16,12 @@ from typing import Final
 
 from respkv.commands.across import RESERVE
 from respkv.coordinator.comparisons import Inequality
-from respkv.coordinator.groups import Group
-from respkv.coordinator.jobs import HOPS_MAX, Job
-from respkv.coordinator.leading import Executor
-from respkv.coordinator.waits import INSIDE, ISOLATE, MOVE, RELEASE, WAIT, decode_wait
 from respkv.errors import QuorumTimeoutError
 from respkv.ids import NodeId
+from respkv.leader.batching import Group
+from respkv.leader.blocked import INSIDE, ISOLATE, MOVE, RELEASE, WAIT, decode_wait
+from respkv.leader.executor import Executor
+from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.node.forwarding import Forwarding
 from respkv.repair.alignment import Alignments
 from respkv.repair.local_node import LocalNode

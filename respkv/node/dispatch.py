@@ -12,8 +12,8 @@ from respkv.commands.nested import TAKES_LONG
 from respkv.commands.scripting import with_rights
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, Cell
-from respkv.coordinator.jobs import NO_ITEMS
 from respkv.errors import ClientError, OverloadedError, error_from
+from respkv.leader.jobs import NO_ITEMS
 from respkv.node.accounting import Accounting
 from respkv.node.forwarding import CommandJob, Forwarding
 from respkv.node.redirects import as_cluster_down, is_cut_off

@@ -22,13 +22,13 @@ from respkv.commands.entry import Command
 from respkv.commands.table import INTERNAL, TABLE, find_with_subcommand
 from respkv.config.quorums import Quorums
 from respkv.coordinator.calls import TIMED_OUT, is_error
-from respkv.coordinator.jobs import HOPS_MAX, Job, Witness
-from respkv.coordinator.leading import Executor
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.routes import RouteTable
-from respkv.coordinator.waits import RELEASE, WAIT, WAIT_MAX_S, decode_wait
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
+from respkv.leader.blocked import RELEASE, WAIT, WAIT_MAX_S, decode_wait
+from respkv.leader.executor import Executor
+from respkv.leader.jobs import HOPS_MAX, Job, Witness
 from respkv.resp.replies import are_replies
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Result

@@ -23,14 +23,14 @@ from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.commands.across import RESERVE
 from respkv.coordinator.calls import is_error
-from respkv.coordinator.jobs import HOPS_MAX, Job
-from respkv.coordinator.leading import Executor
 from respkv.coordinator.operations import Operations
-from respkv.coordinator.waits import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE, MOVE, RELEASE, WAIT, decode_wait
 from respkv.errors import ClientError
 from respkv.ids import NodeId
+from respkv.leader.blocked import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE, MOVE, RELEASE, WAIT, decode_wait
+from respkv.leader.executor import Executor
+from respkv.leader.jobs import HOPS_MAX, Job
+from respkv.leader.takeovers import DISPUTE_MAX_S
 from respkv.node.forwarding import Forwarding
-from respkv.node.takeovers import DISPUTE_MAX_S
 from respkv.node.topology import Topology
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Pause, Step, Steps, Until

@@ -25,10 +25,11 @@ from respkv.config.cluster_value import ClusterValue, libraries_in
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
-from respkv.coordinator.leading import Executor
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
-from respkv.coordinator.scripts import Scripts, Texts
+from respkv.leader.executor import Executor
+from respkv.leader.notifications import Notifications
+from respkv.leader.script_cache import Scripts, Texts
 from respkv.node import forwarding, handover, joining, turns
 from respkv.node.accounting import Accounting, report_bug
 from respkv.node.addresses import Addresses
@@ -54,7 +55,6 @@ from respkv.node.topology import Topology
 from respkv.node.transaction import run_transaction
 from respkv.placement.ring import Ring
 from respkv.pubsub.messages import Messages
-from respkv.pubsub.notifications import Notifications
 from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL
 from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking

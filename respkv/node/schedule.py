@@ -17,7 +17,7 @@ from respkv.commands.pause import ClientPause
 from respkv.config.settings import Settings
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.coordinator import Coordinator
-from respkv.coordinator.limits import Limits
+from respkv.leader.limits import Limits
 from respkv.node.session import Session
 
 LONG_BYTES_MAX: Final = 8 << 20

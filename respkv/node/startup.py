@@ -20,9 +20,9 @@ from respkv.commands.acl import follow_users
 from respkv.config import cluster_value
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
-from respkv.coordinator.scripts import SCRIPTS_FILE
 from respkv.errors import DamageError
 from respkv.ids import new_actor
+from respkv.leader.script_cache import SCRIPTS_FILE
 from respkv.node.addresses import ADDRESSES_FILE
 from respkv.node.node import Node
 from respkv.node.restore import LogRecord, Restoration, Row

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from respkv.cluster import published
 from respkv.commands.client import Client
-from respkv.coordinator.leading import Executor
+from respkv.leader.executor import Executor
 from respkv.node.admission import Admission
 from respkv.node.forwarding import Forwarding
 from respkv.node.handover import Handover

@@ -18,12 +18,12 @@ from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
 from respkv.config.cluster_value import effective_sloppy, marked_nodes, quorums_among
 from respkv.config.quorums import Quorums
-from respkv.coordinator.leading import Executor
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import RouteTable, View
 from respkv.ids import NodeId
-from respkv.node.takeovers import Takeovers
+from respkv.leader.executor import Executor
+from respkv.leader.takeovers import Takeovers
 from respkv.repair.handoff import Handoff
 from respkv.repair.hint_survey import HintSurvey
 from respkv.storage.hints import HintBook

@@ -13,7 +13,6 @@ from typing import Final, Literal
 
 import msgspec
 
-from respkv.coordinator.events import Message
 from respkv.ids import NodeId
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL, Subscriber, Subscriptions
 from respkv.resp.glob import matches
@@ -28,6 +27,8 @@ SHARED_BYTES_MIN: Final = 1024
 _decode: Final = border.reader(list[tuple[Literal[0, 2], bytes, bytes]])
 _WORDS: Final = {CHANNEL: bulk(b"message"), SHARD_CHANNEL: bulk(b"smessage")}
 _PATTERN_WORD: Final = bulk(b"pmessage")
+Message = tuple[int, bytes, bytes]
+"""What a script or a transaction has published: the kind of channel, its name, and the text."""
 
 
 class Messages:

@@ -7,10 +7,10 @@ import random
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
 from respkv.commands.table import find
 from respkv.coordinator.accounts import CoordinatorStatistics
-from respkv.coordinator.keyspace import Keyspace
 from respkv.coordinator.succession import Succession
 from respkv.datatypes.collection import merge
 from respkv.errors import ClientError
+from respkv.leader.keyspace import Keyspace
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock

@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from respkv.coordinator.waits import COLLECT_S, WAIT_MAX_S, Waits
 from respkv.errors import ClientError, WrongTypeError
+from respkv.leader.blocked import COLLECT_S, WAIT_MAX_S, Waits
 from respkv.node import turns
 from tests.commands.harness import Connection, World, packed, split_replies
 

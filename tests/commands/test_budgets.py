@@ -9,11 +9,10 @@ from contextlib import contextmanager
 import pytest
 
 from respkv.commands import internal, nested
-from respkv.coordinator import leading as executor
-from respkv.coordinator import limits
 from respkv.datatypes import rdb
 from respkv.datatypes.entry_ids import pack_id
 from respkv.datatypes.rdb_packed import listpack
+from respkv.leader import executor, limits
 from respkv.node import schedule, session, turns
 from respkv.scripting.machine import sha1_of
 from tests.commands.harness import Connection, World, count_replies

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.coordinator.scripts import ABANDONED_S, LOG_LINE_BYTES_MAX, LOG_LINES_MAX
+from respkv.leader.script_cache import ABANDONED_S, LOG_LINE_BYTES_MAX, LOG_LINES_MAX
 from respkv.node import turns
 from respkv.scripting.machine import sha1_of
 from tests.commands.harness import World

@@ -399,7 +399,7 @@ def test_long_scripts_share_no_turn() -> None:
 
 def test_a_library_that_is_loaded_again_outlasts_other_scripts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its text was still among the older ones, and was forgotten with them."""
-    monkeypatch.setattr("respkv.coordinator.scripts.TEXTS_MAX", 4)
+    monkeypatch.setattr("respkv.leader.script_cache.TEXTS_MAX", 4)
     client = World(1).connect()
     load = [b"FUNCTION", b"LOAD", b"#!lua name=lib\nredis.register_function('f', function() return 7 end)"]
     others = [[b"EVAL", b"return %d" % number, b"0"] for number in range(8)]

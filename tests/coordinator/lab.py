@@ -35,11 +35,11 @@ import msgspec
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import Waiter
 from respkv.coordinator.coordinator import Coordinator
-from respkv.coordinator.leading import Executor
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import RouteTable, View
 from respkv.errors import ClientError
 from respkv.ids import NO_CLUSTER
+from respkv.leader.executor import Executor
 from respkv.placement.ring import BOTH, COPY, Member, Ring
 from respkv.placement.slots import key_slot
 from respkv.storage.hints import HintBook

@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from respkv.config import cluster_value
-from respkv.coordinator.waits import WAIT, Wait
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.context import Context
+from respkv.leader.blocked import WAIT, Wait
 from respkv.node import turns
 from respkv.node.dispatch import joined
 from respkv.node.forwarding import NOT_KNOWN

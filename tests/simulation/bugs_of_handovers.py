@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.coordinator.leading import Executor
+from respkv.leader.executor import Executor
 from respkv.node import handover
 from respkv.node.handover import Handover, Unfinished
 from tests.simulation.bug import STRICT, Patch, bug

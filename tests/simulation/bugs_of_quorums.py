@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from respkv.commands.partition_walk import Walk
-from respkv.coordinator.jobs import Job
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.reads import Reads
 from respkv.coordinator.tallies import ReadTally, WriteTally
 from respkv.coordinator.writes import Writes
 from respkv.errors import NoQuorumError
+from respkv.leader.jobs import Job
 from respkv.node import topology
 from respkv.node.forwarding import Forwarding
 from respkv.node.peers import Peers

@@ -5,10 +5,6 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from respkv.coordinator import leading as executor
-from respkv.coordinator.jobs import Job
-from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.leading import Executor
 from respkv.coordinator.routes import Route
 from respkv.coordinator.writes import Writes
 from respkv.datatypes import cells, parts
@@ -18,6 +14,10 @@ from respkv.datatypes.collection import Collection
 from respkv.datatypes.context import Context
 from respkv.datatypes.groups import Group
 from respkv.datatypes.parts import Part
+from respkv.leader import executor
+from respkv.leader.executor import Executor
+from respkv.leader.jobs import Job
+from respkv.leader.keyspace import Keyspace
 from respkv.storage.store import Store
 from respkv.versions.records import COLLECTION, VERSION_BYTES, identity, is_visible
 from tests.simulation.bug import SLOPPY, STRICT, Patch, bug

@@ -10,7 +10,7 @@ import random
 
 import pytest
 
-from respkv.node.takeovers import DISPUTE_MAX_S
+from respkv.leader.takeovers import DISPUTE_MAX_S
 from tests.simulation.scene import Scene, both_ways
 
 COMMANDS = ("BLPOP %s 0", "BLPOP %s 30", "BLMOVE %s moved LEFT LEFT 0", "BLPOP empty %s 0", "BLMPOP 0 1 %s LEFT")

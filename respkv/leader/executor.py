@@ -29,13 +29,8 @@ from respkv.config.settings import Settings
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.comparisons import Inequality
 from respkv.coordinator.coordinator import Coordinator
-from respkv.coordinator.events import Event, Message
-from respkv.coordinator.groups import Group, Lane, Question
-from respkv.coordinator.jobs import HOPS_MAX, Job
-from respkv.coordinator.keyspace import Keyspace, Run
 from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import NO_REPLICA
-from respkv.coordinator.waits import ELSEWHERE, WAIT, Waits
 from respkv.datatypes.folding import Crowded
 from respkv.errors import (
     ClientError,
@@ -47,6 +42,12 @@ from respkv.errors import (
     QuorumTimeoutError,
 )
 from respkv.ids import NodeId
+from respkv.leader.batching import Group, Lane, Question
+from respkv.leader.blocked import ELSEWHERE, WAIT, Waits
+from respkv.leader.events import Event
+from respkv.leader.jobs import HOPS_MAX, Job
+from respkv.leader.keyspace import Keyspace, Run
+from respkv.pubsub.messages import Message
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.storage.log_format import LOG_WRITES
 from respkv.transport.bounds import bytes_in

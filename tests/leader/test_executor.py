@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 from respkv.coordinator.comparisons import Inequality
-from respkv.coordinator.jobs import Job
-from respkv.coordinator.keyspace import Keyspace
-from respkv.coordinator.leading import RUN_BYTES_MAX, Executor
 from respkv.errors import NoQuorumError, QuorumTimeoutError
+from respkv.leader.executor import RUN_BYTES_MAX, Executor
+from respkv.leader.jobs import Job
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.writer import OK
 from respkv.transport import frames
 from respkv.versions.records import identity

@@ -17,9 +17,9 @@ from typing import Any, Final
 import msgspec
 
 from respkv.config.settings import Settings
-from respkv.coordinator.undo import Undo
 from respkv.errors import ClientError, NoScriptError, NotReadyError, PeerProtocolError, as_text
 from respkv.ids import NodeId
+from respkv.leader.undo import Undo
 from respkv.resp.writer import OK, ONE, ZERO
 from respkv.scripting.machine import Caller, Library, Machine, Script, sha1_of
 from respkv.storage.elements import Elements

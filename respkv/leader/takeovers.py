@@ -18,8 +18,8 @@ from respkv.cluster import published
 from respkv.cluster.detector import SLACK_MAX_S
 from respkv.cluster.gossip import Membership
 from respkv.coordinator.routes import View
-from respkv.coordinator.waits import COLLECT_S, Waits
 from respkv.ids import NodeId
+from respkv.leader.blocked import COLLECT_S, Waits
 
 DISPUTE_MAX_S: Final = SLACK_MAX_S + 1.0
 """How long a new leader waits for the agreement of all nodes. If some links are cut and others are not, they never agree."""

@@ -9,10 +9,11 @@ from collections.abc import Callable
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import WriteBatch
-from respkv.coordinator.events import Event, Message
-from respkv.coordinator.jobs import Job
 from respkv.coordinator.routes import Route
 from respkv.errors import ClientError, QuorumTimeoutError
+from respkv.leader.events import Event
+from respkv.leader.jobs import Job
+from respkv.pubsub.messages import Message
 from respkv.versions.records import is_identity
 
 

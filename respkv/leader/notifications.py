@@ -12,9 +12,9 @@ from typing import Final
 
 from respkv.config.directive import USUAL_EVENTS
 from respkv.config.settings import Settings
-from respkv.coordinator.events import CALLED, Event, Message
-from respkv.coordinator.keyspace import Keyspace, Run
-from respkv.pubsub.messages import Messages
+from respkv.leader.events import CALLED, Event
+from respkv.leader.keyspace import Keyspace, Run
+from respkv.pubsub.messages import Message, Messages
 from respkv.pubsub.subscriptions import CHANNEL
 from respkv.resp.writer import ZERO
 from respkv.versions.records import LIST, SORTED_SET

@@ -6,10 +6,11 @@ import math
 from typing import Any, Final
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.events import Event, Message
-from respkv.coordinator.keyspace import Run
 from respkv.errors import ClientError
 from respkv.ids import NodeId
+from respkv.leader.events import Event
+from respkv.leader.keyspace import Run
+from respkv.pubsub.messages import Message
 
 RESTARTS_MAX: Final = 10
 """How often a script starts again because it uses further keys. It might invent new names for ever. Then it sees what this node holds."""

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from itertools import islice
 
-from respkv.coordinator.events import Event, Message
 from respkv.datatypes.collection import Collection, Mark
 from respkv.datatypes.parts import Changes
+from respkv.leader.events import Event
+from respkv.pubsub.messages import Message
 from respkv.resp.budget import PART_BYTES
 from respkv.storage.store import Store
 from respkv.versions.records import is_collection

@@ -1,7 +1,7 @@
 """The keys that this node leads, as commands read and change them. Pure.
 
 A command is a plain function of a `Keyspace` and the words of the request. It finds everything in memory, and nothing else happens while
-it runs. `leading` calls it, and sends what it has changed to the other replicas.
+it runs. `executor` calls it, and sends what it has changed to the other replicas.
 
 Rule 1: A command raises its errors before it changes anything.
 Rule 2: A key that has expired does not exist. Its elements are removed before the next write, never by reading.
@@ -15,18 +15,19 @@ from collections.abc import Callable, Sequence
 from typing import cast
 
 from respkv.coordinator.accounts import CoordinatorStatistics
-from respkv.coordinator.events import Event, Message, Observer
-from respkv.coordinator.limits import Limits
-from respkv.coordinator.scripts import Scripts
 from respkv.coordinator.succession import Succession
-from respkv.coordinator.undo import Undo
 from respkv.datatypes.cells import anchors_in
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.groups import keep_late_entries
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, value_in
 from respkv.datatypes.parts import List, Part, SortedSet
 from respkv.errors import ClientError, WrongTypeError
+from respkv.leader.events import Event, Observer
+from respkv.leader.limits import Limits
+from respkv.leader.script_cache import Scripts
+from respkv.leader.undo import Undo
 from respkv.placement.slots import key_slot
+from respkv.pubsub.messages import Message
 from respkv.resp.numbers import INTEGER_MIN, parse_integer
 from respkv.resp.writer import null
 from respkv.storage.store import ENTRY_OVERHEAD_BYTES, Store
@@ -81,13 +82,13 @@ class Keyspace:
         self._taken = 0
         """The latest stamp at the last `take`. Records with later ones were written since."""
         self.reserved: dict[bytes, dict[bytes, tuple[float, bytes | None]]] = {}
-        """Keys that only some commands may use now. For each token: until when, and the element that the command moves. See `waits`."""
+        """Keys that only some commands may use now. For each token: until when, and the element that the command moves. See `blocked`."""
         self.busy: dict[bytes, bool] = {}
         """Reserved keys on which commands get -BUSY instead of waiting, because a script has used them for long, or a function (true)."""
         self.located, self.located_in = b"", 0
         """The key that was looked up last, and its partition. A command and its caller ask for the same one several times."""
         self.is_followed = False
-        """Whether commands wait, or keys are reserved, so that `waits` has to follow each command."""
+        """Whether commands wait, or keys are reserved, so that `blocked` has to follow each command."""
         self.places: Sequence[int] = ()
         """For each partition the place of this node among its replicas."""
         self.missing: set[bytes] | None = None

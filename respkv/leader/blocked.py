@@ -24,9 +24,9 @@ from typing import Final
 
 import msgspec
 
-from respkv.coordinator.jobs import Job
-from respkv.coordinator.keyspace import Keyspace
 from respkv.errors import BusyScriptError, ClientError, QuorumTimeoutError
+from respkv.leader.jobs import Job
+from respkv.leader.keyspace import Keyspace
 from respkv.resp.writer import NULL_2, NULL_3, NULL_ARRAY_2
 from respkv.transport import border
 from respkv.transport.turn import Turn

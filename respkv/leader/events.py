@@ -1,4 +1,4 @@
-"""What commands do besides changing keys: they publish messages, and `pubsub.notifications` learns what has happened to keys.
+"""What commands do besides changing keys: they publish messages, and `leader.notifications` learns what has happened to keys.
 
 While clients use MONITOR, the calls of scripts are events, too. So those of a script that was undone are not shown.
 """
@@ -8,13 +8,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
-    from respkv.coordinator.keyspace import Keyspace, Run
+    from respkv.leader.keyspace import Keyspace, Run
 
 Event = tuple[str, bytes]
 """What has happened, such as "del", and the key. Or CALLED, and the line for MONITOR."""
 CALLED: Final = "called"
-Message = tuple[int, bytes, bytes]
-"""What a script or a transaction has published: the kind of channel, its name, and the text."""
 
 
 class Observer(Protocol):

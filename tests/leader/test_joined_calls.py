@@ -1,11 +1,11 @@
-"""Calls of one command on one key in a pipeline, which are one job (see `coordinator.jobs`)."""
+"""Calls of one command on one key in a pipeline, which are one job (see `leader.jobs`)."""
 
 from __future__ import annotations
 
 import pytest
 
-from respkv.coordinator.jobs import JOINED_MAX
-from respkv.coordinator.leading import RUN_BYTES_MAX
+from respkv.leader.executor import RUN_BYTES_MAX
+from respkv.leader.jobs import JOINED_MAX
 from tests.commands.harness import World, split_replies
 
 

@@ -1,0 +1,13 @@
+"""Run the commands of a partition in order, on the node that leads it. Pure.
+
+`executor`        runs commands in batches that share one version check and one write.
+`batching`        has these batches, and the queue of each partition.
+`jobs`            are commands on their way to the leader and back.
+`keyspace`        is what a command sees and changes; `limits` bounds its values and replies.
+`undo`            measures what a script or a transaction has changed, and can take it back.
+`blocked`         has the commands that wait until their key holds something, or is released.
+`takeovers`       keeps blocked clients in order while the leader of their keys changes.
+`script_cache`    has the texts of Lua scripts and libraries, and gets those of other nodes.
+`events`          defines what commands publish; `notifications` finds and publishes keyspace events.
+`internal_names`  names the commands that only nodes send.
+"""
