@@ -39,7 +39,7 @@ _HOT_BY_ROOM: Final = {
     "repair": "confirmation rows rebuild handoff calm remains reaping",
     "coordinator": "routes tallies batches accounts calls comparisons deadlines fallbacks replica reads writes "
     "succession operations read_repairs coordinator",
-    "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers",
+    "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers internal_names",
     "pubsub": "subscriptions messages tracking",
     "commands": "entry client context counters elements expiry hashes keys lists long_scripts nested options "
     "scripting sets sorted_sets strings",

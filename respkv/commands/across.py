@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from respkv.coordinator.calls import TIMED_OUT
 from respkv.coordinator.succession import Succession
 from respkv.errors import ClientError, QuorumTimeoutError, error_from
-from respkv.leader.blocked import INSIDE, MOVE, NOTHING, RELEASE
+from respkv.leader.internal_names import FETCH, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.budget import Budget
 from respkv.resp.replies import blobs_in
@@ -34,14 +34,6 @@ if TYPE_CHECKING:
     from respkv.commands.context import Request
     from respkv.commands.entry import Command
 
-RESERVE: Final = b"@reserve"
-FETCH: Final = b"@fetch"
-PUT: Final = b"@put"
-REMOVE: Final = b"@remove"
-LIST_END: Final = b"@end"
-MEMBER: Final = b"@member"
-TAKE: Final = b"@take"
-"""See `commands.internal`."""
 RESERVED_TIMEOUTS: Final = 5
 """How long a reservation lasts at most, as a multiple of `request-timeout`. Two more commands follow, which take twice that each."""
 UNCOUNTED_KEYS_MAX: Final = 2

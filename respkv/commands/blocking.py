@@ -20,7 +20,8 @@ from respkv.commands.context import Request
 from respkv.commands.entry import Command
 from respkv.coordinator.calls import TIMED_OUT, TOO_LATE
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.leader.blocked import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE, WAIT_MAX_S, Wait
+from respkv.leader.blocked import WAIT_MAX_S, Wait
+from respkv.leader.internal_names import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least, parse_double
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import null_array

@@ -8,21 +8,46 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from respkv.commands.across import FETCH, LIST_END, MEMBER, PUT, REMOVE, RESERVE, TAKE
 from respkv.commands.elements import elements_of, list_of
 from respkv.commands.entry import Command, KeyPositions, Where
-from respkv.commands.scripting import AS_READER, AS_WRITER, AT_KEY, SHA1_DIGITS
-from respkv.commands.stream_reads import LAST, UNREAD, find_group_to_read
+from respkv.commands.scripting import SHA1_DIGITS
+from respkv.commands.stream_reads import find_group_to_read
 from respkv.commands.streams import read_stream, write_stream
 from respkv.commands.table import INTERNAL, find, find_with_subcommand, internal
-from respkv.commands.transactions import EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS, TOO_LONG, has_changed
+from respkv.commands.transactions import TOO_LONG, has_changed
 from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.entry_ids import NO_ID, format_id
 from respkv.datatypes.groups import Group
 from respkv.datatypes.parts import Part
 from respkv.errors import ClientError, WrongTypeError
-from respkv.leader.blocked import BUSY, BUSY_FUNCTION, COPY, INSIDE, ISOLATE, MOVE, NOTHING, RELEASE, WAIT, decode_wait
+from respkv.leader.blocked import decode_wait
+from respkv.leader.internal_names import (
+    AS_READER,
+    AS_WRITER,
+    AT_KEY,
+    BUSY,
+    BUSY_FUNCTION,
+    COPY,
+    EXECUTE,
+    EXECUTE_BLINDLY,
+    EXECUTE_READS,
+    FETCH,
+    INSIDE,
+    ISOLATE,
+    LAST,
+    LIST_END,
+    MEMBER,
+    MOVE,
+    NOTHING,
+    PUT,
+    RELEASE,
+    REMOVE,
+    RESERVE,
+    TAKE,
+    UNREAD,
+    WAIT,
+)
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.limits import WRITTEN_BYTES_MAX
 from respkv.leader.script_cache import ABANDONED_S

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from respkv.commands.across import LIST_END, check_words, move_across
+from respkv.commands.across import check_words, move_across
 from respkv.commands.blocking import block_on_move, parse_pop, parse_timeout, pop_across
 from respkv.commands.context import Request
 from respkv.commands.elements import index_range, list_of, remove
@@ -14,6 +14,7 @@ from respkv.commands.entry import Command
 from respkv.commands.options import options_in, parse_choice
 from respkv.commands.table import key_command
 from respkv.errors import ArgumentCountError, ClientError
+from respkv.leader.internal_names import LIST_END
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_signed
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array

@@ -18,14 +18,13 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.commands.across import PUT, REMOVE, lead_or_raise, new_keyspace, raise_error, release
+from respkv.commands.across import lead_or_raise, new_keyspace, raise_error, release
 from respkv.commands.context import Request
 from respkv.commands.entry import Command
 from respkv.commands.nested import RESERVED_S
 from respkv.commands.scripting import scripts_of, with_rights
-from respkv.commands.transactions import EXECUTE
 from respkv.errors import BusyScriptError, ClientError, NotReadyError, as_text
-from respkv.leader.blocked import BUSY, BUSY_FUNCTION, COPY, HOLD, INSIDE, ISOLATE
+from respkv.leader.internal_names import BUSY, BUSY_FUNCTION, COPY, EXECUTE, HOLD, INSIDE, ISOLATE, PUT, REMOVE
 from respkv.leader.jobs import RESTARTS_MAX
 from respkv.leader.script_cache import ABANDONED_S, Beside, shown_name
 from respkv.resp.replies import blobs_in

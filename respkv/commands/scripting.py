@@ -17,6 +17,7 @@ from respkv.commands.nested import TAKES_LONG, ScriptRun
 from respkv.commands.options import parse_choice, parse_mode
 from respkv.commands.table import COMMANDS, INTERNAL, AnyRun, command, container, key_command
 from respkv.errors import BusyScriptError, ClientError, CrossSlotError, NoScriptError, NotBusyError, NotReadyError
+from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.script_cache import KILL, OTHERS, Scripts
 from respkv.resp.numbers import parse_integer
@@ -25,9 +26,6 @@ from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer
 from respkv.scripting.machine import Script, sha1_of
 from respkv.transport.steps import Ask, Lead, Pause, Steps
 
-AT_KEY: Final = b"@at"
-AS_WRITER, AS_READER = b"@as", b"@as-reader"
-"""See `commands.internal`."""
 SHA1_DIGITS: Final = 40
 
 

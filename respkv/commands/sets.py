@@ -7,7 +7,7 @@ from functools import partial
 from itertools import chain
 from typing import Final
 
-from respkv.commands.across import MEMBER, move_across
+from respkv.commands.across import move_across
 from respkv.commands.context import Request
 from respkv.commands.elements import elements_of, random_name, random_names, remove, remove_named
 from respkv.commands.entry import Command
@@ -18,7 +18,7 @@ from respkv.commands.table import key_command
 from respkv.datatypes.names import sample
 from respkv.datatypes.sections import Cells
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.leader.blocked import NOTHING
+from respkv.leader.internal_names import MEMBER, NOTHING
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least
 from respkv.resp.writer import ONE, ZERO, array, bulk, bulks, integer, set_of

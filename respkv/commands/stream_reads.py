@@ -18,7 +18,7 @@ from respkv.commands.table import key_command
 from respkv.datatypes.entry_ids import LAST_ID, NO_ID, format_id
 from respkv.datatypes.groups import UNKNOWN, Consumer, Group
 from respkv.errors import ClientError, SyntaxProblemError, as_text
-from respkv.leader.blocked import NOTHING
+from respkv.leader.internal_names import LAST, NOTHING, UNREAD
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.limits import TOO_MUCH
 from respkv.resp.budget import PART_BYTES, Budget
@@ -30,9 +30,6 @@ from respkv.versions.records import STREAM
 
 _COUNT_AND_BLOCK = "[COUNT count:integer] [BLOCK milliseconds:integer]"
 _OPTIONS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
-LAST: Final = b"@last"
-UNREAD: Final = b"@unread"
-"""Commands that return the last ID of a stream, and whether a group has not got all entries yet (see `internal`)."""
 _DELIVERED_TOO_MUCH: Final = "entries were delivered, but the reply is longer than client-output-buffer-limit allows; use COUNT"
 Streams = list[tuple[bytes, bytes]]
 """(key, ID after which the stream is read, as the client has written it)."""

@@ -24,6 +24,7 @@ from respkv.commands.monitoring import show
 from respkv.commands.scripting import for_caller
 from respkv.commands.table import command
 from respkv.errors import ClientError, TransactionAbortedError
+from respkv.leader.internal_names import EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import EMPTY_ARRAY, NULL_2, OK, array, null_array
 from respkv.transport.steps import Lead, Read, Result, Steps
@@ -35,10 +36,6 @@ Watched = tuple[bytes, bool]
 
 TOGETHER_MAX: Final = 100_000
 """The most commands that run as one step. They take about as long as a script may take."""
-EXECUTE: Final = b"@execute"
-EXECUTE_READS: Final = b"@execute-reads"
-EXECUTE_BLINDLY: Final = b"@execute-blindly"
-"""Run a transaction on the leader of its keys (see `commands.internal`). The second has only reads, the last only plain writes."""
 TOO_LONG: Final = ClientError(
     "the transaction was carried out, but its replies are longer than client-output-buffer-limit allows; read less at a time"
 ).reply()

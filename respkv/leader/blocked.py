@@ -25,25 +25,14 @@ from typing import Final
 import msgspec
 
 from respkv.errors import BusyScriptError, ClientError, QuorumTimeoutError
+from respkv.leader.internal_names import AGAIN, BUSY, BUSY_FUNCTION, ELSEWHERE, INSIDE, ISOLATE, MOVE, NOTHING, RELEASE, WAIT
 from respkv.leader.jobs import Job
 from respkv.leader.keyspace import Keyspace
-from respkv.resp.writer import NULL_2, NULL_3, NULL_ARRAY_2
+from respkv.resp.writer import NULL_2
 from respkv.transport import border
 from respkv.transport.turn import Turn
 from respkv.versions.records import STREAM
 
-WAIT: Final = b"@wait"
-MOVE: Final = b"@move"
-INSIDE: Final = b"@inside"
-RELEASE: Final = b"@release"
-"""The names of commands that only nodes send (see `commands.internal`). The last two run on a key although it is reserved."""
-ISOLATE: Final = b"@isolate"
-"""Reserves the keys of a script that takes long, or reserves them for longer."""
-COPY, HOLD, BUSY, BUSY_FUNCTION = b"copy", b"hold", b"busy", b"busy-function"
-"""What ISOLATE does besides: return the records, nothing, or let other commands get -BUSY instead of waiting."""
-AGAIN: Final = b"+AGAIN\r\n"
-ELSEWHERE: Final = b"+ELSEWHERE\r\n"
-"""The replies that end a wait without a result."""
 WAIT_MAX_S: Final = 10.0
 """After this time a leader ends a wait, and the node of the client repeats it."""
 LOOK_S: Final = 0.1
@@ -52,8 +41,6 @@ COLLECT_S: Final = 0.4
 """How long a leader waits for the repetition of waits that are on their way."""
 _TAKING: Final = frozenset((b"XREADGROUP", b"XACK"))
 """Commands that write, but give nothing to those that wait. Each of a thousand consumers would make all others look again."""
-NOTHING: Final = (NULL_2, NULL_ARRAY_2, NULL_3)
-"""The replies of commands that have found nothing."""
 
 
 class Wait(msgspec.Struct, array_like=True, frozen=True):

@@ -43,8 +43,9 @@ from respkv.errors import (
 )
 from respkv.ids import NodeId
 from respkv.leader.batching import Group, Lane, Question
-from respkv.leader.blocked import ELSEWHERE, WAIT, Waits
+from respkv.leader.blocked import Waits
 from respkv.leader.events import Event
+from respkv.leader.internal_names import ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.pubsub.messages import Message

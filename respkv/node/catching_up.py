@@ -14,13 +14,13 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import Final
 
-from respkv.commands.across import RESERVE
 from respkv.coordinator.comparisons import Inequality
 from respkv.errors import QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.batching import Group
-from respkv.leader.blocked import INSIDE, ISOLATE, MOVE, RELEASE, WAIT, decode_wait
+from respkv.leader.blocked import decode_wait
 from respkv.leader.executor import Executor
+from respkv.leader.internal_names import INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.node.forwarding import Forwarding
 from respkv.repair.alignment import Alignments

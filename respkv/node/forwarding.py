@@ -26,8 +26,9 @@ from respkv.coordinator.operations import Operations
 from respkv.coordinator.routes import RouteTable
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
-from respkv.leader.blocked import RELEASE, WAIT, WAIT_MAX_S, decode_wait
+from respkv.leader.blocked import WAIT_MAX_S, decode_wait
 from respkv.leader.executor import Executor
+from respkv.leader.internal_names import RELEASE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, Witness
 from respkv.resp.replies import are_replies
 from respkv.transport import border

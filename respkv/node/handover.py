@@ -21,13 +21,13 @@ import msgspec
 
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
-from respkv.commands.across import RESERVE
 from respkv.coordinator.calls import is_error
 from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError
 from respkv.ids import NodeId
-from respkv.leader.blocked import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE, MOVE, RELEASE, WAIT, decode_wait
+from respkv.leader.blocked import decode_wait
 from respkv.leader.executor import Executor
+from respkv.leader.internal_names import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.takeovers import DISPUTE_MAX_S
 from respkv.node.forwarding import Forwarding

@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 from respkv.config import cluster_value
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.context import Context
-from respkv.leader.blocked import WAIT, Wait
+from respkv.leader.blocked import Wait
+from respkv.leader.internal_names import WAIT
 from respkv.node import turns
 from respkv.node.dispatch import joined
 from respkv.node.forwarding import NOT_KNOWN

@@ -1,0 +1,43 @@
+"""The names and fixed replies of the commands that only nodes send to a leader. `commands.internal` has their functions.
+
+They travel between nodes, so their bytes never change.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.resp.writer import NULL_2, NULL_3, NULL_ARRAY_2
+
+WAIT: Final = b"@wait"
+MOVE: Final = b"@move"
+INSIDE: Final = b"@inside"
+RELEASE: Final = b"@release"
+"""The last two run on a key although it is reserved."""
+ISOLATE: Final = b"@isolate"
+"""Reserves the keys of a script that takes long, or reserves them for longer."""
+COPY, HOLD, BUSY, BUSY_FUNCTION = b"copy", b"hold", b"busy", b"busy-function"
+"""What ISOLATE does besides: return the records, nothing, or let other commands get -BUSY instead of waiting."""
+AGAIN: Final = b"+AGAIN\r\n"
+ELSEWHERE: Final = b"+ELSEWHERE\r\n"
+"""The replies that end a wait without a result."""
+NOTHING: Final = (NULL_2, NULL_ARRAY_2, NULL_3)
+"""The replies of commands that have found nothing."""
+RESERVE: Final = b"@reserve"
+FETCH: Final = b"@fetch"
+PUT: Final = b"@put"
+REMOVE: Final = b"@remove"
+LIST_END: Final = b"@end"
+MEMBER: Final = b"@member"
+TAKE: Final = b"@take"
+"""The steps of a command whose keys are in several partitions."""
+AT_KEY: Final = b"@at"
+AS_WRITER, AS_READER = b"@as", b"@as-reader"
+"""Run a script on the leader of a key, or with the rights of a user."""
+EXECUTE: Final = b"@execute"
+EXECUTE_READS: Final = b"@execute-reads"
+EXECUTE_BLINDLY: Final = b"@execute-blindly"
+"""Run a transaction on the leader of its keys. The second has only reads, the last only plain writes."""
+LAST: Final = b"@last"
+UNREAD: Final = b"@unread"
+"""Commands that return the last ID of a stream, and whether a group has not got all entries yet."""
