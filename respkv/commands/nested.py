@@ -19,9 +19,8 @@ from respkv.commands.acl import check_in_script
 from respkv.commands.context import Context, Request
 from respkv.commands.entry import FIRST, Command, Where
 from respkv.commands.monitoring import line_of
-from respkv.commands.stream_reads import parse_reading
 from respkv.commands.table import REDIS_VERSION, find_with_subcommand
-from respkv.errors import ClientError, CrossSlotError, NotReadyError, RespkvError, as_text
+from respkv.errors import ClientError, CrossSlotError, NotReadyError, RespkvError
 from respkv.leader.events import CALLED
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.leader.limits import WRITTEN_BYTES_MAX
@@ -39,7 +38,6 @@ RESERVED_S: Final = 5.0
 """How long the keys of a script that takes long stay reserved if the node of its client is silent."""
 _TOO_LONG: Final = f"it took longer than {FIXED_S_MAX * 1000:.0f} ms"
 _PUBLISHING: Final = frozenset({"PUBLISH", "SPUBLISH"})
-_READING_STREAMS: Final = frozenset({"XREAD", "XREADGROUP"})
 _FINDING_KEYS: Final = frozenset({"KEYS", "RANDOMKEY", "SCAN"})
 SHOWN_BYTES_MAX: Final = 1 << 20
 """MONITOR shows the calls of a script until their lines have this length. They wait in memory until the script has ended."""
@@ -121,8 +119,8 @@ def _allow(words: list[bytes]) -> _Allowed:
         raise ClientError("This Redis command is not allowed from script")
     if "movablekeys" in command.flags and command.where_of(words) is Where.COPIES:
         raise ClientError("BY and GET patterns of SORT are denied in scripts, because they read keys of other nodes")
-    if command.name in _READING_STREAMS and parse_reading(words).block_s is not None:
-        raise ClientError(f"{as_text(words[0])} command is not allowed with BLOCK option from scripts")
+    if command.script_check is not None:
+        command.script_check(words)
     allowed = _Allowed(command, run)
     is_fixed = "|" not in command.name and not command.subcommands and "movablekeys" not in command.flags
     if is_fixed and len(_ALLOWED) < SPELLINGS_MAX:

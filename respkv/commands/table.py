@@ -103,6 +103,7 @@ def key_command(
     since: str = "1.0.0",
     where: Where | WhereOf = Where.LEADER,
     across: Across = run_across,
+    script_check: Callable[[list[bytes]], None] | None = None,
 ) -> Callable[[AnyRun], AnyRun]:
     """Add a function that runs on the leader of its keys (see `leader.keyspace`). `across` runs it if there is no single leader."""
     name = syntax.partition(" ")[0]
@@ -113,6 +114,9 @@ def key_command(
 
         add_handler = command(syntax, flags=flags, keys=keys, group=group, since=since, where=where)
         add_handler(functools.update_wrapper(handler, run))
+        entry = find_shown(name.encode())
+        assert entry is not None
+        entry.script_check = script_check
         return at_leader(name)(run)
 
     return add
