@@ -6,7 +6,8 @@ Imports go down only. Rooms on one line do not import each other.
 `server`                 the process: sockets, disk, signals
 `migration`              opening the directories of earlier formats
 `node`                   the synchronous object: turns, client sessions, dispatch, timers
-`commands`               one table of commands and their handlers
+`commands`               the handlers of commands
+`engine`                 what a command is, who may run it, and how it reaches its keys
 `leader`                 runs the commands of a partition in order
 `repair` | `pubsub`      making copies equal again | messages to subscribers
 `coordinator`            quorums: reads and writes

@@ -41,10 +41,11 @@ _HOT_BY_ROOM: Final = {
     "succession operations read_repairs coordinator",
     "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers internal_names",
     "pubsub": "subscriptions messages tracking",
-    "commands": "entry client context counters elements expiry hashes keys lists long_scripts nested options "
-    "scripting sets sorted_sets strings",
-    "node": "turns expiry schedule redirects resolution accounting session transaction forwarding dispatch late_calls"
-    " call_server admission catching_up peers eviction persistence topology pulse clock_watch parts node",
+    "engine": "spec client context forwarding catching_up",
+    "commands": "counters elements expiry hashes keys lists options scripting sets sorted_sets strings",
+    "engine.plans": "script_thread script",
+    "node": "turns expiry schedule redirects resolution accounting session transaction dispatch late_calls "
+    "call_server admission peers eviction persistence topology pulse clock_watch parts node",
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",
 }

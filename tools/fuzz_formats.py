@@ -11,7 +11,6 @@ from pathlib import Path
 
 import lzf  # type: ignore[import-not-found]
 
-from respkv.commands.users import CATEGORIES, read_user
 from respkv.config import cluster_value
 from respkv.config.conf_file import Start, configure, line_for, rewrite
 from respkv.config.directives import DIRECTIVES
@@ -25,6 +24,7 @@ from respkv.datatypes.groups import Consumer, Group, Pending
 from respkv.datatypes.parts import Stream, pack_score
 from respkv.datatypes.rdb_packed import listpack
 from respkv.datatypes.validity import is_well_formed
+from respkv.engine.users import CATEGORIES, read_user
 from respkv.errors import ClientError
 from respkv.node.startup import Startup
 from respkv.resp.reader import RequestReader

@@ -14,10 +14,10 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
 import respkv.commands.registry  # noqa: E402, F401 - fills the table
-from respkv.commands.table import COMMANDS  # noqa: E402
 from respkv.config import legacy  # noqa: E402
 from respkv.config.directive import AnyDirective  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
+from respkv.engine.table import COMMANDS  # noqa: E402
 from tools.generate_conf import documentation, range_of, title_of  # noqa: E402
 
 PAGES = [ROOT / "README.md", *sorted(page for name in ("conf", "docs", "respkv", "tests", "tools") for page in (ROOT / name).rglob("*.md"))]

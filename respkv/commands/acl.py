@@ -9,12 +9,13 @@ import secrets
 from collections.abc import Mapping
 from typing import Any, Final
 
-from respkv.commands.client import Client
 from respkv.commands.clients import describe
-from respkv.commands.context import Context, Request
-from respkv.commands.entry import Command, Where
-from respkv.commands.table import all_entries, command, container, find_with_subcommand, wrong_subcommand
-from respkv.commands.users import (
+from respkv.config.cluster_value import users_in
+from respkv.engine.client import Client
+from respkv.engine.context import Context, Request
+from respkv.engine.spec import Command, Where
+from respkv.engine.table import all_entries, command, container, find_with_subcommand, wrong_subcommand
+from respkv.engine.users import (
     CATEGORIES,
     DEFAULT,
     DEFAULT_USER,
@@ -27,7 +28,6 @@ from respkv.commands.users import (
     read_file,
     read_user,
 )
-from respkv.config.cluster_value import users_in
 from respkv.errors import ArgumentCountError, ClientError, as_text
 from respkv.pubsub.subscriptions import PATTERN
 from respkv.resp.numbers import parse_integer

@@ -7,11 +7,11 @@ from functools import partial
 from itertools import islice
 from typing import Final
 
-from respkv.commands.client import Client
-from respkv.commands.context import Request
 from respkv.commands.options import Options, Parsers, parse_choice, parse_mode, parse_options
-from respkv.commands.table import command, container
-from respkv.commands.users import Users
+from respkv.engine.client import Client
+from respkv.engine.context import Request
+from respkv.engine.table import command, container
+from respkv.engine.users import Users
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_milliseconds
 from respkv.resp.writer import OK, ONE, ZERO, bulk, integer, null_array, verbatim

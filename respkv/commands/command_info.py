@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from respkv.commands import legacy
-from respkv.commands.context import Request
-from respkv.commands.entry import Command
 from respkv.commands.options import parse_choice
-from respkv.commands.syntax import Argument, arguments_of
-from respkv.commands.table import COMMANDS, all_entries, command, find_shown, find_with_subcommand, help_subcommand, text_of
-from respkv.commands.users import BOTH, EITHER, READ, WRITE, access_of, categories_of
+from respkv.engine.context import Request
+from respkv.engine.spec import Command
+from respkv.engine.syntax import Argument, arguments_of
+from respkv.engine.table import COMMANDS, all_entries, command, find_shown, find_with_subcommand, help_subcommand, text_of
+from respkv.engine.users import BOTH, EITHER, READ, WRITE, access_of, categories_of
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.resp.glob import matches
 from respkv.resp.writer import Encoded, array, bulk, bulks, encode, integer, mapping, set_of, status_set

@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import fields
 from typing import Any
 
-from respkv.commands.context import Context, NodeStatistics, Request
-from respkv.commands.entry import CommandStatistics
 from respkv.commands.legacy import note_ignored
-from respkv.commands.table import all_entries, command, container
 from respkv.config import changes
 from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
 from respkv.coordinator.accounts import CoordinatorStatistics
+from respkv.engine.context import Context, NodeStatistics, Request
+from respkv.engine.spec import CommandStatistics
+from respkv.engine.table import all_entries, command, container
 from respkv.errors import ClientError, ConfigurationError, SyntaxProblemError
 from respkv.metrics import LatencyHistogram
 from respkv.resp.glob import matches

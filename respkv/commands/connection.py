@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from respkv.commands.acl import note_refusal
-from respkv.commands.causality import CausalContexts
 from respkv.commands.clients import check_name
-from respkv.commands.context import Request
-from respkv.commands.lookup import keyless_command
 from respkv.commands.options import options_in
-from respkv.commands.table import at_leader, command
 from respkv.commands.tracking import stop_tracking
-from respkv.commands.users import DEFAULT
+from respkv.engine.context import Request
+from respkv.engine.plans.quorum_read import keyless_command
+from respkv.engine.read_contexts import CausalContexts
+from respkv.engine.table import at_leader, command
+from respkv.engine.users import DEFAULT
 from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError, as_text
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer

@@ -7,13 +7,13 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from respkv.commands.elements import sorted_set_of
-from respkv.commands.entry import KeyPositions
 from respkv.commands.geo import encode_distance, encode_place, parse_place, parse_unit, place_of
 from respkv.commands.options import options_in
 from respkv.commands.sorted_sets import store
-from respkv.commands.table import key_command
 from respkv.datatypes.geohash import Area, Place, decode
 from respkv.datatypes.parts import SortedSet
+from respkv.engine.spec import KeyPositions
+from respkv.engine.table import key_command
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_double, parse_integer

@@ -10,10 +10,10 @@ from collections.abc import Callable
 from itertools import islice
 from typing import Any
 
-from respkv.commands.context import Context, Request
 from respkv.commands.info_respkv import OWN_SECTIONS, flatten
 from respkv.commands.latency import histograms
-from respkv.commands.table import COMMANDS, REDIS_VERSION, all_entries, command
+from respkv.engine.context import Context, Request
+from respkv.engine.table import COMMANDS, REDIS_VERSION, all_entries, command
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import verbatim

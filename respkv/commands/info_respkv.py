@@ -9,9 +9,9 @@ from typing import Any
 from respkv.cluster.members import MemberState
 from respkv.cluster.published import ID_DIGITS
 from respkv.commands import legacy
-from respkv.commands.context import Context
 from respkv.commands.members import change_progress, yes_or_no
 from respkv.config.cluster_value import marked_nodes
+from respkv.engine.context import Context
 
 Fields = dict[str, Any]
 

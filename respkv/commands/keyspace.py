@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from itertools import islice
 
-from respkv.commands.context import Request
 from respkv.commands.key_counts import ask_counts, count_keys
 from respkv.commands.listings import PIECE_ROWS_MAX, RANDOM_ROWS
 from respkv.commands.options import parse_mode
 from respkv.commands.partition_walk import WINDOW_MAX, Walk, partitions_in_scope
 from respkv.commands.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan
-from respkv.commands.table import command
 from respkv.datatypes.names import CURSOR_BITS
+from respkv.engine.context import Request
+from respkv.engine.table import command
 from respkv.errors import OverloadedError
 from respkv.resp.numbers import parse_cursor
 from respkv.resp.writer import OK, array, bulk, integer

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from respkv.commands.client import Client
-from respkv.commands.context import Context, Request
-from respkv.commands.entry import Command
-from respkv.commands.table import all_entries, command, container, find, wrong_subcommand
 from respkv.config.directives import lookup
+from respkv.engine.client import Client
+from respkv.engine.context import Context, Request
+from respkv.engine.spec import Command
+from respkv.engine.table import all_entries, command, container, find, wrong_subcommand
 from respkv.errors import as_text
 from respkv.metrics import LatencyHistogram
 from respkv.resp.numbers import parse_at_least

@@ -8,11 +8,11 @@ from typing import Any
 
 from respkv.cluster.gossip import Membership
 from respkv.cluster.published import BEHIND, DONE, MOVES, RING_EPOCH
-from respkv.commands.context import Context
-from respkv.commands.entry import Command
 from respkv.commands.members import members_by_id, state_name, yes_or_no
 from respkv.config.legacy import IGNORED
 from respkv.coordinator.batches import ReadBatch, WriteBatch
+from respkv.engine.context import Context
+from respkv.engine.spec import Command
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH, Ring
 from respkv.repair.moving import progress_of

@@ -8,13 +8,13 @@ from typing import Any
 
 from respkv.cluster.members import MemberState, MemberView
 from respkv.commands import cluster, latency, server  # noqa: F401 - they declare the containers
-from respkv.commands.context import Request
 from respkv.commands.legacy import ring_hash
 from respkv.commands.members import members_by_id, ports_for, state_name, yes_or_no
 from respkv.commands.partition_walk import Walk
 from respkv.commands.respkv_commands import describe_seen
-from respkv.commands.table import command
 from respkv.datatypes.context import context_of
+from respkv.engine.context import Request
+from respkv.engine.table import command
 from respkv.errors import ClientError, OverloadedError, as_text
 from respkv.ids import NodeId
 from respkv.placement.slots import SLOT_COUNT, key_slot

@@ -6,13 +6,13 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from respkv.commands.across import check_words, move_across
-from respkv.commands.blocking import block_on_move, parse_pop, parse_timeout, pop_across
-from respkv.commands.context import Request
 from respkv.commands.elements import index_range, list_of, remove
-from respkv.commands.entry import Command
 from respkv.commands.options import options_in, parse_choice
-from respkv.commands.table import key_command
+from respkv.engine.context import Request
+from respkv.engine.plans.blocking import block_on_move, parse_pop, parse_timeout, pop_across
+from respkv.engine.plans.cross_partition import check_words, move_across
+from respkv.engine.spec import Command
+from respkv.engine.table import key_command
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.leader.internal_names import LIST_END
 from respkv.leader.keyspace import Keyspace

@@ -6,8 +6,8 @@ import math
 
 from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.published import DONE, HINTS, LEFTOVERS, MOVES, MOVES_SINCE, TLS_PORT
-from respkv.commands.context import Context, Request
 from respkv.commands.reports import Change
+from respkv.engine.context import Context, Request
 from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH, COPY

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from respkv.commands import legacy
-from respkv.commands.context import Request
 from respkv.commands.info import memory_fields
 from respkv.commands.options import options_in
-from respkv.commands.table import command, container, key_command
+from respkv.engine.context import Request
+from respkv.engine.table import command, container, key_command
 from respkv.errors import SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from respkv.commands.client import Client
-from respkv.commands.context import Context, Request
-from respkv.commands.entry import Command
 from respkv.commands.latency import without_secrets
-from respkv.commands.table import command
 from respkv.config.quoting import in_quotes
+from respkv.engine.client import Client
+from respkv.engine.context import Context, Request
+from respkv.engine.spec import Command
+from respkv.engine.table import command
 from respkv.errors import ClientError
 from respkv.resp.writer import OK
 

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from typing import Final
 
 from respkv.commands.elements import elements_of
-from respkv.commands.table import container, key_command
 from respkv.datatypes.parts import Part
 from respkv.datatypes.sections import Cells
+from respkv.engine.table import container, key_command
 from respkv.errors import ClientError, NotAnIntegerError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer

@@ -17,11 +17,11 @@ import msgspec
 
 from respkv.cluster.published import FORMAT
 from respkv.commands import listings
-from respkv.commands.across import lead_or_raise
-from respkv.commands.context import Context, Request
 from respkv.commands.listings import PIECE_ROWS_MAX, ListRequest, Piece, Role, ScanRequest
 from respkv.coordinator.calls import is_error
 from respkv.coordinator.routes import Route
+from respkv.engine.context import Context, Request
+from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.errors import NoQuorumError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.transport.steps import Ask, Pause, Step

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from respkv.commands.context import Request
-from respkv.commands.entry import ALL, FIRST
-from respkv.commands.table import at_leader, command, container, wrong_subcommand
+from respkv.engine.context import Request
+from respkv.engine.spec import ALL, FIRST
+from respkv.engine.table import at_leader, command, container, wrong_subcommand
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL

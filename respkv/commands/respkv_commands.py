@@ -12,8 +12,6 @@ from respkv.cluster.members import MemberState
 from respkv.cluster.published import BYTES, KEYS, REBUILDING, REFUSES, RING_EPOCH, STOPPING
 from respkv.cluster.upgrades import release_of
 from respkv.commands import legacy
-from respkv.commands.across import lead_or_raise
-from respkv.commands.context import Context, Request
 from respkv.commands.members import (
     change_progress,
     find_node,
@@ -25,7 +23,6 @@ from respkv.commands.members import (
 )
 from respkv.commands.options import options_in
 from respkv.commands.reports import Cluster, Node, Replica, Status, Whereabouts
-from respkv.commands.table import command, container, key_command
 from respkv.config.checks import quorum_problems
 from respkv.config.cluster_value import mark_of
 from respkv.config.directive import QUORUM_WORDS
@@ -34,6 +31,9 @@ from respkv.coordinator.batches import ReadBatch, WriteBatch
 from respkv.datatypes.collection import merge
 from respkv.datatypes.context import Context as Seen
 from respkv.datatypes.context import context_of
+from respkv.engine.context import Context, Request
+from respkv.engine.plans.cross_partition import lead_or_raise
+from respkv.engine.table import command, container, key_command
 from respkv.errors import ClientError, PeerProtocolError, SyntaxProblemError
 from respkv.ids import NodeId
 from respkv.leader.keyspace import Keyspace

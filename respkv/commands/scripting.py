@@ -1,6 +1,6 @@
 """EVAL and SCRIPT. Functions are in `functions`.
 
-A script runs on the leader of its keys, like any command that reads before it writes (see `nested`). If that node does not know the text,
+A script runs on the leader of its keys, like any command that reads before it writes (see `engine.plans.script`). If that node does not know the text,
 it asks the others (see `leader.script_cache`).
 """
 
@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from respkv.commands.across import new_token, release
-from respkv.commands.client import Client
-from respkv.commands.context import Request
-from respkv.commands.entry import Command
-from respkv.commands.nested import TAKES_LONG, ScriptRun
 from respkv.commands.options import parse_choice, parse_mode
-from respkv.commands.table import COMMANDS, INTERNAL, AnyRun, command, container, key_command
+from respkv.engine.client import Client
+from respkv.engine.context import Request
+from respkv.engine.plans.cross_partition import new_token, release
+from respkv.engine.plans.script import TAKES_LONG, ScriptRun
+from respkv.engine.spec import Command
+from respkv.engine.table import COMMANDS, INTERNAL, AnyRun, command, container, key_command
 from respkv.errors import BusyScriptError, ClientError, CrossSlotError, NoScriptError, NotBusyError, NotReadyError
 from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
 from respkv.leader.keyspace import Keyspace

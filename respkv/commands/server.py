@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Generator
 from typing import Any, Final
 
-from respkv.commands.context import Request
-from respkv.commands.lookup import keyless_command
-from respkv.commands.table import command, container
 from respkv.coordinator.batches import WriteBatch
+from respkv.engine.context import Request
+from respkv.engine.plans.quorum_read import keyless_command
+from respkv.engine.table import command, container
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_milliseconds

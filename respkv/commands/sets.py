@@ -7,16 +7,16 @@ from functools import partial
 from itertools import chain
 from typing import Final
 
-from respkv.commands.across import move_across
-from respkv.commands.context import Request
 from respkv.commands.elements import elements_of, random_name, random_names, remove, remove_named
-from respkv.commands.entry import Command
 from respkv.commands.objects import in_order_of_redis
 from respkv.commands.options import parse_options
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
-from respkv.commands.table import key_command
 from respkv.datatypes.names import sample
 from respkv.datatypes.sections import Cells
+from respkv.engine.context import Request
+from respkv.engine.plans.cross_partition import move_across
+from respkv.engine.spec import Command
+from respkv.engine.table import key_command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.internal_names import MEMBER, NOTHING
 from respkv.leader.keyspace import Keyspace

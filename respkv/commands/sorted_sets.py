@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from respkv.commands.blocking import parse_pop, parse_timeout, pop_across
 from respkv.commands.elements import random_name, random_names, remove_named, sorted_set_of
 from respkv.commands.options import leading_flags, parse_mode
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
-from respkv.commands.table import key_command
 from respkv.datatypes.parts import score_of
+from respkv.engine.plans.blocking import parse_pop, parse_timeout, pop_across
+from respkv.engine.table import key_command
 from respkv.errors import ArgumentCountError, ClientError, NotAFloatError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import format_double, parse_at_least, parse_double

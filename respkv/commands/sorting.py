@@ -1,4 +1,4 @@
-"""SORT. With BY or GET it reads further keys, which have other leaders. So it runs on copies then (see `across`)."""
+"""SORT. With BY or GET it reads further keys, which have other leaders. So it runs on copies then (see `engine.plans.cross_partition`)."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from itertools import product
 from typing import Final
 
 from respkv.commands.elements import elements_of, list_of, sorted_set_of
-from respkv.commands.entry import KeyPositions, Where
 from respkv.commands.options import options_in
-from respkv.commands.table import key_command
 from respkv.datatypes.parts import List
+from respkv.engine.spec import KeyPositions, Where
+from respkv.engine.table import key_command
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.budget import PART_BYTES, Budget

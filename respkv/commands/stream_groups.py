@@ -10,10 +10,10 @@ from typing import Final
 from respkv.commands.options import Parsers, parse_options
 from respkv.commands.stream_reads import find_group, note_consumer
 from respkv.commands.streams import encode_entries, existing_stream, parse_id, parse_range_id, read_stream, write_stream
-from respkv.commands.table import container, key_command, wrong_subcommand
 from respkv.datatypes.entry_ids import NO_ID, format_id
 from respkv.datatypes.groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.parts import Stream
+from respkv.engine.table import container, key_command, wrong_subcommand
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, parse_integer

@@ -6,12 +6,12 @@ so it runs on the node that received it.
 
 from __future__ import annotations
 
-from respkv.commands.across import exclusively
-from respkv.commands.context import Request
-from respkv.commands.entry import Where
 from respkv.commands.expiry import GETEX_OPTIONS, SET_OPTIONS, moment_in, parse_expiring
-from respkv.commands.lookup import heading, read_command
-from respkv.commands.table import at_leader, command, key_command
+from respkv.engine.context import Request
+from respkv.engine.plans.cross_partition import exclusively
+from respkv.engine.plans.quorum_read import heading, read_command
+from respkv.engine.spec import Where
+from respkv.engine.table import at_leader, command, key_command
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer

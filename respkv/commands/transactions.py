@@ -6,7 +6,7 @@ If all keys of a transaction are in one partition, it runs as one step on their 
 Otherwise EXEC checks the quorums of all keys first, then starts all commands in one turn, in order for each key, and replies when all of
 them are done. Other clients may read and write in between. EXEC reads the watched keys again and does nothing if one of them has another
 version. To keep two transactions from passing this check at the same time, it asks the leader of the smallest watched key for a place in
-a queue (see `across`). A plain write between the check and the commands goes unnoticed.
+a queue (see `engine.plans.cross_partition`). A plain write between the check and the commands goes unnoticed.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from typing import Final
 
 import msgspec
 
-from respkv.commands.across import exclusively
-from respkv.commands.context import Request
-from respkv.commands.entry import Queued, Where
-from respkv.commands.lookup import heading
 from respkv.commands.monitoring import show
 from respkv.commands.scripting import for_caller
-from respkv.commands.table import command
+from respkv.engine.context import Request
+from respkv.engine.plans.cross_partition import exclusively
+from respkv.engine.plans.quorum_read import heading
+from respkv.engine.spec import Queued, Where
+from respkv.engine.table import command
 from respkv.errors import ClientError, TransactionAbortedError
 from respkv.leader.internal_names import EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS
 from respkv.resp.replies import blobs_in

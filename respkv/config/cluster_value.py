@@ -50,7 +50,7 @@ class ClusterValue(msgspec.Struct, frozen=True, array_like=True):
     libraries: dict[str, tuple[int, bytes]] = {}
     """For each library of functions: the stamp of its last change, and the SHA1 of its text, or nothing if it was deleted."""
     users: dict[str, tuple[int, bytes]] = {}
-    """For each user: the stamp of the last change, and the rules (see `commands.users`), or nothing if the user was deleted."""
+    """For each user: the stamp of the last change, and the rules (see `engine.users`), or nothing if the user was deleted."""
 
 
 _Versions = dict[str, tuple[int, bytes]]

@@ -191,7 +191,7 @@ class Operations:
         )
         self.internal_error = internal_error
         self.lead: Callable[..., None]
-        """Runs a command on the leader of its keys: `node.forwarding.run_words`. Set by the owner."""
+        """Runs a command on the leader of its keys: `engine.forwarding.run_words`. Set by the owner."""
         self._conditions: list[tuple[_Gathering, Callable[[], bool], float]] = []
         self._resting: deque[tuple[_Gathering, float]] = deque()
         self.running_count = 0

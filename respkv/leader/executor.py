@@ -103,7 +103,7 @@ class Executor:
         self.redirect: Callable[[list[Job]], None]
         """Brings commands to another leader. Set by the owner."""
         self.hold: Callable[[Group, dict[bytes, Inequality]], None]
-        """Takes over a group that cannot run because copies of large collections differ (see `node.catching_up`). Set by the owner."""
+        """Takes over a group that cannot run because copies of large collections differ (see `engine.catching_up`). Set by the owner."""
         self.repair: Callable[[dict[bytes, Inequality]], None] = lambda _: None
         """Makes such copies equal while commands go on. Set by the owner."""
         self._lanes = [Lane(partition) for partition in range(store.ring_size)]

@@ -92,7 +92,7 @@ class Keyspace:
         self.places: Sequence[int] = ()
         """For each partition the place of this node among its replicas."""
         self.missing: set[bytes] | None = None
-        """If this keyspace holds copies of some keys (see `commands.across`): other keys that a command has looked for."""
+        """If this keyspace holds copies of some keys (see `engine.plans.cross_partition`): other keys that a command has looked for."""
         self.observer: Observer | None = None
         """Set while keyspace notifications are on."""
         self.events: list[Event | Message] = []

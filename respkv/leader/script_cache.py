@@ -45,7 +45,7 @@ SHORT_S: Final = 0.002
 TURN_S: Final = 0.05
 """After scripts have run for this long in one turn, further ones wait for the next turn."""
 SCRIPT_S_MAX: Final = 0.1
-"""After this time a script is undone, and runs again beside the node (see `commands.long_scripts`)."""
+"""After this time a script is undone, and runs again beside the node (see `engine.plans.script_thread`)."""
 FIXED_S_MAX: Final = 0.5
 """How long a script may run that cannot run again, and how long the text of a library."""
 SHOWN_MAX: Final = 128
@@ -71,7 +71,7 @@ class _Text:
 
 
 class Beside:
-    """A script that runs beside the node (see `commands.long_scripts`)."""
+    """A script that runs beside the node (see `engine.plans.script_thread`)."""
 
     def __init__(self, words: list[bytes], *, started: float) -> None:
         """`words` are the command that runs it."""

@@ -8,7 +8,7 @@ Clients:
 `admission`    accepts and closes them.
 `session`      runs the commands of one client and sends the replies in order; `schedule` decides which sessions go on.
 `resolution`   finds the command that a client has sent; `redirects` sends cluster clients to other nodes.
-`dispatch`     runs a command here or on the leader of its key; `forwarding` carries it there.
+`dispatch`     runs a command here or on the leader of its key; `engine.forwarding` carries it there.
 `transaction`  runs the commands of one EXEC.
 `accounting`   counts commands and errors, and reports slow commands.
 
@@ -18,7 +18,7 @@ Other nodes:
 `topology`     follows which nodes can be reached, and updates the routes; `clock_watch` compares clocks.
 `leader.takeovers`    keeps blocked clients in order while the leader of their keys changes.
 `handover`     lets only one leader at a time run commands while a node stops or starts.
-`catching_up`  lets another replica run commands while their leader gets a large collection.
+`engine.catching_up`  lets another replica run commands while their leader gets a large collection.
 `peers`        receives frames, and builds those that are sent.
 `call_server`  serves calls; `scans` has those of KEYS and SCAN.
 `late_calls`   drops commands that arrive after their client was told of a timeout.

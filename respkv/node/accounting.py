@@ -5,12 +5,12 @@ from __future__ import annotations
 import traceback
 from typing import Final
 
-from respkv.commands.client import Client
-from respkv.commands.context import Context, NodeStatistics
-from respkv.commands.entry import Command
 from respkv.commands.latency import note_slow_command
-from respkv.commands.table import COMMANDS
 from respkv.coordinator.accounts import ENDED_SHOWN_MAX, Ended
+from respkv.engine.client import Client
+from respkv.engine.context import Context, NodeStatistics
+from respkv.engine.spec import Command
+from respkv.engine.table import COMMANDS
 from respkv.errors import ClientError
 from respkv.resp.replies import split_replies
 from respkv.resp.writer import INTERNAL_ERROR

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 
-from respkv.commands.context import NodeStatistics
 from respkv.coordinator.operations import Operations
+from respkv.engine.context import NodeStatistics
+from respkv.engine.forwarding import CALL as COMMANDS
 from respkv.errors import ClientError, OverloadedError, PeerProtocolError
 from respkv.node.accounting import Accounting
 from respkv.node.dispatch import DISK_OVERLOADED
-from respkv.node.forwarding import CALL as COMMANDS
 from respkv.node.late_calls import LateCalls
 from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL
 from respkv.transport.steps import Call

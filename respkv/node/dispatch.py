@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from respkv.commands.context import Context, Request
-from respkv.commands.entry import Command, Where
-from respkv.commands.long_scripts import run_beside
 from respkv.commands.monitoring import show
-from respkv.commands.nested import TAKES_LONG
 from respkv.commands.scripting import with_rights
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, Cell
+from respkv.engine.context import Context, Request
+from respkv.engine.forwarding import CommandJob, Forwarding
+from respkv.engine.plans.script import TAKES_LONG
+from respkv.engine.plans.script_thread import run_beside
+from respkv.engine.spec import Command, Where
 from respkv.errors import ClientError, OverloadedError, error_from
 from respkv.leader.jobs import NO_ITEMS
 from respkv.node.accounting import Accounting
-from respkv.node.forwarding import CommandJob, Forwarding
 from respkv.node.redirects import as_cluster_down, is_cut_off
 from respkv.node.schedule import Schedule
 from respkv.node.session import Session

@@ -10,9 +10,9 @@ import math
 from itertools import islice
 from typing import Final
 
-from respkv.commands.context import NodeStatistics
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
+from respkv.engine.context import NodeStatistics
 from respkv.versions.records import holds_value
 
 STEP_SHARE: Final = 64

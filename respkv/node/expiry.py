@@ -17,8 +17,8 @@ from functools import partial
 from typing import Final
 
 from respkv.cluster.gossip import Membership
-from respkv.commands.context import NodeStatistics
 from respkv.coordinator.operations import Operations
+from respkv.engine.context import NodeStatistics
 from respkv.errors import ClientError
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job

@@ -23,6 +23,7 @@ from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.coordinator.calls import is_error
 from respkv.coordinator.operations import Operations
+from respkv.engine.forwarding import Forwarding
 from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.leader.blocked import decode_wait
@@ -30,7 +31,6 @@ from respkv.leader.executor import Executor
 from respkv.leader.internal_names import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.takeovers import DISPUTE_MAX_S
-from respkv.node.forwarding import Forwarding
 from respkv.node.topology import Topology
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Pause, Step, Steps, Until

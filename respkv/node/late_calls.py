@@ -15,11 +15,11 @@ from collections.abc import Callable
 
 import msgspec
 
-from respkv.commands.context import NodeStatistics
 from respkv.coordinator.calls import TOO_LATE
 from respkv.coordinator.operations import Operations
+from respkv.engine.context import NodeStatistics
+from respkv.engine.forwarding import CALL as COMMANDS
 from respkv.ids import NodeId
-from respkv.node.forwarding import CALL as COMMANDS
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Steps
 

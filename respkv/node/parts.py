@@ -15,32 +15,33 @@ from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
 from respkv.commands.acl import follow_users
-from respkv.commands.context import Context, NodeStatistics
 from respkv.commands.legacy import publish_ring_hash
 from respkv.commands.monitoring import show_line
-from respkv.commands.nested import host_of
 from respkv.commands.server import SYNCED
-from respkv.commands.table import COMMANDS
 from respkv.config.cluster_value import ClusterValue, libraries_in
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
+from respkv.engine import forwarding
+from respkv.engine.catching_up import CatchingUp
+from respkv.engine.context import Context, NodeStatistics
+from respkv.engine.forwarding import Forwarding
+from respkv.engine.plans.script import host_of
+from respkv.engine.table import COMMANDS
 from respkv.leader.executor import Executor
 from respkv.leader.notifications import Notifications
 from respkv.leader.script_cache import Scripts, Texts
-from respkv.node import forwarding, handover, joining, turns
+from respkv.node import handover, joining, turns
 from respkv.node.accounting import Accounting, report_bug
 from respkv.node.addresses import Addresses
 from respkv.node.admission import Admission
 from respkv.node.call_server import CallServer
-from respkv.node.catching_up import CatchingUp
 from respkv.node.clock_watch import ClockWatch
 from respkv.node.dispatch import Dispatcher
 from respkv.node.expiry import Expiry
 from respkv.node.flush import Flush
-from respkv.node.forwarding import Forwarding
 from respkv.node.founding import Founding
 from respkv.node.handover import Handover
 from respkv.node.joining import Joining

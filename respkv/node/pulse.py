@@ -10,10 +10,10 @@ from typing import Any
 
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
-from respkv.commands.table import all_entries
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
+from respkv.engine.table import all_entries
 from respkv.metrics import SlowEvents
 from respkv.repair.background import Background
 from respkv.storage.hints import HintBook

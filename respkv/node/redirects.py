@@ -13,10 +13,10 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.cluster.published import RING_EPOCH
-from respkv.commands.client import Client
-from respkv.commands.context import Context, Request
-from respkv.commands.entry import Command
 from respkv.commands.members import members_by_id, ports_for
+from respkv.engine.client import Client
+from respkv.engine.context import Context, Request
+from respkv.engine.spec import Command
 from respkv.errors import ClientError, ClusterDownError, MovedError, NoQuorumError
 from respkv.placement.slots import key_slot
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.commands.acl import check
-from respkv.commands.client import Client
-from respkv.commands.context import Context
-from respkv.commands.entry import Command
-from respkv.commands.table import unknown_command, unknown_subcommand
+from respkv.engine.client import Client
+from respkv.engine.context import Context
+from respkv.engine.spec import Command
+from respkv.engine.table import unknown_command, unknown_subcommand
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.node.redirects import check_membership, check_place, is_redirected
 

@@ -13,10 +13,10 @@ import math
 from collections.abc import Mapping
 from typing import Final
 
-from respkv.commands.pause import ClientPause
 from respkv.config.settings import Settings
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.coordinator import Coordinator
+from respkv.engine.pause import ClientPause
 from respkv.leader.limits import Limits
 from respkv.node.session import Session
 

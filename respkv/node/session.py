@@ -12,13 +12,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
-from respkv.commands.client import Client
-from respkv.commands.context import Request
-from respkv.commands.entry import Command
 from respkv.commands.monitoring import show
-from respkv.commands.table import COMMANDS, TABLE, find
-from respkv.commands.users import User
 from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, Cell
+from respkv.engine.client import Client
+from respkv.engine.context import Request
+from respkv.engine.spec import Command
+from respkv.engine.table import COMMANDS, TABLE, find
+from respkv.engine.users import User
 from respkv.errors import ClientError, TransactionAbortedError
 from respkv.node.resolution import SUBSCRIBING, resolve
 from respkv.resp.reader import RequestReader

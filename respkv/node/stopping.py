@@ -15,10 +15,10 @@ from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from respkv.cluster import published
-from respkv.commands.client import Client
+from respkv.engine.client import Client
+from respkv.engine.forwarding import Forwarding
 from respkv.leader.executor import Executor
 from respkv.node.admission import Admission
-from respkv.node.forwarding import Forwarding
 from respkv.node.handover import Handover
 from respkv.repair.handoff import Handoff
 from respkv.repair.local_node import LocalNode

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from respkv.commands.client import Client
-from respkv.commands.entry import Command, Queued
-from respkv.commands.table import find_with_subcommand
 from respkv.commands.transactions import TOO_LONG
 from respkv.coordinator.batches import LONG_VALUE_BYTES
+from respkv.engine.client import Client
+from respkv.engine.spec import Command, Queued
+from respkv.engine.table import find_with_subcommand
 from respkv.errors import OverloadedError
 from respkv.node.dispatch import Dispatcher
 from respkv.node.session import Session

@@ -19,10 +19,10 @@ from respkv import compilation
 from respkv.cluster.state import NODE_FILE, VOTES_FILE
 from respkv.commands.configuration import DAMAGES_FILE
 from respkv.commands.legacy import note_ignored
-from respkv.commands.users import read_file, read_lines
 from respkv.config.conf_file import Start
 from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.config.settings import Settings
+from respkv.engine.users import read_file, read_lines
 from respkv.errors import ClientError, ConfigurationError, DamageError, PeerProtocolError
 from respkv.ids import new_node_id
 from respkv.node.node import Node

@@ -5,10 +5,10 @@ from __future__ import annotations
 import random
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
-from respkv.commands.table import find
 from respkv.coordinator.accounts import CoordinatorStatistics
 from respkv.coordinator.succession import Succession
 from respkv.datatypes.collection import merge
+from respkv.engine.table import find
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.storage.store import Store

@@ -8,15 +8,16 @@ from contextlib import contextmanager
 
 import pytest
 
-from respkv.commands import internal, nested
+from respkv.commands import internal
 from respkv.datatypes import rdb
 from respkv.datatypes.entry_ids import pack_id
 from respkv.datatypes.rdb_packed import listpack
+from respkv.engine.plans import script
 from respkv.leader import executor, limits
 from respkv.node import schedule, session, turns
 from respkv.scripting.machine import sha1_of
 from tests.commands.harness import Connection, World, count_replies
-from tests.commands.test_scripts import decoded
+from tests.engine.test_scripts import decoded
 
 LIMIT_BYTES = 1 << 20
 VALUE = b"v" * 50_000
@@ -28,7 +29,7 @@ PEAK_BYTES_MAX = 12 * LIMIT_BYTES
 @pytest.fixture(autouse=True)
 def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "BUDGET_BYTES_MIN", 0)
-    monkeypatch.setattr(nested, "WRITTEN_BYTES_MAX", LIMIT_BYTES)
+    monkeypatch.setattr(script, "WRITTEN_BYTES_MAX", LIMIT_BYTES)
     monkeypatch.setattr(internal, "WRITTEN_BYTES_MAX", LIMIT_BYTES)
     monkeypatch.setattr(executor, "RUN_BYTES_MAX", LIMIT_BYTES // 64)
     monkeypatch.setattr(schedule, "TURN_REPLY_BYTES_MAX", LIMIT_BYTES // 8)

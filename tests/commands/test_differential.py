@@ -15,7 +15,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from respkv.commands.table import find
+from respkv.engine.table import find
 from tests.commands.harness import World, split_replies
 from tests.commands.stock import StockConnection, differences, stock_server
 

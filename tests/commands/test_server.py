@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.commands.latency import shown
-from respkv.commands.table import COMMANDS
+from respkv.engine.table import COMMANDS
 from respkv.node import turns
 from tests.commands.harness import EPOCH_MS, World
 

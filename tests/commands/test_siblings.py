@@ -8,8 +8,8 @@ from itertools import product
 
 import pytest
 
-from respkv.commands import causality
-from respkv.commands.causality import AGE_MAX_S, CONTEXT_BYTES_MAX
+from respkv.engine import read_contexts
+from respkv.engine.read_contexts import AGE_MAX_S, CONTEXT_BYTES_MAX
 from respkv.node import turns
 from respkv.versions.records import siblings_in
 from respkv.versions.vectors import encode_context, take_apart
@@ -267,7 +267,7 @@ def test_a_set_that_too_few_replicas_have_acknowledged_can_be_repeated(line: str
 
 
 def test_contexts_expire_and_are_limited_in_number(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(causality, "KEYS_MAX", 2)
+    monkeypatch.setattr(read_contexts, "KEYS_MAX", 2)
     world = World(3, conflict_resolution="siblings")
     reader, other = world.connect(0), world.connect(1)
     for key in ("a", "b", "c"):

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from respkv.commands.table import find
+from respkv.engine.table import find
 from respkv.versions.records import EXPIRED_BYTES
 from tests.commands.beside_redis import Command, compare, forms, options, sequences
 from tests.commands.keyspace_alone import Leader

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from respkv.commands.table import find
 from respkv.datatypes import sections
+from respkv.engine.table import find
 from tests.commands.beside_redis import Command, ask, forms
 from tests.commands.keyspace_alone import Leader, contents
 

@@ -13,11 +13,11 @@ from hypothesis import strategies as st
 from respkv.config import cluster_value
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.context import Context
+from respkv.engine.forwarding import NOT_KNOWN
 from respkv.leader.blocked import Wait
 from respkv.leader.internal_names import WAIT
 from respkv.node import turns
 from respkv.node.dispatch import joined
-from respkv.node.forwarding import NOT_KNOWN
 from respkv.transport import frames
 from respkv.versions.records import SET, identity, string
 from tests.commands.harness import World

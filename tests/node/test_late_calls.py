@@ -8,9 +8,9 @@ import hiredis
 import msgspec
 import pytest
 
-from respkv.commands.context import NodeStatistics
 from respkv.coordinator.calls import TOO_LATE
 from respkv.coordinator.operations import Operations
+from respkv.engine.context import NodeStatistics
 from respkv.leader.executor import TESTIMONY_S
 from respkv.node import turns
 from respkv.node.late_calls import LateCalls

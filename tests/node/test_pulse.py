@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from respkv.commands.table import COMMANDS
+from respkv.engine.table import COMMANDS
 from tests.commands.harness import World
 
 

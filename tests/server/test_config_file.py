@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from respkv.commands import registry, users  # noqa: F401 - the registry declares the commands that rules name
 from respkv.config import cluster_value, conf_file
 from respkv.config.conf_file import Start, configure
 from respkv.config.settings import Settings
+from respkv.engine import users
 from respkv.errors import ConfigurationError
 from respkv.server.config_file import read_files
 from respkv.server.start import read_users

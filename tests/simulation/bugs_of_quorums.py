@@ -9,10 +9,10 @@ from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.reads import Reads
 from respkv.coordinator.tallies import ReadTally, WriteTally
 from respkv.coordinator.writes import Writes
+from respkv.engine.forwarding import Forwarding
 from respkv.errors import NoQuorumError
 from respkv.leader.jobs import Job
 from respkv.node import topology
-from respkv.node.forwarding import Forwarding
 from respkv.node.peers import Peers
 from respkv.node.session import Session
 from respkv.versions import records

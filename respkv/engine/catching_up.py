@@ -15,6 +15,7 @@ from itertools import takewhile
 from typing import Final
 
 from respkv.coordinator.comparisons import Inequality
+from respkv.engine.forwarding import Forwarding
 from respkv.errors import QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.batching import Group
@@ -22,7 +23,6 @@ from respkv.leader.blocked import decode_wait
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
-from respkv.node.forwarding import Forwarding
 from respkv.repair.alignment import Alignments
 from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Pause, Steps

@@ -13,15 +13,15 @@ from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
-from respkv.commands.client import Client
-from respkv.commands.entry import Queued
-from respkv.commands.pause import ClientPause
-from respkv.commands.users import Users
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
+from respkv.engine.client import Client
+from respkv.engine.pause import ClientPause
+from respkv.engine.spec import Queued
+from respkv.engine.users import Users
 from respkv.ids import NodeId
 from respkv.leader.executor import Executor
 from respkv.leader.limits import Limits
@@ -131,7 +131,7 @@ class Context:
     slowlog_total: int = 0
     """The number of the next entry."""
     facts: dict[str, Any]
-    """What only the process knows, such as its id, its memory use and the state of its disk. Kept current by `server`."""
+    """What only the process knows, such as its id, its memory use and the state of its disk. Kept current by `commands.server`."""
     changed_directives: set[str] = field(default_factory=set)
     """The directives that CONFIG SET has changed since the start. CONFIG REWRITE writes them to the file."""
     cache: dict[str, tuple[object, Any]] = field(default_factory=dict)

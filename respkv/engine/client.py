@@ -6,17 +6,17 @@ from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from respkv.commands.causality import CausalContexts
-from respkv.commands.entry import Command, Queued
-from respkv.commands.users import DEFAULT_USER, User
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import Waiter
+from respkv.engine.read_contexts import CausalContexts
+from respkv.engine.spec import Command, Queued
+from respkv.engine.users import DEFAULT_USER, User
 from respkv.pubsub.subscriptions import HeldReplies, Topic
 from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import NULL_2, QUEUED, null
 
 if TYPE_CHECKING:
-    from respkv.commands.context import Context
+    from respkv.engine.context import Context
 
 _LOOPBACK: Final = ("127.", "[::1]:")
 
@@ -115,7 +115,7 @@ class Client(Waiter):
         self.has_ended = False
         """Whether the client has sent all that it will send. It may still read its replies."""
         self.has_hung_up = False
-        """The same, but some of its input has not been read yet. Set by `server`."""
+        """The same, but some of its input has not been read yet. Set by `commands.server`."""
         self.backlog: deque[list[bytes]] = deque()
         self.out: list[bytes] = []
         self.out_bytes = 0

@@ -13,7 +13,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from respkv.commands.entry import FIRST, KeyPositions
+from respkv.engine.spec import FIRST, KeyPositions
 
 Argument = dict[str, Any]
 _TOKENS = re.compile(r"\.\.\.|[][<>()|]|[^][<>()|\s]+")

@@ -8,9 +8,9 @@ from typing import Any
 import hiredis
 import pytest
 
-from respkv.commands import nested
-from respkv.commands.long_scripts import BESIDE_MAX
 from respkv.commands.scripting import eval_
+from respkv.engine.plans import script
+from respkv.engine.plans.script_thread import BESIDE_MAX
 from respkv.resp.writer import NULL_2
 from respkv.scripting.machine import sha1_of
 from tests.commands.harness import World, split_replies
@@ -234,7 +234,7 @@ def test_a_long_script_runs_beside_the_node(nodes: int) -> None:
 
 
 def test_a_script_that_writes_without_end_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nested, "WRITTEN_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(script, "WRITTEN_BYTES_MAX", 1 << 20)
     world = with_slow_scripts(1)
     client = world.connect()
     reply = client.ask([b"EVAL", b"while true do redis.call('SET', KEYS[1], ARGV[1]) end", b"1", b"k", b"x" * 10000], "EXISTS k")

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final
 
-from respkv.commands.entry import Command
-from respkv.commands.table import all_entries, find_shown
+from respkv.engine.spec import Command
+from respkv.engine.table import all_entries, find_shown
 from respkv.errors import ClientError, as_text
 from respkv.resp.glob import PATTERN_BYTES_MAX, matches
 

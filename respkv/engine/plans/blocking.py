@@ -15,10 +15,10 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.commands.across import check_words, finish_move, new_token, release, reserving
-from respkv.commands.context import Request
-from respkv.commands.entry import Command
 from respkv.coordinator.calls import TIMED_OUT, TOO_LATE
+from respkv.engine.context import Request
+from respkv.engine.plans.cross_partition import check_words, finish_move, new_token, release, reserving
+from respkv.engine.spec import Command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.blocked import WAIT_MAX_S, Wait
 from respkv.leader.internal_names import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE

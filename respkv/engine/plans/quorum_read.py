@@ -5,10 +5,10 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from respkv.commands.across import lead_or_raise, new_keyspace
-from respkv.commands.context import Request
-from respkv.commands.entry import Command, Where
-from respkv.commands.table import key_command
+from respkv.engine.context import Request
+from respkv.engine.plans.cross_partition import lead_or_raise, new_keyspace
+from respkv.engine.spec import Command, Where
+from respkv.engine.table import key_command
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.replies import blobs_in
 from respkv.storage.store import Store

@@ -4,7 +4,7 @@ Rule 1: All keys of a script are in one partition. So its changes leave in one w
 Rule 2: A key that was not declared is treated like the others: what the script has written is undone, and it starts again once the
 replicas were asked about the key. In a transaction it cannot start again, and sees what this node holds.
 Rule 3: Until it starts again, such a script goes on, to find out which keys it needs. Nobody sees the result.
-Rule 4: A script is undone, too, and runs beside the node (see `long_scripts`) if it takes long, or has started again often and still needs
+Rule 4: A script is undone, too, and runs beside the node (see `script_thread`) if it takes long, or has started again often and still needs
 keys that are not in memory. If it cannot run there, it ends with an error, and nothing of it remains.
 Rule 5: What a script publishes is sent once its changes have a quorum.
 """
@@ -16,10 +16,10 @@ from functools import partial
 from typing import Final
 
 from respkv.commands.acl import check_in_script
-from respkv.commands.context import Context, Request
-from respkv.commands.entry import FIRST, Command, Where
 from respkv.commands.monitoring import line_of
-from respkv.commands.table import REDIS_VERSION, find_with_subcommand
+from respkv.engine.context import Context, Request
+from respkv.engine.spec import FIRST, Command, Where
+from respkv.engine.table import REDIS_VERSION, find_with_subcommand
 from respkv.errors import ClientError, CrossSlotError, NotReadyError, RespkvError
 from respkv.leader.events import CALLED
 from respkv.leader.keyspace import Keyspace, Run

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from respkv.commands.command_info import tips
-from respkv.commands.entry import Where
-from respkv.commands.table import COMMANDS, all_entries, find, text_of
+from respkv.engine.spec import Where
+from respkv.engine.table import COMMANDS, all_entries, find, text_of
 from tests.commands.harness import Connection, World
 from tests.commands.script import ask
 from tests.commands.stock import StockConnection, stock_server

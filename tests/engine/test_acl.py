@@ -10,7 +10,7 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from respkv.commands.users import User, read_user
+from respkv.engine.users import User, read_user
 from respkv.errors import ClientError
 from tests.commands.harness import World
 from tests.commands.script import play

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.commands.table import COMMANDS
+from respkv.engine.table import COMMANDS
 from respkv.node import dispatch, turns
 from respkv.node.node import Node
 from respkv.storage.parking import KEYS_MAX

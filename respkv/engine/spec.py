@@ -12,7 +12,7 @@ from respkv.metrics import LatencyHistogram
 from respkv.transport.steps import Steps, Write
 
 if TYPE_CHECKING:
-    from respkv.commands.context import Request
+    from respkv.engine.context import Request
 
 Handler = Callable[["Request"], "bytes | Steps | Write | None"]
 """Returns the reply, a generator that returns it, a write whose reply is +OK, or None if there is no reply."""

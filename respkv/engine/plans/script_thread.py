@@ -1,6 +1,6 @@
 """Scripts that take long run beside the node: in a thread, with an interpreter of their own, on copies of their keys.
 
-The leader of the keys has undone such a script after a moment, and keeps the keys reserved (see `nested`). The node of the client then
+The leader of the keys has undone such a script after a moment, and keeps the keys reserved (see `script`). The node of the client then
 copies the keys and runs the script on the copies. At the end the leader writes what has changed, in one step.
 
 Rule 1: Nobody sees what the script has written before it has ended. So it can be killed at any time.
@@ -18,11 +18,11 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.commands.across import lead_or_raise, new_keyspace, raise_error, release
-from respkv.commands.context import Request
-from respkv.commands.entry import Command
-from respkv.commands.nested import RESERVED_S
 from respkv.commands.scripting import scripts_of, with_rights
+from respkv.engine.context import Request
+from respkv.engine.plans.cross_partition import lead_or_raise, new_keyspace, raise_error, release
+from respkv.engine.plans.script import RESERVED_S
+from respkv.engine.spec import Command
 from respkv.errors import BusyScriptError, ClientError, NotReadyError, as_text
 from respkv.leader.internal_names import BUSY, BUSY_FUNCTION, COPY, EXECUTE, HOLD, INSIDE, ISOLATE, PUT, REMOVE
 from respkv.leader.jobs import RESTARTS_MAX

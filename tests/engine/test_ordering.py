@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from respkv.node import turns
 from tests.commands.harness import World, split_replies
-from tests.commands.test_scripts import with_slow_scripts
+from tests.engine.test_scripts import with_slow_scripts
 
 RELAXED = settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 

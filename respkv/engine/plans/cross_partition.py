@@ -31,8 +31,8 @@ from respkv.versions.clock import HybridClock
 from respkv.versions.records import is_visible
 
 if TYPE_CHECKING:
-    from respkv.commands.context import Request
-    from respkv.commands.entry import Command
+    from respkv.engine.context import Request
+    from respkv.engine.spec import Command
 
 RESERVED_TIMEOUTS: Final = 5
 """How long a reservation lasts at most, as a multiple of `request-timeout`. Two more commands follow, which take twice that each."""

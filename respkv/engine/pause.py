@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.commands.entry import Command, Queued
+from respkv.engine.spec import Command, Queued
 
 
 class ClientPause:

@@ -9,16 +9,16 @@ import pkgutil
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from respkv.commands.across import run_across
-from respkv.commands.entry import FIRST, Command, Handler, KeyPositions, Where, WhereOf
-from respkv.commands.syntax import arguments_of, key_positions, usage_of, words_count
+from respkv.engine.plans.cross_partition import run_across
+from respkv.engine.spec import FIRST, Command, Handler, KeyPositions, Where, WhereOf
+from respkv.engine.syntax import arguments_of, key_positions, usage_of, words_count
 from respkv.errors import ClientError, as_text
 from respkv.leader.keyspace import Run
 from respkv.resp.writer import array, simple
 from respkv.transport.steps import Steps
 
 if TYPE_CHECKING:
-    from respkv.commands.context import Request
+    from respkv.engine.context import Request
 
 REDIS_VERSION = "7.2.4"
 """The Redis version whose syntax and replies respkv follows, reported to clients that ask."""

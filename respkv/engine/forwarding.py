@@ -17,13 +17,13 @@ from typing import Any, Final
 import msgspec
 
 from respkv.cluster.live_nodes import LiveNodes
-from respkv.commands.client import Client
-from respkv.commands.entry import Command
-from respkv.commands.table import INTERNAL, TABLE, find_with_subcommand
 from respkv.config.quorums import Quorums
 from respkv.coordinator.calls import TIMED_OUT, is_error
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.routes import RouteTable
+from respkv.engine.client import Client
+from respkv.engine.spec import Command
+from respkv.engine.table import INTERNAL, TABLE, find_with_subcommand
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.blocked import WAIT_MAX_S, decode_wait
@@ -76,7 +76,7 @@ class Forwarding:
         self._answers: defaultdict[Call, list[tuple[int, bool, bytes]]] = defaultdict(list)
         """The replies of this turn to the commands in each call of another node."""
         self.divert: Callable[[Job, NodeId], bool] | None = None
-        """While this node starts or stops: gets each command with its leader, and returns whether it takes it (see `handover`)."""
+        """While this node starts or stops: gets each command with its leader, and returns whether it takes it (see `node.handover`)."""
 
     def start(self, job: Job) -> None:
         """Run a command on the leader of its keys, which are in one partition. Raises ClientError before any effect."""

@@ -1,0 +1,13 @@
+"""What a command is, who may run it, and how it reaches its keys. Pure.
+
+`spec`           says what is known of a command; `syntax` reads how its arguments are declared.
+`table`          has all commands; `declare` has the decorators that add them.
+`context`        is what a handler is given: its request, and parts of the node.
+`client`         is a connection, as commands see it; `pause` holds back its commands.
+`read_contexts`  remembers what a connection has read of keys that keep siblings.
+`users`          has the rules of users; `acl` refuses what they may not do.
+`monitor`        and `slowlog` record commands.
+`forwarding`     brings commands to the leaders of their keys.
+`catching_up`    lets another replica run commands while their leader gets a large collection.
+`plans`          are the ways to run a command that needs more than one step on one leader.
+"""

@@ -1,0 +1,9 @@
+"""The ways to run a command that needs more than one step on one leader. Pure.
+
+`quorum_read`      runs it on the records that a read quorum returns.
+`cross_partition`  runs it on copies of keys of several partitions, and writes back what it has changed.
+`blocking`         repeats it until a key holds something.
+`script`           runs the commands of a Lua script; `script_thread` runs a long script in a thread.
+`transaction`      runs the commands of an EXEC.
+`scratch`          is the keyspace for copies.
+"""
