@@ -44,8 +44,8 @@ _HOT_BY_ROOM: Final = {
     "engine": "spec client context forwarding catching_up",
     "commands": "counters elements expiry hashes keys lists options scripting sets sorted_sets strings",
     "engine.plans": "script_thread script",
-    "node": "turns expiry schedule redirects resolution accounting session transaction dispatch late_calls "
-    "call_server admission peers eviction persistence topology pulse clock_watch parts node",
+    "node": "turns expiry schedule redirects accounting session transaction dispatch late_calls call_server admission"
+    " peers eviction persistence topology pulse clock_watch parts node",
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",
 }

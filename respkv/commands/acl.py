@@ -9,27 +9,24 @@ import secrets
 from collections.abc import Mapping
 from typing import Any, Final
 
-from respkv.commands.clients import describe
 from respkv.config.cluster_value import users_in
-from respkv.engine.client import Client
+from respkv.engine.acl import (
+    _explained,
+)
 from respkv.engine.context import Context, Request
-from respkv.engine.spec import Command, Where
-from respkv.engine.table import all_entries, command, container, find_with_subcommand, wrong_subcommand
+from respkv.engine.declare import command, container
+from respkv.engine.table import all_entries, find_with_subcommand, wrong_subcommand
 from respkv.engine.users import (
     CATEGORIES,
     DEFAULT,
     DEFAULT_USER,
-    REASONS,
-    Denial,
     Selector,
     User,
     categories_of,
     checked_name,
     read_file,
-    read_user,
 )
 from respkv.errors import ArgumentCountError, ClientError, as_text
-from respkv.pubsub.subscriptions import PATTERN
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, bulk, bulks, encode, integer, null
 from respkv.transport.steps import Steps
@@ -39,93 +36,13 @@ _ADMIN: Final = "admin noscript loading stale"
 PASSWORD_BITS: Final = 256
 PASSWORD_BITS_MAX: Final = 4096
 LOG_SHOWN: Final = 10
-NAME_BYTES_MAX: Final = 1024
-"""How much of a name the log keeps. Otherwise, users who may do nothing could fill the memory with refused keys."""
-SIMILAR_MAX: Final = 10
-"""How many entries of the log are compared with a new one."""
-SIMILAR_MS: Final = 60_000
-"""Only events that are as close as this are counted in one entry."""
 
 # --- checks
-
-
-def _explained(user: User, denial: Denial) -> str:
-    reason, _, name = denial
-    return f"User {as_text(user.name)} has no permissions to {'access' if reason else 'run'} the '{as_text(name)}' {REASONS[reason]}"
-
-
-def check(context: Context, client: Client, command: Command, words: list[bytes]) -> None:
-    """Raise a ClientError if the user of a connection may not run a command."""
-    _check(context, client.user, command, words, client=client)
-
-
-def check_in_script(context: Context, caller: bytes, command: Command, words: list[bytes]) -> None:
-    """Do the same for a command of a script. `caller` is the name and the rights of its user."""
-    name, _, rights = caller.partition(b" ")
-    _check(context, read_user(name, rights), command, words, client=None)
-
-
-def _check(context: Context, user: User, command: Command, words: list[bytes], *, client: Client | None) -> None:
-    """A script has no `client`, because the leader of its keys runs it."""
-    denial = user.denial(command, words)
-    if denial is not None:
-        reason, _, name = denial
-        note_refusal(context, REASONS[reason], name, user=user.name, client=client)
-        # The user is not told the name of a key or a channel.
-        text = f"No permissions to access a {REASONS[reason]}" if reason else _explained(user, denial)
-        raise ClientError(f"ACL failure in script: {text}") if client is None else ClientError(text, code="NOPERM")
-    if command.name in {"SORT", "SORT_RO"} and not user.reads_all(command):
-        # Its patterns may name any key.
-        options = [word.upper() for word in words[2:]]
-        if b"GET" in options or command.where_of(words) is Where.COPIES:
-            raise ClientError(f"{'BY' if b'BY' in options else 'GET'} option of SORT denied due to insufficient ACL permissions.")
-
-
-def note_refusal(context: Context, reason: str, name: bytes, *, user: bytes, client: Client | None) -> None:
-    """Add an entry to ACL LOG, or count the event in a similar one. `name` is the command, the key or the channel."""
-    denials, log, now_ms = context.statistics.denials, context.refusals, context.turn.wall_ms
-    denials[reason] = denials.get(reason, 0) + 1
-    place = "lua" if client is None else "toplevel" if client.transaction is None or reason == "auth" else "multi"
-    event = {"reason": reason, "context": place, "object": name[:NAME_BYTES_MAX], "username": user[:NAME_BYTES_MAX]}
-    for index, entry in enumerate(log[:SIMILAR_MAX]):
-        if event.items() <= entry.items() and now_ms - entry["timestamp-last-updated"] <= SIMILAR_MS:
-            del log[index]
-            break
-    else:
-        entry = {"count": 0, **event, "age-seconds": 0, "client-info": "", "entry-id": context.refusals_total, "timestamp-created": now_ms}
-        context.refusals_total += 1
-    shown = "" if client is None else describe(client, now=context.turn.now)
-    log.insert(0, entry | {"count": entry["count"] + 1, "client-info": shown, "timestamp-last-updated": now_ms})
-    del log[context.settings.acllog_max_len :]
 
 
 # --- users
 
 container("ACL", since="6.0.0")
-
-
-def follow_users(context: Context) -> None:
-    """Use the users that the cluster has now, and disconnect clients whose user is gone or lost a subscription."""
-    users, value = context.users, context.cluster.value
-    if not users.use(users_in(value) if value.settings else users.configured, requirepass=context.settings.requirepass):
-        return
-    for client in [client for client in context.clients.values() if client.authenticated and not client.closing]:
-        user = users.get(client.user.name)
-        if user == client.user:
-            continue
-        if user is None or not all(user.may_hear(name, is_pattern=kind == PATTERN) for kind, name in client.topics):
-            context.close_client(client.id)
-            continue
-        if client.transaction is not None and user.selectors != client.user.selectors:
-            # The commands that wait for EXEC were allowed by the old rules.
-            client.transaction_failed = True
-        client.set_user(user)
-        command = find_with_subcommand(client.blocked_words) if client.unblock else None
-        if client.unblock and command:
-            try:
-                check(context, client, command, client.blocked_words)
-            except ClientError as error:
-                client.unblock(error.reply())
 
 
 def _change(request: Request, changed: Mapping[str, User | None]) -> Steps:

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from respkv.commands.options import options_in, parse_choice
 from respkv.datatypes.bitmaps import COMBINE, FAIL, SAT, WRAP, IntegerType, bits_between, combined, find_bit, inverted, set_bits
-from respkv.engine.table import key_command
+from respkv.engine.declare import key_command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer

@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import partial
-from itertools import islice
-from typing import Final
 
 from respkv.commands.options import Options, Parsers, parse_choice, parse_mode, parse_options
-from respkv.engine.client import Client
+from respkv.engine.client import Client, _type_of, describe
 from respkv.engine.context import Request
-from respkv.engine.table import command, container
+from respkv.engine.declare import command, container
 from respkv.engine.users import Users
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_milliseconds
@@ -22,8 +20,6 @@ _ADMIN = "admin noscript loading stale"
 UNBLOCKED = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n"
 TYPES = (b"NORMAL", b"MASTER", b"REPLICA", b"SLAVE", b"PUBSUB")
 """The types that CLIENT LIST and CLIENT KILL accept. The clients of respkv are normal ones and subscribers."""
-MEASURED_MAX: Final = 16
-"""How many waiting commands are measured, to estimate the size of all. ACL LOG describes the client for each command that it refuses."""
 
 container("CLIENT", group="connection", since="2.4.0")
 
@@ -179,59 +175,6 @@ def _traits(client: Client) -> Options:
 
 
 # --- shared by these commands
-
-
-def describe(client: Client, *, now: float) -> str:
-    """Return the client's line of CLIENT LIST, with Redis's fields."""
-    queued = client.transaction
-    measured = [sum(map(len, words)) for words in islice(client.backlog, MEASURED_MAX)]
-    waiting_bytes = client.unfinished_bytes + sum(measured) * len(client.backlog) // max(len(measured), 1)
-    queued_bytes = client.transaction_bytes if queued is not None else 0
-    fields = {
-        "id": client.id,
-        "addr": client.address,
-        "laddr": client.local_address,
-        "fd": -1,
-        "name": as_text(client.name),
-        "age": int(now - client.created),
-        "idle": int(now - client.last_active),
-        "flags": _flags_of(client),
-        "db": 0,
-        **{name: sum(each == kind for each, _ in client.topics) for kind, name in enumerate(("sub", "psub", "ssub"))},
-        "multi": -1 if queued is None else len(queued),
-        "qbuf": waiting_bytes,
-        "qbuf-free": 0,
-        "argv-mem": 0,
-        "multi-mem": queued_bytes,
-        **dict.fromkeys(("rbs", "rbp", "obl", "oll"), 0),
-        "omem": client.out_bytes,
-        "tot-mem": waiting_bytes + client.out_bytes + queued_bytes,
-        "events": "r",
-        "cmd": client.last_command,
-        "user": as_text(client.user.name),
-        "redir": -1 if client.tracking is None else client.tracking.redirect,
-        "resp": client.resp,
-        "lib-name": as_text(client.lib_name),
-        "lib-ver": as_text(client.lib_version),
-    }
-    return " ".join(f"{name}={value}" for name, value in fields.items())
-
-
-def _type_of(client: Client) -> bytes:
-    return b"PUBSUB" if client.topics else b"NORMAL"
-
-
-def _flags_of(client: Client) -> str:
-    letters = {
-        "P": bool(client.topics),
-        "b": client.unblock is not None,
-        "x": client.transaction is not None,
-        "c": client.closing,
-        "r": client.readonly,
-        "t": client.tracking is not None,
-        "B": client.tracking is not None and client.tracking.is_broadcast,
-    }
-    return "".join(letter for letter, is_set in letters.items() if is_set) or "N"
 
 
 def check_name(name: bytes, *, what: str = "Client names") -> None:

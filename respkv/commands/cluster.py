@@ -19,7 +19,7 @@ from respkv.cluster.members import MemberState, MemberView
 from respkv.commands.members import members_by_id, ports_for, state_name
 from respkv.config.founders import is_wildcard
 from respkv.engine.context import Context, Request
-from respkv.engine.table import command, container
+from respkv.engine.declare import command, container
 from respkv.ids import NodeId
 from respkv.placement.slots import SLOT_COUNT, key_slot
 from respkv.resp.writer import array, bulk, encode, integer, mapping, verbatim

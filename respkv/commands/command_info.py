@@ -5,9 +5,10 @@ from __future__ import annotations
 from respkv.commands import legacy
 from respkv.commands.options import parse_choice
 from respkv.engine.context import Request
+from respkv.engine.declare import command, help_subcommand
 from respkv.engine.spec import Command
 from respkv.engine.syntax import Argument, arguments_of
-from respkv.engine.table import COMMANDS, all_entries, command, find_shown, find_with_subcommand, help_subcommand, text_of
+from respkv.engine.table import COMMANDS, all_entries, find_shown, find_with_subcommand, text_of
 from respkv.engine.users import BOTH, EITHER, READ, WRITE, access_of, categories_of
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.resp.glob import matches

@@ -10,11 +10,12 @@ from respkv.config import changes
 from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
 from respkv.coordinator.accounts import CoordinatorStatistics
-from respkv.engine.context import Context, NodeStatistics, Request
+from respkv.engine.context import Context, Request
+from respkv.engine.declare import command, container
 from respkv.engine.spec import CommandStatistics
-from respkv.engine.table import all_entries, command, container
+from respkv.engine.table import all_entries
 from respkv.errors import ClientError, ConfigurationError, SyntaxProblemError
-from respkv.metrics import LatencyHistogram
+from respkv.metrics import LatencyHistogram, NodeStatistics
 from respkv.resp.glob import matches
 from respkv.resp.writer import OK, bulk, mapping
 from respkv.transport.steps import Steps

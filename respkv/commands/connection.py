@@ -4,14 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from respkv.commands.acl import note_refusal
 from respkv.commands.clients import check_name
 from respkv.commands.options import options_in
 from respkv.commands.tracking import stop_tracking
+from respkv.engine.acl import note_refusal
 from respkv.engine.context import Request
-from respkv.engine.plans.quorum_read import keyless_command
+from respkv.engine.declare import at_leader, command, keyless_command
 from respkv.engine.read_contexts import CausalContexts
-from respkv.engine.table import at_leader, command
 from respkv.engine.users import DEFAULT
 from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError, as_text
 from respkv.leader.keyspace import Keyspace

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from respkv.commands.options import options_in
-from respkv.engine.table import key_command
+from respkv.engine.declare import key_command
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer

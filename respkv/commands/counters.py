@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.engine.table import key_command
+from respkv.engine.declare import key_command
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MIN, add_floats, format_float, parse_float, parse_integer

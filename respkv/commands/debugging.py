@@ -7,8 +7,9 @@ from typing import Final
 from respkv.commands.members import find_node
 from respkv.datatypes.rdb import FOOTER_BYTES
 from respkv.engine.context import Request
+from respkv.engine.declare import command
 from respkv.engine.plans.cross_partition import lead_or_raise
-from respkv.engine.table import command, wrong_subcommand
+from respkv.engine.table import wrong_subcommand
 from respkv.errors import ClientError
 from respkv.resp.numbers import parse_double
 from respkv.resp.replies import blobs_in

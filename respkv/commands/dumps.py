@@ -5,7 +5,7 @@ from __future__ import annotations
 from respkv.commands.elements import elements_of
 from respkv.commands.options import options_in
 from respkv.datatypes.dumps import dumped, dumped_string, restored
-from respkv.engine.table import key_command
+from respkv.engine.declare import key_command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, parse_integer

@@ -12,11 +12,12 @@ from collections.abc import Generator, Mapping
 from typing import Any, Final
 
 from respkv.commands.options import parse_mode, parse_options
-from respkv.commands.scripting import keys_count, kill_everywhere, run_script, script_command, scripts_of
+from respkv.commands.scripting import keys_count, kill_everywhere, run_script
 from respkv.config.cluster_value import libraries_in
 from respkv.datatypes import rdb
 from respkv.engine.context import Request
-from respkv.engine.table import command, container
+from respkv.engine.declare import command, container, script_command
+from respkv.engine.plans.script import scripts_of
 from respkv.errors import ClientError, as_text
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.script_cache import RUNNING

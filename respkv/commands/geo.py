@@ -9,7 +9,7 @@ from respkv.commands.options import leading_flags
 from respkv.commands.sorted_sets import zadd
 from respkv.datatypes.geohash import Place, decode, distance, encode, geohash, is_valid
 from respkv.datatypes.parts import SortedSet
-from respkv.engine.table import key_command
+from respkv.engine.declare import key_command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_double

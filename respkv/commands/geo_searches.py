@@ -12,8 +12,8 @@ from respkv.commands.options import options_in
 from respkv.commands.sorted_sets import store
 from respkv.datatypes.geohash import Area, Place, decode
 from respkv.datatypes.parts import SortedSet
+from respkv.engine.declare import key_command
 from respkv.engine.spec import KeyPositions
-from respkv.engine.table import key_command
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_double, parse_integer

@@ -5,7 +5,7 @@ from __future__ import annotations
 from respkv.commands.elements import elements_of, random_name, random_names, remove_named
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.names import budget_of_repeated
-from respkv.engine.table import key_command
+from respkv.engine.declare import key_command
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, add_floats, format_float, parse_float, parse_integer

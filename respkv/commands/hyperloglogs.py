@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import reduce
 
 from respkv.datatypes.hyperloglog import EMPTY, added, cached, estimate, is_dense, is_packed, packed, united, unpacked
-from respkv.engine.table import key_command
+from respkv.engine.declare import key_command
 from respkv.errors import ClientError, WrongTypeError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.writer import OK, ONE, ZERO, integer

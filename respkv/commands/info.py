@@ -13,7 +13,8 @@ from typing import Any
 from respkv.commands.info_respkv import OWN_SECTIONS, flatten
 from respkv.commands.latency import histograms
 from respkv.engine.context import Context, Request
-from respkv.engine.table import COMMANDS, REDIS_VERSION, all_entries, command
+from respkv.engine.declare import command
+from respkv.engine.table import COMMANDS, REDIS_VERSION, all_entries
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import verbatim

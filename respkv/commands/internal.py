@@ -12,14 +12,15 @@ from respkv.commands.elements import elements_of, list_of
 from respkv.commands.scripting import SHA1_DIGITS
 from respkv.commands.stream_reads import find_group_to_read
 from respkv.commands.streams import read_stream, write_stream
-from respkv.commands.transactions import TOO_LONG, has_changed
 from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.entry_ids import NO_ID, format_id
 from respkv.datatypes.groups import Group
 from respkv.datatypes.parts import Part
+from respkv.engine.declare import internal
+from respkv.engine.plans.transaction import TOO_LONG, has_changed
 from respkv.engine.spec import Command, KeyPositions, Where
-from respkv.engine.table import INTERNAL, find, find_with_subcommand, internal
+from respkv.engine.table import INTERNAL, find, find_with_subcommand
 from respkv.errors import ClientError, WrongTypeError
 from respkv.leader.blocked import decode_wait
 from respkv.leader.internal_names import (

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.commands.expiry import MILLISECONDS, SECONDS, UNIX_MILLISECONDS, UNIX_SECONDS, Unit, are_met, check_conditions, moment
-from respkv.engine.plans.quorum_read import read_command
-from respkv.engine.table import key_command
+from respkv.engine.declare import key_command, read_command
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX
 from respkv.resp.writer import ONE, ZERO, integer, simple

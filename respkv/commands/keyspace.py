@@ -11,7 +11,7 @@ from respkv.commands.partition_walk import WINDOW_MAX, Walk, partitions_in_scope
 from respkv.commands.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan
 from respkv.datatypes.names import CURSOR_BITS
 from respkv.engine.context import Request
-from respkv.engine.table import command
+from respkv.engine.declare import command
 from respkv.errors import OverloadedError
 from respkv.resp.numbers import parse_cursor
 from respkv.resp.writer import OK, array, bulk, integer

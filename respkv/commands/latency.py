@@ -4,20 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from respkv.config.directives import lookup
-from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
+from respkv.engine.declare import command, container
 from respkv.engine.spec import Command
-from respkv.engine.table import all_entries, command, container, find, wrong_subcommand
+from respkv.engine.table import all_entries, find, wrong_subcommand
 from respkv.errors import as_text
 from respkv.metrics import LatencyHistogram
 from respkv.resp.numbers import parse_at_least
-from respkv.resp.writer import OK, array, bulk, bulks, encode, integer
+from respkv.resp.writer import OK, array, encode, integer
 
-ARGUMENTS_SHOWN_MAX = 32
-ARGUMENT_SHOWN_BYTES_MAX = 128
 ENTRIES_DEFAULT = 10
-HIDDEN = b"(redacted)"
 _LATENCY = "admin noscript loading stale"
 _SLOWLOG = "admin loading stale"
 
@@ -74,50 +70,6 @@ def latency_histogram(request: Request) -> bytes:
 
 
 # --- SLOWLOG
-
-
-def note_slow_command(context: Context, arguments: list[bytes], client: Client | None, microseconds: int) -> None:
-    """Add an entry, and drop the oldest ones if there are too many."""
-    numbers = [integer(context.slowlog_total), integer(context.turn.wall_ms // 1000), integer(microseconds)]
-    address, name = (client.address.encode(), client.name) if client is not None else (b"", b"")
-    context.slowlog.appendleft(array([*numbers, bulks(shown(arguments)), bulk(address), bulk(name)]))
-    context.slowlog_total += 1
-    while len(context.slowlog) > context.settings.slowlog_max_len:
-        context.slowlog.pop()
-
-
-def shown(arguments: list[bytes]) -> list[bytes]:
-    """Return a command line without secrets, and shortened as in Redis."""
-    arguments = without_secrets(arguments)
-    kept = arguments[: ARGUMENTS_SHOWN_MAX - 1] if len(arguments) > ARGUMENTS_SHOWN_MAX else arguments
-    lines = [
-        argument
-        if len(argument) <= ARGUMENT_SHOWN_BYTES_MAX
-        else argument[:ARGUMENT_SHOWN_BYTES_MAX] + b"... (%d more bytes)" % (len(argument) - ARGUMENT_SHOWN_BYTES_MAX)
-        for argument in kept
-    ]
-    if len(kept) < len(arguments):
-        lines.append(b"... (%d more arguments)" % (len(arguments) - len(kept)))
-    return lines
-
-
-def without_secrets(arguments: list[bytes]) -> list[bytes]:
-    """Hide passwords, and what follows them: without quotes, a password may have become several words."""
-    first = last = len(arguments)
-    match [word.upper() for word in arguments[:2]]:
-        case [b"AUTH", *_]:
-            first = 1
-        case [b"ACL", *_]:
-            first = 2
-        case [b"HELLO", *_]:
-            first = next((place for place, word in enumerate(arguments, 1) if word.upper() == b"AUTH"), first)
-            last = first + 2
-        case [b"CONFIG", b"SET"]:
-            directives = [(place, lookup(as_text(arguments[place]))) for place in range(2, first, 2)]
-            first = next((place + 1 for place, directive in directives if directive is None or directive.sensitive), first)
-        case _:
-            pass
-    return [*arguments[:first], *[HIDDEN] * len(arguments[first:last]), *arguments[last:]]
 
 
 @command("SLOWLOG|GET [count:integer]", flags=_SLOWLOG, since="2.2.12")

@@ -14,7 +14,7 @@ from respkv.commands.partition_walk import Walk
 from respkv.commands.respkv_commands import describe_seen
 from respkv.datatypes.context import context_of
 from respkv.engine.context import Request
-from respkv.engine.table import command
+from respkv.engine.declare import command
 from respkv.errors import ClientError, OverloadedError, as_text
 from respkv.ids import NodeId
 from respkv.placement.slots import SLOT_COUNT, key_slot

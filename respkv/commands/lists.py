@@ -9,10 +9,11 @@ from typing import Final
 from respkv.commands.elements import index_range, list_of, remove
 from respkv.commands.options import options_in, parse_choice
 from respkv.engine.context import Request
+from respkv.engine.declare import key_command
 from respkv.engine.plans.blocking import block_on_move, parse_pop, parse_timeout, pop_across
-from respkv.engine.plans.cross_partition import check_words, move_across
+from respkv.engine.plans.cross_partition import move_across
+from respkv.engine.plans.scratch import check_words
 from respkv.engine.spec import Command
-from respkv.engine.table import key_command
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.leader.internal_names import LIST_END
 from respkv.leader.keyspace import Keyspace

@@ -6,7 +6,7 @@ from respkv.commands import legacy
 from respkv.commands.info import memory_fields
 from respkv.commands.options import options_in
 from respkv.engine.context import Request
-from respkv.engine.table import command, container, key_command
+from respkv.engine.declare import command, container, key_command
 from respkv.errors import SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer

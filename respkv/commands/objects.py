@@ -8,7 +8,7 @@ from typing import Final
 from respkv.commands.elements import elements_of
 from respkv.datatypes.parts import Part
 from respkv.datatypes.sections import Cells
-from respkv.engine.table import container, key_command
+from respkv.engine.declare import container, key_command
 from respkv.errors import ClientError, NotAnIntegerError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer

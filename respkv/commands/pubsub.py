@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from respkv.engine.context import Request
+from respkv.engine.declare import at_leader, command, container
 from respkv.engine.spec import ALL, FIRST
-from respkv.engine.table import at_leader, command, container, wrong_subcommand
+from respkv.engine.table import wrong_subcommand
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL

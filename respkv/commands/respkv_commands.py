@@ -32,8 +32,8 @@ from respkv.datatypes.collection import merge
 from respkv.datatypes.context import Context as Seen
 from respkv.datatypes.context import context_of
 from respkv.engine.context import Context, Request
+from respkv.engine.declare import command, container, key_command
 from respkv.engine.plans.cross_partition import lead_or_raise
-from respkv.engine.table import command, container, key_command
 from respkv.errors import ClientError, PeerProtocolError, SyntaxProblemError
 from respkv.ids import NodeId
 from respkv.leader.keyspace import Keyspace

@@ -17,7 +17,7 @@ from respkv.commands.members import find_node, has_leftovers, members_by_id
 from respkv.commands.reports import Plan, Share
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, founder_problem, host_and_port
 from respkv.engine.context import Context, Request
-from respkv.engine.table import command
+from respkv.engine.declare import command
 from respkv.errors import ClientError, OverloadedError, SyntaxProblemError
 from respkv.ids import NodeId
 from respkv.placement.ring import Ring

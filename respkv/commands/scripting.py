@@ -6,90 +6,21 @@ it asks the others (see `leader.script_cache`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from respkv.commands.options import parse_choice, parse_mode
-from respkv.engine.client import Client
 from respkv.engine.context import Request
-from respkv.engine.plans.cross_partition import new_token, release
-from respkv.engine.plans.script import TAKES_LONG, ScriptRun
-from respkv.engine.spec import Command
-from respkv.engine.table import COMMANDS, INTERNAL, AnyRun, command, container, key_command
-from respkv.errors import BusyScriptError, ClientError, CrossSlotError, NoScriptError, NotBusyError, NotReadyError
-from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
+from respkv.engine.declare import command, container, script_command
+from respkv.engine.plans.script import ScriptRun, scripts_of
+from respkv.errors import BusyScriptError, ClientError, NoScriptError, NotBusyError
 from respkv.leader.keyspace import Keyspace
-from respkv.leader.script_cache import KILL, OTHERS, Scripts
+from respkv.leader.script_cache import KILL, OTHERS
 from respkv.resp.numbers import parse_integer
-from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer
 from respkv.scripting.machine import Script, sha1_of
-from respkv.transport.steps import Ask, Lead, Pause, Steps
+from respkv.transport.steps import Ask, Steps
 
 SHA1_DIGITS: Final = 40
-
-
-def script_command(syntax: str, *, since: str) -> Callable[[AnyRun], AnyRun]:
-    """Add a command that runs a script. Those whose names end with _RO may not write."""
-    name = syntax.partition(" ")[0]
-    flags = "noscript stale skip_monitor no_mandatory_keys" + " readonly" * name.endswith("RO")
-
-    def add(run: AnyRun) -> AnyRun:
-        key_command(syntax, flags=flags, group="scripting", since=since, across=_without_leader)(run)
-        COMMANDS[name].quick = run
-        return run
-
-    return add
-
-
-def scripts_of(request: Request) -> Scripts:
-    return request.context.executor.keyspace.scripts
-
-
-def for_caller(client: Client | None, *, is_write: bool) -> list[bytes]:
-    """Return the words that stand before a script or a transaction if its commands have to be checked where it runs."""
-    if client is None or not client.is_restricted:
-        return []
-    return [AS_WRITER if is_write else AS_READER, b"%b %b" % (client.user.name, client.user.rights())]
-
-
-def with_rights(client: Client | None, command: Command, words: list[bytes]) -> tuple[Command, list[bytes]]:
-    """Return what to run for a command, and its words. A script also needs to know the rights of its caller."""
-    caller = for_caller(client, is_write=command.is_write) if command.group == "scripting" else []
-    return (INTERNAL[caller[0]], caller + words) if caller else (command, words)
-
-
-def _without_leader(request: Request, command: Command) -> Steps:
-    """Run a script that declares no keys, or refuse one whose keys are in several partitions.
-
-    It runs here until it uses a key. Then it starts again on the leader of that key.
-    """
-    if command.keys.of(request.args):
-        raise CrossSlotError
-    command, words = with_rights(request.client, command, request.args)
-    assert command.run is not None
-    keys = request.context.executor.keyspace
-    while True:
-        keys.asked, keys.usable, keys.resp = [], None, request.resp
-        try:
-            reply = command.run(keys, words)
-            events, keys.events = keys.events, []
-            request.context.notifications.publish(events)
-            return reply
-        except NotReadyError as needed:
-            if needed.keys:
-                key = needed.keys[0]
-                (reply,) = yield Lead([[AT_KEY, key, *words]], request.resp)
-                if reply.startswith(TAKES_LONG):
-                    # It runs again beside this node, and may use other keys then.
-                    release(request, key, *blobs_in(reply))
-                    return TAKES_LONG + bulk(new_token(request))
-                return bytes(reply)
-            wanted = needed.script
-        if wanted:
-            yield from keys.scripts.texts.require(wanted)
-        else:
-            yield Pause(request.context.turn.now)
 
 
 def keys_count(words: list[bytes], text: str = "") -> int:

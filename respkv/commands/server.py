@@ -7,12 +7,11 @@ from typing import Any, Final
 
 from respkv.coordinator.batches import WriteBatch
 from respkv.engine.context import Request
-from respkv.engine.plans.quorum_read import keyless_command
-from respkv.engine.table import command, container
+from respkv.engine.declare import command, container, keyless_command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_milliseconds
-from respkv.resp.writer import EMPTY_ARRAY, array, bulk, bulks, integer
+from respkv.resp.writer import EMPTY_ARRAY, OK, array, bulk, bulks, integer
 from respkv.transport.steps import Ask, Step, Steps, Until
 
 SYNCED: Final = b"synced"
@@ -105,3 +104,14 @@ def _count_copies(request: Request, last: Any) -> int:
 def module_list(_: Request) -> bytes:
     """Returns all loaded modules. There are none."""
     return EMPTY_ARRAY
+
+
+@command("MONITOR", flags="admin noscript loading stale", group="server")
+def monitor(request: Request) -> bytes:
+    """Listens for all requests received by this node in real-time."""
+    if not request.may_wait:
+        raise ClientError("MONITOR isn't allowed for DENY BLOCKING client")
+    monitors = request.context.monitors
+    if request.connection not in monitors:
+        monitors.append(request.connection)
+    return OK

@@ -14,9 +14,9 @@ from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.names import sample
 from respkv.datatypes.sections import Cells
 from respkv.engine.context import Request
+from respkv.engine.declare import key_command
 from respkv.engine.plans.cross_partition import move_across
 from respkv.engine.spec import Command
-from respkv.engine.table import key_command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.internal_names import MEMBER, NOTHING
 from respkv.leader.keyspace import Keyspace

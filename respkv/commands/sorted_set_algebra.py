@@ -8,7 +8,7 @@ from typing import Final
 from respkv.commands.elements import elements_of, sorted_set_of
 from respkv.commands.options import options_in, parse_choice
 from respkv.commands.sorted_sets import Scored, scored, store
-from respkv.engine.table import key_command
+from respkv.engine.declare import key_command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.budget import PART_BYTES

@@ -9,7 +9,7 @@ from respkv.commands.elements import index_range, remove, sorted_set_of
 from respkv.commands.options import options_in
 from respkv.commands.sorted_sets import Scored, scored, store
 from respkv.datatypes.parts import SortedSet
-from respkv.engine.table import key_command
+from respkv.engine.declare import key_command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_bound, parse_integer

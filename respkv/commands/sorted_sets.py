@@ -9,8 +9,8 @@ from respkv.commands.elements import random_name, random_names, remove_named, so
 from respkv.commands.options import leading_flags, parse_mode
 from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.parts import score_of
+from respkv.engine.declare import key_command
 from respkv.engine.plans.blocking import parse_pop, parse_timeout, pop_across
-from respkv.engine.table import key_command
 from respkv.errors import ArgumentCountError, ClientError, NotAFloatError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import format_double, parse_at_least, parse_double

@@ -8,8 +8,8 @@ from typing import Final
 from respkv.commands.elements import elements_of, list_of, sorted_set_of
 from respkv.commands.options import options_in
 from respkv.datatypes.parts import List
+from respkv.engine.declare import key_command
 from respkv.engine.spec import KeyPositions, Where
-from respkv.engine.table import key_command
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.budget import PART_BYTES, Budget

@@ -13,7 +13,8 @@ from respkv.commands.streams import encode_entries, existing_stream, parse_id, p
 from respkv.datatypes.entry_ids import NO_ID, format_id
 from respkv.datatypes.groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.parts import Stream
-from respkv.engine.table import container, key_command, wrong_subcommand
+from respkv.engine.declare import container, key_command
+from respkv.engine.table import wrong_subcommand
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, parse_integer

@@ -10,7 +10,8 @@ from respkv.commands.streams import encode_entries, existing_stream
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
 from respkv.datatypes.groups import UNKNOWN, Consumer, Group, groups_of
 from respkv.datatypes.rdb_streams import NODE_ENTRIES
-from respkv.engine.table import container, key_command, wrong_subcommand
+from respkv.engine.declare import container, key_command
+from respkv.engine.table import wrong_subcommand
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import Encoded, array, encode

@@ -13,10 +13,10 @@ from respkv.commands.streams import encode_entries, parse_id, read_stream, write
 from respkv.datatypes.entry_ids import LAST_ID, NO_ID, format_id
 from respkv.datatypes.groups import UNKNOWN, Consumer, Group
 from respkv.engine.context import Request
+from respkv.engine.declare import key_command
 from respkv.engine.plans.blocking import Blocked, shared_out, take_first
 from respkv.engine.plans.cross_partition import lead_or_raise, new_token, raise_error
 from respkv.engine.spec import Command, KeyPositions
-from respkv.engine.table import key_command
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.leader.internal_names import LAST, NOTHING, UNREAD
 from respkv.leader.keyspace import Keyspace

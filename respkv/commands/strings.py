@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from respkv.commands.expiry import GETEX_OPTIONS, SET_OPTIONS, moment_in, parse_expiring
 from respkv.engine.context import Request
+from respkv.engine.declare import at_leader, command, key_command, read_command
 from respkv.engine.plans.cross_partition import exclusively
-from respkv.engine.plans.quorum_read import heading, read_command
+from respkv.engine.plans.quorum_read import heading
 from respkv.engine.spec import Where
-from respkv.engine.table import at_leader, command, key_command
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer

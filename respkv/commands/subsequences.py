@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from respkv.commands.options import parse_options
 from respkv.datatypes.subsequences import Match, common_length, common_matches
-from respkv.engine.table import key_command
+from respkv.engine.declare import key_command
 from respkv.errors import ClientError, WrongTypeError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer

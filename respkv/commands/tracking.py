@@ -5,7 +5,7 @@ from __future__ import annotations
 import respkv.commands.clients  # noqa: F401 - it has CLIENT, of which these are subcommands
 from respkv.commands.options import options_in, parse_choice
 from respkv.engine.context import Request
-from respkv.engine.table import command
+from respkv.engine.declare import command
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.pubsub.tracking import Mode
 from respkv.resp.numbers import parse_integer

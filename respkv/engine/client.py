@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from respkv.config.quorums import Quorums
@@ -11,6 +12,7 @@ from respkv.coordinator.batches import Waiter
 from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.spec import Command, Queued
 from respkv.engine.users import DEFAULT_USER, User
+from respkv.errors import as_text
 from respkv.pubsub.subscriptions import HeldReplies, Topic
 from respkv.pubsub.tracking import Mode
 from respkv.resp.writer import NULL_2, QUEUED, null
@@ -19,6 +21,8 @@ if TYPE_CHECKING:
     from respkv.engine.context import Context
 
 _LOOPBACK: Final = ("127.", "[::1]:")
+MEASURED_MAX: Final = 16
+"""How many waiting commands are measured, to estimate the size of all. ACL LOG describes the client for each command that it refuses."""
 
 
 class Client(Waiter):
@@ -214,3 +218,56 @@ class Client(Waiter):
     def set_user(self, user: User, *, authenticated: bool = True) -> None:
         """Run the next commands as this user. Without authentication, only commands that need no password."""
         raise NotImplementedError
+
+
+def describe(client: Client, *, now: float) -> str:
+    """Return the client's line of CLIENT LIST, with Redis's fields."""
+    queued = client.transaction
+    measured = [sum(map(len, words)) for words in islice(client.backlog, MEASURED_MAX)]
+    waiting_bytes = client.unfinished_bytes + sum(measured) * len(client.backlog) // max(len(measured), 1)
+    queued_bytes = client.transaction_bytes if queued is not None else 0
+    fields = {
+        "id": client.id,
+        "addr": client.address,
+        "laddr": client.local_address,
+        "fd": -1,
+        "name": as_text(client.name),
+        "age": int(now - client.created),
+        "idle": int(now - client.last_active),
+        "flags": _flags_of(client),
+        "db": 0,
+        **{name: sum(each == kind for each, _ in client.topics) for kind, name in enumerate(("sub", "psub", "ssub"))},
+        "multi": -1 if queued is None else len(queued),
+        "qbuf": waiting_bytes,
+        "qbuf-free": 0,
+        "argv-mem": 0,
+        "multi-mem": queued_bytes,
+        **dict.fromkeys(("rbs", "rbp", "obl", "oll"), 0),
+        "omem": client.out_bytes,
+        "tot-mem": waiting_bytes + client.out_bytes + queued_bytes,
+        "events": "r",
+        "cmd": client.last_command,
+        "user": as_text(client.user.name),
+        "redir": -1 if client.tracking is None else client.tracking.redirect,
+        "resp": client.resp,
+        "lib-name": as_text(client.lib_name),
+        "lib-ver": as_text(client.lib_version),
+    }
+    return " ".join(f"{name}={value}" for name, value in fields.items())
+
+
+def _type_of(client: Client) -> bytes:
+    return b"PUBSUB" if client.topics else b"NORMAL"
+
+
+def _flags_of(client: Client) -> str:
+    letters = {
+        "P": bool(client.topics),
+        "b": client.unblock is not None,
+        "x": client.transaction is not None,
+        "c": client.closing,
+        "r": client.readonly,
+        "t": client.tracking is not None,
+        "B": client.tracking is not None and client.tracking.is_broadcast,
+    }
+    return "".join(letter for letter, is_set in letters.items() if is_set) or "N"

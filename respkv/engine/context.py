@@ -26,7 +26,7 @@ from respkv.ids import NodeId
 from respkv.leader.executor import Executor
 from respkv.leader.limits import Limits
 from respkv.leader.notifications import Notifications
-from respkv.metrics import SlowEvents
+from respkv.metrics import NodeStatistics, SlowEvents
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking
@@ -37,39 +37,6 @@ from respkv.storage.store import Store
 from respkv.transport.steps import Steps
 from respkv.transport.turn import Turn
 from respkv.versions import records
-
-
-@dataclass(slots=True)
-class NodeStatistics:
-    """Counters since the start of the node or the last CONFIG RESETSTAT."""
-
-    connections_received_total: int = 0
-    connections_rejected_total: int = 0
-    commands_total: int = 0
-    net_input_bytes: int = 0
-    net_output_bytes: int = 0
-    keyspace_hits: int = 0
-    """Without plain GETs. The coordinator counts only their misses, which are rare."""
-    keyspace_misses: int = 0
-    get_operations_total: int = 0
-    """GETs that took the general path."""
-    expired_keys: int = 0
-    error_replies_total: int = 0
-    errors: dict[str, int] = field(default_factory=dict)
-    """Error replies by their first word."""
-    protocol_errors_total: int = 0
-    peer_input_bytes: int = 0
-    peer_output_bytes: int = 0
-    strangers_total: int = 0
-    """Connections to the cluster port that did not know `cluster-secret`."""
-    internal_errors_total: int = 0
-    evicted_records_total: int = 0
-    """Records dropped from memory, which are still on disk."""
-    output_limit_closes_total: int = 0
-    late_calls_total: int = 0
-    """Commands from other nodes that were refused because they arrived after their timeout."""
-    denials: dict[str, int] = field(default_factory=dict)
-    """Commands and passwords that were refused, by the reason in ACL LOG."""
 
 
 @dataclass(slots=True, kw_only=True)

@@ -5,13 +5,14 @@ from __future__ import annotations
 import traceback
 from typing import Final
 
-from respkv.commands.latency import note_slow_command
 from respkv.coordinator.accounts import ENDED_SHOWN_MAX, Ended
 from respkv.engine.client import Client
-from respkv.engine.context import Context, NodeStatistics
+from respkv.engine.context import Context
+from respkv.engine.slowlog import note_slow_command
 from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS
 from respkv.errors import ClientError
+from respkv.metrics import NodeStatistics
 from respkv.resp.replies import split_replies
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.turn import Turn

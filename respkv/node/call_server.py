@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Callable
 
 from respkv.coordinator.operations import Operations
-from respkv.engine.context import NodeStatistics
 from respkv.engine.forwarding import CALL as COMMANDS
 from respkv.errors import ClientError, OverloadedError, PeerProtocolError
+from respkv.metrics import NodeStatistics
 from respkv.node.accounting import Accounting
 from respkv.node.dispatch import DISK_OVERLOADED
 from respkv.node.late_calls import LateCalls

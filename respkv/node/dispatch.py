@@ -4,13 +4,12 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from respkv.commands.monitoring import show
-from respkv.commands.scripting import with_rights
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, Cell
 from respkv.engine.context import Context, Request
 from respkv.engine.forwarding import CommandJob, Forwarding
-from respkv.engine.plans.script import TAKES_LONG
+from respkv.engine.monitor import show
+from respkv.engine.plans.script import TAKES_LONG, with_rights
 from respkv.engine.plans.script_thread import run_beside
 from respkv.engine.spec import Command, Where
 from respkv.errors import ClientError, OverloadedError, error_from

@@ -12,7 +12,7 @@ from typing import Final
 
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
-from respkv.engine.context import NodeStatistics
+from respkv.metrics import NodeStatistics
 from respkv.versions.records import holds_value
 
 STEP_SHARE: Final = 64

@@ -18,12 +18,12 @@ from typing import Final
 
 from respkv.cluster.gossip import Membership
 from respkv.coordinator.operations import Operations
-from respkv.engine.context import NodeStatistics
 from respkv.errors import ClientError
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import EXPIRED, Notifications
+from respkv.metrics import NodeStatistics
 from respkv.pubsub.tracking import Tracking
 from respkv.repair.background import Arrears
 from respkv.repair.rows import RowReader, Rows

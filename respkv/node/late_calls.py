@@ -17,9 +17,9 @@ import msgspec
 
 from respkv.coordinator.calls import TOO_LATE
 from respkv.coordinator.operations import Operations
-from respkv.engine.context import NodeStatistics
 from respkv.engine.forwarding import CALL as COMMANDS
 from respkv.ids import NodeId
+from respkv.metrics import NodeStatistics
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Steps
 

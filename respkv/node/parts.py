@@ -14,9 +14,7 @@ from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
-from respkv.commands.acl import follow_users
 from respkv.commands.legacy import publish_ring_hash
-from respkv.commands.monitoring import show_line
 from respkv.commands.server import SYNCED
 from respkv.config.cluster_value import ClusterValue, libraries_in
 from respkv.config.founders import MemberAddress
@@ -25,14 +23,17 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.engine import forwarding
+from respkv.engine.acl import follow_users
 from respkv.engine.catching_up import CatchingUp
-from respkv.engine.context import Context, NodeStatistics
+from respkv.engine.context import Context
 from respkv.engine.forwarding import Forwarding
+from respkv.engine.monitor import show_line
 from respkv.engine.plans.script import host_of
 from respkv.engine.table import COMMANDS
 from respkv.leader.executor import Executor
 from respkv.leader.notifications import Notifications
 from respkv.leader.script_cache import Scripts, Texts
+from respkv.metrics import NodeStatistics
 from respkv.node import handover, joining, turns
 from respkv.node.accounting import Accounting, report_bug
 from respkv.node.addresses import Addresses

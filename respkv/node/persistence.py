@@ -9,7 +9,7 @@ from typing import Final
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
-from respkv.engine.context import NodeStatistics
+from respkv.metrics import NodeStatistics
 from respkv.node.eviction import Eviction
 from respkv.node.turns import Departures
 from respkv.repair.confirmation import Confirmation

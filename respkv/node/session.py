@@ -12,15 +12,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
-from respkv.commands.monitoring import show
 from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, Cell
+from respkv.engine.acl import check
 from respkv.engine.client import Client
-from respkv.engine.context import Request
+from respkv.engine.context import Context, Request
+from respkv.engine.monitor import show
 from respkv.engine.spec import Command
-from respkv.engine.table import COMMANDS, TABLE, find
+from respkv.engine.table import COMMANDS, TABLE, find, unknown_command, unknown_subcommand
 from respkv.engine.users import User
-from respkv.errors import ClientError, TransactionAbortedError
-from respkv.node.resolution import SUBSCRIBING, resolve
+from respkv.errors import ArgumentCountError, ClientError, TransactionAbortedError
+from respkv.node.redirects import check_membership, check_place, is_redirected
 from respkv.resp.reader import RequestReader
 
 if TYPE_CHECKING:
@@ -40,6 +41,10 @@ PUSHES_PENDING_MAX: Final = 100_000
 REPLY_BYTES_AHEAD: Final = 4 << 20
 """A long pipeline runs in parts whose replies should take about this many bytes. A megabyte of GETs can ask for tens of gigabytes, and all
 replicas would send them before the client gets the first byte."""
+SUBSCRIBING: Final = frozenset(("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"))
+"""Commands that are confirmed even after CLIENT REPLY OFF."""
+FOR_SUBSCRIBERS: Final = SUBSCRIBING | {"PING", "QUIT", "RESET"}
+"""The only commands that a subscriber may send in RESP2."""
 
 
 class Session(Client):
@@ -490,3 +495,30 @@ class Session(Client):
                 backlog.extendleft(reversed(commands[begun:]))
                 return
         self.begin_by = None
+
+
+def resolve(command: Command | None, arguments: list[bytes], client: Client, context: Context) -> Command:
+    """Return the command or subcommand. Raises the ClientError that Redis would reply with."""
+    if command is None:
+        raise unknown_command(arguments)
+    if command.subcommands and len(arguments) > 1:
+        found = command.subcommands.get(arguments[1].upper())
+        if found is None:
+            raise unknown_subcommand(command, arguments[1])
+        command = found
+    if not command.accepts(len(arguments)):
+        raise ArgumentCountError(command.name.encode())
+    if not client.authenticated and "no_auth" not in command.flags:
+        if not context.users.is_open:
+            raise ClientError("Authentication required.", code="NOAUTH")
+        client.set_user(context.users.default)
+    if client.is_restricted:
+        check(context, client, command, arguments)
+    if client.is_only_subscriber and command.name not in FOR_SUBSCRIBERS:
+        allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"
+        raise ClientError(f"Can't execute '{command.shown_name}': only {allowed} are allowed in this context")
+    if not context.cluster.is_founded:
+        check_membership(context, client, command)
+    if is_redirected(context, client):
+        check_place(context, client, command, arguments)
+    return command

@@ -16,10 +16,10 @@ from typing import Any
 from respkv import formats
 from respkv.cluster.published import DISK
 from respkv.cluster.state import NODE_FILE, RING_FILE, VALUE_FILE, VOTES_FILE
-from respkv.commands.acl import follow_users
 from respkv.config import cluster_value
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
+from respkv.engine.acl import follow_users
 from respkv.errors import DamageError
 from respkv.ids import new_actor
 from respkv.leader.script_cache import SCRIPTS_FILE

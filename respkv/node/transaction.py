@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from respkv.commands.transactions import TOO_LONG
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.engine.client import Client
+from respkv.engine.plans.transaction import TOO_LONG
 from respkv.engine.spec import Command, Queued
 from respkv.engine.table import find_with_subcommand
 from respkv.errors import OverloadedError

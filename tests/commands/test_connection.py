@@ -7,9 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from respkv.commands.clients import describe
 from respkv.commands.connection import HELLO_VERSION
-from respkv.engine.client import Client
+from respkv.engine.client import Client, describe
 from respkv.node import turns
 from tests.commands.harness import Connection, World, packed, split_replies
 from tests.commands.script import ask, play

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.commands.latency import shown
+from respkv.engine.slowlog import shown
 from respkv.engine.table import COMMANDS
 from respkv.node import turns
 from tests.commands.harness import EPOCH_MS, World

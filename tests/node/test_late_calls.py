@@ -10,8 +10,8 @@ import pytest
 
 from respkv.coordinator.calls import TOO_LATE
 from respkv.coordinator.operations import Operations
-from respkv.engine.context import NodeStatistics
 from respkv.leader.executor import TESTIMONY_S
+from respkv.metrics import NodeStatistics
 from respkv.node import turns
 from respkv.node.late_calls import LateCalls
 from respkv.transport import frames

@@ -17,7 +17,8 @@ import msgspec
 
 from respkv.coordinator.calls import TIMED_OUT, TOO_LATE
 from respkv.engine.context import Request
-from respkv.engine.plans.cross_partition import check_words, finish_move, new_token, release, reserving
+from respkv.engine.plans.cross_partition import finish_move, new_token, release, reserving
+from respkv.engine.plans.scratch import check_words
 from respkv.engine.spec import Command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.blocked import WAIT_MAX_S, Wait

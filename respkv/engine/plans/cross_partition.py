@@ -12,12 +12,11 @@ Rule 3: A command that has reserved a key does not wait for other reservations. 
 
 from __future__ import annotations
 
-import random
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from respkv.coordinator.calls import TIMED_OUT
-from respkv.coordinator.succession import Succession
+from respkv.engine.plans.scratch import check_words, new_keyspace
 from respkv.errors import ClientError, QuorumTimeoutError, error_from
 from respkv.leader.internal_names import FETCH, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE
 from respkv.leader.keyspace import Keyspace
@@ -26,8 +25,6 @@ from respkv.resp.replies import blobs_in
 from respkv.resp.writer import ZERO, bulk
 from respkv.storage.store import Store
 from respkv.transport.steps import Lead, Pause, Step, Steps
-from respkv.transport.turn import Turn
-from respkv.versions.clock import HybridClock
 from respkv.versions.records import is_visible
 
 if TYPE_CHECKING:
@@ -117,31 +114,6 @@ def _write_back(keyspace: Keyspace, records: dict[bytes, bytes]) -> Generator[St
         return written[replies.index(ZERO)]
     yield from lead_or_raise([[INSIDE, key, REMOVE, key, records[key]] for key in changed if key not in written])
     return None
-
-
-def new_keyspace(request: Request, store: Store, *, clock: HybridClock | None = None, turn: Turn | None = None) -> Keyspace:
-    """Return a keyspace that holds copies. A thread needs a clock and a turn of its own."""
-    coordinator = request.context.coordinator
-    rng = coordinator.succession.rng if turn is None else random.Random(coordinator.succession.rng.random())
-    clock, turn = clock or coordinator.clock, turn or coordinator.turn
-    keyspace = Keyspace(
-        store=store,
-        clock=clock,
-        turn=turn,
-        succession=Succession(actor=coordinator.actor, store=store, clock=clock, turn=turn),
-        statistics=coordinator.statistics,
-        rng=rng,
-    )
-    keyspace.resp = request.resp
-    keyspace.limits = request.context.limits
-    keyspace.observer = request.context.executor.keyspace.observer
-    return keyspace
-
-
-def check_words(request: Request, command: Command) -> None:
-    """Raise the ClientError that a command raises without any keys, because its arguments are wrong."""
-    assert command.run is not None
-    command.run(new_keyspace(request, Store(ring_size=1)), request.args)
 
 
 def move_across(request: Request, *, look: list[bytes], give: Callable[[bytes], list[bytes]]) -> Steps:

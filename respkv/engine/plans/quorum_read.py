@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Final
 
 from respkv.engine.context import Request
-from respkv.engine.plans.cross_partition import lead_or_raise, new_keyspace
-from respkv.engine.spec import Command, Where
-from respkv.engine.table import key_command
+from respkv.engine.plans.cross_partition import lead_or_raise
+from respkv.engine.plans.scratch import new_keyspace
+from respkv.engine.spec import Command
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.replies import blobs_in
 from respkv.storage.store import Store
@@ -72,9 +71,3 @@ def _reader(request: Request) -> tuple[Store, Keyspace]:
 def run_without_keys(request: Request, command: Command) -> bytes:
     assert command.run is not None
     return command.run(_reader(request)[1], request.args)
-
-
-keyless_command = partial(key_command, where=Where.HERE, across=run_without_keys)
-"""Add a function that needs no keys. It may be a part of a script or a transaction."""
-read_command = partial(key_command, where=Where.HERE, across=run_on_records)
-"""Add a function that only reads. It runs on the leader of its keys if it is a part of a script or a transaction."""

@@ -15,22 +15,27 @@ import sys
 from functools import partial
 from typing import Final
 
-from respkv.commands.acl import check_in_script
-from respkv.commands.monitoring import line_of
+from respkv.engine.acl import check_in_script
+from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
+from respkv.engine.monitor import line_of
+from respkv.engine.plans.cross_partition import new_token, release
 from respkv.engine.spec import FIRST, Command, Where
-from respkv.engine.table import REDIS_VERSION, find_with_subcommand
+from respkv.engine.table import INTERNAL, REDIS_VERSION, find_with_subcommand
 from respkv.errors import ClientError, CrossSlotError, NotReadyError, RespkvError
 from respkv.leader.events import CALLED
+from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.leader.limits import WRITTEN_BYTES_MAX
-from respkv.leader.script_cache import FIXED_S_MAX, SCRIPT_S_MAX, Host
+from respkv.leader.script_cache import FIXED_S_MAX, SCRIPT_S_MAX, Host, Scripts
 from respkv.leader.undo import Undo
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.numbers import parse_integer, parse_milliseconds
+from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_ARRAY_2, ZERO, bulk
 from respkv.scripting.machine import Caller, Script
 from respkv.transport.bounds import bytes_in
+from respkv.transport.steps import Lead, Pause, Steps
 
 TAKES_LONG: Final = b"*2\r\n" + NULL_ARRAY_2
 """The beginning of the reply of a script that has taken too long and was undone. No script can return this. A token follows."""
@@ -292,3 +297,53 @@ class ScriptRun(Caller):
         if super().is_over():
             raise _EndedError(_TOO_LONG)
         return False
+
+
+def scripts_of(request: Request) -> Scripts:
+    return request.context.executor.keyspace.scripts
+
+
+def for_caller(client: Client | None, *, is_write: bool) -> list[bytes]:
+    """Return the words that stand before a script or a transaction if its commands have to be checked where it runs."""
+    if client is None or not client.is_restricted:
+        return []
+    return [AS_WRITER if is_write else AS_READER, b"%b %b" % (client.user.name, client.user.rights())]
+
+
+def with_rights(client: Client | None, command: Command, words: list[bytes]) -> tuple[Command, list[bytes]]:
+    """Return what to run for a command, and its words. A script also needs to know the rights of its caller."""
+    caller = for_caller(client, is_write=command.is_write) if command.group == "scripting" else []
+    return (INTERNAL[caller[0]], caller + words) if caller else (command, words)
+
+
+def run_without_leader(request: Request, command: Command) -> Steps:
+    """Run a script that declares no keys, or refuse one whose keys are in several partitions.
+
+    It runs here until it uses a key. Then it starts again on the leader of that key.
+    """
+    if command.keys.of(request.args):
+        raise CrossSlotError
+    command, words = with_rights(request.client, command, request.args)
+    assert command.run is not None
+    keys = request.context.executor.keyspace
+    while True:
+        keys.asked, keys.usable, keys.resp = [], None, request.resp
+        try:
+            reply = command.run(keys, words)
+            events, keys.events = keys.events, []
+            request.context.notifications.publish(events)
+            return reply
+        except NotReadyError as needed:
+            if needed.keys:
+                key = needed.keys[0]
+                (reply,) = yield Lead([[AT_KEY, key, *words]], request.resp)
+                if reply.startswith(TAKES_LONG):
+                    # It runs again beside this node, and may use other keys then.
+                    release(request, key, *blobs_in(reply))
+                    return TAKES_LONG + bulk(new_token(request))
+                return bytes(reply)
+            wanted = needed.script
+        if wanted:
+            yield from keys.scripts.texts.require(wanted)
+        else:
+            yield Pause(request.context.turn.now)

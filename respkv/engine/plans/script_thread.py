@@ -18,10 +18,10 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.commands.scripting import scripts_of, with_rights
 from respkv.engine.context import Request
-from respkv.engine.plans.cross_partition import lead_or_raise, new_keyspace, raise_error, release
-from respkv.engine.plans.script import RESERVED_S
+from respkv.engine.plans.cross_partition import lead_or_raise, raise_error, release
+from respkv.engine.plans.scratch import new_keyspace
+from respkv.engine.plans.script import RESERVED_S, scripts_of, with_rights
 from respkv.engine.spec import Command
 from respkv.errors import BusyScriptError, ClientError, NotReadyError, as_text
 from respkv.leader.internal_names import BUSY, BUSY_FUNCTION, COPY, EXECUTE, HOLD, INSIDE, ISOLATE, PUT, REMOVE

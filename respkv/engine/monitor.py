@@ -1,31 +1,17 @@
-"""MONITOR: shows the commands of this node's clients, and those of the scripts that run on it."""
+"""Shows the commands of this node's clients, and those of the scripts that run on it, to the clients that use MONITOR."""
 
 from __future__ import annotations
 
 from typing import Final
 
-from respkv.commands.latency import without_secrets
 from respkv.config.quoting import in_quotes
 from respkv.engine.client import Client
-from respkv.engine.context import Context, Request
+from respkv.engine.context import Context
+from respkv.engine.slowlog import without_secrets
 from respkv.engine.spec import Command
-from respkv.engine.table import command
-from respkv.errors import ClientError
-from respkv.resp.writer import OK
 
 WORD_BYTES_MAX: Final = 16 << 10
 """Longer words are cut. Quoting them would take too long."""
-
-
-@command("MONITOR", flags="admin noscript loading stale", group="server")
-def monitor(request: Request) -> bytes:
-    """Listens for all requests received by this node in real-time."""
-    if not request.may_wait:
-        raise ClientError("MONITOR isn't allowed for DENY BLOCKING client")
-    monitors = request.context.monitors
-    if request.connection not in monitors:
-        monitors.append(request.connection)
-    return OK
 
 
 def show(context: Context, client: Client, command: Command, arguments: list[bytes]) -> None:

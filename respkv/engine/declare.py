@@ -1,0 +1,178 @@
+"""The decorators that add commands to the table."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from functools import partial
+from typing import TypeVar
+
+from respkv.engine.context import Request
+from respkv.engine.plans.cross_partition import run_across
+from respkv.engine.plans.quorum_read import run_on_records, run_without_keys
+from respkv.engine.plans.script import run_without_leader
+from respkv.engine.spec import FIRST, Command, Handler, KeyPositions, Where, WhereOf
+from respkv.engine.syntax import arguments_of, key_positions, usage_of, words_count
+from respkv.engine.table import COMMANDS, INTERNAL, TABLE, find_shown, text_of
+from respkv.leader.keyspace import Run
+from respkv.resp.writer import array, simple
+from respkv.transport.steps import Steps
+
+AnyHandler = TypeVar("AnyHandler", bound=Handler)
+AnyRun = TypeVar("AnyRun", bound=Run)
+
+
+def command(
+    syntax: str,
+    *,
+    arity: int = 0,
+    flags: str = "",
+    keys: KeyPositions | None = None,
+    group: str = "",
+    since: str = "1.0.0",
+    where: Where | WhereOf = Where.HERE,
+    immediate: bool = False,
+    waits: bool = False,
+) -> Callable[[AnyHandler], AnyHandler]:
+    """Add a handler to the table. Its docstring describes the command: the first line is the summary (see `text_of`).
+
+    `syntax` is the name with the arguments (see `syntax`). A name like "CONFIG|SET" makes a subcommand. `arity` is for commands that accept
+    other words, too. Subcommands have the `group` of their container. `flags` are shown by COMMAND. `keys`
+    is for commands whose syntax does not tell where their keys are. See `Command` for the other arguments.
+    """
+    name, _, arguments = syntax.partition(" ")
+    container_name, bar, subname = name.partition("|")
+    parsed = arguments_of(arguments)
+    least, is_open = words_count(parsed)
+    names_count = 1 + len(bar)
+    words = names_count + least
+    positions = keys or key_positions(parsed, names_count)
+    movable = ["movablekeys"] if positions.count_at or positions.find else []
+
+    def add(handler: AnyHandler) -> AnyHandler:
+        entry = Command(
+            name=name,
+            arity=arity or (-words if is_open else words),
+            flags=frozenset(flags.split() + movable),
+            keys=positions,
+            group=group or COMMANDS[container_name].group,
+            handler=handler,
+            where=where,
+            syntax=arguments,
+            since=since,
+            immediate=immediate,
+            waits=waits,
+        )
+        if bar:
+            COMMANDS[container_name].subcommands[subname.encode()] = entry
+            return handler
+        assert name not in COMMANDS
+        COMMANDS[name] = entry
+        TABLE[name.encode()] = TABLE[name.lower().encode()] = entry
+        return handler
+
+    return add
+
+
+Across = Callable[["Request", Command], "bytes | Steps"]
+"""Runs a command whose keys are in several partitions."""
+
+
+def key_command(
+    syntax: str,
+    *,
+    flags: str,
+    keys: KeyPositions | None = None,
+    group: str = "",
+    since: str = "1.0.0",
+    where: Where | WhereOf = Where.LEADER,
+    across: Across = run_across,
+    script_check: Callable[[list[bytes]], None] | None = None,
+) -> Callable[[AnyRun], AnyRun]:
+    """Add a function that runs on the leader of its keys (see `leader.keyspace`). `across` runs it if there is no single leader."""
+    name = syntax.partition(" ")[0]
+
+    def add(run: AnyRun) -> AnyRun:
+        def handler(request: Request) -> bytes | Steps:
+            return across(request, COMMANDS[name])
+
+        add_handler = command(syntax, flags=flags, keys=keys, group=group, since=since, where=where)
+        add_handler(functools.update_wrapper(handler, run))
+        entry = find_shown(name.encode())
+        assert entry is not None
+        entry.script_check = script_check
+        return at_leader(name)(run)
+
+    return add
+
+
+keyless_command = partial(key_command, where=Where.HERE, across=run_without_keys)
+"""Add a function that needs no keys. It may be a part of a script or a transaction."""
+read_command = partial(key_command, where=Where.HERE, across=run_on_records)
+"""Add a function that only reads. It runs on the leader of its keys if it is a part of a script or a transaction."""
+
+
+def internal(name: bytes, *, keys: KeyPositions = FIRST, flags: str = "write", where: Where = Where.LEADER) -> Callable[[AnyRun], AnyRun]:
+    """Add a function that runs on the leader of its keys for another node."""
+
+    def unreachable(request: Request) -> bytes:
+        raise AssertionError(request.args)
+
+    def add(run: AnyRun) -> AnyRun:
+        INTERNAL[name] = Command(
+            name.decode(), arity=-2, flags=frozenset((flags,)), keys=keys, group="internal", handler=unreachable, where=where, run=run
+        )
+        return run
+
+    return add
+
+
+def at_leader(name: str) -> Callable[[AnyRun], AnyRun]:
+    """Add what a command does on the leader of its keys. Its handler is for arguments that need no leader, or for several of them."""
+
+    def add(run: AnyRun) -> AnyRun:
+        entry = find_shown(name.encode())
+        assert entry is not None
+        entry.run = run
+        if entry.where is Where.LEADER and entry.keys == FIRST:
+            entry.quick = run
+        return run
+
+    return add
+
+
+def container(name: str, *, group: str = "server", since: str) -> None:
+    """Add a command that has only subcommands, and its subcommand HELP."""
+
+    def unreachable(request: Request) -> bytes:
+        raise AssertionError(request.args)
+
+    unreachable.__doc__ = f"A container for {name} commands."
+    command(name, arity=-2, group=group, since=since)(unreachable)
+    help_subcommand(name)
+
+
+def help_subcommand(name: str) -> None:
+    """Add a subcommand HELP, which shows the syntax and the docstring of each subcommand."""
+
+    @command(f"{name}|HELP", flags="loading stale", since="5.0.0")
+    def show_help(_: Request) -> bytes:
+        """Returns helpful text about the different subcommands."""
+        lines = [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
+        for subname, entry in COMMANDS[name].subcommands.items():
+            lines.append(f"{subname.decode()} {usage_of(entry.syntax)}".rstrip())
+            lines += [f"    {line}" for line in text_of(entry).splitlines() if line]
+        return array([simple(line) for line in lines])
+
+
+def script_command(syntax: str, *, since: str) -> Callable[[AnyRun], AnyRun]:
+    """Add a command that runs a script. Those whose names end with _RO may not write."""
+    name = syntax.partition(" ")[0]
+    flags = "noscript stale skip_monitor no_mandatory_keys" + " readonly" * name.endswith("RO")
+
+    def add(run: AnyRun) -> AnyRun:
+        key_command(syntax, flags=flags, group="scripting", since=since, across=run_without_leader)(run)
+        COMMANDS[name].quick = run
+        return run
+
+    return add

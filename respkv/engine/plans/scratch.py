@@ -1,0 +1,38 @@
+"""A keyspace for copies of keys, on which a command runs away from their leader."""
+
+from __future__ import annotations
+
+import random
+
+from respkv.coordinator.succession import Succession
+from respkv.engine.context import Request
+from respkv.engine.spec import Command
+from respkv.leader.keyspace import Keyspace
+from respkv.storage.store import Store
+from respkv.transport.turn import Turn
+from respkv.versions.clock import HybridClock
+
+
+def new_keyspace(request: Request, store: Store, *, clock: HybridClock | None = None, turn: Turn | None = None) -> Keyspace:
+    """Return a keyspace that holds copies. A thread needs a clock and a turn of its own."""
+    coordinator = request.context.coordinator
+    rng = coordinator.succession.rng if turn is None else random.Random(coordinator.succession.rng.random())
+    clock, turn = clock or coordinator.clock, turn or coordinator.turn
+    keyspace = Keyspace(
+        store=store,
+        clock=clock,
+        turn=turn,
+        succession=Succession(actor=coordinator.actor, store=store, clock=clock, turn=turn),
+        statistics=coordinator.statistics,
+        rng=rng,
+    )
+    keyspace.resp = request.resp
+    keyspace.limits = request.context.limits
+    keyspace.observer = request.context.executor.keyspace.observer
+    return keyspace
+
+
+def check_words(request: Request, command: Command) -> None:
+    """Raise the ClientError that a command raises without any keys, because its arguments are wrong."""
+    assert command.run is not None
+    command.run(new_keyspace(request, Store(ring_size=1)), request.args)

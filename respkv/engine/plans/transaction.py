@@ -1,0 +1,99 @@
+"""Run the commands of a transaction.
+
+If all keys of a transaction are in one partition, it runs as one step on their leader, like a script: isolated, and with a single write.
+`together` decides that.
+
+Otherwise EXEC checks the quorums of all keys first, then starts all commands in one turn, in order for each key, and replies when all of
+them are done. Other clients may read and write in between. EXEC reads the watched keys again and does nothing if one of them has another
+version. To keep two transactions from passing this check at the same time, it asks the leader of the smallest watched key for a place in
+a queue (see `engine.plans.cross_partition`). A plain write between the check and the commands goes unnoticed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from respkv.engine.context import Request
+from respkv.engine.plans.quorum_read import heading
+from respkv.engine.plans.script import for_caller
+from respkv.engine.spec import Queued, Where
+from respkv.errors import ClientError
+from respkv.leader.internal_names import EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS
+from respkv.resp.replies import blobs_in
+from respkv.resp.writer import EMPTY_ARRAY, NULL_2, array, null_array
+from respkv.transport.steps import Lead, Read, Result, Steps
+from respkv.versions.records import identity, is_visible
+
+Watched = tuple[bytes, bool]
+"""The version of a key, and whether the key exists."""
+TOGETHER_MAX: Final = 100_000
+"""The most commands that run as one step. They take about as long as a script may take."""
+TOO_LONG: Final = ClientError(
+    "the transaction was carried out, but its replies are longer than client-output-buffer-limit allows; read less at a time"
+).reply()
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def together(request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -> list[bytes]:
+    """Return the keys of a transaction if it can run as one step on their leader, or nothing if it cannot."""
+    coordinator = request.context.coordinator
+    if len(queued) > TOGETHER_MAX:
+        return []
+    keys = dict.fromkeys(watched)
+    for entry, words in queued:
+        found = entry.keys.of(words)
+        if entry.run is None or (entry.keys and not found) or entry.where_of(words) is Where.COPIES:
+            return []
+        keys.update(dict.fromkeys(found))
+    are_plain = not any(map(coordinator.succession.policy.keeps_siblings, keys))
+    return [*keys] if are_plain and len(set(map(coordinator.store.partition, keys))) == 1 else []
+
+
+def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, Watched], keys: list[bytes]) -> Steps:
+    if not any(command.is_write for command, _ in queued):
+        name = EXECUTE_READS
+    elif not watched and all(command.is_blind(words) for command, words in queued):
+        name = EXECUTE_BLINDLY
+    else:
+        name = EXECUTE
+    payload = _encode(([(key, *version) for key, version in watched.items()], [words for _, words in queued]))
+    caller = [] if name == EXECUTE_BLINDLY else for_caller(request.client, is_write=name == EXECUTE)
+    (reply,) = yield Lead([[*caller, name, b"%d" % len(keys), *keys, payload]], request.resp)
+    if reply.startswith(b"-"):
+        return bytes(reply)
+    if reply == NULL_2:
+        return null_array(request.resp)
+    replies = blobs_in(reply)
+    del reply  # It can be very long.
+    request.context.statistics.commands_total += len(queued)
+    for (entry, _), each in zip(queued, replies, strict=True):
+        entry.statistics.calls += 1
+        entry.statistics.failed += each.startswith(b"-")
+    return array(replies)
+
+
+def execute_apart(request: Request, queued: Queued) -> Steps:
+    replies: Result[bytes] = Result()  # Each command answers or times out by itself.
+    request.context.run_transaction(request.connection, queued, replies.set)
+    yield replies
+    return replies.value
+
+
+def execute_unless_changed(request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -> Steps:
+    found = yield Read(list(watched), keep=heading)
+    if any(has_changed(watched[key], watched_in(record, request)) for key, record in zip(watched, found, strict=True)):
+        return null_array(request.resp)
+    return (yield from execute_apart(request, queued)) if queued else EMPTY_ARRAY
+
+
+def has_changed(before: Watched, after: Watched) -> bool:
+    """Compare versions. If a key is still missing, only a later version is a change: its tombstone may have been removed."""
+    (old, existed), (new, exists) = before, after
+    return before != after if existed or exists else new > old
+
+
+def watched_in(record: bytes, request: Request) -> Watched:
+    return max(identity(record), request.context.store.floor), is_visible(record, request.now_ms)
