@@ -42,7 +42,12 @@ _HOT_BY_ROOM: Final = {
     "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers internal_names",
     "pubsub": "subscriptions messages tracking",
     "engine": "spec client context forwarding catching_up",
-    "commands": "counters elements expiry hashes keys lists options scripting sets sorted_sets strings",
+    "commands.strings": "counters basic",
+    "commands.shared": "elements expiry options",
+    "commands": "hashes lists sets",
+    "commands.keys": "basic",
+    "commands.scripting": "scripts",
+    "commands.sorted_sets": "basic",
     "engine.plans": "script_thread script",
     "node": "turns expiry schedule redirects accounting session transaction dispatch late_calls call_server admission"
     " peers eviction persistence topology pulse clock_watch parts node",

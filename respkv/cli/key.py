@@ -14,7 +14,7 @@ from rich.text import Text
 from respkv.cli.connection import Address, connect, explained, report_of
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, new_table, print_json, print_parts
 from respkv.cli.units import show_bytes, show_duration
-from respkv.commands.reports import Replica, Whereabouts
+from respkv.commands.cluster.reports import Replica, Whereabouts
 from respkv.config.quoting import printable
 
 ID_DIGITS_SHOWN = 8

@@ -19,7 +19,7 @@ from respkv.cli.connection import LOOPBACK, Address, connect, explained, report_
 from respkv.cli.output import EXIT_OK, RefusedError, new_table, own_command, print_parts, say, warning
 from respkv.cli.status import progress
 from respkv.cli.units import show_bytes, show_share
-from respkv.commands.reports import Node, Plan, Status
+from respkv.commands.cluster.reports import Node, Plan, Status
 from respkv.config.founders import parse_founder
 
 EXIT_CODES = "Exit code 0: started, or only shown; 1: nothing was changed; 2: the node did not answer."

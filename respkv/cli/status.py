@@ -12,7 +12,7 @@ from rich.text import Text
 from respkv.cli.connection import Address, connect, explained, report_of
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, new_table, own_command, print_json, print_parts, warning
 from respkv.cli.units import UNKNOWN, show_bytes, show_count, show_duration, show_nodes, show_share
-from respkv.commands.reports import Change, Node, Status
+from respkv.commands.cluster.reports import Change, Node, Status
 
 STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from respkv.commands.elements import elements_of, random_name, random_names, remove_named
-from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
+from respkv.commands.shared.elements import elements_of, random_name, random_names, remove_named
+from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.names import budget_of_repeated
 from respkv.engine.declare import key_command
 from respkv.errors import ArgumentCountError, ClientError

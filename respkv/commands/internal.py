@@ -8,10 +8,10 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Final
 
-from respkv.commands.elements import elements_of, list_of
-from respkv.commands.scripting import SHA1_DIGITS
-from respkv.commands.stream_reads import find_group_to_read
-from respkv.commands.streams import read_stream, write_stream
+from respkv.commands.scripting.scripts import SHA1_DIGITS
+from respkv.commands.shared.elements import elements_of, list_of
+from respkv.commands.streams.basic import read_stream, write_stream
+from respkv.commands.streams.reads import find_group_to_read
 from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.entry_ids import NO_ID, format_id

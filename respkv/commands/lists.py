@@ -6,8 +6,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from respkv.commands.elements import index_range, list_of, remove
-from respkv.commands.options import options_in, parse_choice
+from respkv.commands.shared.elements import index_range, list_of, remove
+from respkv.commands.shared.options import options_in, parse_choice
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command
 from respkv.engine.plans.blocking import block_on_move, parse_pop, parse_timeout, pop_across

@@ -1,11 +1,58 @@
-"""Imports all modules of this room. Those that have handlers add their commands to the table when they are imported."""
+"""Imports the modules with handlers, which add their commands to the table.
+
+HELP lists subcommands in this order, and a subcommand has to follow its container.
+"""
 
 from __future__ import annotations
 
 import importlib
-import pkgutil
+from typing import Final
 
-import respkv.commands
+MODULES: Final = (
+    "server.acl",
+    "strings.bitmaps",
+    "connection.client",
+    "cluster.redis_cluster",
+    "server.command_info",
+    "server.configuration",
+    "connection.basic",
+    "keys.rename",
+    "strings.counters",
+    "server.debugging",
+    "keys.dumps",
+    "scripting.functions",
+    "sorted_sets.geo",
+    "sorted_sets.geo_searches",
+    "hashes",
+    "strings.hyperloglogs",
+    "server.info",
+    "internal",
+    "keys.basic",
+    "keys.scan",
+    "server.latency",
+    "lists",
+    "server.memory",
+    "keys.objects",
+    "pubsub",
+    "cluster.admin",
+    "cluster.ring",
+    "scripting.scripts",
+    "server.basic",
+    "sets",
+    "sorted_sets.algebra",
+    "sorted_sets.ranges",
+    "sorted_sets.basic",
+    "keys.sorting",
+    "streams.groups",
+    "streams.info",
+    "streams.reads",
+    "streams.basic",
+    "strings.basic",
+    "strings.lcs",
+    "connection.tracking",
+    "transactions",
+    "legacy.subcommands",
+)
 
-for _module in pkgutil.iter_modules(respkv.commands.__path__):
-    importlib.import_module(f"respkv.commands.{_module.name}")
+for _name in MODULES:
+    importlib.import_module(f"respkv.commands.{_name}")

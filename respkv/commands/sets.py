@@ -7,10 +7,10 @@ from functools import partial
 from itertools import chain
 from typing import Final
 
-from respkv.commands.elements import elements_of, random_name, random_names, remove, remove_named
-from respkv.commands.objects import in_order_of_redis
-from respkv.commands.options import parse_options
-from respkv.commands.scan_options import SCAN_OPTIONS, scan_names, scan_reply
+from respkv.commands.keys.objects import in_order_of_redis
+from respkv.commands.shared.elements import elements_of, random_name, random_names, remove, remove_named
+from respkv.commands.shared.options import parse_options
+from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.names import sample
 from respkv.datatypes.sections import Cells
 from respkv.engine.context import Request

@@ -119,7 +119,7 @@ class Client(Waiter):
         self.has_ended = False
         """Whether the client has sent all that it will send. It may still read its replies."""
         self.has_hung_up = False
-        """The same, but some of its input has not been read yet. Set by `commands.server`."""
+        """The same, but some of its input has not been read yet. Set by `commands.server.basic`."""
         self.backlog: deque[list[bytes]] = deque()
         self.out: list[bytes] = []
         self.out_bytes = 0

@@ -98,7 +98,7 @@ class Context:
     slowlog_total: int = 0
     """The number of the next entry."""
     facts: dict[str, Any]
-    """What only the process knows, such as its id, its memory use and the state of its disk. Kept current by `commands.server`."""
+    """What only the process knows, such as its id, its memory use and the state of its disk. Kept current by `commands.server.basic`."""
     changed_directives: set[str] = field(default_factory=set)
     """The directives that CONFIG SET has changed since the start. CONFIG REWRITE writes them to the file."""
     cache: dict[str, tuple[object, Any]] = field(default_factory=dict)

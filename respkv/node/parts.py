@@ -14,8 +14,8 @@ from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
-from respkv.commands.legacy import publish_ring_hash
-from respkv.commands.server import SYNCED
+from respkv.commands.legacy.fields import publish_ring_hash
+from respkv.commands.server.basic import SYNCED
 from respkv.config.cluster_value import ClusterValue, libraries_in
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.cluster.published import RING_EPOCH
-from respkv.commands.members import members_by_id, ports_for
+from respkv.commands.cluster.members import members_by_id, ports_for
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command

@@ -11,7 +11,8 @@ from typing import Any
 
 import msgspec
 
-from respkv.commands.listings import (
+from respkv.commands.cluster.admin import KeyState
+from respkv.commands.keys.listings import (
     PIECE_BYTES_MAX,
     PIECE_ROWS_MAX,
     RANDOM_ROWS,
@@ -23,7 +24,6 @@ from respkv.commands.listings import (
     Role,
     ScanRequest,
 )
-from respkv.commands.respkv_commands import KeyState
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.repair.local_node import CHANGES_PER_CHECK, LocalNode
 from respkv.repair.rows import Rows
@@ -68,7 +68,7 @@ class Scans:
         }
 
     def _census(self, call: Call) -> None:
-        """Return the numbers of keys and the roots of some partitions, for `commands.key_counts`."""
+        """Return the numbers of keys and the roots of some partitions, for `commands.keys.key_counts`."""
         request = _decode_census_request(call.argument)
         self._check_role(request.role, request.partitions)
         self._local.operations.start(self._take_census(request), on_done=call.answer)
@@ -86,7 +86,7 @@ class Scans:
         return _encode(Census([live[number] for number in request.partitions], roots))
 
     def _list(self, call: Call) -> None:
-        """Return the keys of some partitions with their identities, for `commands.partition_walk`."""
+        """Return the keys of some partitions with their identities, for `commands.keys.partition_walk`."""
         request = _decode_list_request(call.argument)
         _check_search(request)
         self._check_role(request.role, [partition for partition, _ in request.positions])

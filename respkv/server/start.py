@@ -17,8 +17,8 @@ import msgspec
 import respkv
 from respkv import compilation
 from respkv.cluster.state import NODE_FILE, VOTES_FILE
-from respkv.commands.configuration import DAMAGES_FILE
-from respkv.commands.legacy import note_ignored
+from respkv.commands.legacy.fields import note_ignored
+from respkv.commands.server.configuration import DAMAGES_FILE
 from respkv.config.conf_file import Start
 from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.config.settings import Settings

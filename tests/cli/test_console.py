@@ -13,7 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from respkv.cli.console.exposition import exposition
 from respkv.cli.console.history import History, Reading, separated
 from respkv.cli.console.staleness import Delays, predict
-from respkv.commands.reports import Node
+from respkv.commands.cluster.reports import Node
 
 DASHBOARD = Path(__file__).parents[2] / "conf" / "grafana.json"
 HISTOGRAMS = ("reads", "writes", "replica_reads", "replica_writes", "network")

@@ -5,7 +5,7 @@ import pytest
 
 from respkv.cli.key import absence, exit_code, gaps, headline, show_ttl, table, vectors
 from respkv.cli.output import print_parts
-from respkv.commands.reports import Replica, Whereabouts
+from respkv.commands.cluster.reports import Replica, Whereabouts
 
 REPLY = b"""{"key":"user:42","slot":10778,"partition":673,"preference_list":["aaaaaaaaaa","bbbbbbbbbb","cccccccccc"],"replicas":[
 {"id":"aaaaaaaaaa","host":"127.0.0.1","port":7001,"role":"primary","state":"in step",

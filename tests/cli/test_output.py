@@ -7,7 +7,7 @@ from rich.text import Text
 
 from respkv.cli.key import headline
 from respkv.cli.output import complain, new_table, print_json, print_parts, say, warning
-from respkv.commands.reports import Whereabouts
+from respkv.commands.cluster.reports import Whereabouts
 
 NAME = "\x1b[2J\x9b1m[/bold]:smile:é"
 SHOWN = r"\x1b[2J\xc2\x9b1m[/bold]:smile:é"

@@ -5,7 +5,7 @@ import pytest
 
 from respkv.cli.output import print_parts
 from respkv.cli.status import exit_code, headline, release_notes, table, warnings
-from respkv.commands.reports import Cluster, Node, Status
+from respkv.commands.cluster.reports import Cluster, Node, Status
 
 REPLY = b"""{"cluster": {"n":3,"r":2,"w":2,"sloppy":"yes","epoch":1,"agreed":"2/2","short_ratio":0.75}, "nodes":[
 {"id":"a1","name":"n1","host":"127.0.0.1","port":7001,"cluster_port":17001,"state":"up","owns_ratio":0.5,"keys":12345,"bytes":1300000000,

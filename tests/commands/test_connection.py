@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from respkv.commands.connection import HELLO_VERSION
+from respkv.commands.connection.basic import HELLO_VERSION
 from respkv.engine.client import Client, describe
 from respkv.node import turns
 from tests.commands.harness import Connection, World, packed, split_replies

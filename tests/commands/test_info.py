@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.commands.info import human
+from respkv.commands.server.info import human
 from tests.commands.harness import Connection, World
 
 REDIS_FIELDS = (

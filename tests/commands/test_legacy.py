@@ -6,7 +6,7 @@ import json
 
 import msgspec
 
-from respkv.commands import legacy
+from respkv.commands.legacy import fields
 from respkv.placement.slots import key_slot
 from tests.commands.harness import World
 from tests.commands.test_respkv_commands import pairs, whereabouts
@@ -146,6 +146,6 @@ def test_another_ring_of_the_same_epoch_is_a_conflict():
     own = pairs(clients[0]("RESPKV", "RING"))["hash"].decode()
     assert {(info(each)["respkv_ring_hash"], info(each)["respkv_ring_conflicts"]) for each in clients} == {(own, "0")}
     other = world.nodes[1].context
-    assert world.nodes[0].context.membership.application_value(other.me, legacy.RING_HASH) == own
-    legacy.publish_ring_hash(other.membership, msgspec.structs.replace(other.cluster.ring, is_due=True))
+    assert world.nodes[0].context.membership.application_value(other.me, fields.RING_HASH) == own
+    fields.publish_ring_hash(other.membership, msgspec.structs.replace(other.cluster.ring, is_due=True))
     assert world.run_until(lambda: info(clients[0])["respkv_ring_conflicts"] == "1")

@@ -5,7 +5,7 @@ from hypothesis import strategies as st
 
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
 from respkv.cluster.published import ID_DIGITS, decode_hints, encode_away, encode_hints
-from respkv.commands.partition_walk import Walk
+from respkv.commands.keys.partition_walk import Walk
 from respkv.engine.context import Request
 from tests.commands.harness import World
 

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from respkv.commands.reports import Status, Whereabouts
+from respkv.commands.cluster.reports import Status, Whereabouts
 from tests.commands.harness import Connection, World
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import hiredis
 import pytest
 
-from respkv.commands.scripting import eval_
+from respkv.commands.scripting.scripts import eval_
 from respkv.engine.plans import script
 from respkv.engine.plans.script_thread import BESIDE_MAX
 from respkv.resp.writer import NULL_2

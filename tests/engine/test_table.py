@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from respkv.commands.command_info import tips
+from respkv.commands.server.command_info import tips
 from respkv.engine.spec import Where
 from respkv.engine.table import COMMANDS, all_entries, find, text_of
 from tests.commands.harness import Connection, World

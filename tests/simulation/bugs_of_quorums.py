@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from respkv.commands.partition_walk import Walk
+from respkv.commands.keys.partition_walk import Walk
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.reads import Reads
 from respkv.coordinator.tallies import ReadTally, WriteTally

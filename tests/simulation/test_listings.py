@@ -9,7 +9,7 @@ import pytest
 
 from respkv.cluster.gossip import Membership
 from respkv.cluster.published import FORMAT
-from respkv.commands import listings
+from respkv.commands.keys import listings
 from respkv.node.scans import Scans
 from tests.simulation.scene import Scene, both_ways
 

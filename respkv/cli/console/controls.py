@@ -19,7 +19,7 @@ from respkv.cli.connection import LOOPBACK
 from respkv.cli.console.history import Reading
 from respkv.cli.local_cluster import ABOUT_NAME, LocalNode, is_locked, open_cluster
 from respkv.cli.output import RefusedError
-from respkv.commands.reports import Node
+from respkv.commands.cluster.reports import Node
 from respkv.errors import RespkvError
 
 

@@ -11,7 +11,7 @@ from prometheus_client.registry import Collector
 
 from respkv import formats
 from respkv.cli.console.history import Reading
-from respkv.commands.reports import Node
+from respkv.commands.cluster.reports import Node
 from respkv.config.quoting import printable
 
 MICROSECONDS: Final = 1e-6

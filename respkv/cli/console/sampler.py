@@ -17,7 +17,7 @@ from respkv.cli.connection import Address, connect, pairs_of, report_of
 from respkv.cli.console.history import History, Reading
 from respkv.cli.console.staleness import Cost, Delays, predict
 from respkv.cli.console.traffic import Traffic
-from respkv.commands.reports import Node, Status
+from respkv.commands.cluster.reports import Node, Status
 
 INTERVAL_S: Final = 2.0
 TIMEOUT_S: Final = 1.5

@@ -10,7 +10,7 @@ from typing import Any, Final
 import redis
 import trio
 
-from respkv.commands.reports import Node
+from respkv.commands.cluster.reports import Node
 
 KEYS: Final = 100
 EXPIRY_S: Final = 60

@@ -35,7 +35,7 @@ from respkv.cli.console.sampler import FAILURES, Sampler
 from respkv.cli.local_cluster import is_taken
 from respkv.cli.output import EXIT_OK, RefusedError
 from respkv.cli.status import release_notes, warnings
-from respkv.commands.reports import Node, Status
+from respkv.commands.cluster.reports import Node, Status
 
 PAGE: Final = Path(__file__).parent / "page"
 FILES: Final = {"/": "index.html"} | {f"/{path.name}": path.name for path in PAGE.iterdir()}

@@ -1,0 +1,405 @@
+"""RESPKV: commands about replicas, quorums, hints, siblings and repair, which Redis does not have."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import reduce
+from typing import Any
+
+import msgspec
+
+from respkv.cluster.members import MemberState
+from respkv.cluster.published import BYTES, KEYS, REBUILDING, REFUSES, RING_EPOCH, STOPPING
+from respkv.cluster.upgrades import release_of
+from respkv.commands.cluster.members import (
+    change_progress,
+    find_node,
+    members_by_id,
+    ports_for,
+    standings,
+    state_name,
+    yes_or_no,
+)
+from respkv.commands.cluster.reports import Cluster, Node, Replica, Status, Whereabouts
+from respkv.commands.legacy import fields as legacy
+from respkv.commands.shared.options import options_in
+from respkv.config.checks import quorum_problems
+from respkv.config.cluster_value import mark_of
+from respkv.config.directive import QUORUM_WORDS
+from respkv.config.quorums import Quorums, resolve_quorum
+from respkv.coordinator.batches import ReadBatch, WriteBatch
+from respkv.datatypes.collection import merge
+from respkv.datatypes.context import Context as Seen
+from respkv.datatypes.context import context_of
+from respkv.engine.context import Context, Request
+from respkv.engine.declare import command, container, key_command
+from respkv.engine.plans.cross_partition import lead_or_raise
+from respkv.errors import ClientError, PeerProtocolError, SyntaxProblemError
+from respkv.ids import NodeId
+from respkv.leader.keyspace import Keyspace
+from respkv.placement.slots import key_slot
+from respkv.repair.anti_entropy import Progress, RepairRequest
+from respkv.resp.numbers import parse_integer
+from respkv.resp.replies import blobs_in
+from respkv.resp.writer import OK, bulk, encode
+from respkv.transport import border
+from respkv.transport.steps import Ask, Read, Steps
+from respkv.versions import records
+from respkv.versions.clock import milliseconds
+from respkv.versions.records import NO_FLOOR
+from respkv.versions.vectors import decode_context, describe_vector, encode_context
+
+_FLAGS = "loading stale"
+_ADMIN = "admin loading stale"
+
+container("RESPKV", group="cluster", since="1.0.0")
+
+
+# --- keys and their replicas
+
+
+class KeyState(msgspec.Struct, array_like=True):
+    """What a node holds of a key."""
+
+    record: bytes
+    """Of a collection only the identity."""
+    hints: list[str]
+    """The nodes for which it holds a hint for this key."""
+    size: int | None = None
+    """How many elements a collection has, or how long its string is."""
+
+
+_decode_key_state = border.reader(KeyState)
+
+
+@command("RESPKV|KEY key", flags="readonly")
+def respkv_key(request: Request) -> Steps:
+    """Returns as JSON where a key is stored and what each of its replicas has."""
+    context, key = request.context, request.args[2]
+    table, members, now_ms = context.coordinator.table, members_by_id(context), context.turn.wall_ms
+    slot, ports = key_slot(key), ports_for(request, members)
+    partition = slot >> context.store.shift
+    preference = table.ring.preference_list(partition)
+    up = context.membership.up()
+    reachable = [node for node in preference if node in up]
+
+    def read(answer: bytes) -> KeyState:
+        state = _decode_key_state(answer)
+        if state.record and not records.is_well_formed(state.record):
+            raise PeerProtocolError("returns a malformed record")
+        state.record = records.without_expired_value(state.record, now_ms)
+        return state
+
+    answers: dict[NodeId, Any] = yield Ask(reachable, "key", key, decode=read)
+    held = {node: answer for node, answer in answers.items() if isinstance(answer, KeyState)}
+    newest = reduce(merge, (state.record for state in held.values()), b"")
+    seen = Seen()
+    for state in held.values():
+        seen.add(context_of(state.record))
+    replicas = []
+    for place, node in enumerate(preference):
+        is_primary = place < len(table.primaries(partition))
+        if is_primary or (node in held and held[node].record):
+            role = "primary" if is_primary else "fallback"
+            fields = _describe(held.get(node), newest, seen, now_ms=now_ms)
+            replicas.append(Replica(id=node, host=members[node].address.host, port=ports[node], role=role, **fields))
+    name = key.decode("utf-8", "backslashreplace")
+    report = Whereabouts(key=name, slot=slot, partition=partition, preference_list=[*preference], replicas=replicas)
+    return bulk(msgspec.json.encode(report))
+
+
+def _lacks_ms(mine: Seen, everything: Seen) -> tuple[int, int] | None:
+    """Return between which times the writes happened that a copy has not seen, or None if it has seen everything."""
+    lacks = [records.stamp_of(everything.floor)] * 2 if everything.floor > mine.floor else []
+    for actor, intervals in everything.intervals.items():
+        own = mine.intervals.get(actor, [])
+        for after, last in zip(intervals[::2], intervals[1::2], strict=True):
+            seen_up_to = max(after, mine.covered_stamp(actor))
+            for own_after, own_last in [*zip(own[::2], own[1::2], strict=True), (last, last)]:
+                if seen_up_to < min(own_after, last):
+                    lacks += (seen_up_to, min(own_after, last))
+                seen_up_to = max(seen_up_to, own_last)
+    return (milliseconds(min(lacks)), milliseconds(max(lacks))) if lacks else None
+
+
+def _describe(held: KeyState | None, newest: bytes, seen: Seen, *, now_ms: int) -> dict[str, Any]:
+    """Return the fields of `Replica` that depend on what the node has.
+
+    `newest` is the merged record of all nodes, and `seen` are the writes that any of them has seen.
+    """
+    if held is None:
+        return {"state": "unreachable"}
+    record = held.record
+    is_equal, lacks_ms = record == newest, None
+    if records.is_collection(newest):
+        lacks_ms = _lacks_ms(context_of(record), seen)
+        is_equal = lacks_ms is None
+    fields: dict[str, Any] = {"state": "in step" if is_equal else "stale" if record else "missing", "hints_for": held.hints}
+    fields["lacks_ms"] = lacks_ms
+    if record:
+        fields |= {
+            "version": records.describe(record),
+            "vector": describe_seen(context_of(record)) if records.is_collection(record) else describe_vector(record),
+            "siblings": records.siblings_count(record),
+        }
+    if records.is_visible(record, now_ms):
+        expires_at, value = records.expiry_of(record, now_ms), records.value_of(record, now_ms)
+        ttl_ms = -1 if expires_at is None else max(expires_at - now_ms, 0)
+        fields |= {"type": records.type_name(record), "size": held.size if value is None else len(value), "ttl_ms": ttl_ms}
+    return fields
+
+
+def describe_seen(seen: Seen) -> list[str]:
+    """Return up to which version of each actor all writes have been seen, the newest first, for people."""
+    versions = [records.pack_stamp(intervals[-1]) + actor for actor, intervals in seen.intervals.items()]
+    if seen.floor != NO_FLOOR:
+        versions.append(seen.floor)
+    return [records.describe_version(version) for version in sorted(versions, reverse=True)]
+
+
+# --- siblings: concurrent values of a key
+
+
+@command("RESPKV|SIBLINGS key", flags="readonly")
+def respkv_siblings(request: Request) -> Steps:
+    """Returns a context for RESPKV RESOLVE and all values of a key, the newest first. GET returns the newest one."""
+    key = request.args[2]
+    (record,) = yield Read([key])
+    request.note_read({key: record})
+    if records.is_collection(record):
+        (reply,) = yield from lead_or_raise([[b"GET", key]])
+        values = blobs_in(reply)  # It was incremented.
+    else:
+        siblings = records.siblings_in(record)
+        values = [value for sibling in siblings if (value := records.value_of(sibling, request.now_ms)) is not None]
+    return encode([encode_context(key, record), values], request.resp)
+
+
+@key_command("RESPKV|RESOLVE key context value", flags="write denyoom")
+def respkv_resolve(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Replaces the siblings that came with a context by a value."""
+    key, context, value = words[2:]
+    keys.resolve(key, value, decode_context(key, context))
+    return OK
+
+
+# --- the quorums of a connection
+
+
+@command("RESPKV|QUORUM [DEFAULT | [R r] [W w] [PR pr] [PW pw]]", flags=_FLAGS)
+def respkv_quorum(request: Request) -> bytes:
+    """Returns or chooses the quorums of this connection: one, quorum, all or a number each.
+
+    DEFAULT and RESET return to the quorums of the cluster.
+    """
+    client, context, words = request.connection, request.context, request.args[2:]
+    if not words:
+        quorum = client.quorum_of(context, is_write=False) or context.coordinator.quorum
+        sloppy, chosen = context.coordinator.table.sloppy, client.quorum is not None
+        return encode({**quorum._asdict(), "sloppy": yes_or_no(sloppy), "chosen": yes_or_no(chosen)}, request.resp)
+    is_default = [word.upper() for word in words] == [b"DEFAULT"]
+    client.quorum = None if is_default else _parse_quorums(client.quorum or context.coordinator.quorum, words)
+    return OK
+
+
+def _parse_quorums(quorum: Quorums, words: list[bytes]) -> Quorums:
+    changed: dict[str, int] = {}
+    for option, (word,) in options_in(words, {b"R": 1, b"W": 1, b"PR": 1, b"PW": 1}):
+        name, text = option.decode().lower(), word.decode("utf-8", "replace").lower()
+        if name in changed:
+            raise SyntaxProblemError
+        complaint = f"{name.upper()} must be a number, one, quorum or all"
+        changed[name] = resolve_quorum(text, quorum.n) if text in QUORUM_WORDS else parse_integer(word, complaint)
+        lowest = int(name in {"r", "w"})
+        if changed[name] < lowest:
+            raise ClientError(f"{name.upper()} must be at least {lowest}")
+    quorum = quorum._replace(**changed)
+    if problems := quorum_problems(quorum):
+        raise ClientError(problems[0])
+    return quorum
+
+
+@command("RESPKV|REDIRECT <YES | NO>", flags=f"{_FLAGS} noscript no_auth", waits=True)
+def respkv_redirect(request: Request) -> bytes:
+    """Chooses whether cluster-redirect applies to this connection. After NO it gets neither MOVED nor CLUSTERDOWN."""
+    choice = request.args[2].upper()
+    if choice not in {b"YES", b"NO"}:
+        raise SyntaxProblemError
+    request.connection.takes_redirects = choice == b"YES"
+    return OK
+
+
+@command("RESPKV|LAST", flags=_FLAGS)
+def respkv_last(request: Request) -> bytes:
+    """Returns how the last read or write of this connection went.
+
+    It tells how many answers were needed and came, how many of them from primaries, and how many hints were left. Reads that this
+    node answered alone are not recorded.
+    """
+    last = request.connection.last
+    if last is None:
+        return encode(None, request.resp)
+    if isinstance(last, str):
+        return encode({"kind": "passed on", "node": last}, request.resp)
+    batches = [_describe_batch(batch) | legacy.batch_fields(batch) for batch in (last if isinstance(last, list) else [last])]
+    # A command with several keys can have several batches. Show the one that is furthest from its quorum.
+    return encode(min(batches, key=lambda batch: batch["answered"] - batch["needed"]), request.resp)
+
+
+def _describe_batch(batch: ReadBatch | WriteBatch) -> dict[str, Any]:
+    if isinstance(batch, ReadBatch):
+        quorum = batch.quorum
+        return {
+            "kind": "read",
+            "needed": quorum.r,
+            "answered": quorum.r - batch.need,
+            "primaries_needed": quorum.pr,
+            "primaries": batch.primary_answers,
+            "hinted": 0,
+        }
+    tally = batch.tally
+    return {
+        "kind": "write",
+        "needed": tally.quorum.w,
+        "answered": tally.acks,
+        "primaries_needed": tally.quorum.pw,
+        "primaries": tally.primary_acks,
+        "hinted": batch.hinted,
+    }
+
+
+# --- the cluster
+
+
+@command("RESPKV|STATUS", flags=_FLAGS)
+def respkv_status(request: Request) -> bytes:
+    """Returns as JSON the state of the cluster as this node sees it."""
+    context = request.context
+    ring, table, members = context.cluster.ring, context.coordinator.table, members_by_id(context)
+    standing = standings(context)
+    present = [member for node, member in members.items() if standing[node] != "left"]
+    agreed = sum(member.application.get(RING_EPOCH) == ring.epoch and member.state is MemberState.UP for member in present)
+    down = {node for node, member in members.items() if state_name(member) == "down"}
+    short = sum(not down.isdisjoint(table.primaries(partition)) for partition in range(ring.size)) if down else 0
+    cluster = Cluster(
+        **context.coordinator.quorum._asdict(),
+        **legacy.cluster_fields(context),
+        sloppy=yes_or_no(context.coordinator.table.sloppy),
+        epoch=ring.epoch,
+        agreed=f"{agreed}/{len(present)}",
+        short_ratio=short / ring.size,
+        change=change_progress(context),
+        waits=ring.is_due and not ring.stage,
+        problem=(context.live.why_ring_is_stuck() if ring.epoch else "") or context.why_outside(),
+        format=ring.format,
+    )
+    owned, outstanding, behind = ring.owned_counts, context.live.hints_outstanding(), context.live.behind()
+    zones, ports = {member.node: member.zone for member in ring.members}, ports_for(request, members)
+    nodes = []
+    for node, member in members.items():
+        published: Mapping[str, Any] = {} if node in down else member.application
+        release = release_of(member)
+        nodes.append(
+            Node(
+                id=node,
+                name=node[:8],
+                host=member.address.host,
+                port=ports[node],
+                cluster_port=member.address.cluster_port,
+                state=state_name(member),
+                owns_ratio=owned[node] / ring.size,
+                keys=published.get(KEYS),
+                bytes=published.get(BYTES),
+                hints_held_for=outstanding.get(node, 0),
+                phi=round(member.phi, 2),
+                uptime_s=None if node in down or not member.generation else max(context.turn.wall_ms - member.generation, 0) // 1000,
+                zone=zones[node],
+                rebuilding=bool(published.get(REBUILDING)),
+                refuses_writes=str(published.get(REFUSES) or "").removeprefix(STOPPING),
+                must_rebuild=bool(mark_of(context.cluster.value, node)),
+                behind=node in behind,
+                standing=standing[node],
+                resize=legacy.resize_of(context, node),
+                release=release.version or None,
+                newest_format=release.newest_format or None,
+            )
+        )
+    return bulk(msgspec.json.encode(Status(cluster, nodes)))
+
+
+@command("RESPKV|LATENCY", flags=_FLAGS)
+def respkv_latency(request: Request) -> bytes:
+    """Returns as JSON how long reads and writes waited for their quorum, and how long other replicas took to answer.
+
+    Each histogram is a list of pairs: an upper bound in microseconds, and how many were between the bound before and this one.
+    """
+    statistics = request.context.coordinator.statistics
+    found = {
+        "reads": statistics.read_latencies,
+        "writes": statistics.write_latencies,
+        "replica_reads": statistics.replica_reads,
+        "replica_writes": statistics.replica_writes,
+        "network": statistics.network,
+    }
+    return bulk(msgspec.json.encode({name: histogram.buckets() for name, histogram in found.items()}))
+
+
+# --- repair
+
+
+_decode_progress = border.reader(Progress)
+
+
+@command("RESPKV|REPAIR [STATUS | [PARTITION partition:integer] [NODE id]]", flags=_ADMIN)
+def respkv_repair(request: Request) -> Steps:
+    """Starts to compare and repair the replicas of all partitions, of one partition or of one node.
+
+    Returns the progress of all nodes together as JSON, with the nodes that are down or did not answer.
+    """
+    context, words = request.context, request.args[2:]
+    usable = context.live.usable() & context.cluster.members
+    unreached: set[NodeId] = set()
+    if [word.upper() for word in words] == [b"STATUS"]:
+        answers = yield Ask(sorted(usable), "repair-progress", decode=_decode_progress)
+    else:
+        wanted = _parse_repair(context, words)
+        unreached = _replicas_to_compare(context, wanted) - usable
+        answers = yield Ask(sorted(usable), "repair", msgspec.msgpack.encode(wanted), decode=_decode_progress)
+    total = Progress()
+    for node, progress in answers.items():
+        if isinstance(progress, Progress):
+            for name in Progress.__struct_fields__:
+                setattr(total, name, getattr(total, name) + getattr(progress, name))
+        else:
+            unreached.add(node)
+    report = {"is_done": total.pairs_done >= total.pairs, "total": total, "unreached": sorted(unreached)}
+    return bulk(msgspec.json.encode(report))
+
+
+@command("RESPKV|REBUILD id", flags=_ADMIN)
+def respkv_rebuild(request: Request) -> Steps:
+    """Makes a node set its data aside, restart, and copy everything from the other replicas, now or when it returns.
+
+    Refused if they might lack an acknowledged write.
+    """
+    context = request.context
+    return context.mark_node(find_node(context, request.args[2]))
+
+
+def _parse_repair(context: Context, words: list[bytes]) -> RepairRequest:
+    wanted = RepairRequest()
+    for name, (word,) in options_in(words, {b"PARTITION": 1, b"NODE": 1}):
+        if name == b"NODE":
+            wanted.node = find_node(context, word)
+        else:
+            wanted.partition = parse_integer(word)
+            if not 0 <= wanted.partition < context.cluster.ring.size:
+                raise ClientError(f"PARTITION must be between 0 and {context.cluster.ring.size - 1}")
+    return wanted
+
+
+def _replicas_to_compare(context: Context, wanted: RepairRequest) -> set[NodeId]:
+    table = context.coordinator.table
+    partitions = range(context.cluster.ring.size) if wanted.partition is None else [wanted.partition]
+    groups = {frozenset(table.primaries(partition)) for partition in partitions}
+    return {node for group in groups if wanted.node is None or wanted.node in group for node in group}

@@ -1,0 +1,116 @@
+"""The members of the ring and their state, as INFO, RESPKV and the commands about all keys need them."""
+
+from __future__ import annotations
+
+import math
+
+from respkv.cluster.members import MemberState, MemberView
+from respkv.cluster.published import DONE, HINTS, LEFTOVERS, MOVES, MOVES_SINCE, TLS_PORT
+from respkv.commands.cluster.reports import Change
+from respkv.engine.context import Context, Request
+from respkv.errors import ClientError
+from respkv.ids import NodeId
+from respkv.placement.ring import BOTH, COPY
+from respkv.repair.copying import sources_needed
+from respkv.repair.moving import progress_of
+
+
+def members_by_id(context: Context) -> dict[NodeId, MemberView]:
+    """Return the members of the ring, ordered by address."""
+    ring = context.cluster.members
+    found = [member for member in context.membership.members(context.turn.now) if member.address.node in ring]
+    return {member.address.node: member for member in sorted(found, key=lambda member: (member.address.host, member.address.port))}
+
+
+def find_node(context: Context, word: bytes) -> NodeId:
+    """Return the node with this address, or whose id begins with this word."""
+    name = word.decode("utf-8", "replace").lower()
+    found = [
+        node
+        for node, member in members_by_id(context).items()
+        if (name and node.startswith(name))
+        or name in {f"{member.address.host}:{port}" for port in (member.address.port, member.application.get(TLS_PORT))}
+    ]
+    if len(found) != 1:
+        raise ClientError("no node, or more than one, has this id or address; see RESPKV STATUS")
+    return found[0]
+
+
+def ports_for(request: Request, members: dict[NodeId, MemberView]) -> dict[NodeId, int]:
+    """Return the port of each node for clients like this one: with TLS if it is connected with TLS."""
+    tls_port, client = request.context.settings.tls_port, request.client
+    if not tls_port or client is None or not client.local_address.endswith(f":{tls_port}"):
+        return {node: member.address.port for node, member in members.items()}
+    return {node: int(member.application.get(TLS_PORT) or member.address.port) for node, member in members.items()}
+
+
+def state_name(member: MemberView) -> str:
+    """Return `up`, `suspect` or `down`. A node that has not been heard since this one started counts as down."""
+    return "down" if member.state is MemberState.UNKNOWN else member.state.value
+
+
+STAGES = {COPY: "copying", BOTH: "comparing"}
+ESTIMATE_S_MIN = 5
+"""How long a node has to copy before it can be said how long the rest will take."""
+
+
+def _missing_sources(context: Context) -> set[NodeId]:
+    """Return the replicas that are away and needed for comparing, because the others may lack acknowledged writes."""
+    ring, live, needed = context.cluster.ring, context.live.usable(), sources_needed(context.coordinator.quorum)
+    groups = {ring.nodes(present) - context.live.lost for present, _ in ring.transfers}
+    return {node for group in groups if len(group & live) < needed for node in group - live}
+
+
+def change_progress(context: Context) -> Change | None:
+    """Return how far a change of the ring has come, or None if no partitions move."""
+    ring, published = context.cluster.ring, context.membership.application_value
+    if not ring.stage:
+        return None
+    total, done, waits_for = sum(ring.copied_counts.values()), 0, []
+    left_s = 0.0
+    for node, count in ring.copied_counts.items():
+        how_far = progress_of(published(node, MOVES), ring.epoch)
+        percent = 100 if how_far == DONE else int(how_far or 0)
+        done += count * percent
+        if node not in context.live.usable():
+            # Even if it was done: the next stage needs it.
+            waits_for.append(node[:8])
+            left_s = math.inf
+        elif percent < 100:
+            waits_for.append(node[:8])
+            elapsed_s = context.turn.wall_ms // 1000 - int(published(node, MOVES_SINCE) or 0)
+            left_s = max(left_s, elapsed_s * (100 - percent) / percent if percent and elapsed_s >= ESTIMATE_S_MIN else math.inf)
+    if ring.stage != COPY and (missing := _missing_sources(context)):
+        waits_for = [node[:8] for node in missing]
+    return Change(
+        stage=STAGES[ring.stage],
+        partitions=len(ring.moves),
+        copies=total,
+        percent=done // max(total, 1),
+        left_s=int(left_s) if ring.stage == COPY and left_s < math.inf else None,
+        waits_for=sorted(waits_for),
+    )
+
+
+def standings(context: Context) -> dict[NodeId, str]:
+    """Return for each member whether it is a `member` with data, is `joining` or `leaving`, or has `left`."""
+    ring = context.cluster.ring
+    holders = ring.nodes(set().union(*ring.different_sets))
+    found = {}
+    for member in ring.members:
+        if member.weight:
+            found[member.node] = "member" if member.node in holders else "joining"
+        else:
+            found[member.node] = "leaving" if member.node in holders or has_leftovers(context, member.node) else "left"
+    return found
+
+
+def has_leftovers(context: Context, node: NodeId) -> bool:
+    """Return whether a live node still hands over hints, or copies of partitions that it does not hold any more."""
+    value_of = context.membership.application_value
+    has_any = value_of(node, LEFTOVERS) != f"{context.cluster.ring.epoch}.0" or bool(value_of(node, HINTS))
+    return node in context.live.usable() and has_any
+
+
+def yes_or_no(truth: object) -> str:
+    return "yes" if truth else "no"

@@ -1,0 +1,198 @@
+"""CLUSTER: shows the ring in the form of Redis Cluster.
+
+Rule 1: the master of a partition is the first live node of its preference list. So clients that follow the map talk straight to a
+replica, and to another one when it dies.
+Rule 2: all nodes that see the same ring and the same live members return the same map, except for the flag `myself`.
+Rule 3: CLUSTER SLOTS lists each node as a master before it lists it as a replica, because redis-py keeps the first role that it sees.
+Rule 4: CLUSTER SHARDS lists a node that is down in the shard of a live one, as Redis lists a former master after a failover. go-redis sends
+commands such as PING, DBSIZE and FLUSHALL to the master of every shard, even of one without slots, and fails if that is down.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Sequence
+from itertools import groupby
+from typing import TypeVar
+
+from respkv.cluster.members import MemberState, MemberView
+from respkv.commands.cluster.members import members_by_id, ports_for, state_name
+from respkv.config.founders import is_wildcard
+from respkv.engine.context import Context, Request
+from respkv.engine.declare import command, container
+from respkv.ids import NodeId
+from respkv.placement.slots import SLOT_COUNT, key_slot
+from respkv.resp.writer import array, bulk, encode, integer, mapping, verbatim
+
+FLAGS = {
+    MemberState.UP: "master",
+    MemberState.SUSPECT: "master,fail?",
+    MemberState.DOWN: "master,fail",
+    MemberState.UNKNOWN: "master,fail?",
+}
+Nodes = TypeVar("Nodes")
+
+container("CLUSTER", group="cluster", since="3.0.0")
+
+
+@command("CLUSTER|INFO", flags="stale", since="3.0.0")
+def cluster_info(request: Request) -> bytes:
+    """Returns information about the state of a node."""
+    context = request.context
+    ring, table = context.cluster.ring, context.coordinator.table
+    slots_count = SLOT_COUNT if ring.epoch else 0
+    width = slots_count // len(table.routes)
+    unserved = [partition for partition, route in enumerate(table.routes) if not route.has_quorum()]
+    served = len(table.routes) - len(unserved)
+    dead = sum(table.usable.isdisjoint(table.primaries(partition)) for partition in unserved)
+    statistics = context.membership.statistics
+    traffic = (statistics.gossip, statistics.broadcast)
+    fields = {
+        "cluster_state": "ok" if ring.epoch and served == len(table.routes) else "fail",
+        "cluster_slots_assigned": slots_count,
+        "cluster_slots_ok": served * width,
+        "cluster_slots_pfail": (len(table.routes) - served - dead) * width,
+        "cluster_slots_fail": dead * width,
+        "cluster_known_nodes": len(ring.members),
+        "cluster_size": sum(owned > 0 for owned in ring.owned_counts.values()),
+        "cluster_current_epoch": ring.epoch,
+        "cluster_my_epoch": ring.epoch,
+        "cluster_stats_messages_sent": sum(each.messages_sent_total for each in traffic),
+        "cluster_stats_messages_received": sum(each.messages_received_total for each in traffic),
+        "total_cluster_links_buffer_limit_exceeded": 0,
+    }
+    return verbatim("".join(f"{name}:{value}\r\n" for name, value in fields.items()), request.resp)
+
+
+@command("CLUSTER|MYID", flags="stale", since="3.0.0")
+def cluster_myid(request: Request) -> bytes:
+    """Returns the ID of a node."""
+    return bulk(request.context.me.encode())
+
+
+@command("CLUSTER|MYSHARDID", flags="stale", since="7.2.0")
+def cluster_myshardid(request: Request) -> bytes:
+    """Returns the shard ID of a node. Each node is a shard of its own, because it leads other keys than its replicas."""
+    return cluster_myid(request)
+
+
+@command("CLUSTER|LINKS", flags="stale", since="7.0.0")
+def cluster_links(request: Request) -> bytes:
+    """Returns a list of all links to other nodes. The time at which a link was opened is not known."""
+    queued = request.context.facts.get("peer_queue_bytes", {})
+    links = [
+        {
+            "direction": "to",
+            "node": node,
+            "create-time": 0,
+            "events": "rw" if queued.get(node) else "r",
+            "send-buffer-allocated": queued.get(node, 0),
+            "send-buffer-used": queued.get(node, 0),
+        }
+        for node in sorted(request.context.live.links)
+    ]
+    return encode(links, request.resp)
+
+
+@command("CLUSTER|NODES", flags="stale", since="3.0.0")
+def cluster_nodes(request: Request) -> bytes:
+    """Returns the cluster configuration for a node."""
+    context = request.context
+    lines = []
+    members = members_by_id(context)
+    ports, slots = ports_for(request, members), _slots_of_masters(context)
+    for node, member in members.items():
+        address = member.address
+        flags = f"{'myself,' if node == context.me else ''}{FLAGS[member.state]}"
+        link = "connected" if member.link_open and member.state is not MemberState.DOWN else "disconnected"
+        shown = "".join(f" {first}-{last}" if last > first else f" {first}" for first, last in slots[node])
+        # The times of pings and pongs are 0, because they would differ from node to node.
+        epoch = context.cluster.ring.epoch
+        lines.append(f"{node} {_host(member)}:{ports[node]}@{address.cluster_port} {flags} - 0 0 {epoch} {link}{shown}\n")
+    return verbatim("".join(lines), request.resp)
+
+
+@command("CLUSTER|SHARDS", flags="loading stale", since="7.0.0")
+def cluster_shards(request: Request) -> bytes:
+    """Returns the mapping of cluster slots to shards."""
+    shards: dict[NodeId, list[dict[str, object]]] = {}
+    failed = []
+    members = members_by_id(request.context)
+    ports, slots = ports_for(request, members), _slots_of_masters(request.context)
+    for node, member in members.items():
+        is_down = state_name(member) == "down"
+        description: dict[str, object] = {
+            "id": node,
+            "port": ports[node],
+            "ip": _host(member),
+            "endpoint": _host(member),
+            "role": "master",
+            "replication-offset": 0,
+            "health": "fail" if is_down else "online",
+        }
+        if is_down and not slots[node]:
+            failed.append(description)
+        else:
+            shards[node] = [description]
+    if shards:
+        next(iter(shards.values())).extend(failed)
+    reply = [{"slots": [slot for ends in slots[node] for slot in ends], "nodes": nodes} for node, nodes in shards.items()]
+    return encode(reply, request.resp)
+
+
+@command("CLUSTER|SLOTS", flags="loading stale", since="3.0.0")
+def cluster_slots(request: Request) -> bytes:
+    """Returns the mapping of cluster slots to nodes."""
+    context, resp = request.context, request.resp
+    members = members_by_id(context)
+    places = [(node, _host(members[node]), port) for node, port in ports_for(request, members).items()]
+    reply: bytes = context.cached(f"slots {resp}", (context.coordinator.table, places), lambda: _encode_slots(context, places, resp))
+    return reply
+
+
+def _host(member: MemberView) -> str:
+    """Return the address of a node for clients. If it only knows that it listens on all, they use the one by which they have found it."""
+    return "" if is_wildcard(member.address.host) else member.address.host
+
+
+def _encode_slots(context: Context, places: list[tuple[NodeId, str, int]], resp: int) -> bytes:
+    table = context.coordinator.table
+    encoded = {node: array([bulk(host.encode()), integer(port), bulk(node.encode()), mapping([], resp)]) for node, host, port in places}
+    live = [
+        (master, *(node for node in table.primaries(partition) if node != master and node in table.usable))
+        for partition, master in enumerate(table.first_live)
+    ]
+    introductions: dict[NodeId, bytes] = {}  # The first range of each master, listed first and without replicas: rule 3.
+    rest = []
+    for first, last, nodes in _join(live):
+        slots = [integer(first), integer(last)]
+        if nodes[0] in introductions:
+            rest.append(array(slots + [encoded[node] for node in nodes]))
+        else:
+            introductions[nodes[0]] = array([*slots, encoded[nodes[0]]])
+    return array([*introductions.values(), *rest])
+
+
+def _slots_of_masters(context: Context) -> defaultdict[NodeId, list[tuple[int, int]]]:
+    """Return the slots of which each node is the master: the first and the last of each range."""
+    slots: defaultdict[NodeId, list[tuple[int, int]]] = defaultdict(list)
+    for first, last, master in _join(context.coordinator.table.first_live):
+        slots[master].append((first, last))
+    return slots
+
+
+def _join(partitions: Sequence[Nodes]) -> list[tuple[int, int, Nodes]]:
+    """Join neighbouring partitions with the same nodes. Returns (first slot, last slot, nodes)."""
+    width = SLOT_COUNT // len(partitions)
+    joined, first = [], 0
+    for nodes, group in groupby(partitions):
+        end = first + width * len(list(group))
+        joined.append((first, end - 1, nodes))
+        first = end
+    return joined
+
+
+@command("CLUSTER|KEYSLOT key:string", flags="stale", since="3.0.0")
+def cluster_keyslot(request: Request) -> bytes:
+    """Returns the hash slot for a key."""
+    return integer(key_slot(request.args[2]))

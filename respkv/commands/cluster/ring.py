@@ -1,0 +1,258 @@
+"""Commands that change the ring: members leave, come back or are forgotten. Data moves afterwards, as `repair.ring_changes` decides.
+
+Each command can show its PLAN first. With EPOCH it is refused if the ring has changed since the plan was made, and without EPOCH if it
+changes at the same moment.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+
+import msgspec
+
+from respkv.cluster.published import BYTES
+from respkv.cluster.upgrades import release_of
+from respkv.commands.cluster.members import find_node, has_leftovers, members_by_id
+from respkv.commands.cluster.reports import Plan, Share
+from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, founder_problem, host_and_port
+from respkv.engine.context import Context, Request
+from respkv.engine.declare import command
+from respkv.errors import ClientError, OverloadedError, SyntaxProblemError
+from respkv.ids import NodeId
+from respkv.placement.ring import Ring
+from respkv.repair.ring_changes import plan_of
+from respkv.resp.numbers import parse_integer
+from respkv.resp.writer import OK, bulk, encode
+from respkv.transport.steps import Rest, Steps
+
+_PLAN = "[PLAN | EPOCH epoch:integer]"
+_ADMIN = "admin loading stale"
+
+
+@command(f"RESPKV|LEAVE id ... {_PLAN}", flags=_ADMIN)
+def respkv_leave(request: Request) -> Steps:
+    """Moves all data of nodes to the others. Afterwards the nodes can be stopped."""
+    nodes, options = _split(request.args[2:])
+    if not nodes:
+        raise SyntaxProblemError
+    return _change(request.context, {find_node(request.context, word): 0 for word in nodes}, options)
+
+
+@command(f"RESPKV|WEIGHT id weight:integer {_PLAN}", flags=_ADMIN)
+def respkv_weight(request: Request) -> Steps:
+    """Sets how much data a node holds compared with others. The default is 1."""
+    (name, number), options = request.args[2:4], request.args[4:]
+    node, weight = find_node(request.context, name), parse_integer(number)
+    if not 1 <= weight <= 1000:
+        raise ClientError("the weight must be between 1 and 1000")
+    return _change(request.context, {node: weight}, options)
+
+
+@command(f"RESPKV|REBALANCE {_PLAN}", flags=_ADMIN)
+def respkv_rebalance(request: Request) -> Steps:
+    """Divides the data among the nodes anew, where they hold more or less than their share."""
+    return _change(request.context, {}, request.args[2:])
+
+
+@command("RESPKV|CANCEL", flags=_ADMIN)
+def respkv_cancel(request: Request) -> Steps:
+    """Takes back a change of the ring, as long as partitions are moving."""
+    context = request.context
+    ring = context.cluster.ring
+    if not ring.stage and not ring.is_due:
+        raise ClientError("no partitions are moving")
+    return context.choosing.choose(ring.unmoved())
+
+
+@command("RESPKV|FORGET id", flags=_ADMIN)
+def respkv_forget(request: Request) -> Steps:
+    """Removes a node that has left from the list of members."""
+    context = request.context
+    node = find_node(context, request.args[2])
+
+    def without(ring: Ring) -> Ring:
+        if node in ring.active:
+            raise ClientError(f"{node[:8]} holds data, or is to get some: let it leave first, with RESPKV LEAVE")
+        return ring.with_members([member for member in ring.members if member.node != node], is_due=False)
+
+    if has_leftovers(context, node) and node not in context.cluster.ring.active:
+        raise ClientError(f"{node[:8]} still hands over its last keys; try again in a moment")
+    return context.choosing.change(without)
+
+
+@command("RESPKV|FOUND", flags=_ADMIN)
+def respkv_found(request: Request) -> bytes:
+    """Begins a cluster with this node alone. Empty nodes that know its address join it. Refused if it has a cluster."""
+    request.context.found_cluster()
+    return OK
+
+
+@command("RESPKV|RECOVER WITHOUT id ... [PLAN]", flags=_ADMIN)
+def respkv_recover(request: Request) -> Steps:
+    """Goes on without nodes that are lost for ever, if the others are no majority. What only the lost nodes had is lost, too."""
+    context, words = request.context, request.args[2:]
+    names, options = _split(words[1:])
+    if words[0].upper() != b"WITHOUT" or not names or [word.upper() for word in options] not in ([], [b"PLAN"]):
+        raise SyntaxProblemError
+    lost = frozenset(find_node(context, word) for word in names)
+    alive = sorted(node[:8] for node in lost & context.live.usable())
+    if alive:
+        raise ClientError(f"{', '.join(alive)} is not lost: it can be reached")
+    away = sorted(node[:8] for node in context.cluster.ring.voters - lost - context.live.usable())
+    if away:
+        raise ClientError(f"{', '.join(away)} cannot be reached either: start it, or name it, too, if it is lost for ever")
+    if options:
+        return _show_plan(context, context.cluster.ring.without(lost), lost=lost)
+    return context.choosing.change(lambda ring: ring.without(lost), lost=lost)
+
+
+@command("RESPKV|FORMAT [format:integer]", flags=_ADMIN)
+def respkv_format(request: Request) -> Steps:
+    """Returns the format that the cluster uses and those that its nodes read, or switches to a newer one. There is no way back."""
+    upgrades = request.context.upgrades
+    if len(request.args) == 2:
+        return encode(_describe_formats(request.context), request.resp)
+    if len(request.args) > 3:
+        raise SyntaxProblemError
+    number = parse_integer(request.args[2])
+    if number < upgrades.in_use:
+        raise ClientError(f"the cluster uses format {upgrades.in_use}, and cannot go back to format {number}")
+    if number > upgrades.newest:
+        raise ClientError(f"this node reads formats up to {upgrades.newest}")
+    return (yield from upgrades.require(number, "this command"))
+
+
+def _describe_formats(context: Context) -> dict[str, object]:
+    upgrades = context.upgrades
+    nodes = []
+    for node, member in members_by_id(context).items():
+        version, newest = release_of(member)
+        address = host_and_port(member.address.host, member.address.port)
+        nodes.append({"id": node, "address": address, "release": version or None, "newest": newest or None})
+    return {
+        "in_use": upgrades.in_use,
+        "directory": context.cluster.directory_format,
+        "newest": upgrades.newest,
+        "obstacle": upgrades.obstacle(upgrades.newest) if upgrades.in_use < upgrades.newest else "",
+        "nodes": nodes,
+    }
+
+
+def _split(words: Sequence[bytes]) -> tuple[Sequence[bytes], Sequence[bytes]]:
+    """Separate the names of nodes from the options that follow."""
+    count = next((place for place, word in enumerate(words) if word.upper() in {b"PLAN", b"EPOCH"}), len(words))
+    return words[:count], words[count:]
+
+
+def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[bytes]) -> Steps:
+    """Show the plan for a ring in which some members have new weights, or have it chosen."""
+
+    def changed(present: Ring) -> Ring:
+        # Newcomers may leave before they hold anything, because one may have died. Then the partitions are divided anew.
+        has_part = weights.keys() & present.nodes(set().union(*present.different_sets))
+        is_retreat = bool(weights) and not any(weights.values()) and not has_part
+        if present.stage and not is_retreat:
+            raise OverloadedError("partitions are moving already; wait, or use RESPKV CANCEL")
+        changed = present.with_weights(weights)
+        if not any(member.weight for member in changed.members):
+            msg = "no node would be left; nothing was changed. If others were told to leave before, RESPKV CANCEL lets them stay"
+            raise ClientError(msg)
+        return changed
+
+    ring = context.cluster.ring
+    match [word.upper() for word in options]:
+        case [b"PLAN"]:
+            return _show_plan(context, changed(ring))
+        case [b"EPOCH", number]:
+            epoch = parse_integer(number)
+            if epoch != ring.epoch:
+                raise ClientError(f"the ring is now of epoch {ring.epoch}, and the plan was for {epoch}; nothing was changed")
+        case []:
+            pass
+        case _:
+            raise SyntaxProblemError
+    # If another operator is faster, this one has to look again.
+    return context.choosing.choose(changed(ring))
+
+
+def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = frozenset()) -> Steps:
+    present = context.cluster.ring
+    count = min(context.settings.replication_factor, sum(member.weight > 0 for member in wanted.members))
+    plan = plan_of(wanted, count)
+    for _ in plan.steps():
+        yield Rest(context.turn.now)
+    planned = msgspec.structs.replace(wanted, sets=plan.result())
+    before, after = _holdings(wanted), _holdings(planned)
+    copies = sum(len(set(new) - set(old)) for old, new in zip(wanted.sets, planned.sets, strict=True))
+    members = members_by_id(context)
+    stored = sum(int(member.application.get(BYTES) or 0) for member in members.values())
+    zones = [member.zone for member in wanted.members]
+    report = Plan(
+        epoch=present.epoch,
+        partitions=wanted.size,
+        lost=sum(lost.issuperset(present.names(replicas)) for replicas in present.sets),
+        copies=copies,
+        bytes=stored * copies // max(sum(before.values()), 1),
+        replicas=count,
+        crowded=sum(len({zones[place] for place in replicas}) < min(count, len(set(zones))) for replicas in planned.sets),
+        nodes=[
+            Share(
+                id=member.node,
+                name=member.node[:8],
+                address=f"{members[member.node].address.host}:{members[member.node].address.port}",
+                zone=member.zone,
+                partitions_before=before[place],
+                partitions_after=after[place],
+            )
+            for place, member in enumerate(wanted.members)
+        ],
+    )
+    return bulk(msgspec.json.encode(report))
+
+
+def _holdings(ring: Ring) -> Counter[int]:
+    """Return how many partitions each member holds, by its place."""
+    return Counter(place for replicas in ring.sets for place in replicas)
+
+
+# --- What `redis-cli --cluster add-node` and `del-node` send.
+
+
+@command("RESPKV|JOIN ip port:integer [cluster-port:integer]", flags=_ADMIN)
+@command("CLUSTER|MEET ip port:integer [cluster-bus-port:integer]", flags="admin stale no_async_loading", since="3.0.0")
+def cluster_meet(request: Request) -> bytes:
+    """Lets an empty node join the cluster of another one, or tells a member where to look for one that it misses."""
+    context, words = request.context, request.args[2:]
+    host, port = words[0].decode("utf-8", "replace"), parse_integer(words[1])
+    cluster_port = parse_integer(words[2]) if len(words) > 2 else port + CLUSTER_PORT_OFFSET
+    if founder_problem(str(MemberAddress(host=host, port=port, cluster_port=cluster_port))):
+        raise ClientError(f"Invalid node address specified: {host}:{port}")
+    context.meet(host, port, cluster_port)
+    return OK
+
+
+@command("CLUSTER|FORGET node-id", flags="admin stale no_async_loading", since="3.0.0")
+def cluster_forget(request: Request) -> bytes | Steps:
+    """Removes a node from the list of members. OK also if it was removed already."""
+    context = request.context
+    if request.args[2].decode("ascii", "replace") not in context.cluster.ring.places:
+        return OK
+    return respkv_forget(request)
+
+
+@command("CLUSTER|RESET [HARD | SOFT]", flags="admin noscript stale", since="3.0.0")
+def cluster_reset(request: Request) -> bytes:
+    """Lets this node forget its cluster. It must have left the ring before."""
+    request.context.leave_cluster()
+    return OK
+
+
+@command(
+    "CLUSTER|SETSLOT slot:integer <IMPORTING node-id | MIGRATING node-id | NODE node-id | STABLE>",
+    flags="admin stale no_async_loading",
+    since="3.0.0",
+)
+def cluster_setslot(_: Request) -> bytes:
+    """Always refused, because the nodes themselves decide who holds what."""
+    raise ClientError("slots move by themselves: RESPKV REBALANCE evens out the nodes, and RESPKV LEAVE empties one")

@@ -1,0 +1,174 @@
+"""Commands about the connection: protocol, authentication, database. CLIENT is in `client`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from respkv.commands.connection.client import check_name
+from respkv.commands.connection.tracking import stop_tracking
+from respkv.commands.shared.options import options_in
+from respkv.engine.acl import note_refusal
+from respkv.engine.context import Request
+from respkv.engine.declare import at_leader, command, keyless_command
+from respkv.engine.read_contexts import CausalContexts
+from respkv.engine.users import DEFAULT
+from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError, as_text
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.numbers import parse_integer
+from respkv.resp.writer import OK, PONG, RESET, bulk, bulks, encode
+
+HELLO_VERSION = "7.4.0"
+"""redis-py caches replies only if HELLO says that the server has this version. Tools that ask which commands there are look at INFO."""
+_OPENING = "noscript loading stale fast no_auth allow_busy"
+
+
+@command("PING [message]", flags="fast", group="connection")
+def ping(request: Request) -> bytes:
+    """Returns the server's liveliness response."""
+    reply = _pong(request.args)
+    if request.connection.is_only_subscriber:
+        return bulks([b"pong", request.args[1] if len(request.args) == 2 else b""])
+    return reply
+
+
+def _pong(words: list[bytes]) -> bytes:
+    if len(words) > 2:
+        raise ArgumentCountError(words[0])
+    return bulk(words[1]) if len(words) == 2 else PONG
+
+
+@at_leader("PING")
+def ping_led(_: Keyspace, words: list[bytes]) -> bytes:
+    return _pong(words)
+
+
+@keyless_command("ECHO message", flags="loading stale fast", group="connection")
+def echo(_: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the given string."""
+    return bulk(words[1])
+
+
+@command(
+    "HELLO [protover:integer [AUTH (username password)] [SETNAME clientname]]",
+    flags=_OPENING,
+    group="connection",
+    since="6.0.0",
+    waits=True,
+)
+def hello(request: Request) -> bytes:
+    """Handshakes with the Redis server."""
+    client, words = request.connection, request.args[1:]
+    protocol = _parse_protocol(words.pop(0)) if words else client.resp
+    name = client.name
+    credentials: Sequence[bytes] = ()
+    counts = {b"AUTH": 2, b"SETNAME": 1}
+    for option, arguments in options_in(words, counts, error=lambda word: ClientError(f"Syntax error in HELLO option '{as_text(word)}'")):
+        if option == b"AUTH":
+            credentials = arguments
+        else:
+            (name,) = arguments
+            check_name(name)
+    if credentials:
+        _authenticate(request, *credentials)
+    if not client.authenticated:
+        raise ClientError(
+            "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option "
+            "can be used to authenticate the client and select the RESP protocol version at the same time",
+            code="NOAUTH",
+        )
+    client.name = name
+    client.resp = protocol
+    answer = {
+        "server": "redis",
+        "version": HELLO_VERSION,
+        "proto": client.resp,
+        "id": client.id,
+        "mode": "cluster",
+        "role": "master",
+        "modules": [],
+    }
+    return encode(answer, client.resp)
+
+
+def _parse_protocol(word: bytes) -> int:
+    protocol = parse_integer(word, "Protocol version is not an integer or out of range")
+    if protocol not in {2, 3}:
+        raise ClientError("unsupported protocol version", code="NOPROTO")
+    return protocol
+
+
+@command("AUTH [username] password", flags=_OPENING, group="connection")
+def auth(request: Request) -> bytes:
+    """Authenticates the connection."""
+    match request.args[1:]:
+        case [password]:
+            if not request.context.users.default.needs_password:
+                raise ClientError(
+                    "AUTH <password> called without any password configured for the default user. "
+                    "Are you sure your configuration is correct?"
+                )
+            _authenticate(request, DEFAULT, password)
+        case [user, password]:
+            _authenticate(request, user, password)
+        case _:
+            raise SyntaxProblemError
+    return OK
+
+
+def _authenticate(request: Request, name: bytes, password: bytes) -> None:
+    """Log in as a user. Raises ClientError if they are wrong."""
+    user = request.context.users.get(name)
+    if user is None or not user.accepts(password):
+        note_refusal(request.context, "auth", request.args[0], user=name, client=request.connection)
+        raise ClientError("invalid username-password pair or user is disabled.", code="WRONGPASS")
+    request.connection.set_user(user)
+
+
+@command("QUIT", arity=-1, flags=_OPENING, group="connection", immediate=True)
+def quit_(request: Request) -> bytes:
+    """Closes the connection."""
+    request.connection.begin_closing()
+    return OK
+
+
+@command("RESET", flags=_OPENING, group="connection", since="6.2.0", immediate=True, waits=True)
+def reset(request: Request) -> bytes:
+    """Resets the connection."""
+    client = request.connection
+    client.end_transaction()
+    if client in request.context.monitors:
+        request.context.monitors.remove(client)
+    request.context.subscriptions.remove_all(client)
+    stop_tracking(request)
+    client.contexts = CausalContexts()
+    client.name = b""
+    client.resp = 2
+    client.set_reply_mode("on")
+    client.readonly = False
+    client.quorum = None
+    client.takes_redirects = True
+    users = request.context.users
+    client.set_user(users.default, authenticated=users.is_open)
+    return RESET
+
+
+@keyless_command("SELECT index:integer", flags="loading stale fast", group="connection")
+def select(_: Keyspace, words: list[bytes]) -> bytes:
+    """Changes the selected database. There is only one."""
+    if parse_integer(words[1]):
+        raise ClientError("SELECT is not allowed in cluster mode")
+    return OK
+
+
+@command("READWRITE", flags="loading stale fast", group="cluster", since="3.0.0")
+@command("READONLY", flags="loading stale fast", group="cluster", since="3.0.0")
+def readonly(request: Request) -> bytes:
+    """Lets a single replica answer the reads of this connection until READWRITE, unless readonly-consistency forbids it."""
+    request.connection.readonly = request.args[0].upper() == b"READONLY"
+    return OK
+
+
+@command("ASKING", flags="fast", group="cluster", since="3.0.0")
+def asking(_: Request) -> bytes:
+    """Signals that a cluster client is following an -ASK redirect. No node here sends one."""
+    return OK

@@ -1,0 +1,72 @@
+"""DUMP and RESTORE: values in Redis's own format, for copies to and from other servers."""
+
+from __future__ import annotations
+
+from respkv.commands.shared.elements import elements_of
+from respkv.commands.shared.options import options_in
+from respkv.datatypes.dumps import dumped, dumped_string, restored
+from respkv.engine.declare import key_command
+from respkv.errors import ClientError, SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.numbers import INTEGER_MAX, parse_integer
+from respkv.resp.writer import OK, bulk
+from respkv.versions.records import FOREVER, STRING
+
+FREQUENCY_MAX = 255
+
+
+@key_command("DUMP key", flags="readonly", group="generic", since="2.6.0")
+def dump(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns a serialized representation of the value stored at a key."""
+    kind = keys.kind(words[1])
+    if not kind:
+        return keys.nil
+    if kind == STRING:
+        return bulk(dumped_string(keys.string(words[1]) or b""))
+    return bulk(dumped(kind, elements_of(keys, words[1], kind), keys.collection(words[1]).context))
+
+
+@key_command(
+    "RESTORE key ttl:integer serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:integer] [FREQ frequency:integer]",
+    flags="write denyoom",
+    group="generic",
+    since="2.6.0",
+)
+def restore(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Creates a key from the serialized representation of a value."""
+    key, payload, options = words[1], words[3], _parse_options(words[4:])
+    if keys.exists(key) and b"REPLACE" not in options:
+        raise ClientError("Target key name already exists.", code="BUSYKEY")
+    expire_at_ms = parse_integer(words[2])
+    if expire_at_ms < 0:
+        raise ClientError("Invalid TTL value, must be >= 0")
+    if not expire_at_ms:
+        expire_at_ms = FOREVER
+    elif b"ABSTTL" not in options:
+        # An error would make `respkv import` fail for keys that expire at the latest possible time.
+        expire_at_ms = min(expire_at_ms + keys.now_ms, INTEGER_MAX)
+    kind, elements = value = restored(payload, keys.limits.budget())
+    if expire_at_ms <= keys.now_ms:
+        keys.delete(key)
+    elif kind == STRING:
+        assert isinstance(elements, list)
+        (text,) = elements
+        keys.limits.check_length(len(text))
+        keys.set_string(key, text, None if expire_at_ms == FOREVER else expire_at_ms)
+    else:
+        value.fill(keys.overwrite(key, kind, expire_at_ms))
+    return OK
+
+
+def _parse_options(words: list[bytes]) -> set[bytes]:
+    """Return the options. The age and the frequency of use are checked, and not kept."""
+    options: set[bytes] = set()
+    for option, arguments in options_in(words, {b"REPLACE": 0, b"ABSTTL": 0, b"IDLETIME": 1, b"FREQ": 1}):
+        options.add(option)
+        if options >= {b"IDLETIME", b"FREQ"}:
+            raise SyntaxProblemError
+        number = parse_integer(arguments[0]) if arguments else 0
+        if number < 0 or (option == b"FREQ" and number > FREQUENCY_MAX):
+            limit = ">= 0" if option == b"IDLETIME" else f">= 0 and <= {FREQUENCY_MAX}"
+            raise ClientError(f"Invalid {option.decode()} value, must be {limit}")
+    return options

@@ -1,0 +1,136 @@
+"""Count the keys of partitions at a read quorum, without reading the keys where that can be avoided.
+
+Rule 1: replicas whose hash trees have the same root hold the same keys, so either count is right. Equal counts alone prove nothing.
+Rule 2: replicas that still differ after a few rounds, and so not by writes on their way, list their keys as for SCAN.
+Rule 3: under load, trees lag and roots keep changing. Replicas that are in step (see `LiveNodes.are_in_step`) differ only by those writes,
+so their counts are used without waiting for that to end.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterable, Sequence
+from itertools import chain, islice
+from typing import Any, NamedTuple
+
+import msgspec
+
+from respkv.commands.keys.listings import Census, CensusRequest
+from respkv.commands.keys.partition_walk import Groups, Readers, Walk, shares_of
+from respkv.errors import ClientError, PeerProtocolError
+from respkv.ids import NodeId
+from respkv.transport import border
+from respkv.transport.steps import Step
+
+QUICK_ROUNDS = 2
+"""Later rounds wait for the hash trees."""
+ROUNDS_MAX = 10
+COUNT_DIGITS_MAX = 18
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_census = border.reader(Census)
+
+
+class Counted(NamedTuple):
+    """What the readers have of some partitions. That is a single one, unless a reader has an earlier release and tells only sums."""
+
+    readers: Readers
+    counts: tuple[int, ...]
+    roots: tuple[int | None, ...]
+
+
+Counts = dict[tuple[int, ...], Counted]
+
+
+def count_keys(walk: Walk, partitions: Sequence[int]) -> Generator[Step, Any, int]:
+    """Return the number of keys in some partitions."""
+    live, total = walk.context.live, 0
+    left = list(partitions)
+    before: Counts = {}
+    for number in range(ROUNDS_MAX):
+        if not left:
+            break
+        is_thorough = number >= QUICK_ROUNDS or any(len(nodes) > 1 and not live.are_in_step(nodes) for nodes in walk.groups(left)[0])
+        found = yield from ask_counts(walk, left, is_thorough=is_thorough)
+        in_step = {readers: live.are_in_step(readers) for readers in {counted.readers for counted in found.values()}}
+        asked_count, left = len(left), []
+        for group, counted in found.items():
+            count = _agreed(counted, before.get(group), are_in_step=in_step[counted.readers])
+            if count is None:
+                left += group
+            else:
+                total += count
+        before = found
+        trees_lag = any(None in counted.roots for counted in found.values())
+        if number >= QUICK_ROUNDS and len(left) == asked_count and not trees_lag:
+            break
+    pending = dict.fromkeys(sorted(left), 0)
+    while pending:
+        total += sum(len(piece.keys) for piece in (yield from walk.next_pieces(pending)))
+    return total
+
+
+def _agreed(counted: Counted, before: Counted | None, *, are_in_step: bool) -> int | None:
+    """Return the number of keys if it follows from the answers of this round and the last one."""
+    readers, counts, roots = counted
+    if len(readers) == 1 or (roots[0] is not None and roots.count(roots[0]) == len(roots)):
+        # Each replica removes expired keys in its own time.
+        return min(counts)
+    if None not in roots and len(set(roots) - {0}) == 1:
+        # The others have no record at all, as is usual for a fallback.
+        return max(counts)
+    if not are_in_step:
+        return None
+    if None in roots and min(counts) == max(counts):
+        return counts[0]
+    if before is None or before.readers != readers:
+        return None
+    has_other_root = any(old != new and None not in {old, new} for old, new in zip(before.roots, roots, strict=True))
+    return max(counts) if has_other_root or before.counts != counts else None
+
+
+def ask_counts(walk: Walk, partitions: Iterable[int], *, is_thorough: bool = False) -> Generator[Step, Any, Counts]:
+    """Ask a read quorum of each partition once."""
+    found: Counts = {}
+    left = list(partitions)
+    while left:
+        groups, is_mixed = walk.groups(left)
+        found |= yield from (_ask_sums(walk, groups) if is_mixed else _ask_census(walk, groups, is_thorough=is_thorough))
+        left = sorted(set(left).difference(chain.from_iterable(found)))
+    return found
+
+
+def _ask_census(walk: Walk, groups: Groups, *, is_thorough: bool) -> Generator[Step, Any, Counts]:
+    """Partitions are missing in the result if one of their readers has failed."""
+    shares = shares_of(groups)
+    arguments = {node: _encode(CensusRequest(walk.role_of(node, share), share, is_thorough)) for node, share in shares.items()}
+    answers: dict[NodeId, Census] = yield from walk.call("census", arguments, _decode_census)
+    for node, answer in answers.items():
+        if not len(answer.counts) == len(answer.roots) == len(shares[node]):
+            raise ClientError(f"node {node[:8]} has counted other partitions than it was asked for")
+    counts = {node: iter(answer.counts) for node, answer in answers.items()}
+    roots = {node: iter(answer.roots) for node, answer in answers.items()}
+    found: Counts = {}
+    for nodes, group in groups.items():
+        their_counts = [list(islice(counts[node], len(group))) for node in nodes if node in answers]
+        their_roots = [list(islice(roots[node], len(group))) for node in nodes if node in answers]
+        if len(their_counts) == len(nodes):
+            rows = zip(group, zip(*their_counts, strict=True), zip(*their_roots, strict=True), strict=True)
+            found |= {(partition,): Counted(nodes, numbers, hashes) for partition, numbers, hashes in rows}
+    return found
+
+
+def _ask_sums(walk: Walk, groups: Groups) -> Generator[Step, Any, Counts]:
+    """Ask for one sum of all partitions with the same readers, until a reader fails."""
+    found: Counts = {}
+    for nodes, group in groups.items():
+        answers = yield from walk.call("count", dict.fromkeys(nodes, _encode(group)), _read_sum)
+        if len(answers) < len(nodes):
+            break
+        found[tuple(group)] = Counted(nodes, tuple(answers[node] for node in nodes), (None,) * len(nodes))
+    return found
+
+
+def _read_sum(answer: bytes) -> int:
+    if not answer.isdigit() or len(answer) > COUNT_DIGITS_MAX:
+        raise PeerProtocolError("answers with something other than a count")
+    return int(answer)

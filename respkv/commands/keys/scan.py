@@ -1,0 +1,131 @@
+"""Commands on all keys. They cover the whole cluster, or the part that this node leads: see `scan-scope`."""
+
+from __future__ import annotations
+
+from itertools import islice
+
+from respkv.commands.keys.key_counts import ask_counts, count_keys
+from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS
+from respkv.commands.keys.partition_walk import WINDOW_MAX, Walk, partitions_in_scope
+from respkv.commands.shared.options import parse_mode
+from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan
+from respkv.datatypes.names import CURSOR_BITS
+from respkv.engine.context import Request
+from respkv.engine.declare import command
+from respkv.errors import OverloadedError
+from respkv.resp.numbers import parse_cursor
+from respkv.resp.writer import OK, array, bulk, integer
+from respkv.transport.steps import Steps, Write
+
+WINDOW_MIN = 32
+SCAN_KEYS_MAX = 100_000
+SCAN_BYTES_MAX = 4 << 20
+"""A reply of SCAN ends beyond these limits, whatever COUNT says."""
+FLUSHED_PER_WRITE = 500
+
+
+@command("KEYS pattern:pattern", flags="readonly", group="generic")
+def keys(request: Request) -> Steps:
+    """Returns all key names that match a pattern."""
+    context = request.context
+    walk = Walk(request, pattern=parse_pattern(request.args[1]))
+    pending = dict.fromkeys(partitions_in_scope(context), 0)
+    size_max = context.settings.client_output_buffer_limit.normal.hard_bytes
+    count = size = 0
+    parts: list[bytes] = []
+    while pending:
+        for piece in (yield from walk.next_pieces(pending)):
+            count += len(piece.keys)
+            parts.append(b"".join([bulk(key) for key in piece.keys]))
+            size += len(parts[-1])
+        if 0 < size_max < size:
+            raise OverloadedError("the reply would be longer than client-output-buffer-limit allows; use SCAN")
+    return b"*%d\r\n" % count + b"".join(parts)
+
+
+@command(f"SCAN cursor:integer {SCAN_OPTIONS} [TYPE type]", flags="readonly", group="generic", since="2.8.0")
+def scan(request: Request) -> Steps:
+    """Iterates over the key names in the database.
+
+    The cursor is a position: the partition, and the first bits of the hash in it.
+    """
+    context = request.context
+    cursor = parse_cursor(request.args[1])
+    pattern, wanted_count, kind = parse_scan(request.args[2:], of_keys=True)
+    hash_bits = CURSOR_BITS - (context.cluster.ring.size.bit_length() - 1)
+    first, prefix = cursor >> hash_bits, cursor & (1 << hash_bits) - 1
+    walk = Walk(request, pattern=pattern, kind=kind)
+    left = {number: 0 for number in partitions_in_scope(context) if number >= first}
+    if first in left:
+        left[first] = prefix << 64 - hash_bits
+    parts: list[bytes] = []
+    count = looked_at = found_bytes = 0
+    window = WINDOW_MIN
+    while left and looked_at < min(wanted_count, SCAN_KEYS_MAX) and found_bytes < SCAN_BYTES_MAX:
+        asked = dict(islice(left.items(), window))
+        window = min(2 * window, WINDOW_MAX)
+        pieces = {piece.partition: piece for piece in (yield from walk.round(asked, limit=wanted_count - looked_at))}
+        # The cursor can only stand at one place. So take the pieces in order, up to the first partition that is not complete.
+        for number in asked:
+            piece = pieces.get(number)
+            if piece is None:
+                break
+            parts.append(b"".join([bulk(key) for key in piece.keys]))
+            count += len(piece.keys)
+            found_bytes += len(parts[-1])
+            looked_at += piece.looked_at
+            if piece.next_hash is not None:
+                left[number] = piece.next_hash
+                break
+            del left[number]
+            if looked_at >= wanted_count:
+                break
+    cursor = 0
+    if left:
+        number, first_hash = next(iter(left.items()))
+        cursor = number << hash_bits | first_hash >> 64 - hash_bits
+    return array([bulk(b"%d" % cursor), b"*%d\r\n" % count + b"".join(parts)])
+
+
+@command("DBSIZE", flags="readonly fast", group="server", waits=True)
+def dbsize(request: Request) -> Steps:
+    """Returns the number of keys in the database."""
+    return integer((yield from count_keys(Walk(request), partitions_in_scope(request.context))))
+
+
+@command("RANDOMKEY", flags="readonly", group="generic")
+def randomkey(request: Request) -> Steps:
+    """Returns a random key name from the database."""
+    walk, rng = Walk(request), request.context.rng
+    counts = yield from ask_counts(walk, partitions_in_scope(request.context))
+    weights = {number: max(counted.counts) / len(group) for group, counted in counts.items() if any(counted.counts) for number in group}
+    if not weights:
+        return request.nil
+    (first,) = rng.choices(list(weights), weights=list(weights.values()))
+    pieces = yield from walk.round({first: rng.getrandbits(64)}, limit=RANDOM_ROWS)
+    # The hash may be behind the last key, and keys may be deleted or expired. Then go on through all partitions, in growing steps.
+    pending = dict.fromkeys([first, *rng.sample(list(weights), len(weights))], 0)
+    limit = RANDOM_ROWS
+    while not (found := [key for piece in pieces for key in piece.keys]) and pending:
+        pieces = yield from walk.next_pieces(pending, limit=limit)
+        limit = min(2 * limit, PIECE_ROWS_MAX)
+    return bulk(rng.choice(found)) if found else request.nil
+
+
+@command("FLUSHDB [ASYNC | SYNC]", flags="write", group="server")
+@command("FLUSHALL [ASYNC | SYNC]", flags="write", group="server")
+def flushall(request: Request) -> Steps:
+    """Removes all keys. There is only one database."""
+    parse_mode(request.args[1:], (b"SYNC", b"ASYNC"))
+    context = request.context
+    pending = dict.fromkeys(partitions_in_scope(context), 0)
+    if len(pending) == context.cluster.ring.size:
+        return (yield from context.cluster.flush_all())
+    # A flush of the cluster removes everything. To remove a part of the keys, delete each of them.
+    walk = Walk(request)
+    while pending:
+        pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
+        found = [key for piece in pieces for key in piece.keys]
+        if found:
+            yield Write([(key, request.tombstone()) for key in found])
+    return OK

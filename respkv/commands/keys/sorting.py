@@ -1,0 +1,166 @@
+"""SORT. With BY or GET it reads further keys, which have other leaders. So it runs on copies then (see `engine.plans.cross_partition`)."""
+
+from __future__ import annotations
+
+from itertools import product
+from typing import Final
+
+from respkv.commands.shared.elements import elements_of, list_of, sorted_set_of
+from respkv.commands.shared.options import options_in
+from respkv.datatypes.parts import List
+from respkv.engine.declare import key_command
+from respkv.engine.spec import KeyPositions, Where
+from respkv.errors import ClientError
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.budget import PART_BYTES, Budget
+from respkv.resp.numbers import parse_double, parse_integer
+from respkv.resp.writer import bulks, integer
+from respkv.versions.records import HASH, LIST, SET, STRING
+
+_LIMIT = "[LIMIT (offset:integer count:integer)]"
+_SORT = f"key [BY pattern:pattern] {_LIMIT} [GET pattern:pattern ...] [ASC | DESC] [ALPHA]"
+_OPTIONS: Final = {b"ASC": 0, b"DESC": 0, b"ALPHA": 0, b"LIMIT": 2, b"BY": 1, b"GET": 1}
+
+
+class _Options:
+    """The words after the key."""
+
+    def __init__(self, words: list[bytes], *, can_store: bool) -> None:
+        self.is_descending = False
+        self.is_alphabetical = False
+        self.offset = 0
+        self.limit = -1
+        self.by: bytes | None = None
+        self.patterns: list[bytes] = []
+        """What GET asks for."""
+        self.destination: bytes | None = None
+        for option, arguments in options_in(words, _OPTIONS | ({b"STORE": 1} if can_store else {})):
+            match option:
+                case b"ASC" | b"DESC":
+                    self.is_descending = option == b"DESC"
+                case b"ALPHA":
+                    self.is_alphabetical = True
+                case b"LIMIT":
+                    self.offset, self.limit = map(parse_integer, arguments)
+                case b"BY":
+                    (self.by,) = arguments
+                case b"GET":
+                    self.patterns += arguments
+                case _:
+                    (self.destination,) = arguments
+
+
+def _destination(words: list[bytes]) -> list[bytes]:
+    """Return the key after STORE."""
+    try:
+        destination = _Options(words[2:], can_store=True).destination
+    except ClientError:
+        return []
+    return [] if destination is None else [destination]
+
+
+def _where(words: list[bytes]) -> Where:
+    """Return COPIES if the command reads keys that are not among its arguments."""
+    try:
+        options = _Options(words[2:], can_store=True)
+    except ClientError:
+        return Where.LEADER
+    return Where.COPIES if any(b"*" in pattern for pattern in (options.by or b"", *options.patterns)) else Where.LEADER
+
+
+@key_command(
+    f"SORT {_SORT} [STORE destination:key]",
+    where=_where,
+    flags="write denyoom",
+    keys=KeyPositions(1, 1, 1, find=_destination),
+    group="generic",
+)
+def sort(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Sorts the elements in a list, a set, or a sorted set, optionally storing the result."""
+    options = _Options(words[2:], can_store=True)
+    found = _found(keys, words[1], options)
+    if options.destination is None:
+        return bulks(found, keys.resp)
+    if found:
+        values = keys.overwrite(options.destination, LIST)
+        assert isinstance(values, List)
+        values.push([value or b"" for value in found], left=False)
+    else:
+        keys.delete(options.destination)
+    return integer(len(found))
+
+
+@key_command(f"SORT_RO {_SORT}", flags="readonly movablekeys", group="generic", since="7.0.0", where=_where)
+def sort_ro(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the sorted elements of a list, a set, or a sorted set."""
+    return bulks(_found(keys, words[1], _Options(words[2:], can_store=False)), keys.resp)
+
+
+def _found(keys: Keyspace, key: bytes, options: _Options) -> list[bytes | None]:
+    """Return the sorted elements, or what GET asks for in their place."""
+    elements = _elements(keys, key)
+    if options.by is None or b"*" in options.by:
+        elements = _sorted(keys, elements, options)
+    elif options.destination is not None and keys.kind(key) == SET:
+        # The order of a set is undefined, but what is stored should not be.
+        elements.sort(reverse=options.is_descending)
+    elif options.is_descending:
+        elements.reverse()
+    start = max(options.offset, 0)
+    elements = elements[start:] if options.limit < 0 else elements[start : start + options.limit]
+    if not options.patterns:
+        return list(elements)
+    budget, patterns = keys.limits.budget(), options.patterns
+    budget.spend(len(elements) * (len(patterns) - 1) * PART_BYTES)
+    _spend_on_names(budget, patterns, elements)
+    return budget.look_up(product(elements, patterns), lambda pair: _look_up(keys, pair[1], pair[0]))
+
+
+def _spend_on_names(budget: Budget, patterns: list[bytes], elements: list[bytes]) -> None:
+    """Count the names of the keys that patterns make of elements. All of them are kept, to fetch these keys."""
+    starred = [pattern for pattern in patterns if b"*" in pattern]
+    if starred:
+        budget.spend(sum(map(len, starred)) * len(elements) + sum(map(len, elements)) * len(starred))
+
+
+def _elements(keys: Keyspace, key: bytes) -> list[bytes]:
+    kind = keys.kind(key)
+    if kind == LIST:
+        values = list_of(keys, key)
+        return values.slice(0, len(values))
+    if kind == SET:
+        return list(elements_of(keys, key, SET).cells)
+    ranked = sorted_set_of(keys, key)
+    return [name for _, name in ranked.ranking().slice(0, len(ranked))] if ranked else []
+
+
+def _sorted(keys: Keyspace, elements: list[bytes], options: _Options) -> list[bytes]:
+    # A list can repeat an element whose weight is long.
+    by, distinct = options.by, list(dict.fromkeys(elements))
+    if by is not None:
+        _spend_on_names(keys.limits.budget(), [by], distinct)
+    weights = [element if by is None else _look_up(keys, by, element) for element in distinct]
+    if options.is_alphabetical:
+        # Elements without a weight come first.
+        order: dict[bytes, tuple[float, bytes]] = {
+            element: (0.0 if weight is None else 1.0, weight or b"") for element, weight in zip(distinct, weights, strict=True)
+        }
+    else:
+        error = "One or more scores can't be converted into double"
+        numbers = [parse_double(weight.lstrip(b" \t\n\v\f\r"), error) if weight else 0.0 for weight in weights]
+        order = {element: (number, element) for element, number in zip(distinct, numbers, strict=True)}
+    return sorted(elements, key=order.__getitem__, reverse=options.is_descending)
+
+
+def _look_up(keys: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
+    """Return the string or the hash field (`key->field`) that a pattern means if the element stands for its star."""
+    if pattern == b"#":
+        return element
+    before, star, after = pattern.partition(b"*")
+    if not star:
+        return None
+    suffix, _, field = after.partition(b"->")
+    key = before + element + (suffix if field else after)
+    if not field:
+        return keys.string(key) if keys.kind(key) == STRING else None
+    return elements_of(keys, key, HASH).get(field) if keys.kind(key) == HASH else None

@@ -1,0 +1,4 @@
+"""Commands that run Lua.
+
+`scripts` has EVAL and SCRIPT, and `functions` has FCALL and FUNCTION.
+"""

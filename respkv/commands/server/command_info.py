@@ -1,0 +1,197 @@
+"""COMMAND: shows the table of commands to clients, in Redis's form."""
+
+from __future__ import annotations
+
+from respkv.commands.legacy import fields as legacy
+from respkv.commands.shared.options import parse_choice
+from respkv.engine.context import Request
+from respkv.engine.declare import command, help_subcommand
+from respkv.engine.spec import Command
+from respkv.engine.syntax import Argument, arguments_of
+from respkv.engine.table import COMMANDS, all_entries, find_shown, find_with_subcommand, text_of
+from respkv.engine.users import BOTH, EITHER, READ, WRITE, access_of, categories_of
+from respkv.errors import ClientError, SyntaxProblemError
+from respkv.resp.glob import matches
+from respkv.resp.writer import Encoded, array, bulk, bulks, encode, integer, mapping, set_of, status_set
+
+_FLAGS = "loading stale"
+_POLICIES = {
+    "request_policy:all_nodes": (
+        "CONFIG|SET CONFIG|REWRITE CONFIG|RESETSTAT CLIENT|SETNAME CLIENT|SETINFO LATENCY|RESET SLOWLOG|RESET LATENCY|LATEST "
+        "LATENCY|HISTORY LATENCY|HISTOGRAM LATENCY|DOCTOR LATENCY|GRAPH SLOWLOG|GET SLOWLOG|LEN"
+    ),
+    "request_policy:all_shards": "PING FLUSHALL FLUSHDB INFO KEYS DBSIZE RANDOMKEY MEMORY|STATS MEMORY|DOCTOR MEMORY|PURGE",
+    "request_policy:multi_shard": "DEL UNLINK EXISTS TOUCH MGET MSET",
+    "request_policy:special": "SCAN",
+    "response_policy:all_succeeded": (
+        "CONFIG|SET CONFIG|REWRITE CONFIG|RESETSTAT CLIENT|SETNAME CLIENT|SETINFO SLOWLOG|RESET PING FLUSHALL FLUSHDB MSET MEMORY|PURGE"
+    ),
+    "response_policy:agg_sum": "DEL UNLINK EXISTS TOUCH DBSIZE SLOWLOG|LEN LATENCY|RESET",
+    "response_policy:special": (
+        "LATENCY|LATEST LATENCY|HISTORY LATENCY|HISTOGRAM LATENCY|DOCTOR LATENCY|GRAPH INFO RANDOMKEY SCAN MEMORY|STATS MEMORY|DOCTOR"
+    ),
+}
+"""How clients of a cluster send a command to its nodes, and what they make of the replies."""
+_FLAGS_OF_ACCESS = {READ: ["RO", "access"], WRITE: ["RW", "update"], BOTH: ["RW", "access", "update"], EITHER: ["RO"]}
+WHOLE_CLUSTER = frozenset(("DBSIZE", "KEYS", "SCAN", "RANDOMKEY", "FLUSHALL", "FLUSHDB"))
+"""Any node answers these for the whole cluster if `scan-scope` is `commands.cluster.redis_cluster`. A client that added up the replies of all nodes would count
+keys several times."""
+
+
+@command("COMMAND", arity=-1, flags=_FLAGS, group="server", since="2.8.13")
+def command_(request: Request) -> bytes:
+    """Returns detailed information about all commands."""
+    scope = request.context.settings.scan_scope
+    reply: bytes = request.context.cached(
+        f"commands {request.resp}", scope, lambda: encode([_describe(entry, request) for entry in COMMANDS.values()], request.resp)
+    )
+    return reply
+
+
+@command("COMMAND|COUNT", flags=_FLAGS, since="2.8.13")
+def command_count(_: Request) -> bytes:
+    """Returns a count of commands."""
+    return integer(len(COMMANDS))
+
+
+@command("COMMAND|LIST [FILTERBY <MODULE module-name | ACLCAT category | PATTERN pattern:pattern>]", flags=_FLAGS, since="7.0.0")
+def command_list(request: Request) -> bytes:
+    """Returns a list of command names."""
+    found, words = list(all_entries()), request.args[2:]
+    if words:
+        if len(words) != 3 or words[0].upper() != b"FILTERBY":
+            raise SyntaxProblemError
+        kind, wanted = parse_choice(words[1], (b"MODULE", b"ACLCAT", b"PATTERN")), words[2]
+        if kind == b"PATTERN":
+            found = [entry for entry in found if matches(wanted.lower(), entry.shown_name.lower().encode())]
+        else:
+            category = wanted.decode("latin-1").lower() if kind == b"ACLCAT" else ""
+            found = [entry for entry in found if category in categories_of(entry)]
+    return bulks([entry.shown_name.encode() for entry in found])
+
+
+@command("COMMAND|INFO [command-name ...]", flags=_FLAGS, since="2.8.13")
+def command_info(request: Request) -> bytes:
+    """Returns information about one, multiple or all commands."""
+    if len(request.args) == 2:
+        return command_(request)
+
+    def describe(word: bytes) -> bytes | None:
+        entry = find_shown(word)
+        return None if entry is None else encode(_describe(entry, request), request.resp)
+
+    found = request.context.limits.budget().look_up(map(bytes.lower, request.args[2:]), describe)
+    return array([part or request.nil for part in found])
+
+
+@command("COMMAND|DOCS [command-name ...]", flags=_FLAGS, since="7.0.0")
+def command_docs(request: Request) -> bytes:
+    """Returns documentary information about one, multiple or all commands."""
+    found = [find_shown(word) for word in request.args[2:]] if len(request.args) > 2 else list(COMMANDS.values())
+    entries = {entry.shown_name: entry for entry in found if entry is not None}
+    names = [entry.shown_name for entry in found if entry is not None]
+    pages = request.context.limits.budget().look_up(names, lambda name: encode(_document(entries[name], request.resp), request.resp))
+    return mapping([(bulk(name.encode()), page or b"") for name, page in zip(names, pages, strict=True)], request.resp)
+
+
+@command("COMMAND|GETKEYS command [arg ...]", flags=_FLAGS, since="2.8.13")
+def command_getkeys(request: Request) -> bytes:
+    """Extracts the key names from an arbitrary command."""
+    return bulks(_keys_in(request.args[2:])[1])
+
+
+@command("COMMAND|GETKEYSANDFLAGS command [arg ...]", flags=_FLAGS, since="7.0.0")
+def command_getkeysandflags(request: Request) -> bytes:
+    """Extracts the key names and access flags for an arbitrary command."""
+    line = request.args[2:]
+    entry, keys = _keys_in(line)
+    uses = access_of(entry, line)
+    encoded = [status_set(legacy.key_flags(entry, _FLAGS_OF_ACCESS[use], line), request.resp).reply for use in uses]
+    flags = [encoded[min(place, len(uses) - 1)] for place in range(len(keys))]
+    return array([array([bulk(key), each]) for key, each in zip(keys, flags, strict=True)])
+
+
+def _keys_in(line: list[bytes]) -> tuple[Command, list[bytes]]:
+    """Return a command and its keys, or raise the error of COMMAND GETKEYS."""
+    entry = find_with_subcommand(line)
+    if entry is None:
+        raise ClientError("Invalid command specified")
+    if not entry.keys:
+        raise ClientError("The command has no key arguments")
+    if not entry.accepts(len(line)):
+        raise ClientError("Invalid number of arguments specified for command")
+    keys = entry.keys.of(line)
+    if not keys and "no_mandatory_keys" not in entry.flags:
+        raise ClientError("Invalid arguments specified for command")
+    return entry, keys
+
+
+help_subcommand("COMMAND")
+
+
+def _describe(entry: Command, request: Request) -> list[object]:
+    """Return a command's part of the reply of COMMAND."""
+    keys, resp = entry.keys, request.resp
+    nothing: set[object] = set()
+    return [
+        entry.shown_name,
+        entry.arity,
+        status_set(sorted(entry.flags), resp),
+        keys.first,
+        keys.last,
+        keys.step,
+        status_set([f"@{category}" for category in categories_of(entry)], resp),
+        dict.fromkeys(legacy.output_tips(entry.name) + tips(entry.name, scan_scope=request.context.settings.scan_scope)).keys(),
+        Encoded(set_of([encode(each, resp) for each in _key_specifications(entry, resp)], resp)),
+        [_describe(each, request) for each in entry.subcommands.values()] or nothing,
+    ]
+
+
+def _key_specifications(entry: Command, resp: int) -> list[dict[str, object]]:
+    """Describe where the keys of a command are. For those of the type `unknown`, clients ask COMMAND GETKEYS."""
+    keys, uses = entry.keys, access_of(entry, [b"", b"", b"SET"])  # With SET, BITFIELD does all that it can.
+    places: list[tuple[int, str, dict[str, int]]] = []
+    if keys.first:
+        first = keys.first
+        if len(uses) > 1 and keys.last != first:
+            places.append((first, "range", {"lastkey": 0, "keystep": 1, "limit": 0}))
+            first += keys.step
+        places.append((first, "range", {"lastkey": keys.last - first if keys.last > 0 else keys.last, "keystep": keys.step, "limit": 0}))
+    if keys.count_at:
+        places.append((keys.count_at, "keynum", {"keynumidx": 0, "firstkey": 1, "keystep": 1}))
+    if keys.find:
+        places.append((0, "unknown", {}))
+    return [
+        {
+            "flags": status_set(legacy.key_flags(entry, _FLAGS_OF_ACCESS[uses[min(number, len(uses) - 1)]]), resp),
+            "begin_search": {"type": "index", "spec": {"index": index}} if index else {"type": kind, "spec": {}},
+            "find_keys": {"type": kind, "spec": spec},
+        }
+        for number, (index, kind, spec) in enumerate(places)
+    ]
+
+
+def tips(name: str, *, scan_scope: str) -> list[str]:
+    if name in WHOLE_CLUSTER and scan_scope == "cluster":
+        return []
+    return [policy for policy, names in _POLICIES.items() if name in names.split()]
+
+
+def _document(entry: Command, resp: int) -> dict[str, object]:
+    """Return a command's part of the reply of COMMAND DOCS."""
+    fields: dict[str, object] = {"summary": text_of(entry).partition("\n")[0], "since": entry.since, "group": entry.group}
+    if entry.syntax:
+        fields["arguments"] = [_document_argument(each, resp) for each in arguments_of(entry.syntax)]
+    if entry.subcommands:
+        fields["subcommands"] = {each.shown_name: _document(each, resp) for each in entry.subcommands.values()}
+    return fields
+
+
+def _document_argument(argument: Argument, resp: int) -> Argument:
+    """Flags must be simple strings, or an assertion in redis-cli fails."""
+    fields = dict(argument)
+    if "flags" in argument:
+        fields["flags"] = status_set(argument["flags"], resp)
+    if "arguments" in argument:
+        fields["arguments"] = [_document_argument(each, resp) for each in argument["arguments"]]
+    return fields

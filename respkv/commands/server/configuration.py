@@ -1,0 +1,105 @@
+"""CONFIG: shows and changes directives of this node and of the cluster."""
+
+from __future__ import annotations
+
+from dataclasses import fields
+from typing import Any
+
+from respkv.commands.legacy.fields import note_ignored
+from respkv.config import changes
+from respkv.config.changes import Staged
+from respkv.config.conf_file import rewrite
+from respkv.coordinator.accounts import CoordinatorStatistics
+from respkv.engine.context import Context, Request
+from respkv.engine.declare import command, container
+from respkv.engine.spec import CommandStatistics
+from respkv.engine.table import all_entries
+from respkv.errors import ClientError, ConfigurationError, SyntaxProblemError
+from respkv.metrics import LatencyHistogram, NodeStatistics
+from respkv.resp.glob import matches
+from respkv.resp.writer import OK, bulk, mapping
+from respkv.transport.steps import Steps
+
+_ADMIN = "admin noscript loading stale"
+
+DAMAGES_FILE = "damages"
+"""A small file with a line for each damage that the node has found when it started. CONFIG RESETSTAT empties it."""
+
+container("CONFIG", since="2.0.0")
+
+
+@command("CONFIG|GET parameter ...", flags=_ADMIN, since="2.0.0")
+def config_get(request: Request) -> bytes:
+    """Returns the effective values of configuration parameters."""
+    found = request.context.settings.matching(request.args[2:], matches=matches)
+    return mapping([(bulk(name), bulk(value)) for name, value in found], request.resp)
+
+
+@command("CONFIG|SET (parameter value) ...", flags=_ADMIN, since="2.0.0")
+def config_set(request: Request) -> Steps:
+    """Sets configuration parameters in-flight."""
+    context, words = request.context, request.args[2:]
+    if len(words) % 2:
+        raise SyntaxProblemError
+    pairs = list(zip(words[::2], words[1::2], strict=True))
+    staged = changes.stage(context.settings, pairs, members=len(context.cluster.ring.members))
+    clients_max = context.facts.get("clients_max")
+    if clients_max is not None and int(staged.node.get("maxclients", 0)) > clients_max:
+        text = f"The operating system is not able to handle the specified number of clients, try with {clients_max}"
+        raise changes.refusal("maxclients", text)
+    contexts = _read_certificates(context, staged)
+    reply = yield from context.cluster.change(staged)
+    if reply == OK:
+        context.changed_directives.update(staged.cluster, staged.node)
+        note_ignored(context, staged.node)
+        if contexts is not None:
+            context.facts["certificates"].contexts = contexts
+    return reply
+
+
+def _read_certificates(context: Context, staged: Staged) -> Any:
+    """Return what new TLS connections will use if the changes are accepted, or None if they do not affect it."""
+    changed = [name for name in staged.node if name.startswith("tls-")]
+    if not changed or "certificates" not in context.facts:
+        return None
+    trial = context.settings.copy()
+    trial.update(staged.node)
+    try:
+        return context.facts["certificates"].read(trial)
+    except ConfigurationError as error:
+        raise changes.refusal(changed[0], str(error)) from None
+
+
+@command("CONFIG|REWRITE", flags=_ADMIN, since="2.8.0")
+def config_rewrite(request: Request) -> bytes:
+    """Persists the effective configuration to file."""
+    context = request.context
+    file = context.facts.get("config")
+    if file is None:
+        raise ClientError("The server is running without a config file")
+    try:
+        file.replace(rewrite(file.read(), context.settings, overridden=frozenset(context.changed_directives)))
+    except OSError as error:
+        raise ClientError(f"Rewriting config file: {error.strerror}") from None
+    context.turn.events.append(("notice", "CONFIG REWRITE executed with success"))
+    return OK
+
+
+@command("CONFIG|RESETSTAT", flags=_ADMIN, since="2.0.0")
+def config_resetstat(request: Request) -> bytes:
+    """Resets the server's statistics."""
+    context = request.context
+    # The objects stay, because other parts of the node hold references to them.
+    for kept, fresh in ((context.statistics, NodeStatistics()), (context.coordinator.statistics, CoordinatorStatistics())):
+        for each in fields(kept):
+            value = getattr(kept, each.name)
+            if isinstance(value, LatencyHistogram):
+                value.reset()
+            else:
+                setattr(kept, each.name, getattr(fresh, each.name))
+    for entry in all_entries():
+        entry.statistics = CommandStatistics()
+    if context.facts.get("damages"):
+        context.facts["damages"] = []
+        context.save_file(DAMAGES_FILE, b"")
+    return OK

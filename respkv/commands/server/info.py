@@ -1,0 +1,294 @@
+"""INFO: Redis's sections, then those of `info_respkv`.
+
+What only the process knows comes from `context.facts`. Facts may be missing for a moment after the start.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from itertools import islice
+from typing import Any
+
+from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
+from respkv.commands.server.latency import histograms
+from respkv.engine.context import Context, Request
+from respkv.engine.declare import command
+from respkv.engine.table import COMMANDS, REDIS_VERSION, all_entries
+from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
+from respkv.pubsub.tracking import Mode
+from respkv.resp.writer import verbatim
+from respkv.versions.records import expiry_of
+
+Fields = dict[str, Any]
+TTL_SAMPLES = 64
+ALL_WORDS = frozenset((b"all", b"everything"))
+
+
+@command("INFO [section ...]", flags="loading stale", group="server")
+def info(request: Request) -> bytes:
+    """Returns information and statistics about the server."""
+    words = {word.lower() for word in request.args[1:]} or {b"default"}
+    wanted = [
+        name for name in SECTIONS if name.encode() in words or words & ALL_WORDS or (b"default" in words and name not in ONLY_ON_REQUEST)
+    ]
+    return verbatim("\r\n".join(_format(name, SECTIONS[name](request.context)) for name in wanted), request.resp)
+
+
+def _format(name: str, fields: Fields) -> str:
+    lines = [f"# {name.capitalize() if name != 'cpu' else 'CPU'}"]
+    for field, value in fields.items():
+        text = f"{value:.2f}" if isinstance(value, float) else str(value)
+        lines.append(f"{field}:{text}".replace("\r", " ").replace("\n", " "))
+    return "".join(f"{line}\r\n" for line in lines)
+
+
+def human(count: int) -> str:
+    """Return a number of bytes in Redis's human-readable form."""
+    if count < 1024:
+        return f"{count}B"
+    size = count / 1024
+    for unit in "KMG":
+        if size < 1024:
+            return f"{size:.2f}{unit}"
+        size /= 1024
+    return f"{size:.2f}T"
+
+
+def _zeros(names: str) -> Fields:
+    """Return fields that are always 0 here. Tools for Redis expect them."""
+    return dict.fromkeys(names.split(), 0)
+
+
+def _run_id(context: Context) -> str:
+    """Return 40 hexadecimal digits that change with each start."""
+    return hashlib.sha1(context.me.encode() + context.coordinator.actor, usedforsecurity=False).hexdigest()
+
+
+def _server(context: Context) -> Fields:
+    facts, turn = context.facts, context.turn
+    uptime_s = int(turn.now - context.started)
+    return {
+        "redis_version": REDIS_VERSION,
+        "redis_git_sha1": "00000000",
+        **_zeros("redis_git_dirty redis_build_id"),
+        "redis_mode": "cluster",
+        "os": facts.get("os", ""),
+        "arch_bits": 64,
+        "monotonic_clock": "POSIX clock_gettime",
+        "multiplexing_api": "epoll",
+        "process_id": facts.get("process_id", 0),
+        "process_supervised": "no",
+        "run_id": _run_id(context),
+        "tcp_port": facts.get("tcp_port", context.settings.client_port),
+        "server_time_usec": turn.wall_ms * 1000,
+        "uptime_in_seconds": uptime_s,
+        "uptime_in_days": uptime_s // 86400,
+        "hz": 10,
+        "configured_hz": 10,
+        "lru_clock": turn.wall_ms // 1000 & 0xFFFFFF,
+        "executable": facts.get("executable", ""),
+        "config_file": facts.get("config_file") or "",
+        "io_threads_active": 0,
+        "respkv_version": facts.get("version", ""),
+        "python_version": facts.get("python_version", ""),
+    }
+
+
+def _clients(context: Context) -> Fields:
+    clients = context.clients.values()
+    return {
+        "connected_clients": len(clients),
+        "cluster_connections": sum(member.link_open for member in context.membership.members(context.turn.now)) - 1,
+        "maxclients": context.settings.maxclients,
+        "client_recent_max_input_buffer": max((client.unfinished_bytes for client in clients), default=0),
+        "client_recent_max_output_buffer": max((client.out_bytes for client in clients), default=0),
+        "blocked_clients": sum(client.unblock is not None for client in context.clients.values()),
+        "pubsub_clients": sum(bool(client.topics) for client in clients),
+        "tracking_clients": sum(client.tracking is not None for client in clients),
+        **_zeros("clients_in_timeout_table"),
+    }
+
+
+def memory_fields(context: Context) -> Fields:
+    """`used_memory` is the memory of the whole process, `used_memory_dataset` the part that `maxmemory` limits."""
+    facts, limit = context.facts, context.settings.maxmemory
+    used, dataset, total = facts.get("rss_bytes", 0), context.store.used_bytes, facts.get("total_system_memory", 0)
+    peak = max(facts.get("rss_peak_bytes", 0), used)
+    overhead = max(used - dataset, 0)
+    scripts = context.executor.keyspace.scripts
+    lua, libraries = scripts.used_bytes(), scripts.loaded_libraries()
+    return {
+        "used_memory": used,
+        "used_memory_human": human(used),
+        "used_memory_rss": used,
+        "used_memory_rss_human": human(used),
+        "used_memory_peak": peak,
+        "used_memory_peak_human": human(peak),
+        "used_memory_peak_perc": f"{used / peak * 100 if peak else 0:.2f}%",
+        "used_memory_overhead": overhead,
+        "used_memory_startup": facts.get("rss_startup_bytes", 0),
+        "used_memory_dataset": dataset,
+        "used_memory_dataset_perc": f"{dataset / used * 100 if used else 0:.2f}%",
+        "total_system_memory": total,
+        "total_system_memory_human": human(total),
+        "used_memory_lua": lua,
+        "used_memory_lua_human": human(lua),
+        "used_memory_scripts": lua,
+        "used_memory_scripts_human": human(lua),
+        "number_of_cached_scripts": scripts.texts.count(),
+        "number_of_functions": sum(len(library.functions) for library in libraries),
+        "number_of_libraries": len(libraries),
+        "maxmemory": limit,
+        "maxmemory_human": human(limit),
+        "maxmemory_policy": context.settings.maxmemory_policy,
+        "mem_fragmentation_ratio": 1.0,
+        "mem_not_counted_for_evict": overhead,
+        "mem_clients_normal": sum(client.out_bytes for client in context.clients.values()),
+        "mem_cluster_links": sum(facts.get("peer_queue_bytes", {}).values()),
+        "mem_allocator": "malloc",
+        **_zeros("mem_fragmentation_bytes mem_replication_backlog mem_clients_slaves mem_aof_buffer"),
+        **_zeros("active_defrag_running lazyfree_pending_objects lazyfreed_objects"),
+    }
+
+
+def _persistence(context: Context) -> Fields:
+    disk = dict(flatten("disk", context.facts.get("disk", {})))
+    return {
+        **_zeros("loading async_loading rdb_changes_since_last_save rdb_bgsave_in_progress"),
+        "rdb_last_save_time": context.started_wall_ms // 1000,
+        "rdb_last_bgsave_status": "ok",
+        "rdb_last_bgsave_time_sec": -1,
+        "rdb_current_bgsave_time_sec": -1,
+        "aof_enabled": 1,
+        **_zeros("rdb_saves aof_rewrite_in_progress aof_rewrite_scheduled"),
+        "aof_last_rewrite_time_sec": -1,
+        "aof_current_rewrite_time_sec": -1,
+        "aof_last_bgrewrite_status": "ok",
+        "aof_last_write_status": "ok",
+        "aof_current_size": disk.get("disk_log_bytes_on_disk", 0),
+    }
+
+
+def _stats(context: Context) -> Fields:
+    facts, statistics, coordinator = context.facts, context.statistics, context.coordinator.statistics
+    plain_gets = COMMANDS["GET"].statistics.calls - statistics.get_operations_total
+    return {
+        "total_connections_received": statistics.connections_received_total,
+        "total_commands_processed": statistics.commands_total,
+        "instantaneous_ops_per_sec": facts.get("instantaneous_ops_per_sec", 0),
+        "total_net_input_bytes": statistics.net_input_bytes,
+        "total_net_output_bytes": statistics.net_output_bytes,
+        "total_net_repl_input_bytes": statistics.peer_input_bytes,
+        "total_net_repl_output_bytes": statistics.peer_output_bytes,
+        "instantaneous_input_kbps": float(facts.get("instantaneous_input_kbps", 0)),
+        "instantaneous_output_kbps": float(facts.get("instantaneous_output_kbps", 0)),
+        "rejected_connections": statistics.connections_rejected_total,
+        "expired_keys": statistics.expired_keys,
+        "evicted_clients": statistics.output_limit_closes_total,
+        "keyspace_hits": statistics.keyspace_hits + coordinator.hits_total + max(plain_gets - coordinator.plain_misses_total, 0),
+        "keyspace_misses": statistics.keyspace_misses + coordinator.misses_total + coordinator.plain_misses_total,
+        "total_error_replies": statistics.error_replies_total,
+        "total_reads_processed": context.turn.number,
+        "total_writes_processed": context.turn.number,
+        "acl_access_denied_auth": statistics.denials.get("auth", 0),
+        "acl_access_denied_cmd": statistics.denials.get("command", 0),
+        "acl_access_denied_key": statistics.denials.get("key", 0),
+        "acl_access_denied_channel": statistics.denials.get("channel", 0),
+        **_zeros("sync_full sync_partial_ok sync_partial_err evicted_keys"),
+        "pubsub_channels": len(context.subscriptions.here[CHANNEL]),
+        "pubsub_patterns": len(context.subscriptions.here[PATTERN]),
+        "pubsubshard_channels": len(context.subscriptions.here[SHARD_CHANNEL]),
+        **_zeros("latest_fork_usec total_forks migrate_cached_sockets slave_expires_tracked_keys active_defrag_hits active_defrag_misses"),
+        "tracking_total_keys": len(context.tracking.readers),
+        "tracking_total_items": context.tracking.items_count,
+        "tracking_total_prefixes": len({prefix for client in context.clients.values() for prefix in (client.tracking or Mode()).prefixes}),
+        **_zeros("unexpected_error_replies"),
+        **_zeros("io_threaded_reads_processed io_threaded_writes_processed"),
+    }
+
+
+def _replication(context: Context) -> Fields:
+    return {
+        "role": "master",
+        "connected_slaves": 0,
+        "master_failover_state": "no-failover",
+        "master_replid": _run_id(context),
+        "master_replid2": "0" * 40,
+        "master_repl_offset": 0,
+        "second_repl_offset": -1,
+        **_zeros("repl_backlog_active repl_backlog_size repl_backlog_first_byte_offset repl_backlog_histlen"),
+    }
+
+
+def _cpu(context: Context) -> Fields:
+    system, user = (f"{context.facts.get(name, 0.0):.6f}" for name in ("used_cpu_sys", "used_cpu_user"))
+    return {
+        "used_cpu_sys": system,
+        "used_cpu_user": user,
+        "used_cpu_sys_children": "0.000000",
+        "used_cpu_user_children": "0.000000",
+        "used_cpu_sys_main_thread": system,
+        "used_cpu_user_main_thread": user,
+    }
+
+
+def _commandstats(_: Context) -> Fields:
+    fields: Fields = {}
+    for entry in all_entries():
+        statistics = entry.statistics
+        if statistics.calls or statistics.rejected:
+            mean = statistics.microseconds / statistics.calls if statistics.calls else 0.0
+            fields[f"cmdstat_{entry.shown_name}"] = (
+                f"calls={statistics.calls},usec={statistics.microseconds},usec_per_call={mean:.2f},"
+                f"rejected_calls={statistics.rejected},failed_calls={statistics.failed}"
+            )
+    return fields
+
+
+def _errorstats(context: Context) -> Fields:
+    return {f"errorstat_{code}": f"count={count}" for code, count in sorted(context.statistics.errors.items())}
+
+
+def _latencystats(context: Context) -> Fields:
+    return {
+        f"latency_percentiles_usec_{entry.shown_name}": ",".join(
+            f"p{percent:g}={histogram.percentile(percent):.3f}" for percent in (50, 99, 99.9)
+        )
+        for entry, histogram in histograms(context)
+    }
+
+
+def _keyspace(context: Context) -> Fields:
+    """The keys of which this node has a copy, as in a Redis cluster. DBSIZE counts the keys of the whole cluster."""
+    store = context.store
+    keys, expires = store.keys_count(), sum(map(len, store.census.volatile))
+    return {"db0": f"keys={keys},expires={expires},avg_ttl={_mean_ttl_ms(context)}"} if keys else {}
+
+
+def _mean_ttl_ms(context: Context) -> int:
+    """Return the mean of a few keys. Expired keys that have not been removed yet count as 0."""
+    store, now_ms = context.store, context.turn.wall_ms
+    expiring = (store.get(key) for names in store.census.volatile for key in names)
+    ttls = [max((expiry_of(record) or 0) - now_ms, 0) for record in islice(expiring, TTL_SAMPLES)]
+    return sum(ttls) // len(ttls) if ttls else 0
+
+
+SECTIONS: dict[str, Callable[[Context], Fields]] = {
+    "server": _server,
+    "clients": _clients,
+    "memory": memory_fields,
+    "persistence": _persistence,
+    "stats": _stats,
+    "replication": _replication,
+    "cpu": _cpu,
+    "modules": lambda _: {},
+    "commandstats": _commandstats,
+    "errorstats": _errorstats,
+    "latencystats": _latencystats,
+    "cluster": lambda _: {"cluster_enabled": 1},
+    "keyspace": _keyspace,
+    **OWN_SECTIONS,
+}
+ONLY_ON_REQUEST = frozenset(("commandstats", "latencystats"))
+"""Sections that INFO returns only if they are named, or with `all`."""

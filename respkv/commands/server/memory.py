@@ -1,0 +1,58 @@
+"""MEMORY: the memory that a key or the node takes."""
+
+from __future__ import annotations
+
+from respkv.commands.legacy import fields as legacy
+from respkv.commands.server.info import memory_fields
+from respkv.commands.shared.options import options_in
+from respkv.engine.context import Request
+from respkv.engine.declare import command, container, key_command
+from respkv.errors import SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.numbers import parse_integer
+from respkv.resp.writer import OK, encode, integer, verbatim
+
+container("MEMORY", since="4.0.0")
+
+
+@key_command("MEMORY|USAGE key [SAMPLES count:integer]", flags="readonly", since="4.0.0")
+def memory_usage(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Estimates the memory usage of a key."""
+    for _, (count,) in options_in(words[3:], {b"SAMPLES": 1}):
+        if parse_integer(count) < 0:
+            raise SyntaxProblemError
+    return integer(keys.size(words[2])) if keys.exists(words[2]) else keys.nil
+
+
+@command("MEMORY|STATS", since="4.0.0")
+def memory_stats(request: Request) -> bytes:
+    """Returns details about memory usage."""
+    fields, keys_count = memory_fields(request.context), request.context.store.keys_count()
+    used, dataset = fields["used_memory"], fields["used_memory_dataset"]
+    stats = {
+        "peak.allocated": fields["used_memory_peak"],
+        "total.allocated": used,
+        "startup.allocated": fields["used_memory_startup"],
+        "clients.normal": fields["mem_clients_normal"],
+        "cluster.links": fields["mem_cluster_links"],
+        "lua.caches": fields["used_memory_lua"],
+        "overhead.total": fields["used_memory_overhead"],
+        "keys.count": keys_count,
+        "keys.bytes-per-key": dataset // max(keys_count, 1),
+        "dataset.bytes": dataset,
+        "dataset.percentage": 100 * dataset / max(used, 1),
+        "peak.percentage": 100 * used / max(fields["used_memory_peak"], 1),
+    }
+    return encode(stats | legacy.memory_stats(request.context, fields), request.resp)
+
+
+@command("MEMORY|DOCTOR", since="4.0.0")
+def memory_doctor(request: Request) -> bytes:
+    """Outputs a memory problems report."""
+    return verbatim("There is no diagnosis here. See INFO memory and MEMORY STATS.", request.resp)
+
+
+@command("MEMORY|PURGE", since="4.0.0")
+def memory_purge(_: Request) -> bytes:
+    """Asks the allocator to release memory, which it does by itself here."""
+    return OK

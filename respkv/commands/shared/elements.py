@@ -1,0 +1,69 @@
+"""What the commands on hashes, sets, lists and sorted sets share. They read a key that does not exist as an empty collection."""
+
+from __future__ import annotations
+
+from typing import Final, cast
+
+from respkv.commands.shared.options import parse_mode
+from respkv.datatypes.names import sample
+from respkv.datatypes.parts import List, Part, SortedSet, new_part
+from respkv.errors import ClientError
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.numbers import INTEGER_MAX, parse_signed
+from respkv.resp.writer import bulk, integer
+from respkv.versions.records import HASH, LIST, SET, SORTED_SET
+
+_EMPTY: Final = {kind: new_part(kind) for kind in (HASH, LIST, SET, SORTED_SET)}
+"""All missing keys share these. Only change what `Keyspace.write` returns."""
+
+
+def elements_of(keys: Keyspace, key: bytes, kind: int) -> Part:
+    """Return the elements of a key to read them. Raises WrongTypeError."""
+    part = keys.read(key, kind)
+    return _EMPTY[kind] if part is None else part
+
+
+def list_of(keys: Keyspace, key: bytes) -> List:
+    return cast("List", elements_of(keys, key, LIST))
+
+
+def sorted_set_of(keys: Keyspace, key: bytes) -> SortedSet:
+    return cast("SortedSet", elements_of(keys, key, SORTED_SET))
+
+
+def index_range(first: int, last: int, size: int) -> tuple[int, int]:
+    """Return the range that two indexes stand for, without the element at its end. Negative indexes count from the end."""
+    start = max(first + size, 0) if first < 0 else first
+    stop = min(last + size if last < 0 else last, size - 1) + 1
+    return (start, stop) if start < stop else (0, 0)
+
+
+def remove(keys: Keyspace, key: bytes, kind: int, names: list[bytes]) -> bytes:
+    """Remove elements that exist, and reply with their number. Without any, the key is not written."""
+    if names:
+        part = keys.write(key, kind)
+        for name in names:
+            part.remove(name)
+    return integer(len(names))
+
+
+def remove_named(keys: Keyspace, words: list[bytes], kind: int) -> bytes:
+    """Run HDEL, SREM or ZREM."""
+    cells = elements_of(keys, words[1], kind).cells
+    return remove(keys, words[1], kind, [name for name in dict.fromkeys(words[2:]) if name in cells])
+
+
+def random_name(keys: Keyspace, key: bytes, kind: int) -> bytes:
+    """Run HRANDFIELD, SRANDMEMBER or ZRANDMEMBER without a count."""
+    part = keys.read(key, kind)
+    return keys.nil if part is None else bulk(part.cells.choose(keys.rng))
+
+
+def random_names(keys: Keyspace, words: list[bytes], kind: int, *, option: bytes = b"") -> tuple[Part, list[bytes]]:
+    """Return the collection and the names that these commands choose with a count. `option` asks for the values, too."""
+    count = parse_signed(words[2])
+    parse_mode(words[3:], (option,))
+    if len(words) == 4 and abs(count) > INTEGER_MAX // 2:
+        raise ClientError("value is out of range")
+    part = elements_of(keys, words[1], kind)
+    return part, sample(part.cells, keys.rng, count) if len(part.cells) else []

@@ -1,0 +1,85 @@
+"""Parses expiry times and their options, with Redis's errors. All times become unix milliseconds."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from respkv.commands.shared.options import Options, Parsers, parse_options
+from respkv.errors import ClientError, SyntaxProblemError, as_text
+from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, parse_integer
+
+
+class Unit:
+    """The unit of a time."""
+
+    __slots__ = ("is_relative", "length_ms")
+
+    def __init__(self, length_ms: int, *, is_relative: bool) -> None:
+        self.length_ms = length_ms
+        self.is_relative = is_relative
+        """Whether the time counts from now."""
+
+
+SECONDS: Final = Unit(1000, is_relative=True)
+MILLISECONDS: Final = Unit(1, is_relative=True)
+UNIX_SECONDS: Final = Unit(1000, is_relative=False)
+UNIX_MILLISECONDS: Final = Unit(1, is_relative=False)
+UNITS: Final[Mapping[bytes, Unit]] = {b"EX": SECONDS, b"PX": MILLISECONDS, b"EXAT": UNIX_SECONDS, b"PXAT": UNIX_MILLISECONDS}
+"""The options of SET and GETEX that take a time."""
+SET_OPTIONS: Final[Parsers] = {**dict.fromkeys(UNITS, bytes), b"KEEPTTL": None, b"NX": None, b"XX": None, b"GET": None}
+GETEX_OPTIONS: Final[Parsers] = {**dict.fromkeys(UNITS, bytes), b"PERSIST": None}
+_EXCLUSIVE: Final = frozenset((*UNITS, b"KEEPTTL", b"PERSIST"))
+_CONDITIONS: Final[Parsers] = dict.fromkeys((b"NX", b"XX", b"GT", b"LT"))
+
+
+def moment(text: bytes, unit: Unit, *, command: bytes, now_ms: int) -> int:
+    """Return the time that EXPIRE and similar commands accept: past, present or future."""
+    number_ms = parse_integer(text) * unit.length_ms
+    when = number_ms + now_ms if unit.is_relative else number_ms
+    if number_ms < INTEGER_MIN or when > INTEGER_MAX:
+        raise _invalid(command)
+    return when
+
+
+def _invalid(command: bytes) -> ClientError:
+    return ClientError(f"invalid expire time in '{as_text(command).lower()}' command")
+
+
+def check_conditions(words: list[bytes]) -> Options:
+    """Return the conditions of EXPIRE and similar commands, in capitals."""
+    found = parse_options(words, _CONDITIONS, error=lambda word: ClientError(f"Unsupported option {as_text(word)}"))
+    if b"NX" in found and len(found) > 1:
+        raise ClientError("NX and XX, GT or LT options at the same time are not compatible")
+    if b"GT" in found and b"LT" in found:
+        raise ClientError("GT and LT options at the same time are not compatible")
+    return found
+
+
+def are_met(conditions: Options, *, when: int, current: int | None) -> bool:
+    """Return whether the expiry may change from `current` to `when`. Without an expiry (None), a key expires later than any other."""
+    if b"NX" in conditions and current is not None:
+        return False
+    if b"XX" in conditions and current is None:
+        return False
+    if b"GT" in conditions and (current is None or when <= current):
+        return False
+    return not (b"LT" in conditions and current is not None and when >= current)
+
+
+def parse_expiring(words: list[bytes], parsers: Parsers) -> Options:
+    """Parse the options of SET or GETEX. Only one of them may concern expiry. Its time is checked later, by `moment_in`."""
+    options = parse_options(words, parsers)
+    if len(options) > 1 and (len(_EXCLUSIVE.intersection(options)) > 1 or (b"NX" in options and b"XX" in options)):
+        raise SyntaxProblemError
+    return options
+
+
+def moment_in(options: Options, *, command: bytes, now_ms: int) -> int | None:
+    """Return the time among these options, or None if there is none. Unlike with EXPIRE, its number must be above zero."""
+    for name, text in options.items():
+        if name in UNITS:
+            if parse_integer(text) <= 0:
+                raise _invalid(command)
+            return moment(text, UNITS[name], command=command, now_ms=now_ms)
+    return None

@@ -1,0 +1,60 @@
+"""MATCH, COUNT and TYPE of SCAN, HSCAN, SSCAN and ZSCAN, and how the last three walk through a collection."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.commands.shared.elements import elements_of
+from respkv.commands.shared.options import Parsers, parse_options
+from respkv.datatypes.names import scan
+from respkv.datatypes.parts import Part
+from respkv.errors import SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.glob import matches
+from respkv.resp.numbers import parse_cursor, parse_integer
+from respkv.resp.writer import array, bulk, bulks
+from respkv.versions.records import TYPE_NAMES
+
+SCAN_OPTIONS: Final = "[MATCH pattern:pattern] [COUNT count:integer]"
+COUNT_DEFAULT: Final = 10
+WHOLE_MAX: Final = 128
+"""Collections up to this size are returned at once."""
+NO_KIND: Final = -1
+"""A type that no key has."""
+_KINDS: Final = {name.encode(): kind for kind, name in TYPE_NAMES.items()}
+
+
+def parse_scan(words: list[bytes], *, of_keys: bool = False) -> tuple[bytes | None, int, int]:
+    """Return the pattern, the count and the type after the cursor. Only SCAN (`of_keys`) takes a type, and 0 stands for all of them."""
+    parsers: Parsers = {b"MATCH": parse_pattern, b"COUNT": _parse_count}
+    if of_keys:
+        parsers[b"TYPE"] = lambda word: _KINDS.get(word.lower(), NO_KIND)
+    options = parse_options(words, parsers)
+    return options.get(b"MATCH"), options.get(b"COUNT", COUNT_DEFAULT), options.get(b"TYPE", 0)
+
+
+def _parse_count(word: bytes) -> int:
+    count = parse_integer(word)
+    if count < 1:
+        raise SyntaxProblemError
+    return count
+
+
+def parse_pattern(word: bytes) -> bytes | None:
+    """Return the pattern, or None if all names match. Raises ClientError if it is too long."""
+    matches(word, b"-")
+    return None if word == b"*" else word
+
+
+def scan_names(keys: Keyspace, words: list[bytes], kind: int) -> tuple[Part, int, list[bytes]]:
+    """Return the collection of HSCAN, SSCAN or ZSCAN, the next cursor, and the names that were found."""
+    cursor = parse_cursor(words[2])
+    part = elements_of(keys, words[1], kind)
+    # Like Redis, do not check the options if the key does not exist.
+    pattern, count, _ = parse_scan(words[3:] if part else [])
+    cursor, names = (0, list(part.cells)) if len(part) <= WHOLE_MAX else scan(part.cells, cursor, count)
+    return part, cursor, names if pattern is None else [name for name in names if matches(pattern, name)]
+
+
+def scan_reply(cursor: int, words: list[bytes]) -> bytes:
+    return array([bulk(b"%d" % cursor), bulks(words)])

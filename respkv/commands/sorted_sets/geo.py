@@ -1,0 +1,92 @@
+"""Commands on the places of members, which are stored as the scores of a sorted set. Searches are in `geo_searches`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from respkv.commands.shared.elements import sorted_set_of
+from respkv.commands.shared.options import leading_flags
+from respkv.commands.sorted_sets.basic import zadd
+from respkv.datatypes.geohash import Place, decode, distance, encode, geohash, is_valid
+from respkv.datatypes.parts import SortedSet
+from respkv.engine.declare import key_command
+from respkv.errors import ClientError, SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.numbers import parse_double
+from respkv.resp.writer import array, bulk, null_array
+
+UNITS_M: Final = {b"M": 1.0, b"KM": 1000.0, b"FT": 0.3048, b"MI": 1609.34}
+_OPTIONS: Final = frozenset((b"NX", b"XX", b"CH"))
+
+
+def parse_place(longitude: bytes, latitude: bytes) -> Place:
+    place = Place(parse_double(longitude), parse_double(latitude))
+    if not is_valid(place):
+        raise ClientError(f"invalid longitude,latitude pair {place.longitude:f},{place.latitude:f}")
+    return place
+
+
+def parse_unit(word: bytes) -> float:
+    """Return how many metres a unit has."""
+    metres = UNITS_M.get(word.upper())
+    if metres is None:
+        raise ClientError("unsupported unit provided. please use M, KM, FT, MI")
+    return metres
+
+
+def place_of(members: SortedSet, name: bytes) -> Place | None:
+    score = members.score(name)
+    return None if score is None else decode(score)
+
+
+def encode_distance(length: float) -> bytes:
+    """Encode a distance with four decimals."""
+    whole, decimals = divmod(round(length * 10_000), 10_000)
+    return bulk(b"%d.%04d" % (whole, decimals))
+
+
+def encode_place(place: Place, resp: int) -> bytes:
+    """Encode a longitude and a latitude with up to 17 decimals."""
+    texts = [f"{degrees:.17f}".rstrip("0").rstrip(".").encode() for degrees in place]
+    return array([b",%b\r\n" % text if resp == 3 else bulk(text) for text in texts])
+
+
+@key_command("GEOADD key [NX | XX] [CH] (longitude:double latitude:double member) ...", flags="write denyoom", group="geo", since="3.2.0")
+def geoadd(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Adds one or more members to a geospatial index. The key is created if it doesn't exist."""
+    options = leading_flags(words[2:], _OPTIONS)
+    start = 2 + len(options)
+    if (len(words) - start) % 3 or (b"NX" in options and b"XX" in options):
+        raise SyntaxProblemError
+    scored: list[bytes] = []
+    for number in range(start, len(words), 3):
+        longitude, latitude, name = words[number : number + 3]
+        scored += (b"%d" % encode(parse_place(longitude, latitude)), name)
+    return zadd(keys, [b"ZADD", words[1], *options, *scored])
+
+
+@key_command("GEOPOS key [member ...]", flags="readonly", group="geo", since="3.2.0")
+def geopos(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the longitude and latitude of members from a geospatial index."""
+    members = sorted_set_of(keys, words[1])
+    places = [place_of(members, name) for name in words[2:]]
+    return array([null_array(keys.resp) if place is None else encode_place(place, keys.resp) for place in places])
+
+
+@key_command("GEOHASH key [member ...]", flags="readonly", group="geo", since="3.2.0")
+def geohash_(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns members from a geospatial index as geohash strings."""
+    members = sorted_set_of(keys, words[1])
+    places = [place_of(members, name) for name in words[2:]]
+    return array([keys.nil if place is None else bulk(geohash(place).encode()) for place in places])
+
+
+@key_command("GEODIST key member1 member2 [M | KM | FT | MI]", flags="readonly", group="geo", since="3.2.0")
+def geodist(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the distance between two members of a geospatial index."""
+    if len(words) > 5:
+        raise SyntaxProblemError
+    unit_m = parse_unit(words[4]) if len(words) == 5 else 1.0
+    members = sorted_set_of(keys, words[1])
+    one, other = place_of(members, words[2]), place_of(members, words[3])
+    return keys.nil if one is None or other is None else encode_distance(distance(one, other) / unit_m)

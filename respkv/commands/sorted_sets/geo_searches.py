@@ -1,0 +1,260 @@
+"""GEOSEARCH and its older forms: members of a geospatial index inside a circle or a box."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+from respkv.commands.shared.elements import sorted_set_of
+from respkv.commands.shared.options import options_in
+from respkv.commands.sorted_sets.basic import store
+from respkv.commands.sorted_sets.geo import encode_distance, encode_place, parse_place, parse_unit, place_of
+from respkv.datatypes.geohash import Area, Place, decode
+from respkv.datatypes.parts import SortedSet
+from respkv.engine.declare import key_command
+from respkv.engine.spec import KeyPositions
+from respkv.errors import ClientError, SyntaxProblemError, as_text
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.numbers import parse_double, parse_integer
+from respkv.resp.writer import array, bulk, bulks, integer
+
+_UNIT = "<M | KM | FT | MI>"
+_COUNT_ANY = "[COUNT count:integer [ANY]]"
+_WITH = "[WITHCOORD] [WITHDIST] [WITHHASH]"
+_CENTER = "<FROMMEMBER member | FROMLONLAT (longitude:double latitude:double)>"
+_AREA = f"<BYRADIUS radius:double {_UNIT} | BYBOX width:double height:double {_UNIT}>"
+_NEAREST = f"[ASC | DESC] {_COUNT_ANY}"
+_RADIUS = f"radius:double {_UNIT} {_WITH} {_COUNT_ANY} [ASC | DESC]"
+_STORE = "[STORE key | STOREDIST key]"
+_FIELDS: Final = frozenset((b"WITHDIST", b"WITHHASH", b"WITHCOORD"))
+_CENTERS: Final = frozenset((b"FROMMEMBER", b"FROMLONLAT"))
+_SHAPES: Final = frozenset((b"BYRADIUS", b"BYBOX"))
+_OPTIONS: Final = {**dict.fromkeys(_FIELDS, 0), b"ASC": 0, b"DESC": 0, b"COUNT": 1, b"ANY": 0}
+_SEARCH_OPTIONS: Final = _OPTIONS | {b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
+_TARGETS: Final = {b"STORE": 1, b"STOREDIST": 1}
+_SCANNED_MAX: Final = 32
+"""Cells with more members are divided, because most of them may be outside the area."""
+_CANDIDATES_PER_RESULT: Final = 32
+"""How many members to look at for each of the nearest ones, about. Most are outside the circle."""
+_RADIUS_MIN_M: Final = 1.0
+_EVERYWHERE_M: Final = 1e9
+"""Longer than any distance. Sizes may be infinite, which trigonometry does not like."""
+
+
+class _Found(NamedTuple):
+    """A member inside the area."""
+
+    distance_m: float
+    score: float
+    name: bytes
+    place: Place
+
+
+class _Search:
+    """What a command asks for. It parses one option after the other, and fails at the first one that is wrong."""
+
+    def __init__(self, members: SortedSet) -> None:
+        self._members = members
+        self._center = Place(0.0, 0.0)
+        self._half_width_m = self._half_height_m = 0.0
+        self.unit_m = 1.0
+        self.given: set[bytes] = set()
+        """The names of the options."""
+        self._order = b""
+        self._count = 0
+        self.destination: bytes | None = None
+        self.stores_distances = False
+
+    def set_center(self, words: Sequence[bytes]) -> None:
+        """Take a member, or a longitude and a latitude."""
+        if len(words) == 2:
+            self._center = parse_place(*words)
+        elif self._members:
+            place = place_of(self._members, words[0])
+            if place is None:
+                raise ClientError("could not decode requested zset member")
+            self._center = place
+
+    def set_shape(self, words: Sequence[bytes]) -> None:
+        """Take a radius and its unit, or a width, a height and their unit."""
+        if len(words) == 2:
+            width = height = 2 * parse_double(words[0], "need numeric radius")
+            if width < 0:
+                raise ClientError("radius cannot be negative")
+        else:
+            width, height = parse_double(words[0], "need numeric width"), parse_double(words[1], "need numeric height")
+            if width < 0 or height < 0:
+                raise ClientError("height or width cannot be negative")
+        self.unit_m = parse_unit(words[-1])
+        self._half_width_m, self._half_height_m = (min(size * self.unit_m / 2, _EVERYWHERE_M) for size in (width, height))
+
+    def set_options(self, words: list[bytes], counts: Mapping[bytes, int]) -> None:
+        """Take the options after the key. `counts` are those that the command has, and how many arguments each takes."""
+        for option, arguments in options_in(words, counts):
+            self.given.add(option)
+            if self.given >= _CENTERS or self.given >= _SHAPES:
+                raise SyntaxProblemError
+            if option in {b"ASC", b"DESC"}:
+                self._order = option
+            elif option == b"COUNT":
+                self._count = parse_integer(arguments[0])
+                if self._count <= 0:
+                    raise ClientError("COUNT must be > 0")
+            elif option in {b"STORE", b"STOREDIST"}:
+                self.stores_distances = option == b"STOREDIST"
+                self.destination = arguments[0] if arguments else self.destination
+            elif option in _CENTERS:
+                self.set_center(arguments)
+            elif option in _SHAPES:
+                self.set_shape(arguments)
+
+    def check(self, name: bytes, *, storing: str) -> None:
+        """Raise the errors of options that do not fit together. `storing` is what cannot be combined with WITHDIST and the like."""
+        if self.destination is not None and self.given & _FIELDS:
+            raise ClientError(f"{storing} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
+        if name.upper().startswith(b"GEOSEARCH"):
+            if not self.given & _CENTERS:
+                raise ClientError(f"exactly one of FROMMEMBER or FROMLONLAT can be specified for {as_text(name)}")
+            if not self.given & _SHAPES:
+                raise ClientError(f"exactly one of BYRADIUS and BYBOX can be specified for {as_text(name)}")
+        if b"ANY" in self.given and not self._count:
+            raise ClientError("the ANY argument requires COUNT argument")
+
+    def found(self) -> list[_Found]:
+        if not self._members:
+            return []
+        area = Area(self._center, self._half_width_m, self._half_height_m, is_box=b"BYBOX" in self.given)
+        is_any = b"ANY" in self.given
+        if self._count and not is_any and self._order != b"DESC":
+            found = _nearest_in(area, self._members, self._count)
+        else:
+            found = _members_in(area, self._members, self._count if is_any else 0)
+        if self._order or (self._count and not is_any):
+            found.sort(key=lambda member: member.distance_m, reverse=self._order == b"DESC")
+        return found[: self._count] if self._count else found
+
+
+def _members_in(area: Area, members: SortedSet, limit: int) -> list[_Found]:
+    ranking = members.ranking()
+    found: list[_Found] = []
+    ranges = area.scores()[::-1]
+    while ranges:
+        low, high = ranges.pop()
+        start, stop = ranking.rank(low), ranking.rank(high)
+        if stop - start > _SCANNED_MAX and high - low > 1:
+            ranges += area.quarters(low, high)[::-1]
+            continue
+        for score, name in ranking.slice(start, stop):
+            place = decode(score)
+            distance_m = area.distance_to(place)
+            if distance_m is not None:
+                found.append(_Found(distance_m, score, name, place))
+                if len(found) == limit:
+                    return found
+    return found
+
+
+def _nearest_in(area: Area, members: SortedSet, count: int) -> list[_Found]:
+    """Return the nearest members in an area, and some others. If it has many, look only as far from the center as necessary."""
+    ranking, radius_m = members.ranking(), area.reach_m()
+    circle = area
+    while (
+        radius_m > _RADIUS_MIN_M
+        and sum(ranking.rank(high) - ranking.rank(low) for low, high in circle.scores()) > count * _CANDIDATES_PER_RESULT
+    ):
+        radius_m /= 2
+        circle = area.circle(radius_m)
+    while radius_m < area.reach_m():
+        found = _members_in(area.circle(radius_m), members, 0)
+        if area.is_box:
+            found = [member for member in found if area.distance_to(member.place) is not None]
+        if len(found) >= count:
+            return found
+        radius_m *= 2
+    return _members_in(area, members, 0)
+
+
+def _reply(keys: Keyspace, search: _Search) -> bytes:
+    """Run a search. Store the result if it has a destination, or return it."""
+    found = search.found()
+    if search.destination is not None:
+        scored = [(each.distance_m / search.unit_m if search.stores_distances else each.score, each.name) for each in found]
+        return store(keys, search.destination, scored)
+    if not search.given & _FIELDS:
+        return bulks([each.name for each in found])
+    return array([_encode(each, search, keys.resp) for each in found])
+
+
+def _encode(member: _Found, search: _Search, resp: int) -> bytes:
+    parts = [bulk(member.name)]
+    if b"WITHDIST" in search.given:
+        parts.append(encode_distance(member.distance_m / search.unit_m))
+    if b"WITHHASH" in search.given:
+        parts.append(integer(int(member.score)))
+    if b"WITHCOORD" in search.given:
+        parts.append(encode_place(member.place, resp))
+    return array(parts)
+
+
+@key_command(f"GEOSEARCH key {_CENTER} {_AREA} {_NEAREST} {_WITH}", flags="readonly", group="geo", since="6.2.0")
+def geosearch(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Queries a geospatial index for members inside an area of a box or a circle."""
+    search = _Search(sorted_set_of(keys, words[1]))
+    search.set_options(words[2:], _SEARCH_OPTIONS)
+    search.check(words[0], storing="")
+    return _reply(keys, search)
+
+
+@key_command(
+    f"GEOSEARCHSTORE destination:key source:key {_CENTER} {_AREA} {_NEAREST} [STOREDIST]", flags="write denyoom", group="geo", since="6.2.0"
+)
+def geosearchstore(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Queries a geospatial index for members inside an area of a box or a circle, and stores the result."""
+    search = _Search(sorted_set_of(keys, words[2]))
+    search.destination = words[1]
+    search.set_options(words[3:], _SEARCH_OPTIONS | {b"STOREDIST": 0})
+    search.check(words[0], storing="GEOSEARCHSTORE")
+    return _reply(keys, search)
+
+
+# --- the older forms
+
+
+def _destination(words: list[bytes]) -> list[bytes]:
+    """Return the key after the last STORE or STOREDIST."""
+    found: list[bytes] = []
+    place = 5
+    while place < len(words) - 1:
+        if words[place].upper() in _TARGETS:
+            place += 1
+            found = [words[place]]
+        place += 1
+    return found
+
+
+_storing = partial(key_command, flags="write denyoom", keys=KeyPositions(1, 1, 1, find=_destination), group="geo", since="3.2.0")
+
+
+@_storing(f"GEORADIUSBYMEMBER key member {_RADIUS} {_STORE}")
+@_storing(f"GEORADIUS key longitude:double latitude:double {_RADIUS} {_STORE}")
+def georadius(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Queries a geospatial index for members within a distance from a coordinate or a member."""
+    members, name = sorted_set_of(keys, words[1]), words[0].upper()
+    search = _Search(members)
+    has_member = b"BYMEMBER" in name
+    start = 3 if has_member else 4
+    search.set_center(words[2:start])
+    if members or not has_member:
+        # Like Redis, do not check the radius around a member if the key does not exist.
+        search.set_shape(words[start : start + 2])
+    search.set_options(words[start + 2 :], _OPTIONS if name.endswith(b"_RO") else _OPTIONS | _TARGETS)
+    search.check(words[0], storing="STORE option in GEORADIUS")
+    return _reply(keys, search)
+
+
+@key_command(f"GEORADIUSBYMEMBER_RO key member {_RADIUS}", flags="readonly", group="geo", since="3.2.10")
+@key_command(f"GEORADIUS_RO key longitude:double latitude:double {_RADIUS}", flags="readonly", group="geo", since="3.2.10")
+def georadius_ro(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns members from a geospatial index that are within a distance from a coordinate or a member."""
+    return georadius(keys, words)

@@ -1,0 +1,176 @@
+"""Ranges of sorted sets: by rank, by score, or by name among members with equal scores."""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+from respkv.commands.shared.elements import index_range, remove, sorted_set_of
+from respkv.commands.shared.options import options_in
+from respkv.commands.sorted_sets.basic import Scored, scored, store
+from respkv.datatypes.parts import SortedSet
+from respkv.engine.declare import key_command
+from respkv.errors import ClientError, SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.numbers import parse_bound, parse_integer
+from respkv.resp.writer import bulks, integer
+from respkv.versions.records import SORTED_SET
+
+_LIMIT = "[LIMIT (offset:integer count:integer)]"
+Bound = float | bytes | None
+"""The score or the name before which a range begins or ends. None is the end of the sorted set."""
+
+_RANK: Final = b"BYRANK"
+_SCORE: Final = b"BYSCORE"
+_NAME: Final = b"BYLEX"
+_FORMS: Final = {
+    b"ZREVRANGE": (_RANK, True),
+    b"ZRANGEBYSCORE": (_SCORE, False),
+    b"ZREVRANGEBYSCORE": (_SCORE, True),
+    b"ZRANGEBYLEX": (_NAME, False),
+    b"ZREVRANGEBYLEX": (_NAME, True),
+    b"ZCOUNT": (_SCORE, False),
+    b"ZLEXCOUNT": (_NAME, False),
+    b"ZREMRANGEBYRANK": (_RANK, False),
+    b"ZREMRANGEBYSCORE": (_SCORE, False),
+    b"ZREMRANGEBYLEX": (_NAME, False),
+}
+"""What kind of range a command has, and whether it begins at the end. For ZRANGE and ZRANGESTORE, options decide."""
+_OPTIONS: Final = {b"LIMIT": 2, b"WITHSCORES": 0, b"REV": 0, _SCORE: 0, _NAME: 0}
+
+
+class Range:
+    """The first and the last member that a command asks for, and its options."""
+
+    def __init__(self, name: bytes, words: list[bytes]) -> None:
+        by, self._is_reversed = _FORMS.get(name.upper(), (b"", False))
+        self.is_scored = False
+        self._offset = 0
+        self._limit = -1
+        has_choice = not by
+        for option, arguments in options_in(words[2:], _OPTIONS):
+            if option == b"WITHSCORES" and name.upper() != b"ZRANGESTORE":
+                self.is_scored = True
+            elif option == b"LIMIT":
+                self._offset, self._limit = map(parse_integer, arguments)
+            elif option == b"REV" and has_choice and not self._is_reversed:
+                self._is_reversed = True
+            elif option in {_SCORE, _NAME} and not by:
+                by = option
+            else:
+                raise SyntaxProblemError
+        self._by = by or _RANK
+        if self._by == _RANK and self._limit != -1:
+            raise ClientError("syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX")
+        if self._by == _NAME and self.is_scored:
+            raise ClientError("syntax error, WITHSCORES not supported in combination with BYLEX")
+        self._first = self._last = 0
+        self._start: Bound = None
+        self._end: Bound = None
+        low, high = words[:2]
+        if self._by == _RANK:
+            self._offset = 0
+            self._first, self._last = parse_integer(low), parse_integer(high)
+            return
+        if self._is_reversed:
+            low, high = high, low
+        bound = _score_bound if self._by == _SCORE else _name_bound
+        self._start, self._end = bound(low, is_end=False), bound(high, is_end=True)
+
+    def span(self, members: SortedSet) -> tuple[int, int]:
+        """Return the ranks where the range begins and ends, without LIMIT. The end may lie before the beginning."""
+        if self._by != _RANK:
+            return _rank_of(members, self._start), _rank_of(members, self._end)
+        size = len(members.cells)
+        start, end = index_range(self._first, self._last, size)
+        return (size - end, size - start) if self._is_reversed else (start, end)
+
+    def of(self, members: SortedSet) -> list[Scored]:
+        if self._offset < 0:
+            return []
+        start, end = self.span(members)
+        if self._is_reversed:
+            end -= self._offset
+            if self._limit >= 0:
+                start = max(start, end - self._limit)
+        else:
+            start += self._offset
+            if self._limit >= 0:
+                end = min(end, start + self._limit)
+        if start >= end:
+            return []
+        found: list[Scored] = members.ranking().slice(start, end)
+        if self._is_reversed:
+            found.reverse()
+        return found
+
+
+def _score_bound(word: bytes, *, is_end: bool) -> Bound:
+    """Parse a score, which is part of the range unless a bracket stands before it."""
+    is_exclusive = word.startswith(b"(")
+    score = parse_bound(word[is_exclusive:])
+    if score is None:
+        raise ClientError("min or max is not a float")
+    if is_exclusive == is_end:
+        return score
+    return None if score == math.inf else math.nextafter(score, math.inf)
+
+
+def _name_bound(word: bytes, *, is_end: bool) -> Bound:
+    """Parse `[name`, `(name`, `-` or `+`."""
+    if word == b"-":
+        return b""
+    if word == b"+":
+        return None
+    if word[:1] not in {b"[", b"("}:
+        raise ClientError("min or max not valid string range item")
+    return word[1:] if (word[:1] == b"(") == is_end else word[1:] + b"\0"
+
+
+def _rank_of(members: SortedSet, bound: Bound) -> int:
+    """Return how many members stand before a bound."""
+    if bound is None or not members:
+        return len(members.cells)
+    ranking = members.ranking()
+    if isinstance(bound, bytes):
+        # All members have the same score, or the result is undefined.
+        return ranking.rank(ranking.slice(0, 1)[0][0], bound)
+    return ranking.rank(bound)
+
+
+@key_command(f"ZREVRANGEBYLEX key max min {_LIMIT}", flags="readonly", group="sorted-set", since="2.8.9")
+@key_command(f"ZRANGEBYLEX key min max {_LIMIT}", flags="readonly", group="sorted-set", since="2.8.9")
+@key_command(f"ZREVRANGEBYSCORE key max:double min:double [WITHSCORES] {_LIMIT}", flags="readonly", group="sorted-set", since="2.2.0")
+@key_command(f"ZRANGEBYSCORE key min:double max:double [WITHSCORES] {_LIMIT}", flags="readonly", group="sorted-set", since="1.0.5")
+@key_command("ZREVRANGE key start:integer stop:integer [WITHSCORES]", flags="readonly", group="sorted-set", since="1.2.0")
+@key_command(f"ZRANGE key start stop [BYSCORE | BYLEX] [REV] {_LIMIT} [WITHSCORES]", flags="readonly", group="sorted-set", since="1.2.0")
+def zrange(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the members of a sorted set within a range of indexes, scores or names."""
+    asked = Range(words[0], words[2:])
+    found = asked.of(sorted_set_of(keys, words[1]))
+    return scored(found, keys.resp) if asked.is_scored else bulks([name for _, name in found])
+
+
+@key_command(
+    f"ZRANGESTORE dst:key src:key min max [BYSCORE | BYLEX] [REV] {_LIMIT}", flags="write denyoom", group="sorted-set", since="6.2.0"
+)
+def zrangestore(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Stores a range of members from a sorted set in a key."""
+    return store(keys, words[1], Range(words[0], words[3:]).of(sorted_set_of(keys, words[2])))
+
+
+@key_command("ZLEXCOUNT key min max", flags="readonly fast", group="sorted-set", since="2.8.9")
+@key_command("ZCOUNT key min:double max:double", flags="readonly fast", group="sorted-set", since="2.0.0")
+def zcount(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the number of members in a sorted set within a range of scores or names."""
+    start, end = Range(words[0], words[2:]).span(sorted_set_of(keys, words[1]))
+    return integer(max(end - start, 0))
+
+
+@key_command("ZREMRANGEBYLEX key min max", flags="write", group="sorted-set", since="2.8.9")
+@key_command("ZREMRANGEBYSCORE key min:double max:double", flags="write", group="sorted-set", since="1.2.0")
+@key_command("ZREMRANGEBYRANK key start:integer stop:integer", flags="write", group="sorted-set", since="2.0.0")
+def zremrange(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Removes members in a sorted set within a range of indexes, scores or names. Deletes the sorted set if all members were removed."""
+    asked = Range(words[0], words[2:])
+    return remove(keys, words[1], SORTED_SET, [name for _, name in asked.of(sorted_set_of(keys, words[1]))])

@@ -1,0 +1,5 @@
+"""Commands on streams.
+
+`basic` adds, lists and removes entries. `reads` has XREAD and XREADGROUP.
+`groups` has the other commands of consumer groups, and `info` has XINFO.
+"""

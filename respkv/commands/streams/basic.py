@@ -1,0 +1,291 @@
+"""Commands on the entries of streams. Those on consumer groups are in `groups`, and XREAD is in `reads`."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final, cast
+
+from respkv.commands.shared.options import options_in, parse_options
+from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, PART_MAX, format_id, id_after, id_before, new_id, pack_id, unpack_id
+from respkv.datatypes.parts import Stream, StreamState
+from respkv.datatypes.rdb_streams import NODE_ENTRIES
+from respkv.engine.declare import key_command
+from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.numbers import parse_integer
+from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array
+from respkv.versions.records import STREAM
+
+_TRIM = "<MAXLEN | MINID> [= | ~] threshold [LIMIT count:integer]"
+TRIMMED_MAX: Final = 100 * NODE_ENTRIES
+"""An inexact trim removes no more than this, unless LIMIT says otherwise."""
+ID_BYTES_MAX: Final = 127
+_INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
+
+
+def read_stream(keys: Keyspace, key: bytes) -> Stream | None:
+    """Return a stream, or None if the key does not exist. Raises WrongTypeError."""
+    return cast("Stream | None", keys.read(key, STREAM))
+
+
+def existing_stream(keys: Keyspace, key: bytes, text: str = "no such key") -> Stream:
+    """Return a stream that has to exist. `text` is the error otherwise."""
+    entries = read_stream(keys, key)
+    if entries is None:
+        raise ClientError(text)
+    return entries
+
+
+def write_stream(keys: Keyspace, key: bytes) -> Stream:
+    """Return a stream to change it. It is created if the key does not exist."""
+    return cast("Stream", keys.write(key, STREAM))
+
+
+# --- IDs
+
+
+def parse_id(word: bytes, *, sequence: int = 0) -> bytes:
+    """Parse an ID. `sequence` stands for a missing second part."""
+    milliseconds, dash, rest = word.partition(b"-")
+    if len(word) > ID_BYTES_MAX:
+        raise ClientError(_INVALID_ID)
+    return pack_id(_parse_part(milliseconds), _parse_part(rest) if dash else sequence)
+
+
+def _parse_part(word: bytes) -> int:
+    digits = word.removeprefix(b"+")
+    number = int(digits) if digits.isdigit() else PART_MAX + 1
+    if number > PART_MAX:
+        raise ClientError(_INVALID_ID)
+    return number
+
+
+def parse_range_id(word: bytes, *, is_end: bool = False) -> bytes:
+    """Parse the ID at which a range begins or ends. After a bracket it does not belong to the range."""
+    if word in {b"-", b"+"}:
+        return NO_ID if word == b"-" else LAST_ID
+    entry_id = parse_id(word.removeprefix(b"("), sequence=PART_MAX if is_end else 0)
+    if not word.startswith(b"("):
+        return entry_id
+    if entry_id == (NO_ID if is_end else LAST_ID):
+        raise ClientError(f"invalid {'end' if is_end else 'start'} ID for the interval")
+    return id_before(entry_id) if is_end else id_after(entry_id)
+
+
+def encode_entries(entries: list[tuple[bytes, bytes]]) -> list[bytes]:
+    """Return what clients receive for each entry. Its fields are stored as an encoded array."""
+    return [b"*2\r\n%b%b" % (bulk(format_id(entry_id)), fields) for entry_id, fields in entries]
+
+
+# --- adding and trimming
+
+
+@dataclass(slots=True)
+class Trim:
+    """The options of XADD and XTRIM."""
+
+    length_max: int | None = None
+    first_id: bytes | None = None
+    is_exact: bool = True
+    limit: int | None = None
+    creates: bool = True
+    """Whether XADD creates the key."""
+
+    @property
+    def has_threshold(self) -> bool:
+        return self.length_max is not None or self.first_id is not None
+
+    def check(self) -> None:
+        """Raise an error if the options contradict each other."""
+        if not self.has_threshold and self.limit:
+            raise ClientError("syntax error, LIMIT cannot be used without specifying a trimming strategy")
+        if self.limit is not None and self.is_exact:
+            raise ClientError("syntax error, LIMIT cannot be used without the special ~ option")
+
+    def count(self, entries: Stream) -> int:
+        if not self.has_threshold:
+            return 0
+        length = entries.length()
+        if self.first_id is not None:
+            count = entries.cells.rank(max(self.first_id, FIRST_ID)) - entries.cells.rank(FIRST_ID)
+        else:
+            count = max(length - (self.length_max or 0), 0)
+        if self.is_exact:
+            return count
+        limit = TRIMMED_MAX if self.limit is None else self.limit
+        if count == length and (not limit or count <= limit):
+            return count
+        count = min(count, limit) if limit else count
+        # Like Redis, remove only whole nodes.
+        return count - count % NODE_ENTRIES
+
+
+def _parse_trim(words: list[bytes], *, is_add: bool) -> tuple[Trim, int]:
+    """Parse the options behind the key. Returns them, and the place of the first other word."""
+    trim, place = Trim(), 2
+    while place < len(words):
+        name, has_argument = words[place].upper(), place + 1 < len(words)
+        if name in {b"MAXLEN", b"MINID"} and has_argument:
+            if trim.has_threshold:
+                raise ClientError("syntax error, MAXLEN and MINID options at the same time are not compatible")
+            place += 1
+            if words[place] in {b"~", b"="} and place + 1 < len(words):
+                trim.is_exact = words[place] == b"="
+                place += 1
+            if name == b"MINID":
+                trim.first_id = parse_id(words[place])
+            else:
+                trim.length_max = _parse_positive(words[place], "MAXLEN")
+        elif name == b"LIMIT" and has_argument:
+            place += 1
+            trim.limit = _parse_positive(words[place], "LIMIT")
+        elif name == b"NOMKSTREAM" and is_add:
+            trim.creates = False
+        else:
+            break
+        place += 1
+    return trim, place
+
+
+def _parse_positive(word: bytes, name: str) -> int:
+    number = parse_integer(word)
+    if number < 0:
+        raise ClientError(f"The {name} argument must be >= 0.")
+    return number
+
+
+def _trim(entries: Stream, count: int) -> None:
+    if count:
+        entries.remove_entries([entry_id for entry_id, _ in entries.entries(FIRST_ID, LAST_ID, count=count)])
+
+
+@key_command(f"XADD key [NOMKSTREAM] [{_TRIM}] <* | id> (field value) ...", flags="write denyoom fast", group="stream", since="5.0.0")
+def xadd(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Appends a new message to a stream. Creates the key if it doesn't exist."""
+    trim, place = _parse_trim(words, is_add=True)
+    chosen = words[place] if place < len(words) else b"*"
+    entry_id = milliseconds = None
+    if chosen.endswith(b"-*"):
+        milliseconds, _ = unpack_id(parse_id(chosen[:-1] + b"0"))
+    elif chosen != b"*":
+        entry_id = parse_id(chosen)
+    trim.check()
+    fields = words[place + 1 :]
+    if not fields or len(fields) % 2:
+        raise ArgumentCountError(words[0])
+    if entry_id == NO_ID:
+        raise ClientError("The ID specified in XADD must be greater than 0-0")
+    found = read_stream(keys, words[1])
+    if found is None and not trim.creates:
+        return keys.nil
+    last_id = NO_ID if found is None else found.last_id()
+    if last_id == LAST_ID:
+        raise ClientError("The stream has exhausted the last possible ID, unable to add more items")
+    if entry_id is None:
+        entry_id = _next_id(keys, words[1], last_id, milliseconds)
+    if entry_id is None or entry_id <= last_id:
+        raise ClientError("The ID specified in XADD is equal or smaller than the target stream top item")
+    entries = write_stream(keys, words[1])
+    entries.put(entry_id, bulks(fields))
+    removed_count = trim.count(entries)
+    _trim(entries, removed_count)
+    if removed_count and keys.observer is not None:
+        keys.events.append(("xtrim", words[1]))
+    return bulk(format_id(entry_id))
+
+
+def _next_id(keys: Keyspace, key: bytes, last_id: bytes, milliseconds: int | None) -> bytes | None:
+    """Return a new ID with these milliseconds, or with the current time. If the clock was set back, the time of the last ID is used."""
+    replica = keys.replica(key)
+    if milliseconds is not None:
+        return new_id(last_id, milliseconds, replica=replica)
+    last_milliseconds, _ = unpack_id(last_id)
+    entry_id = new_id(last_id, max(keys.now_ms, last_milliseconds), replica=replica)
+    return entry_id or new_id(last_id, last_milliseconds + 1, replica=replica)
+
+
+@key_command(f"XTRIM key ({_TRIM})", flags="write", group="stream", since="5.0.0")
+def xtrim(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Deletes messages from the beginning of a stream."""
+    trim, place = _parse_trim(words, is_add=False)
+    if place < len(words):
+        raise SyntaxProblemError
+    if not trim.has_threshold and not trim.limit:
+        raise ClientError("syntax error, XTRIM must be called with a trimming strategy")
+    trim.check()
+    entries = read_stream(keys, words[1])
+    count = 0 if entries is None else trim.count(entries)
+    if count:
+        _trim(write_stream(keys, words[1]), count)
+    return integer(count)
+
+
+@key_command("XDEL key id ...", flags="write fast", group="stream", since="5.0.0")
+def xdel(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the number of messages after removing them from a stream."""
+    entries = read_stream(keys, words[1])
+    if entries is None:
+        return ZERO
+    ids = [entry_id for entry_id in dict.fromkeys(map(parse_id, words[2:])) if entry_id != NO_ID and entry_id in entries.cells]
+    if ids:
+        write_stream(keys, words[1]).remove_entries(ids, deleted_id=max(ids))
+    return integer(len(ids))
+
+
+@key_command(
+    "XSETID key last-id [ENTRIESADDED entries-added:integer] [MAXDELETEDID max-deleted-id]",
+    flags="write denyoom fast",
+    group="stream",
+    since="5.0.0",
+)
+def xsetid(keys: Keyspace, words: list[bytes]) -> bytes:
+    """An internal command for replicating stream values."""
+    last_id, added_count, deleted_id = parse_id(words[2]), None, NO_ID
+    for name, (argument,) in options_in(words[3:], {b"ENTRIESADDED": 1, b"MAXDELETEDID": 1}):
+        if name == b"ENTRIESADDED":
+            added_count = parse_integer(argument)
+            if added_count < 0:
+                raise ClientError("entries_added must be positive")
+        else:
+            deleted_id = parse_id(argument)
+            if last_id < deleted_id:
+                raise ClientError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
+    entries = existing_stream(keys, words[1])
+    state, length = entries.state(), entries.length()
+    if last_id < state.deleted_id:
+        raise ClientError("The ID specified in XSETID is smaller than current max_deleted_entry_id")
+    if length and last_id < entries.cells.last():
+        raise ClientError("The ID specified in XSETID is smaller than the target stream top item")
+    if added_count is None:
+        added_count = length + state.removed_count
+    elif length > added_count:
+        raise ClientError("The entries_added specified in XSETID is smaller than the target stream length")
+    state = StreamState(last_id, state.deleted_id if deleted_id == NO_ID else deleted_id, added_count - length)
+    write_stream(keys, words[1]).set_state(state)
+    return OK
+
+
+# --- reading
+
+
+@key_command("XLEN key", flags="readonly fast", group="stream", since="5.0.0")
+def xlen(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Return the number of messages in a stream."""
+    entries = read_stream(keys, words[1])
+    return ZERO if entries is None else integer(entries.length())
+
+
+@key_command("XREVRANGE key end start [COUNT count:integer]", flags="readonly", group="stream", since="5.0.0")
+@key_command("XRANGE key start end [COUNT count:integer]", flags="readonly", group="stream", since="5.0.0")
+def xrange(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the messages from a stream within a range of IDs, from its beginning or from its end."""
+    left = words[0].upper() == b"XRANGE"
+    start, end = words[2:4] if left else words[3:1:-1]
+    first, last = parse_range_id(start), parse_range_id(end, is_end=True)
+    count = parse_options(words[4:], {b"COUNT": parse_integer}).get(b"COUNT")
+    entries = read_stream(keys, words[1])
+    if entries is None:
+        return EMPTY_ARRAY
+    if count is not None and count <= 0:
+        return null_array(keys.resp)
+    return array(encode_entries(entries.entries(first, last, count=count or 0, left=left)))

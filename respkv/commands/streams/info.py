@@ -1,0 +1,112 @@
+"""XINFO: what is known of a stream, its groups and their consumers."""
+
+from __future__ import annotations
+
+from collections import Counter
+from itertools import islice
+
+from respkv.commands.streams.basic import encode_entries, existing_stream
+from respkv.commands.streams.groups import group_of
+from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
+from respkv.datatypes.groups import UNKNOWN, Consumer, Group, groups_of
+from respkv.datatypes.rdb_streams import NODE_ENTRIES
+from respkv.engine.declare import container, key_command
+from respkv.engine.table import wrong_subcommand
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.numbers import parse_integer
+from respkv.resp.writer import Encoded, array, encode
+
+ENTRIES_SHOWN = 10
+
+container("XINFO", group="stream", since="5.0.0")
+
+
+def _positions(group: Group) -> dict[str, object]:
+    """Return what both forms of XINFO tell about the position of a group."""
+    position = group.position()
+    return {
+        "last-delivered-id": format_id(position.last_id),
+        "entries-read": None if position.read_count == UNKNOWN else position.read_count,
+        "lag": group.lag(),
+    }
+
+
+@key_command("XINFO|STREAM key [FULL [COUNT count:integer]]", flags="readonly", since="5.0.0")
+def stream(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns information about a stream."""
+    entries = existing_stream(keys, words[2])
+    options = [word.upper() for word in words[3:5]]
+    if len(words) not in {3, 4, 6} or options not in [[], [b"FULL"], [b"FULL", b"COUNT"]]:
+        raise wrong_subcommand(words)
+    count = parse_integer(words[5]) if len(words) == 6 else ENTRIES_SHOWN
+    count = ENTRIES_SHOWN if count < 0 else count
+    state, length = entries.state(), entries.length()
+    ends = [entries.entries(FIRST_ID, LAST_ID, count=1, left=left) for left in (True, False)]
+    nodes_count = -(-length // NODE_ENTRIES)
+    fields: dict[str, object] = {
+        "length": length,
+        "radix-tree-keys": nodes_count,
+        "radix-tree-nodes": nodes_count + 1,
+        "last-generated-id": format_id(entries.last_id()),
+        "max-deleted-entry-id": format_id(state.deleted_id),
+        "entries-added": state.removed_count + length,
+        "recorded-first-entry-id": format_id(ends[0][0][0] if length else NO_ID),
+    }
+    groups = groups_of(entries)
+    if options:
+        fields["entries"] = Encoded(array(encode_entries(entries.entries(FIRST_ID, LAST_ID, count=count))))
+        fields["groups"] = [_describe_fully(group, count or None) for group in groups]
+    else:
+        fields["groups"] = len(groups)
+        fields["first-entry"], fields["last-entry"] = (Encoded(encode_entries(end)[0]) if end else None for end in ends)
+    return encode(fields, keys.resp)
+
+
+def _describe_fully(group: Group, count: int | None) -> dict[str, object]:
+    """Return a group's part of XINFO STREAM FULL, with `count` pending entries, or all of them if it is None."""
+    shown = islice(group.pending(), count)
+    return {
+        "name": group.name,
+        **_positions(group),
+        "pel-count": group.pending_count(),
+        "pending": [[format_id(each.entry_id), each.consumer, each.delivered_ms, each.deliveries_count] for each in shown],
+        "consumers": [_describe_consumer(group, consumer, count) for consumer in group.consumers()],
+    }
+
+
+def _describe_consumer(group: Group, consumer: Consumer, count: int | None) -> dict[str, object]:
+    pending = [each for each in group.pending() if each.consumer == consumer.name]
+    return {
+        "name": consumer.name,
+        "seen-time": consumer.seen_ms,
+        "active-time": consumer.active_ms,
+        "pel-count": len(pending),
+        "pending": [[format_id(each.entry_id), each.delivered_ms, each.deliveries_count] for each in pending[:count]],
+    }
+
+
+@key_command("XINFO|GROUPS key", flags="readonly", since="5.0.0")
+def groups(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns a list of the consumer groups of a stream."""
+    described = [
+        {"name": group.name, "consumers": len(group.consumers()), "pending": group.pending_count(), **_positions(group)}
+        for group in groups_of(existing_stream(keys, words[2]))
+    ]
+    return encode(described, keys.resp)
+
+
+@key_command("XINFO|CONSUMERS key group", flags="readonly", since="5.0.0")
+def consumers(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns a list of the consumers in a consumer group."""
+    group = group_of(existing_stream(keys, words[2]), words)
+    counts = Counter(pending.consumer for pending in group.pending())
+    described = [
+        {
+            "name": consumer.name,
+            "pending": counts[consumer.name],
+            "idle": max(keys.now_ms - consumer.seen_ms, 0),
+            "inactive": UNKNOWN if consumer.active_ms == UNKNOWN else keys.now_ms - consumer.active_ms,
+        }
+        for consumer in group.consumers()
+    ]
+    return encode(described, keys.resp)

@@ -1,0 +1,307 @@
+"""XREAD and XREADGROUP, which wait for new entries if they are asked to."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import islice
+from typing import Any, Final
+
+from respkv.commands.shared.options import options_in
+from respkv.commands.streams.basic import encode_entries, parse_id, read_stream, write_stream
+from respkv.datatypes.entry_ids import LAST_ID, NO_ID, format_id
+from respkv.datatypes.groups import UNKNOWN, Consumer, Group
+from respkv.engine.context import Request
+from respkv.engine.declare import key_command
+from respkv.engine.plans.blocking import Blocked, shared_out, take_first
+from respkv.engine.plans.cross_partition import lead_or_raise, new_token, raise_error
+from respkv.engine.spec import Command, KeyPositions
+from respkv.errors import ClientError, SyntaxProblemError, as_text
+from respkv.leader.internal_names import LAST, NOTHING, UNREAD
+from respkv.leader.keyspace import Keyspace
+from respkv.leader.limits import TOO_MUCH
+from respkv.resp.budget import PART_BYTES, Budget
+from respkv.resp.numbers import parse_integer, parse_milliseconds
+from respkv.resp.replies import blobs_in
+from respkv.resp.writer import array, bulk, mapping, null_array
+from respkv.transport.steps import Lead, Step, Steps
+from respkv.versions.records import STREAM
+
+_COUNT_AND_BLOCK = "[COUNT count:integer] [BLOCK milliseconds:integer]"
+_OPTIONS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
+_DELIVERED_TOO_MUCH: Final = "entries were delivered, but the reply is longer than client-output-buffer-limit allows; use COUNT"
+Streams = list[tuple[bytes, bytes]]
+"""(key, ID after which the stream is read, as the client has written it)."""
+
+
+@dataclass(slots=True)
+class Reading:
+    """The arguments of XREAD and XREADGROUP."""
+
+    options: list[bytes]
+    """The words before STREAMS, without BLOCK."""
+    count: int = 0
+    """How many entries of each stream are wanted, or 0 for all of them."""
+    block_s: float | None = None
+    """How long to wait for new entries. 0 means forever, and None not at all."""
+    streams: Streams = field(default_factory=list)
+    group: bytes | None = None
+    consumer: bytes = b""
+    is_pending: bool = True
+    """Whether the entries have to be acknowledged."""
+
+    def has_repeats(self) -> bool:
+        """Return whether a stream is named several times."""
+        return len(self.streams) > 1 and len({key for key, _ in self.streams}) < len(self.streams)
+
+    def words(self, streams: Streams) -> list[bytes]:
+        """Return the command for some of the streams. It does not wait."""
+        return [*self.options, b"STREAMS", *[key for key, _ in streams], *[start for _, start in streams]]
+
+
+def _split_at_streams(words: list[bytes]) -> tuple[list[bytes], list[bytes]]:
+    """Return the options, and the words after STREAMS. A group or a consumer may be called STREAMS, too."""
+    place = 1
+    while place < len(words) and words[place].upper() != b"STREAMS":
+        place += 1 + _OPTIONS.get(words[place].upper(), 0)
+    return words[1:place], words[place + 1 :]
+
+
+def _keys_of(words: list[bytes]) -> list[bytes]:
+    _, keys_and_ids = _split_at_streams(words)
+    return keys_and_ids[: len(keys_and_ids) // 2]
+
+
+def parse_reading(words: list[bytes]) -> Reading:
+    reading, is_group = Reading(words[:1]), words[0].upper() == b"XREADGROUP"
+    options, keys_and_ids = _split_at_streams(words)
+    for name, arguments in options_in(options, _OPTIONS):
+        if name == b"BLOCK":
+            reading.block_s = parse_milliseconds(arguments[0])
+            continue
+        reading.options += (name, *arguments)
+        if name == b"COUNT":
+            reading.count = max(parse_integer(arguments[0]), 0)
+        elif not is_group:
+            raise ClientError(f"The {name.decode()} option is only supported by XREADGROUP. You called XREAD instead.")
+        elif name == b"GROUP":
+            reading.group, reading.consumer = arguments
+        else:
+            reading.is_pending = False
+    if not keys_and_ids:
+        raise SyntaxProblemError
+    if len(keys_and_ids) % 2:
+        command, sign = ("xreadgroup", ">") if is_group else ("xread", "$")
+        raise ClientError(f"Unbalanced '{command}' list of streams: for each stream key an ID or '{sign}' must be specified.")
+    if is_group and reading.group is None:
+        raise ClientError("Missing GROUP option for XREADGROUP")
+    half = len(keys_and_ids) // 2
+    reading.streams = list(zip(keys_and_ids[:half], keys_and_ids[half:], strict=True))
+    return reading
+
+
+def read_streams(request: Request, _: Command) -> Steps:
+    """Run XREAD or XREADGROUP. What they read from several leaders is not from the same moment."""
+    reading = parse_reading(request.args)
+    streams = reading.streams
+    client, tracking = request.connection, request.context.tracking
+    tracked = tracking.followed(client, [key for key, _ in streams])
+    may_wait = reading.block_s is not None and request.may_wait
+    if may_wait and reading.group is None:
+        # Entries that are added from now on are new, also if the leaders are asked again later.
+        new = [key for key, start in streams if start == b"$"]
+        replies = yield from lead_or_raise([[LAST, key] for key in new])
+        last_ids = dict(zip(new, [blobs_in(reply)[0] for reply in replies], strict=True))
+        streams = [(key, last_ids[key] if start == b"$" else start) for key, start in streams]
+    commands = {key: reading.words([(key, start)]) for key, start in streams}
+    shares = shared_out(request, commands)
+    if reading.group is not None and len(shares) > 1:
+        # If one of the streams cannot be read, the others may not deliver anything.
+        checks = yield Lead([[UNREAD, key, reading.group] for key, _ in streams])
+        for check, stream in zip(checks, streams, strict=True):
+            raise_error(check)
+            check_start_in_group(stream[1])
+    parts = [[stream] for stream in streams] if len(shares) > 1 else [streams]
+    reply = _joined((yield from _read_parts(request, reading, parts)))
+    if reply not in NOTHING or not may_wait:
+        return reply
+    assert reading.block_s is not None
+    blocked, is_group = Blocked(request, reading.block_s), reading.group is not None
+    if reading.group is not None and len(shares) > 1:
+        looking = {key: [UNREAD, key, reading.group] for key in commands}
+        return (yield from take_first(request, blocked, shares, kind=STREAM, looking=looking))
+    waits = []
+    for share in shares:
+        part = [stream for stream in streams if stream[0] in share]
+        whole: dict[bytes, list[bytes]] = {key: [] for key in share} | {part[0][0]: reading.words(part)}
+        waits.append(blocked.new_wait(whole, STREAM, new_token(request), needs_keys=is_group))
+    reply = (yield from blocked.find(waits))[1]
+    # The invalidation for the new entry may have arrived before the entry.
+    tracking.remember(client, tracked)
+    return reply
+
+
+def _read_parts(request: Request, reading: Reading, parts: list[Streams]) -> Generator[Step, Any, list[bytes]]:
+    """Return the reply for each part. A repeated stream waits for the replies before it, so that leaders stop when the budget ends."""
+    budget = request.context.limits.budget(TOO_MUCH if reading.group is None else _DELIVERED_TOO_MUCH) if len(parts) > 1 else None
+    rounds: list[dict[bytes, list[bytes]]] = [{}]
+    for part in parts:
+        key = part[0][0]
+        if key in rounds[-1]:
+            rounds.append({})
+        rounds[-1][key] = reading.words(part)
+    replies: list[bytes] = []
+    for commands in rounds:
+        replies += yield from lead_or_raise(list(commands.values()), request.resp, budget=budget)
+    return replies
+
+
+def _joined(replies: list[bytes]) -> bytes:
+    """Join what was read from several streams."""
+    found = [reply for reply in replies if reply not in NOTHING]
+    if len(found) < 2:
+        return found[0] if found else replies[0]
+    # Each is an array or a map with one element.
+    return b"%b%d\r\n%b" % (found[0][:1], len(found), b"".join([reply[4:] for reply in found]))
+
+
+def _refuse_block(words: list[bytes]) -> None:
+    if parse_reading(words).block_s is not None:
+        raise ClientError(f"{as_text(words[0])} command is not allowed with BLOCK option from scripts")
+
+
+_reading = partial(
+    key_command, script_check=_refuse_block, keys=KeyPositions(find=_keys_of), group="stream", since="5.0.0", across=read_streams
+)
+
+
+@_reading(f"XREAD {_COUNT_AND_BLOCK} STREAMS (key ... id ...)", flags="readonly blocking")
+def xread(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns messages from multiple streams with IDs greater than the ones requested. Blocks until a message is available otherwise."""
+    reading = parse_reading(words)
+    starts = [_start(keys, key, word) for key, word in reading.streams]
+    found: list[tuple[bytes, bytes]] = []
+    budget = keys.limits.budget() if reading.has_repeats() else None
+    for (key, _), start in zip(reading.streams, starts, strict=True):
+        entries = read_stream(keys, key)
+        new = [] if entries is None else entries.entries(start + b"\0", LAST_ID, count=reading.count)
+        if new:
+            found.append((bulk(key), array(_encoded(new, budget))))
+    return encode_streams(found, keys.resp)
+
+
+def _encoded(entries: list[tuple[bytes, bytes]], budget: Budget | None) -> list[bytes]:
+    if budget is not None:
+        budget.spend(sum([len(fields) + PART_BYTES for _, fields in entries]))
+    return encode_entries(entries)
+
+
+def _start(keys: Keyspace, key: bytes, word: bytes) -> bytes:
+    entries = read_stream(keys, key)
+    if word == b"$":
+        return NO_ID if entries is None else entries.last_id()
+    if word == b">":
+        raise ClientError("The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.")
+    return parse_id(word)
+
+
+def encode_streams(found: list[tuple[bytes, bytes]], resp: int) -> bytes:
+    if not found:
+        return null_array(resp)
+    return mapping(found, resp) if resp == 3 else array([array(pair) for pair in found])
+
+
+# --- groups
+
+
+@_reading(f"XREADGROUP GROUP (group consumer) {_COUNT_AND_BLOCK} [NOACK] STREAMS (key ... id ...)", flags="write blocking")
+def xreadgroup(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns new or historical messages from a stream for a consumer in a group. Blocks until a message is available otherwise."""
+    reading = parse_reading(words)
+    name = reading.group or b""
+    for key, word in reading.streams:
+        find_group_to_read(keys, key, name)
+        check_start_in_group(word)
+    if not reading.has_repeats() and len(reading.consumer) <= PART_BYTES:
+        return _read_as_group(keys, reading, None)
+    # Only the delivery tells how many entries there are.
+    undo = keys.new_undo()
+    for key, _ in reading.streams:
+        undo.keep(keys.partition(key), key)
+    try:
+        return _read_as_group(keys, reading, keys.limits.budget())
+    except ClientError:
+        keys.end()
+        undo.run()
+        raise
+
+
+def _read_as_group(keys: Keyspace, reading: Reading, budget: Budget | None) -> bytes:
+    """Deliver entries. Each pending one keeps a copy of the consumer's name."""
+    found: list[tuple[bytes, bytes]] = []
+    copied_bytes = len(reading.consumer) * reading.is_pending
+    for key, word in reading.streams:
+        group = Group(write_stream(keys, key), reading.group or b"")
+        if word == b">":
+            count = reading.count
+            if budget is not None and copied_bytes:
+                too_many = budget.left_bytes // copied_bytes + 1
+                count = min(count or too_many, too_many)
+            new = group.deliver(reading.consumer, count=count, now_ms=keys.now_ms, is_pending=reading.is_pending)
+            if budget is not None:
+                budget.spend(len(new) * copied_bytes)
+            note_consumer(keys, key, group, reading.consumer, is_active=bool(new) and reading.is_pending)
+            if new:
+                found.append((bulk(key), array(_encoded(new, budget))))
+        else:
+            note_consumer(keys, key, group, reading.consumer, is_active=False)
+            found.append((bulk(key), _history(keys, group, reading, parse_id(word), budget=budget)))
+    return encode_streams(found, keys.resp)
+
+
+def check_start_in_group(word: bytes) -> None:
+    """Raise an error if XREADGROUP cannot read a stream after this ID."""
+    if word == b"$":
+        raise ClientError(
+            "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a "
+            "proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
+        )
+    if word != b">":
+        parse_id(word)
+
+
+def find_group(keys: Keyspace, key: bytes, name: bytes, *, suffix: str = "") -> Group:
+    """Return a group that exists. `suffix` ends the text of the error otherwise."""
+    entries = read_stream(keys, key)
+    if entries is None or not Group(entries, name).exists():
+        raise ClientError(f"No such key '{as_text(key)}' or consumer group '{as_text(name)}'{suffix}", code="NOGROUP")
+    return Group(entries, name)
+
+
+find_group_to_read: Final = partial(find_group, suffix=" in XREADGROUP with GROUP option")
+
+
+def note_consumer(keys: Keyspace, key: bytes, group: Group, name: bytes, *, is_active: bool) -> None:
+    """Note that a consumer has asked for entries, and whether it has got any. It is created if it does not exist."""
+    known = group.consumer(name)
+    if known is None and keys.observer is not None:
+        keys.events.append(("xgroup-createconsumer", key))
+    active_ms = keys.now_ms if is_active else UNKNOWN if known is None else known.active_ms
+    group.put_consumer(Consumer(name, keys.now_ms, active_ms))
+
+
+def _history(keys: Keyspace, group: Group, reading: Reading, after: bytes, *, budget: Budget | None) -> bytes:
+    """Return what the consumer has got and not acknowledged, as if it were delivered again."""
+    mine = (pending for pending in group.pending(after + b"\0") if pending.consumer == reading.consumer)
+    parts: list[bytes] = []
+    for pending in list(islice(mine, reading.count or None)):
+        entries = group.stream.entries(pending.entry_id, pending.entry_id)
+        if budget is not None:
+            budget.spend(len(reading.consumer) + PART_BYTES)
+        if entries:
+            parts += _encoded(entries, budget)
+            group.put_pending(pending._replace(delivered_ms=keys.now_ms, deliveries_count=pending.deliveries_count + 1))
+        else:
+            parts.append(array([bulk(format_id(pending.entry_id)), null_array(keys.resp)]))
+    return array(parts)

@@ -1,0 +1,237 @@
+"""Commands on strings.
+
+Commands that read a key before they write it run on the key's leader. A SET without NX, XX, GET and KEEPTTL writes without reading,
+so it runs on the node that received it.
+"""
+
+from __future__ import annotations
+
+from respkv.commands.shared.expiry import GETEX_OPTIONS, SET_OPTIONS, moment_in, parse_expiring
+from respkv.engine.context import Request
+from respkv.engine.declare import at_leader, command, key_command, read_command
+from respkv.engine.plans.cross_partition import exclusively
+from respkv.engine.plans.quorum_read import heading
+from respkv.engine.spec import Where
+from respkv.errors import ArgumentCountError, ClientError
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.numbers import parse_integer
+from respkv.resp.writer import EMPTY_BULK, OK, ONE, ZERO, bulk, bulks, integer
+from respkv.transport.steps import Read, Steps, Write
+from respkv.versions.records import FOREVER, STRING, is_visible
+
+_EXPIRY = "EX seconds:integer | PX milliseconds:integer | EXAT unix-time-seconds:unix-time | PXAT unix-time-milliseconds:unix-time"
+_READING_OPTIONS = frozenset((b"NX", b"XX", b"GET", b"KEEPTTL"))
+
+
+@read_command("GET key", flags="readonly fast", group="string")
+def get(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the string value of a key."""
+    return bulk(keys.string(words[1]), keys.resp)
+
+
+def _where_set(arguments: list[bytes]) -> Where:
+    return Where.HERE if _READING_OPTIONS.isdisjoint(word.upper() for word in arguments[3:]) else Where.LEADER
+
+
+@command(f"SET key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]", flags="write denyoom", group="string", where=_where_set)
+def set_(request: Request) -> Write:
+    """Sets the string value of a key, ignoring its type. The key is created if it doesn't exist."""
+    return _set(request, request.args)
+
+
+def _set(request: Request, words: list[bytes]) -> Write:
+    name, key, value, *rest = words
+    expire_at_ms = moment_in(parse_expiring(rest, SET_OPTIONS), command=name, now_ms=request.now_ms)
+    if expire_at_ms is not None and expire_at_ms <= request.now_ms:
+        return Write([(key, request.tombstone())])
+    return Write([(key, request.string(value, expire_at_ms))])
+
+
+@at_leader("SET")
+def set_led(keys: Keyspace, words: list[bytes]) -> bytes:
+    if len(words) == 3:
+        keys.set_string(words[1], words[2])
+        return OK
+    name, key, value, *rest = words
+    options = parse_expiring(rest, SET_OPTIONS)
+    expire_at_ms = moment_in(options, command=name, now_ms=keys.now_ms)
+    old = keys.string_read(key) if b"GET" in options else None
+    is_allowed = True
+    if b"NX" in options or b"XX" in options:
+        is_allowed = keys.exists(key) == (b"XX" in options)
+    if is_allowed:
+        if b"KEEPTTL" in options:
+            expire_at_ms = keys.expire_at_ms(key)
+        if expire_at_ms is not None and expire_at_ms <= keys.now_ms:
+            keys.delete(key)
+        else:
+            keys.set_string(key, value, expire_at_ms)
+    if b"GET" in options:
+        return bulk(old, keys.resp)
+    return OK if is_allowed else keys.nil
+
+
+@command("PSETEX key milliseconds:integer value", flags="write denyoom", group="string", since="2.6.0")
+@command("SETEX key seconds:integer value", flags="write denyoom", group="string", since="2.0.0")
+def setex(request: Request) -> Write:
+    """Sets the string value and expiration time of a key. Creates the key if it doesn't exist."""
+    return _set(request, _with_option(request.args))
+
+
+@at_leader("PSETEX")
+@at_leader("SETEX")
+def setex_led(keys: Keyspace, words: list[bytes]) -> bytes:
+    return set_led(keys, _with_option(words))
+
+
+def _with_option(words: list[bytes]) -> list[bytes]:
+    """Return SETEX or PSETEX with the arguments of SET."""
+    name, key, time, value = words
+    return [name, key, value, b"PX" if name[:1] in b"Pp" else b"EX", time]
+
+
+@key_command("SETNX key value", flags="write denyoom fast", group="string")
+def setnx(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Set the string value of a key only when the key doesn't exist."""
+    if keys.exists(words[1]):
+        return ZERO
+    keys.set_string(words[1], words[2])
+    return ONE
+
+
+@key_command("GETSET key value", flags="write denyoom fast", group="string")
+def getset(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the previous string value of a key after setting it to a new value."""
+    old = keys.string_read(words[1])
+    keys.set_string(words[1], words[2])
+    return bulk(old, keys.resp)
+
+
+@key_command("GETDEL key", flags="write fast", group="string", since="6.2.0")
+def getdel(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the string value of a key after deleting the key."""
+    value = keys.string_read(words[1])
+    if value is not None:
+        keys.delete(words[1])
+    return bulk(value, keys.resp)
+
+
+@key_command(f"GETEX key [{_EXPIRY} | PERSIST]", flags="write fast", group="string", since="6.2.0")
+def getex(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the string value of a key after setting its expiration time."""
+    key = words[1]
+    options = parse_expiring(words[2:], GETEX_OPTIONS)
+    value = keys.string_read(key)
+    if value is None:
+        # Like Redis, do not check the time if the key does not exist.
+        return keys.nil
+    when = FOREVER if b"PERSIST" in options else moment_in(options, command=b"getex", now_ms=keys.now_ms)
+    if when is not None and when <= keys.now_ms:
+        keys.delete(key)
+    elif when is not None and (when != FOREVER or keys.expire_at_ms(key) is not None):
+        keys.set_expiry(key, when)
+    return bulk(value)
+
+
+@read_command("MGET key ...", flags="readonly fast", group="string")
+def mget(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the string values of one or more keys."""
+    values = keys.limits.budget().look_up(words[1:], lambda key: keys.string(key) if keys.kind(key) == STRING else None)
+    return bulks(values, keys.resp)
+
+
+@command("MSET (key value) ...", flags="write denyoom", group="string", since="1.0.1")
+def mset(request: Request) -> Write:
+    """Creates or modifies the string values of one or more keys."""
+    check_pairs(request.args)
+    return _write_all(request)
+
+
+@at_leader("MSET")
+def mset_led(keys: Keyspace, words: list[bytes]) -> bytes:
+    check_pairs(words)
+    for place in range(1, len(words), 2):
+        keys.set_string(words[place], words[place + 1])
+    return OK
+
+
+@command("MSETNX (key value) ...", flags="write denyoom", group="string", since="1.0.1", where=Where.LEADER)
+def msetnx(request: Request) -> Steps:
+    """Modifies the string values of one or more keys only when all keys don't exist.
+
+    If the keys are in several partitions, commands other than MSETNX can run between its read and its writes.
+    """
+    check_pairs(request.args)
+    return exclusively(request, min(request.args[1::2]), _set_if_none_exists(request))
+
+
+def _set_if_none_exists(request: Request) -> Steps:
+    records = yield Read(list(dict.fromkeys(request.args[1::2])), keep=heading)
+    if any(is_visible(record, request.now_ms) for record in records):
+        return ZERO
+    yield _write_all(request)
+    request.context.notifications.publish([(event, key) for key in request.args[1::2] for event in ("new", "set")])
+    return ONE
+
+
+@at_leader("MSETNX")
+def msetnx_led(keys: Keyspace, words: list[bytes]) -> bytes:
+    check_pairs(words)
+    if any(map(keys.exists, words[1::2])):
+        return ZERO
+    mset_led(keys, words)
+    return ONE
+
+
+def check_pairs(words: list[bytes]) -> None:
+    """Raise ClientError if the last key has no value."""
+    if len(words) % 2 == 0:
+        raise ArgumentCountError(words[0])
+
+
+def _write_all(request: Request) -> Write:
+    return Write(request.context.coordinator.strings(request.args[1:]))
+
+
+@read_command("STRLEN key", flags="readonly fast", group="string", since="2.2.0")
+def strlen(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns the length of a string value."""
+    return integer(len(keys.string(words[1]) or b""))
+
+
+@read_command("SUBSTR key start:integer end:integer", flags="readonly", group="string")
+@read_command("GETRANGE key start:integer end:integer", flags="readonly", group="string", since="2.4.0")
+def getrange(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns a substring of the string stored at a key."""
+    start, end = parse_integer(words[2]), parse_integer(words[3])
+    value = keys.string(words[1]) or b""
+    if start < 0 and end < 0 and start > end:
+        return EMPTY_BULK
+    # As in Redis, a position before the beginning counts as the first one, even as the end.
+    first, last = (max(place + len(value) if place < 0 else place, 0) for place in (start, end))
+    return bulk(value[first : last + 1])
+
+
+@key_command("APPEND key value", flags="write denyoom fast", group="string", since="2.0.0")
+def append(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Appends a string to the value of a key. Creates the key if it doesn't exist."""
+    key, part = words[1:]
+    value = keys.string(key) or b""
+    keys.limits.check_length(len(value) + len(part))
+    keys.set_string(key, value + part, keys.expire_at_ms(key))
+    return integer(len(value) + len(part))
+
+
+@key_command("SETRANGE key offset:integer value", flags="write denyoom", group="string", since="2.2.0")
+def setrange(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Overwrites a part of a string value with another by an offset. Creates the key if it doesn't exist."""
+    key, offset, part = words[1], parse_integer(words[2]), words[3]
+    if offset < 0:
+        raise ClientError("offset is out of range")
+    value = keys.string(key) or b""
+    if not part:
+        return integer(len(value))
+    keys.limits.check_length(offset + len(part))
+    value = value[:offset].ljust(offset, b"\0") + part + value[offset + len(part) :]
+    keys.set_string(key, value, keys.expire_at_ms(key))
+    return integer(len(value))

@@ -1,0 +1,209 @@
+"""Commands on the bits of strings."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final, NamedTuple
+
+from respkv.commands.shared.options import options_in, parse_choice
+from respkv.datatypes.bitmaps import COMBINE, FAIL, SAT, WRAP, IntegerType, bits_between, combined, find_bit, inverted, set_bits
+from respkv.engine.declare import key_command
+from respkv.errors import ClientError, SyntaxProblemError
+from respkv.leader.keyspace import Keyspace
+from respkv.resp.numbers import parse_integer
+from respkv.resp.writer import ONE, ZERO, array, integer
+
+_FIELD = "encoding offset:integer"
+_CHANGE = f"SET ({_FIELD} value:integer) | INCRBY ({_FIELD} increment:integer)"
+_TYPE_ERROR: Final = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
+_BIT_ERROR: Final = "bit is not an integer or out of range"
+_OFFSET_ERROR: Final = "bit offset is not an integer or out of range"
+
+
+def _offset(keys: Keyspace, word: bytes, *, size: int = 1) -> int:
+    """Parse the position of a bit. `size` is how many bits one step stands for."""
+    offset = parse_integer(word, _OFFSET_ERROR) * size
+    if not 0 <= offset >> 3 < keys.limits.bulk_bytes_max:
+        raise ClientError(_OFFSET_ERROR)
+    return offset
+
+
+def _write(keys: Keyspace, key: bytes, old: bytes | None, new: bytes | bytearray) -> None:
+    """Replace a string, unless nothing has changed."""
+    if old is None or old != new:
+        keys.set_string(key, bytes(new), keys.expire_at_ms(key))
+
+
+@key_command("SETBIT key offset:integer value:integer", flags="write denyoom", group="bitmap", since="2.2.0")
+def setbit(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist."""
+    key, offset, bit = words[1], _offset(keys, words[2]), words[3]
+    if bit not in {b"0", b"1"}:
+        raise ClientError(_BIT_ERROR)
+    old = keys.string(key)
+    buffer = bytearray((old or b"").ljust((offset >> 3) + 1, b"\0"))
+    before = bits_between(buffer, offset, offset)
+    set_bits(buffer, offset, 1, int(bit))
+    _write(keys, key, old, buffer)
+    return ONE if before else ZERO
+
+
+@key_command("GETBIT key offset:integer", flags="readonly fast", group="bitmap", since="2.2.0")
+def getbit(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Returns a bit value by offset."""
+    offset = _offset(keys, words[2])
+    return ONE if bits_between(keys.string_read(words[1]) or b"", offset, offset) else ZERO
+
+
+# --- counting and finding
+
+
+def _unit(word: bytes) -> int:
+    return 8 if parse_choice(word, (b"BYTE", b"BIT")) == b"BYTE" else 1
+
+
+def _span(start: int, end: int, size: int) -> tuple[int, int]:
+    """Return the first and the last position of a range. Negative ones count from the end."""
+    first, last = (max(place + size if place < 0 else place, 0) for place in (start, end))
+    return first, min(last, size - 1)
+
+
+@key_command("BITCOUNT key [start:integer end:integer [BYTE | BIT]]", flags="readonly", group="bitmap", since="2.6.0")
+def bitcount(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Counts the number of set bits (population counting) in a string."""
+    value = keys.string_read(words[1])
+    if value is None:
+        # Like Redis, do not check the range if the key does not exist.
+        return ZERO
+    if len(words) == 2:
+        return integer(int.from_bytes(value, "big").bit_count())
+    if len(words) not in {4, 5}:
+        raise SyntaxProblemError
+    start, end = parse_integer(words[2]), parse_integer(words[3])
+    if start < 0 and end < 0 and start > end:
+        # Redis has not looked at the unit by then.
+        return ZERO
+    unit = _unit(words[4]) if len(words) == 5 else 8
+    first, last = _span(start, end, len(value) * 8 // unit)
+    return integer(bits_between(value, first * unit, last * unit + unit - 1).bit_count()) if first <= last else ZERO
+
+
+@key_command("BITPOS key bit:integer [start:integer [end:integer [BYTE | BIT]]]", flags="readonly", group="bitmap", since="2.8.7")
+def bitpos(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Finds the first set (1) or clear (0) bit in a string."""
+    bit = parse_integer(words[2])
+    if bit not in {0, 1}:
+        raise ClientError("The bit argument must be 1 or 0.")
+    value = keys.string_read(words[1])
+    if value is None:
+        return integer(-1 if bit else 0)
+    if len(words) > 6:
+        raise SyntaxProblemError
+    start = parse_integer(words[3]) if len(words) > 3 else 0
+    unit = _unit(words[5]) if len(words) == 6 else 8
+    end = parse_integer(words[4]) if len(words) > 4 else -1
+    first, last = _span(start, end, len(value) * 8 // unit)
+    if first > last:
+        return integer(-1)
+    found = find_bit(value, bit, first * unit, last * unit + unit - 1)
+    if found < 0 and not bit and len(words) < 5:
+        # Without an end, the string counts as if zeros followed it.
+        found = len(value) * 8
+    return integer(found)
+
+
+@key_command("BITOP <AND | OR | XOR | NOT> destkey:key key ...", flags="write denyoom", group="bitmap", since="2.6.0")
+def bitop(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Performs bitwise operations on multiple strings, and stores the result."""
+    operation, key = parse_choice(words[1], (*COMBINE, b"NOT")), words[2]
+    if operation == b"NOT" and len(words) != 4:
+        raise ClientError("BITOP NOT must be called with a single source key.")
+    # A repeated key changes nothing, except that XOR takes it back. Only one value at a time is in memory.
+    sources = Counter(words[3:])
+    again = [source for source, count in sources.items() if operation == b"XOR" and not count % 2]
+    values = (keys.string_read(source) or b"" for source in (*sources, *again))
+    result = inverted(next(values)) if operation == b"NOT" else combined(operation, values)
+    if result:
+        keys.set_string(key, result)
+    else:
+        keys.delete(key)
+    return integer(len(result))
+
+
+# --- numbers of any size
+
+
+class _Operation(NamedTuple):
+    """One subcommand of BITFIELD."""
+
+    name: bytes
+    kind: IntegerType
+    offset: int
+    number: int
+    overflow: bytes
+
+
+def _integer_type(word: bytes) -> IntegerType:
+    size = parse_integer(word[1:], _TYPE_ERROR)
+    is_signed = word[:1] == b"i"
+    if word[:1] not in {b"i", b"u"} or not 1 <= size <= 63 + is_signed:
+        raise ClientError(_TYPE_ERROR)
+    return IntegerType(size, is_signed=is_signed)
+
+
+def _operations(keys: Keyspace, words: list[bytes]) -> list[_Operation]:
+    found: list[_Operation] = []
+    overflow = WRAP
+    for name, arguments in options_in(words, {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}):
+        if name == b"OVERFLOW":
+            overflow = parse_choice(arguments[0], (WRAP, SAT, FAIL), "Invalid OVERFLOW type specified")
+        else:
+            kind, start = _integer_type(arguments[0]), arguments[1]
+            offset = _offset(keys, start[1:], size=kind.size) if start.startswith(b"#") else _offset(keys, start)
+            found.append(_Operation(name, kind, offset, 0 if name == b"GET" else parse_integer(arguments[2]), overflow))
+    return found
+
+
+@key_command(
+    f"BITFIELD key [<GET ({_FIELD}) | [OVERFLOW <WRAP | SAT | FAIL>] <{_CHANGE}>> ...]",
+    flags="write denyoom",
+    group="bitmap",
+    since="3.2.0",
+)
+def bitfield(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Performs arbitrary bitfield integer operations on strings."""
+    operations = _operations(keys, words[2:])
+    ends = [operation.offset + operation.kind.size for operation in operations if operation.name != b"GET"]
+    if not ends:
+        return _read_fields(keys, words[1], operations)
+    old = keys.string(words[1])
+    buffer = bytearray((old or b"").ljust((max(ends) + 7) >> 3, b"\0"))
+    replies = [_change(buffer, operation) for operation in operations]
+    _write(keys, words[1], old, buffer)
+    return array([keys.nil if reply is None else integer(reply) for reply in replies])
+
+
+def _change(buffer: bytearray, operation: _Operation) -> int | None:
+    name, kind, offset, number, overflow = operation
+    before = kind.read(buffer, offset)
+    if name == b"GET":
+        return before
+    after = kind.fitted(kind.assigned(number) if name == b"SET" else before + number, overflow)
+    if after is None:
+        return None
+    set_bits(buffer, offset, kind.size, after)
+    return before if name == b"SET" else after
+
+
+def _read_fields(keys: Keyspace, key: bytes, operations: list[_Operation]) -> bytes:
+    value = keys.string_read(key) or b""
+    return array([integer(operation.kind.read(value, operation.offset)) for operation in operations])
+
+
+@key_command(f"BITFIELD_RO key [GET ({_FIELD}) ...]", flags="readonly fast", group="bitmap", since="6.0.0")
+def bitfield_ro(keys: Keyspace, words: list[bytes]) -> bytes:
+    """Performs arbitrary read-only bitfield integer operations on strings."""
+    operations = _operations(keys, words[2:])
+    if any(operation.name != b"GET" for operation in operations):
+        raise ClientError("BITFIELD_RO only supports the GET subcommand")
+    return _read_fields(keys, words[1], operations)
