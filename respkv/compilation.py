@@ -49,8 +49,11 @@ _HOT_BY_ROOM: Final = {
     "commands.scripting": "scripts",
     "commands.sorted_sets": "basic",
     "engine.plans": "script_thread script",
-    "node": "turns expiry schedule redirects accounting session transaction dispatch late_calls call_server admission"
-    " peers eviction persistence topology pulse clock_watch parts node",
+    "node": "turns wiring node",
+    "node.upkeep": "expiry eviction persistence cron",
+    "node.clients": "schedule redirects command_stats session transaction dispatch admission",
+    "node.peers": "late_calls rpc_server frame_handlers",
+    "node.membership": "topology clock_watch",
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",
 }

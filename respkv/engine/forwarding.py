@@ -76,7 +76,7 @@ class Forwarding:
         self._answers: defaultdict[Call, list[tuple[int, bool, bytes]]] = defaultdict(list)
         """The replies of this turn to the commands in each call of another node."""
         self.divert: Callable[[Job, NodeId], bool] | None = None
-        """While this node starts or stops: gets each command with its leader, and returns whether it takes it (see `node.handover`)."""
+        """While this node starts or stops: gets each command with its leader, and returns whether it takes it (see `node.membership.handover`)."""
 
     def start(self, job: Job) -> None:
         """Run a command on the leader of its keys, which are in one partition. Raises ClientError before any effect."""

@@ -21,7 +21,7 @@ from respkv.config.settings import Settings
 from respkv.errors import DamageError, PeerProtocolError, StorageError
 from respkv.migration import format_1
 from respkv.migration.format_1 import NO_VALUE, OldRing, OldValue
-from respkv.node.addresses import ADDRESSES_FILE, encode_addresses
+from respkv.node.membership.addresses import ADDRESSES_FILE, encode_addresses
 from respkv.placement.ring import decode_ring, format_of_file
 from respkv.storage.directory import DataDirectory, state_path
 from respkv.storage.files import read_checked

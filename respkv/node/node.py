@@ -13,7 +13,7 @@ from typing import Final
 
 from respkv.errors import PeerProtocolError
 from respkv.node import turns
-from respkv.node.parts import Parts
+from respkv.node.wiring import Parts
 from respkv.repair.anti_entropy import CHANGES_MAX
 from respkv.transport import frames
 

@@ -23,7 +23,7 @@ from respkv.engine.acl import follow_users
 from respkv.errors import DamageError
 from respkv.ids import new_actor
 from respkv.leader.script_cache import SCRIPTS_FILE
-from respkv.node.addresses import ADDRESSES_FILE
+from respkv.node.membership.addresses import ADDRESSES_FILE
 from respkv.node.node import Node
 from respkv.node.restore import LogRecord, Restoration, Row
 from respkv.placement.ring import Member, Ring, decode_ring, format_of_file, unfounded_ring

@@ -18,8 +18,8 @@ from respkv.cluster import published
 from respkv.engine.client import Client
 from respkv.engine.forwarding import Forwarding
 from respkv.leader.executor import Executor
-from respkv.node.admission import Admission
-from respkv.node.handover import Handover
+from respkv.node.clients.admission import Admission
+from respkv.node.membership.handover import Handover
 from respkv.repair.handoff import Handoff
 from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Pause, Step, Steps

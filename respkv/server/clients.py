@@ -12,7 +12,7 @@ from typing import Final
 
 from respkv.config.founders import host_and_port
 from respkv.node import turns
-from respkv.node.session import IN_FLIGHT_MAX
+from respkv.node.clients.session import IN_FLIGHT_MAX
 from respkv.server.sockets import READ, WRITE, Channel, Sockets
 
 CLIENT_READ_BYTES: Final = 65536

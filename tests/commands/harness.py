@@ -19,7 +19,7 @@ from respkv.config.cluster_value import founding_value
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.node import turns
-from respkv.node.addresses import encode_addresses
+from respkv.node.membership.addresses import encode_addresses
 from respkv.node.node import Node
 from respkv.placement.ring import Member, Ring, first_ring, unfounded_ring
 from respkv.resp.writer import bulks

@@ -14,7 +14,8 @@ from respkv.datatypes.entry_ids import pack_id
 from respkv.datatypes.rdb_packed import listpack
 from respkv.engine.plans import script
 from respkv.leader import executor, limits
-from respkv.node import schedule, session, turns
+from respkv.node import turns
+from respkv.node.clients import schedule, session
 from respkv.scripting.machine import sha1_of
 from tests.commands.harness import Connection, World, count_replies
 from tests.engine.test_scripts import decoded

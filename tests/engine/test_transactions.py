@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from respkv.engine.table import COMMANDS
-from respkv.node import dispatch, turns
+from respkv.node import turns
+from respkv.node.clients import dispatch
 from respkv.node.node import Node
 from respkv.storage.parking import KEYS_MAX
 from tests.commands.harness import Connection, World, split_replies

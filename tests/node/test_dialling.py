@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from respkv.node.addresses import GUEST_S
+from respkv.node.membership.addresses import GUEST_S
 from tests.commands.harness import World
 
 

@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from respkv.node.expiry import KEYS_PER_TURN
+from respkv.node.upkeep.expiry import KEYS_PER_TURN
 from respkv.storage import timetables
 from respkv.versions import records
 from tests.commands.harness import Connection, World

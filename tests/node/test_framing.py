@@ -7,7 +7,7 @@ import math
 import pytest
 
 from respkv.ids import NodeId
-from respkv.node.peers import FIRST_LINK_S, FRAME_HELD_S, Framing
+from respkv.node.peers.frame_handlers import FIRST_LINK_S, FRAME_HELD_S, Framing
 from respkv.node.turns import Departures
 from respkv.transport import frames
 from respkv.transport.turn import Turn

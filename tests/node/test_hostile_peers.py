@@ -17,7 +17,7 @@ from respkv.engine.forwarding import NOT_KNOWN
 from respkv.leader.blocked import Wait
 from respkv.leader.internal_names import WAIT
 from respkv.node import turns
-from respkv.node.dispatch import joined
+from respkv.node.clients.dispatch import joined
 from respkv.transport import frames
 from respkv.versions.records import SET, identity, string
 from tests.commands.harness import World

@@ -16,9 +16,9 @@ from respkv.config import cluster_value
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.node import turns
-from respkv.node.addresses import ADDRESSES_FILE, GUEST_S, MEET_S, MEETINGS_MAX, decode_addresses
-from respkv.node.founding import Application, NotYetError
-from respkv.node.joining import DISMISSAL_S, PATIENCE_S
+from respkv.node.membership.addresses import ADDRESSES_FILE, GUEST_S, MEET_S, MEETINGS_MAX, decode_addresses
+from respkv.node.membership.founding import Application, NotYetError
+from respkv.node.membership.joining import DISMISSAL_S, PATIENCE_S
 from respkv.node.node import Node
 from respkv.node.startup import Startup
 from respkv.placement.ring import Member, first_ring

@@ -13,7 +13,7 @@ from respkv.coordinator.operations import Operations
 from respkv.leader.executor import TESTIMONY_S
 from respkv.metrics import NodeStatistics
 from respkv.node import turns
-from respkv.node.late_calls import LateCalls
+from respkv.node.peers.late_calls import LateCalls
 from respkv.transport import frames
 from respkv.transport.steps import Call
 from tests.commands.harness import Connection, World

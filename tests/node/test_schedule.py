@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from respkv.node import turns
-from respkv.node.schedule import REPLIES_HELD_S
-from respkv.node.session import Session
+from respkv.node.clients.schedule import REPLIES_HELD_S
+from respkv.node.clients.session import Session
 from respkv.resp.writer import bulks
 from tests.commands.harness import World
 

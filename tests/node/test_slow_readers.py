@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.node import turns
-from respkv.node.schedule import LONG_BYTES_MAX
+from respkv.node.clients.schedule import LONG_BYTES_MAX
 from respkv.versions.records import string
 from tests.commands.harness import Connection, World, packed
 

@@ -8,7 +8,7 @@ import pytest
 
 from respkv.cluster.choosing import Votes
 from respkv.cluster.published import DISK
-from respkv.node import newcomers
+from respkv.node.membership import newcomers
 from respkv.node.node import Node
 from respkv.placement.ring import COPY
 from respkv.repair.downtime import LOST_S

@@ -11,7 +11,7 @@ from typing import Any
 
 from respkv.config.settings import Settings
 from respkv.node import turns
-from respkv.node.session import IN_FLIGHT_MAX
+from respkv.node.clients.session import IN_FLIGHT_MAX
 from respkv.server.clients import CLIENT_READ_BYTES, UNREAD_BYTES_MAX, ClientChannel, Clients
 from respkv.server.sockets import READ, WRITE, Sockets
 

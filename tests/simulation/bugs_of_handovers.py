@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from respkv.leader.executor import Executor
-from respkv.node import handover
-from respkv.node.handover import Handover, Unfinished
+from respkv.node.membership import handover
+from respkv.node.membership.handover import Handover, Unfinished
 from tests.simulation.bug import STRICT, Patch, bug
 
 

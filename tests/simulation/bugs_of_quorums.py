@@ -12,9 +12,9 @@ from respkv.coordinator.writes import Writes
 from respkv.engine.forwarding import Forwarding
 from respkv.errors import NoQuorumError
 from respkv.leader.jobs import Job
-from respkv.node import topology
-from respkv.node.peers import Peers
-from respkv.node.session import Session
+from respkv.node.clients.session import Session
+from respkv.node.membership import topology
+from respkv.node.peers.frame_handlers import Peers
 from respkv.versions import records
 from tests.simulation.bug import STRICT, Patch, bug
 

@@ -11,8 +11,9 @@ import msgspec
 from respkv.cluster.choosing import Choosing, Votes
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.config.cluster_value import quorums_among
-from respkv.node import founding, peers, topology
-from respkv.node.topology import Topology
+from respkv.node.membership import founding, topology
+from respkv.node.membership.topology import Topology
+from respkv.node.peers import frame_handlers
 from respkv.placement.ring import Placement, Ring
 from respkv.repair import copying, downtime, leftovers
 from respkv.repair.anti_entropy import AntiEntropy
@@ -213,7 +214,7 @@ def one_n_for_all_sets() -> list[Patch]:
 @bug("no fence")
 def no_fence() -> list[Patch]:
     """Replicas take reads and writes from nodes with an older ring."""
-    return [(peers, "_NEEDS_EPOCH", frozenset())]
+    return [(frame_handlers, "_NEEDS_EPOCH", frozenset())]
 
 
 @bug("newcomer read uncompared")

@@ -10,7 +10,7 @@ import pytest
 from respkv.cluster.gossip import Membership
 from respkv.cluster.published import FORMAT
 from respkv.commands.keys import listings
-from respkv.node.scans import Scans
+from respkv.node.peers.scans import Scans
 from tests.simulation.scene import Scene, both_ways
 
 NO_REPAIRS = {"anti-entropy-interval": "0", "max-hint-window": "0", "read-repair": "off"}

@@ -21,11 +21,11 @@ from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS, TABLE, find, unknown_command, unknown_subcommand
 from respkv.engine.users import User
 from respkv.errors import ArgumentCountError, ClientError, TransactionAbortedError
-from respkv.node.redirects import check_membership, check_place, is_redirected
+from respkv.node.clients.redirects import check_membership, check_place, is_redirected
 from respkv.resp.reader import RequestReader
 
 if TYPE_CHECKING:
-    from respkv.node.dispatch import ClientJob, Dispatcher
+    from respkv.node.clients.dispatch import ClientJob, Dispatcher
 
 SET: Final = COMMANDS["SET"]
 GET: Final = COMMANDS["GET"]

@@ -19,8 +19,8 @@ from respkv.coordinator.replica import Replica
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.node import turns
-from respkv.node.late_calls import LateCalls
-from respkv.node.topology import Topology
+from respkv.node.membership.topology import Topology
+from respkv.node.peers.late_calls import LateCalls
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.tracking import Tracking
 from respkv.repair.handoff import Handoff

@@ -23,9 +23,9 @@ from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.coordinator.operations import Operations
 from respkv.errors import ClientError
 from respkv.ids import NodeId
-from respkv.node.addresses import GUEST_S, Addresses
-from respkv.node.founding import Application, Founding, NotYetError
-from respkv.node.newcomers import Newcomers
+from respkv.node.membership.addresses import GUEST_S, Addresses
+from respkv.node.membership.founding import Application, Founding, NotYetError
+from respkv.node.membership.newcomers import Newcomers
 from respkv.placement.ring import Member
 from respkv.resp.writer import OK
 from respkv.transport import border

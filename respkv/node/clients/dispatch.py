@@ -14,10 +14,10 @@ from respkv.engine.plans.script_thread import run_beside
 from respkv.engine.spec import Command, Where
 from respkv.errors import ClientError, OverloadedError, error_from
 from respkv.leader.jobs import NO_ITEMS
-from respkv.node.accounting import Accounting
-from respkv.node.redirects import as_cluster_down, is_cut_off
-from respkv.node.schedule import Schedule
-from respkv.node.session import Session
+from respkv.node.clients.command_stats import Accounting
+from respkv.node.clients.redirects import as_cluster_down, is_cut_off
+from respkv.node.clients.schedule import Schedule
+from respkv.node.clients.session import Session
 from respkv.placement.slots import key_slot
 from respkv.resp.writer import OK
 from respkv.transport.steps import Lead, Steps, Write

@@ -18,7 +18,7 @@ from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.coordinator import Coordinator
 from respkv.engine.pause import ClientPause
 from respkv.leader.limits import Limits
-from respkv.node.session import Session
+from respkv.node.clients.session import Session
 
 LONG_BYTES_MAX: Final = 8 << 20
 """Clients ask for no more long values while `Accounts.long_bytes` is greater. Replicas send them all at once, and others wait."""

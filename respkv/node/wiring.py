@@ -34,27 +34,28 @@ from respkv.leader.executor import Executor
 from respkv.leader.notifications import Notifications
 from respkv.leader.script_cache import Scripts, Texts
 from respkv.metrics import NodeStatistics
-from respkv.node import handover, joining, turns
-from respkv.node.accounting import Accounting, report_bug
-from respkv.node.addresses import Addresses
-from respkv.node.admission import Admission
-from respkv.node.call_server import CallServer
-from respkv.node.clock_watch import ClockWatch
-from respkv.node.dispatch import Dispatcher
-from respkv.node.expiry import Expiry
-from respkv.node.flush import Flush
-from respkv.node.founding import Founding
-from respkv.node.handover import Handover
-from respkv.node.joining import Joining
-from respkv.node.peers import Framing, Peers
-from respkv.node.persistence import Persistence, Pressure
-from respkv.node.pulse import Pulse
-from respkv.node.scans import Scans
-from respkv.node.schedule import Schedule
-from respkv.node.session import Session
+from respkv.node import turns
+from respkv.node.clients.admission import Admission
+from respkv.node.clients.command_stats import Accounting, report_bug
+from respkv.node.clients.dispatch import Dispatcher
+from respkv.node.clients.schedule import Schedule
+from respkv.node.clients.session import Session
+from respkv.node.clients.transaction import run_transaction
+from respkv.node.membership import handover, joining
+from respkv.node.membership.addresses import Addresses
+from respkv.node.membership.clock_watch import ClockWatch
+from respkv.node.membership.founding import Founding
+from respkv.node.membership.handover import Handover
+from respkv.node.membership.joining import Joining
+from respkv.node.membership.topology import Topology
+from respkv.node.peers.frame_handlers import Framing, Peers
+from respkv.node.peers.rpc_server import CallServer
+from respkv.node.peers.scans import Scans
 from respkv.node.stopping import Stopping
-from respkv.node.topology import Topology
-from respkv.node.transaction import run_transaction
+from respkv.node.upkeep.cron import Pulse
+from respkv.node.upkeep.expiry import Expiry
+from respkv.node.upkeep.flush import Flush
+from respkv.node.upkeep.persistence import Persistence, Pressure
 from respkv.placement.ring import Ring
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL

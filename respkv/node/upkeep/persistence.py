@@ -10,8 +10,8 @@ from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
 from respkv.metrics import NodeStatistics
-from respkv.node.eviction import Eviction
 from respkv.node.turns import Departures
+from respkv.node.upkeep.eviction import Eviction
 from respkv.repair.confirmation import Confirmation
 from respkv.storage.hints import HintBook
 

@@ -9,9 +9,9 @@ from respkv.coordinator.operations import Operations
 from respkv.engine.forwarding import CALL as COMMANDS
 from respkv.errors import ClientError, OverloadedError, PeerProtocolError
 from respkv.metrics import NodeStatistics
-from respkv.node.accounting import Accounting
-from respkv.node.dispatch import DISK_OVERLOADED
-from respkv.node.late_calls import LateCalls
+from respkv.node.clients.command_stats import Accounting
+from respkv.node.clients.dispatch import DISK_OVERLOADED
+from respkv.node.peers.late_calls import LateCalls
 from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL
 from respkv.transport.steps import Call
 

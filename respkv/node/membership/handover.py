@@ -31,7 +31,7 @@ from respkv.leader.executor import Executor
 from respkv.leader.internal_names import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.takeovers import DISPUTE_MAX_S
-from respkv.node.topology import Topology
+from respkv.node.membership.topology import Topology
 from respkv.transport import border
 from respkv.transport.steps import Ask, Call, Pause, Step, Steps, Until
 
@@ -71,7 +71,7 @@ class Handover:
         self._membership = membership
         self._topology = topology
         self.needs_replicas = False
-        """See `Unfinished`. Only `stopping` changes it."""
+        """See `Unfinished`. Only `node.stopping` changes it."""
         self._held: list[Job] = []
         self._waits: dict[bytes, Job] = {}
         """The waits that are held, by token."""

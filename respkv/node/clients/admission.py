@@ -5,8 +5,8 @@ from __future__ import annotations
 import ipaddress
 from typing import Final
 
-from respkv.node.dispatch import DISMISSED, Dispatcher
-from respkv.node.session import Session
+from respkv.node.clients.dispatch import DISMISSED, Dispatcher
+from respkv.node.clients.session import Session
 from respkv.node.turns import Departures
 from respkv.resp.reader import RequestReader
 

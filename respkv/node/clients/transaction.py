@@ -13,8 +13,8 @@ from respkv.engine.plans.transaction import TOO_LONG
 from respkv.engine.spec import Command, Queued
 from respkv.engine.table import find_with_subcommand
 from respkv.errors import OverloadedError
-from respkv.node.dispatch import Dispatcher
-from respkv.node.session import Session
+from respkv.node.clients.dispatch import Dispatcher
+from respkv.node.clients.session import Session
 from respkv.resp.writer import array
 from respkv.transport.bounds import bytes_in
 

@@ -1,0 +1,10 @@
+"""Serve clients. Pure.
+
+`admission`      accepts and closes them.
+`session`        runs the commands of one client and sends the replies in order.
+`schedule`       decides which sessions go on.
+`redirects`      sends cluster clients to other nodes.
+`dispatch`       runs a command here or on the leader of its key.
+`transaction`    runs the commands of an EXEC whose keys have no single leader.
+`command_stats`  counts commands and errors, and reports slow commands.
+"""

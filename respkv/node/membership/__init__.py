@@ -1,0 +1,9 @@
+"""Find the cluster, and follow which nodes can be reached. Pure.
+
+`addresses`    decides which addresses are dialled.
+`joining`      finds the cluster of a fresh node, and `newcomers` adds such nodes to the ring.
+`founding`     makes the first ring.
+`topology`     follows which nodes can be reached, and updates the routes.
+`handover`     lets only one leader at a time run commands while a node stops or starts.
+`clock_watch`  compares clocks.
+"""

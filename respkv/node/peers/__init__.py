@@ -1,0 +1,6 @@
+"""Serve other nodes. Pure.
+
+`frame_handlers`  receives frames, and builds those that are sent.
+`rpc_server`      serves RPCs; `scans` has those of KEYS, SCAN and DBSIZE.
+`late_calls`      drops commands that arrive after their client was told of a timeout.
+"""
