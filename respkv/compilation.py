@@ -32,13 +32,14 @@ _HOT_BY_ROOM: Final = {
     "versions": "clock policy records",
     "resp": "numbers budget replies pipeline writer reader",
     "scripting": "machine",
-    "transport": "border bounds frames packets steps turn",
-    "datatypes": "context cells sections ranking names parts collection folding packed validity",
-    "storage": "log_format log timetables census freeze hash_trees section_rows garbage elements tree_changes store parking tables",
+    "transport": "codec bounds frames packets steps turn",
+    "datatypes": "causal_context cells sections ranking names parts collection folding packed validity",
+    "storage": "log_format log timetables key_counts freeze hash_trees section_rows garbage open_collections "
+    "tree_changes store load_queue tables",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
-    "repair": "confirmation rows rebuild handoff calm remains reaping",
-    "coordinator": "routes tallies batches accounts calls comparisons deadlines fallbacks replica reads writes "
-    "succession operations read_repairs coordinator",
+    "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
+    "coordinator": "routes tallies batches request_stats rpc comparisons deadlines fallbacks replica reads writes "
+    "actor operations read_repairs coordinator",
     "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers internal_names",
     "pubsub": "subscriptions messages tracking",
     "engine": "spec client context forwarding catching_up",

@@ -20,13 +20,13 @@ from respkv.errors import PeerProtocolError
 from respkv.ids import NO_CLUSTER
 from respkv.node import turns
 from respkv.repair.differences import record_hash
-from respkv.repair.remains import SETTLE
+from respkv.repair.tombstones import SETTLE
 from respkv.simulation.clients import Reader
 from respkv.simulation.disk import Disk
 from respkv.simulation.process import Process
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.world import World
-from respkv.transport import frames, handshake, namesakes, packets
+from respkv.transport import duplicate_ids, frames, handshake, packets
 from respkv.versions.records import identity
 from tools.fuzz_checks import check_node
 from tools.fuzz_mutations import damaged_bytes, damaged_message
@@ -38,7 +38,7 @@ _FRAME_BYTES_MAX = 1000
 
 
 def _dialler() -> handshake.Dialler:
-    return handshake.Dialler(_SECRET, b"c" * len(NO_CLUSTER), "aa" * 20, _NONCE, namesakes.Process(is_new=False, started_ms=1))
+    return handshake.Dialler(_SECRET, b"c" * len(NO_CLUSTER), "aa" * 20, _NONCE, duplicate_ids.Process(is_new=False, started_ms=1))
 
 
 def _listener() -> handshake.Listener:

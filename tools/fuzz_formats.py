@@ -11,18 +11,19 @@ from pathlib import Path
 
 import lzf  # type: ignore[import-not-found]
 
-from respkv.config import cluster_value
+from respkv.config import shared_config
 from respkv.config.conf_file import Start, configure, line_for, rewrite
 from respkv.config.directives import DIRECTIVES
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
-from respkv.datatypes import dumps, rdb, rdb_files
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.context import Context
+from respkv.datatypes.consumer_groups import Consumer, Group, Pending
 from respkv.datatypes.entry_ids import pack_id
-from respkv.datatypes.groups import Consumer, Group, Pending
 from respkv.datatypes.parts import Stream, pack_score
-from respkv.datatypes.rdb_packed import listpack
+from respkv.datatypes.rdb import encoding, values
+from respkv.datatypes.rdb import files as rdb_files
+from respkv.datatypes.rdb.listpacks import listpack
 from respkv.datatypes.validity import is_well_formed
 from respkv.engine.users import CATEGORIES, read_user
 from respkv.errors import ClientError
@@ -63,29 +64,29 @@ def request_seeds() -> list[bytes]:
 
 # --- DUMP and RDB
 
-RDB_WORDS = [*map(rdb.length, (64, 2**14, 2**28, 2**32, 2**63, 2**64 - 1)), b"\xc0\x80", b"\xc2", b"nan", b"1e999", b"-1"]
+RDB_WORDS = [*map(encoding.length, (64, 2**14, 2**28, 2**32, 2**63, 2**64 - 1)), b"\xc0\x80", b"\xc2", b"nan", b"1e999", b"-1"]
 _VERSION = bytes(7) + b"\x05an actor"
 
 
 def restore_dump(data: bytes) -> None:
     """Restore a payload without its footer. What is accepted must be fit to send to replicas, and to dump again."""
-    payload = rdb.sealed(data)
+    payload = encoding.sealed(data)
     with no_refusal():
-        assert dumps.why_refused(payload)
-    value = dumps.restored(payload)
+        assert values.why_refused(payload)
+    value = values.restored(payload)
     with no_refusal():
-        dumps.why_incomplete(payload)
+        values.why_incomplete(payload)
         if value.kind != STRING:
             collection = Collection(Context())
             part = collection.part(value.kind, _VERSION)
             value.fill(part)
             assert all(map(is_well_formed, collection.take_deltas())), "replicas would refuse the value"
-            assert dumps.restored(dumps.dumped(value.kind, part, collection.context)).kind == value.kind
+            assert values.restored(values.dumped(value.kind, part, collection.context)).kind == value.kind
 
 
 def _compressed(text: bytes) -> bytes:
     packed = lzf.compress(text)
-    return b"\xc3" + rdb.length(len(packed)) + rdb.length(len(text)) + bytes(packed)
+    return b"\xc3" + encoding.length(len(packed)) + encoding.length(len(text)) + bytes(packed)
 
 
 def _stream() -> bytes:
@@ -100,18 +101,18 @@ def _stream() -> bytes:
     group.put_consumer(Consumer(b"c", 5, 5))
     group.put_pending(Pending(pack_id(1, 0), b"c", 5, 1))
     group.put_late(pack_id(2, 0))
-    return dumps.dumped(STREAM, stream, collection.context)
+    return values.dumped(STREAM, stream, collection.context)
 
 
 def dump_seeds() -> list[bytes]:
     """Return a value of each type of Redis that respkv reads. It has no encoder for the oldest forms."""
-    written = [dumps.dumped_string(b"text"), dumps.dumped_elements(LIST, [b"a", b"b"]), _stream()]
-    written += [dumps.dumped_elements(kind, {b"a": pack_score(1.5), b"b": pack_score(2)}) for kind in (SET, HASH, SORTED_SET)]
-    pack = rdb.string(listpack([b"a", 1, b"b" * 70, -5000, 2**40, b"1.5"]))
+    written = [values.dumped_string(b"text"), values.dumped_elements(LIST, [b"a", b"b"]), _stream()]
+    written += [values.dumped_elements(kind, {b"a": pack_score(1.5), b"b": pack_score(2)}) for kind in (SET, HASH, SORTED_SET)]
+    pack = encoding.string(listpack([b"a", 1, b"b" * 70, -5000, 2**40, b"1.5"]))
     entries = b"\x00\x01a\x03\xf2\x02\x40\x01b\x04\xc0\x01\x02\xff"
-    ziplist = rdb.string(struct.pack("<IIH", 10 + len(entries), 19, 4) + entries)
+    ziplist = encoding.string(struct.pack("<IIH", 10 + len(entries), 19, 4) + entries)
     common_names = listpack([1, 1, 1, b"f", 0, 2, 0, 0, b"v", 4, 3, 1, 0, b"w", 4])
-    node = b"\x01" + rdb.string(pack_id(1, 0)) + rdb.string(common_names) + b"\x01\x02\x00"
+    node = b"\x01" + encoding.string(pack_id(1, 0)) + encoding.string(common_names) + b"\x01\x02\x00"
     group = b"\x01\x00\x02\x00\x02" + b"\x01\x01g\x01\x00\x01\x01" + pack_id(1, 0) + bytes(8) + b"\x01"
     group += b"\x01\x01c" + bytes(16) + b"\x01" + pack_id(1, 0)
     producers = b"\x05\x05\x01\x01p\x01\x01i\x01\x00\x01\x00"
@@ -119,20 +120,20 @@ def dump_seeds() -> list[bytes]:
         0: _compressed(b"abc" * 30),
         1: b"\x03\xc0\x01\xc1\x01\x02\xc2\x01\x02\x03\x04",
         3: b"\x02\x01a\x031.5\x01b\xfe",
-        9: rdb.string(b"\x01\x01a\x01\x01b?\xff"),
-        11: rdb.string(struct.pack("<IIhh", 2, 2, -1, 7)),
+        9: encoding.string(b"\x01\x01a\x01\x01b?\xff"),
+        11: encoding.string(struct.pack("<IIhh", 2, 2, -1, 7)),
         14: b"\x01" + ziplist,
         15: node + b"\x00",
         18: b"\x02\x01\x01a\x02" + _compressed(listpack([1] * 40)),
         21: node + group,
         24: bytes(8) + b"\x01\x00\x01a\x01b",
-        25: bytes(8) + rdb.string(listpack([b"a", b"b", 0])),
+        25: bytes(8) + encoding.string(listpack([b"a", b"b", 0])),
         26: node + group + producers,
         27: node + group + b"\x01" + pack_id(1, 0) + producers,
         **dict.fromkeys((10, 12, 13), ziplist),
         **dict.fromkeys((16, 17, 20), pack),
     }
-    return [payload[: -rdb.FOOTER_BYTES] for payload in written] + [bytes((kind,)) + body for kind, body in by_type.items()]
+    return [payload[: -encoding.FOOTER_BYTES] for payload in written] + [bytes((kind,)) + body for kind, body in by_type.items()]
 
 
 def read_rdb_file(data: bytes) -> None:
@@ -140,12 +141,12 @@ def read_rdb_file(data: bytes) -> None:
     for record in rdb_files.File(data).records():
         if isinstance(record, rdb_files.Entry):
             with suppress(ClientError):
-                restore_dump(record.payload[: -rdb.FOOTER_BYTES])
+                restore_dump(record.payload[: -encoding.FOOTER_BYTES])
 
 
 def rdb_file_seeds() -> list[bytes]:
-    keys = [rdb_files.packed_entry(b"key", 1 << 41, rdb.sealed(body)) for body in dump_seeds()]
-    module = rdb.length(1 << 60) + b"\x01\x05\x03" + bytes(4) + b"\x05\x01x\x00"
+    keys = [rdb_files.packed_entry(b"key", 1 << 41, encoding.sealed(body)) for body in dump_seeds()]
+    module = encoding.length(1 << 60) + b"\x01\x05\x03" + bytes(4) + b"\x05\x01x\x00"
     others = [
         b"\xfa\x01a\xc0\x40\xfe\x00\xfb\x01\x00\xf4\x01\x01\x00\xf8\x01\xf9\x01\xfd\x01\x02\x03\x04",
         rdb_files.packed_libraries(rdb_files.dumped_library(b"#!lua name=a")) + b"\xf7" + module + b"\x07\x01k" + module,
@@ -191,7 +192,7 @@ def _found_cluster(start: Start) -> dict[str, bytes]:
     users = read_users(start)
     Startup(_ADDRESS, settings=start.settings, files={}, given=start.given, users=users)
     with no_refusal():
-        cluster_value.decode(cluster_value.encode(cluster_value.founding_value(start.settings, users)))
+        shared_config.decode(shared_config.encode(shared_config.founding_value(start.settings, users)))
     return users
 
 

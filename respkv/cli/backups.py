@@ -23,9 +23,9 @@ from respkv.cli.redis_target import RAISE_LIMITS, Writer
 from respkv.cli.tally import Tally, show_keys
 from respkv.cli.units import show_bytes
 from respkv.config.settings import Settings
-from respkv.datatypes import rdb_files
-from respkv.datatypes.dumps import dumped_elements, restored, why_refused
 from respkv.datatypes.parts import pack_score
+from respkv.datatypes.rdb import files
+from respkv.datatypes.rdb.values import dumped_elements, restored, why_refused
 from respkv.errors import ClientError, MalformedDumpError
 from respkv.storage.files import replace_file
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
@@ -56,11 +56,11 @@ def run_backup(
     with progress_bar("saving", total=masters.count()) as show:
 
         def records() -> Iterator[bytes]:
-            yield rdb_files.packed_libraries(node.demand(b"FUNCTION", b"DUMP"))
+            yield files.packed_libraries(node.demand(b"FUNCTION", b"DUMP"))
             for items in masters.read(None, tally, expiry=b"PEXPIRETIME"):
                 for item in items:
                     if whole := _whole(item, tally):
-                        yield rdb_files.packed_entry(*whole)
+                        yield files.packed_entry(*whole)
                         tally.count += 1
                     if isinstance(item, Item) and len(item.payload) > PAYLOAD_BYTES_DEFAULT_MAX:
                         long_keys.append(item.key)
@@ -71,7 +71,7 @@ def run_backup(
                 raise RefusedError(f"the backup has failed, and {path} was not changed. {'; '.join(tally.failures())}")
 
         try:
-            replace_file(path.resolve(), rdb_files.packed_file(records()))
+            replace_file(path.resolve(), files.packed_file(records()))
         except OSError as error:
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
     warning = (
@@ -126,7 +126,7 @@ def run_restore(
         if not path.stat().st_size:
             raise RefusedError(f"{path}: the file is empty")
         with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
-            file = rdb_files.File(cast("bytes", data))
+            file = files.File(cast("bytes", data))
             with progress_bar("restoring", total=len(data)) as show:
                 for items in grouped(_items(file.records(), writer, tally), lambda item: len(item.payload), GROUP_BYTES_MAX):
                     writer.write(_in_pieces(items, tally))
@@ -141,12 +141,12 @@ def run_restore(
     return tally.report(f"from {path}")
 
 
-def _items(records: Iterable[rdb_files.Entry | rdb_files.Library | rdb_files.Omission], writer: Writer, tally: Tally) -> Iterator[Item]:
+def _items(records: Iterable[files.Entry | files.Library | files.Omission], writer: Writer, tally: Tally) -> Iterator[Item]:
     """Yield the keys of the first database. Libraries are written at once, and everything else is noted as not restored."""
     for record in records:
-        if isinstance(record, rdb_files.Library):
+        if isinstance(record, files.Library):
             writer.write_library(record.source)
-        elif isinstance(record, rdb_files.Omission):
+        elif isinstance(record, files.Omission):
             tally.fail(record.name, record.reason)
         elif record.database:
             tally.fail(record.key, f"it is in database {record.database}, and respkv has only one")

@@ -20,7 +20,7 @@ from respkv.cli.connection import UnreachableError
 from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode, grouped, is_unknown
 from respkv.cli.tally import Tally
 from respkv.config.quoting import printable
-from respkv.datatypes.dumps import FIELDS_EXPIRE
+from respkv.datatypes.rdb.values import FIELDS_EXPIRE
 from respkv.errors import RespkvError
 from respkv.placement.slots import key_slot
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET

@@ -9,8 +9,8 @@ from typing import Final
 from respkv.cli.redis_node import Command, RedisNode, grouped
 from respkv.cli.redis_source import PIECE_BYTES, Item, Large, LeftOutError
 from respkv.cli.tally import Tally
-from respkv.datatypes.dumps import why_incomplete, why_refused
-from respkv.datatypes.rdb_files import dumped_library
+from respkv.datatypes.rdb.files import dumped_library
+from respkv.datatypes.rdb.values import why_incomplete, why_refused
 from respkv.errors import MalformedDumpError
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
 

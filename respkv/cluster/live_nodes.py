@@ -9,7 +9,7 @@ from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.members import MemberState
 from respkv.cluster.state import ClusterState
-from respkv.config.cluster_value import mark_of
+from respkv.config.shared_config import mark_of
 from respkv.ids import NodeId
 from respkv.storage.hints import HintBook
 
@@ -25,7 +25,7 @@ class LiveNodes:
         self.links = membership.links
         """Peers to which this node has an open link."""
         self.lost: frozenset[NodeId] = frozenset()
-        """Members that were told to leave and have been away since. Nobody waits for their data. If they return, `repair.leftovers`
+        """Members that were told to leave and have been away since. Nobody waits for their data. If they return, `repair.cleanup`
         hands it over. Only `repair.downtime` changes this."""
 
     def usable(self) -> frozenset[NodeId]:

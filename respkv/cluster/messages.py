@@ -20,7 +20,7 @@ from msgspec import Meta
 
 from respkv.cluster.members import APPLICATION_KEY_LEN_MAX, APPLICATION_KEYS_MAX, APPLICATION_TEXT_LEN_MAX, SHORT_ID_BYTES
 from respkv.errors import PeerProtocolError
-from respkv.transport import border
+from respkv.transport import codec
 
 PAYLOAD_BYTES_MAX = 128 * 1024
 ENTRIES_MAX = 256
@@ -104,7 +104,7 @@ class Deltas(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
 Message = Digest | Reply | Deltas
 
 _ENCODER = msgspec.msgpack.Encoder()
-_read: Callable[[bytes], Message] = border.reader(cast("Any", Message))
+_read: Callable[[bytes], Message] = codec.reader(cast("Any", Message))
 
 
 def encode(message: Message) -> bytes:

@@ -5,7 +5,7 @@ Rule 2: while quorums change, the stricter one of the old and the new quorum app
 Rule 3: a fresh node, which belongs to no cluster yet, follows the first one that it meets. Any other node stays in its cluster.
 Rule 4: a node that was removed from the ring while it was away, and was not told to leave before, uses no ring without itself. It asks to
 join again.
-Rule 5: tombstones are reaped without a node that was removed. So its copies are neither read nor written until `repair.leftovers` has
+Rule 5: tombstones are reaped without a node that was removed. So its copies are neither read nor written until `repair.cleanup` has
 deleted all of them.
 Rule 6: a node uses no ring of a newer format before its directory is marked. The mark is a part of the saved ring.
 """
@@ -17,10 +17,10 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from respkv.cluster.saved_file import SavedFile
-from respkv.config import cluster_value
+from respkv.config import shared_config
 from respkv.config.changes import Staged
-from respkv.config.cluster_value import ClusterValue
 from respkv.config.settings import Settings
+from respkv.config.shared_config import ClusterValue
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.placement.ring import Member, Ring, decode_ring
@@ -82,7 +82,7 @@ class ClusterState:
         self.value = value
         # This node's next timestamps are later, even if its wall clock was set back.
         clock.absorb(max(value.stamp, value.flush_floor - 1))
-        self.value_mark = cluster_value.fingerprint(value)
+        self.value_mark = shared_config.fingerprint(value)
         self.live_peers = live_peers
         self._on_change, self._on_removed, self._start_again = on_change, on_removed, start_again
         self._value_file, self._ring_file = SavedFile(VALUE_FILE, save), SavedFile(RING_FILE, save)
@@ -123,15 +123,15 @@ class ClusterState:
 
     def adopt(self, value: ClusterValue) -> bool:
         """Merge a value into the present one, and return whether that changed it."""
-        merged = cluster_value.merge(self.value, value)
+        merged = shared_config.merge(self.value, value)
         if merged == self.value:
             return False
         self.value = merged
-        self.value_mark = cluster_value.fingerprint(merged)
+        self.value_mark = shared_config.fingerprint(merged)
         # The floor of FLUSHALL is ahead of the clock. Writes after it must not lie below it.
         self.clock.absorb(max(merged.stamp, merged.flush_floor - 1))
-        self.settings.update(cluster_value.shared_settings(merged))
-        self._value_file.write(cluster_value.encode(merged))
+        self.settings.update(shared_config.shared_settings(merged))
+        self._value_file.write(shared_config.encode(merged))
         self._on_change()
         return True
 
@@ -149,12 +149,12 @@ class ClusterState:
     def on_other_value(self, peer: NodeId) -> None:
         """Send the shared value to a peer whose frames carry another mark."""
         if self._may_send(frames.CLUSTER_VALUE, peer):
-            self.turn.post(peer, frames.CLUSTER_VALUE, 0, cluster_value.encode(self.value))
+            self.turn.post(peer, frames.CLUSTER_VALUE, 0, shared_config.encode(self.value))
 
     def on_value(self, peer: NodeId, sequence: int, body: bytes) -> None:
         before = self.value
         if self.adopt(self._read(body)) and before.settings:
-            for name, _, text in cluster_value.differences(before, self.value):
+            for name, _, text in shared_config.differences(before, self.value):
                 self.turn.events.append(("notice", f"{name} is now {text}, as set by the cluster (learnt from {peer[:8]})"))
 
     def serve_value(self, call: Call) -> None:
@@ -163,7 +163,7 @@ class ClusterState:
         self._value_file.when_saved(lambda: call.answer(OK))
 
     def _read(self, body: bytes) -> ClusterValue:
-        value = cluster_value.decode(body)
+        value = shared_config.decode(body)
         marks = [stamp for stamps in value.rebuilds.values() for stamp in stamps]
         marks += [stamp for versions in (value.libraries, value.users) for stamp, _ in versions.values()]
         if max(value.stamp, value.flush_floor, *marks) > highest_credible(self.turn.wall_ms):
@@ -183,7 +183,7 @@ class ClusterState:
         saved: Result[None] = Result(timeout_s=SAVE_S)
         self._value_file.when_saved(lambda: saved.set(None))
         peers = self.live_others()
-        answers = (yield Ask(peers, "value", cluster_value.encode(self.value))) if peers else {}
+        answers = (yield Ask(peers, "value", shared_config.encode(self.value))) if peers else {}
         if not (yield saved):
             return b"-TIMEOUT the change is in force, but not yet saved on this node's disk\r\n"
         missing = sorted(node[:8] for node, answer in answers.items() if answer != OK and node in self.live_peers())
@@ -195,7 +195,7 @@ class ClusterState:
         """Carry out a checked CONFIG SET."""
         if staged.cluster:
             reply = yield from self.spread(
-                lambda value: cluster_value.successor(value, staged.cluster, stamp=self.clock.next(), actor=self.actor)
+                lambda value: shared_config.successor(value, staged.cluster, stamp=self.clock.next(), actor=self.actor)
             )
             if reply == OK and self.value.transition:
                 reply = yield from self.settle()
@@ -208,23 +208,23 @@ class ClusterState:
 
     def settle(self) -> Steps:
         """End a change of quorums, because all live nodes have the new value."""
-        return (yield from self.spread(lambda value: cluster_value.settled(value, stamp=self.clock.next(), actor=self.actor)))
+        return (yield from self.spread(lambda value: shared_config.settled(value, stamp=self.clock.next(), actor=self.actor)))
 
     def flush_all(self) -> Steps:
         """Raise the timestamp below which all records count as deleted, on all live nodes."""
         floor = self.clock.next() + (FLUSH_LEAD_MS << 16)
-        return (yield from self.spread(lambda value: cluster_value.flushed(value, floor, stamp=self.clock.next(), actor=self.actor)))
+        return (yield from self.spread(lambda value: shared_config.flushed(value, floor, stamp=self.clock.next(), actor=self.actor)))
 
     def is_saved(self) -> bool:
         return self._value_file.is_saved
 
     def mark(self, node: NodeId) -> Steps:
         """Record that a node must be rebuilt."""
-        return (yield from self.spread(lambda value: cluster_value.with_mark(value, node, self.clock.next())))
+        return (yield from self.spread(lambda value: shared_config.with_mark(value, node, self.clock.next())))
 
     def report_rebuilt(self, stamp: int) -> Steps:
         """Record that this node was rebuilt as the mark with this timestamp demanded."""
-        return (yield from self.spread(lambda value: cluster_value.without_mark(value, self.me, stamp)))
+        return (yield from self.spread(lambda value: shared_config.without_mark(value, self.me, stamp)))
 
     def change_libraries(self, changed: Mapping[str, bytes]) -> Steps:
         """Change libraries of functions, given the SHA1 of their texts. Those without one are deleted.
@@ -232,11 +232,11 @@ class ClusterState:
         `redis-cli --cluster add-node` sends them to a node before it joins. They are merged with those of the cluster.
         """
         stamp = self.clock.next()
-        return (yield from self.spread(lambda value: cluster_value.with_libraries(value, changed, stamp), needs_cluster=False))
+        return (yield from self.spread(lambda value: shared_config.with_libraries(value, changed, stamp), needs_cluster=False))
 
     def change_users(self, changed: Mapping[str, bytes]) -> Steps:
         """Change users, given their rules. Those without any are deleted."""
-        return (yield from self.spread(lambda value: cluster_value.with_users(value, changed, self.clock.next())))
+        return (yield from self.spread(lambda value: shared_config.with_users(value, changed, self.clock.next())))
 
     # --- the ring
 

@@ -22,16 +22,16 @@ import msgspec
 
 from respkv import __version__, formats
 from respkv.cluster import published
-from respkv.cluster.choosing import Choosing, RingChangedError
 from respkv.cluster.gossip import Membership
 from respkv.cluster.members import MemberState, MemberView
+from respkv.cluster.ring_paxos import Choosing, RingChangedError
 from respkv.cluster.state import SAVE_S, ClusterState
 from respkv.config.founders import host_and_port
 from respkv.errors import ClientError, OverloadedError
 from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
-from respkv.transport import border
-from respkv.transport.delay import Delay
+from respkv.transport import codec
+from respkv.transport.backoff import Delay
 from respkv.transport.steps import Ask, Call, Pause, Steps, Until
 
 CALL = "format"
@@ -47,7 +47,7 @@ NAMED_MAX = 10
 
 _OTHER_RING = b"-ERR this node knows another ring\r\n"
 _encode = msgspec.msgpack.Encoder().encode
-_decode = border.reader(tuple[int, int])
+_decode = codec.reader(tuple[int, int])
 
 
 class Release(NamedTuple):

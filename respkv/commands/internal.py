@@ -14,8 +14,8 @@ from respkv.commands.streams.basic import read_stream, write_stream
 from respkv.commands.streams.reads import find_group_to_read
 from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import open_record
+from respkv.datatypes.consumer_groups import Group
 from respkv.datatypes.entry_ids import NO_ID, format_id
-from respkv.datatypes.groups import Group
 from respkv.datatypes.parts import Part
 from respkv.engine.declare import internal
 from respkv.engine.plans.transaction import TOO_LONG, has_changed
@@ -54,10 +54,10 @@ from respkv.leader.limits import WRITTEN_BYTES_MAX
 from respkv.leader.script_cache import ABANDONED_S
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2, OK, ONE, ZERO, bulk, bulks
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.versions.records import LIST, SET, STREAM, is_well_formed
 
-_decode_transaction: Final = border.reader(tuple[list[tuple[bytes, bytes, bool]], list[list[bytes]]])
+_decode_transaction: Final = codec.reader(tuple[list[tuple[bytes, bytes, bool]], list[list[bytes]]])
 
 
 def _find(words: list[bytes]) -> Command | None:

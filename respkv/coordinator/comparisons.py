@@ -6,7 +6,7 @@ Of a collection that travels in pieces they tell only what they have seen. This 
 from __future__ import annotations
 
 from respkv.coordinator.batches import ReadBatch
-from respkv.datatypes.context import context_of
+from respkv.datatypes.causal_context import context_of
 from respkv.ids import NodeId
 from respkv.storage.store import Store
 from respkv.transport import frames

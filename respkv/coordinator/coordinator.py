@@ -10,18 +10,18 @@ from collections.abc import Callable, Sequence
 
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
-from respkv.coordinator.accounts import NEVER_SLOW, Accounts
+from respkv.coordinator.actor import Succession
 from respkv.coordinator.batches import Batch, Cell, ReadBatch, Waiter, WriteBatch
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.reads import Reads
+from respkv.coordinator.request_stats import NEVER_SLOW, Accounts
 from respkv.coordinator.routes import RouteTable
-from respkv.coordinator.succession import Succession
 from respkv.coordinator.writes import Writes
 from respkv.ids import NodeId
 from respkv.placement.slots import key_slot
 from respkv.storage.hints import HintBook
-from respkv.storage.parking import Parking
+from respkv.storage.load_queue import Parking
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock

@@ -13,8 +13,8 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import Final
 
-from respkv.coordinator.accounts import CoordinatorStatistics
 from respkv.coordinator.batches import Batch, ReadBatch
+from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.ids import NodeId
 from respkv.transport.bounds import transfer_s
 from respkv.transport.turn import Turn

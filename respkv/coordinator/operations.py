@@ -13,8 +13,8 @@ from functools import partial
 from typing import Any
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.calls import Calls
 from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.rpc import Calls
 from respkv.errors import ClientError
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.steps import Ask, Call, Lead, Pause, Read, Rest, Result, Step, Steps, Until, Write

@@ -17,10 +17,10 @@ from itertools import chain
 
 import msgspec
 
-from respkv.coordinator.accounts import Accounts
 from respkv.coordinator.batches import NOBODY, ReadBatch, Repair, fail_reader
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import TakeIn
+from respkv.coordinator.request_stats import Accounts
 from respkv.coordinator.routes import RouteTable
 from respkv.datatypes.collection import merge
 from respkv.errors import QuorumTimeoutError

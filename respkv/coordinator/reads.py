@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from functools import partial
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.accounts import Accounts
 from respkv.coordinator.batches import LONG_VALUE_BYTES, NOBODY, READS, Cell, ReadBatch, Reading, Waiter, fail_reader
 from respkv.coordinator.comparisons import Inequality, completed
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.replica import check_records, decode_keys
+from respkv.coordinator.request_stats import Accounts
 from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NO_REPLICA, refusal
 from respkv.datatypes.collection import merge
@@ -20,14 +20,14 @@ from respkv.errors import ClientError, NoQuorumError, OverloadedError, PeerProto
 from respkv.ids import NodeId
 from respkv.placement.slots import key_slot
 from respkv.resp.writer import bulk
-from respkv.storage.parking import Parking
+from respkv.storage.load_queue import Parking
 from respkv.storage.store import Store
-from respkv.transport import border, frames
+from respkv.transport import codec, frames
 from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES, SECTION_BYTES_MAX
 from respkv.transport.turn import Turn
 from respkv.versions.records import ABSENT, COLLECTION, HEADER_BYTES, STRING, VALUE, context_end, is_visible, newest_stamp_of
 
-_decode_lengths = border.reader(list[int])
+_decode_lengths = codec.reader(list[int])
 
 
 class Reads:

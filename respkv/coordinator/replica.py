@@ -21,10 +21,10 @@ from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.placement.slots import key_slot
 from respkv.storage.hints import HintBook
+from respkv.storage.load_queue import Parking
 from respkv.storage.log_format import LOG_HINTS, LOG_WRITES
-from respkv.storage.parking import Parking
 from respkv.storage.store import Store
-from respkv.transport import border, frames
+from respkv.transport import codec, frames
 from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES, bytes_in
 from respkv.transport.turn import Turn
 from respkv.versions.clock import highest_credible
@@ -32,7 +32,7 @@ from respkv.versions.records import are_well_formed, identity, newest_stamp_of
 
 QUEUE_FULL: Final = "too many requests wait for the disk"
 NOT_HELD: Final = "not a replica of this partition"
-decode_keys: Final = border.reader(list[bytes])
+decode_keys: Final = codec.reader(list[bytes])
 """Decode [key, ...]. Like all decoders here, it raises PeerProtocolError for anything else."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 

@@ -14,21 +14,21 @@ from typing import Final
 import msgspec
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.accounts import Accounts
+from respkv.coordinator.actor import Succession
 from respkv.coordinator.batches import BLIND_WRITES, Share, Waiter, WriteBatch, Writing
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import Fallbacks, TakeIn
-from respkv.coordinator.losses import Losses
+from respkv.coordinator.request_stats import Accounts
+from respkv.coordinator.restamping import Losses
 from respkv.coordinator.routes import Route, RouteTable
-from respkv.coordinator.succession import Succession
 from respkv.coordinator.tallies import refusal
 from respkv.errors import ClockSkewError, OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.placement.slots import key_slot
 from respkv.resp.writer import OK
 from respkv.storage.hints import HintBook
+from respkv.storage.load_queue import Parking
 from respkv.storage.log_format import LOG_WRITES
-from respkv.storage.parking import Parking
 from respkv.storage.store import Store
 from respkv.transport import frames
 from respkv.transport.bounds import LONG_BYTES, SECTION_BYTES_MAX, bytes_in

@@ -21,7 +21,7 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.datatypes.context import FOLDER
+from respkv.datatypes.causal_context import FOLDER
 from respkv.versions.records import ABSENT, SORTED_SET, VERSION_BYTES, context_end, stamp_at
 
 Cell = Any

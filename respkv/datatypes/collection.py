@@ -18,8 +18,8 @@ from typing import Final
 import msgspec
 
 from respkv.datatypes import sections
+from respkv.datatypes.causal_context import ONE_INTERVAL, Context, context_of
 from respkv.datatypes.cells import Cell, anchor_of, entries_of, is_sum, joined, take_body, take_short_body, value_of, versions_in, without
-from respkv.datatypes.context import ONE_INTERVAL, Context, context_of
 from respkv.datatypes.parts import COLLECTION_FORMS, ORDER, Changes, Part, delta_of, first_kind, new_part
 from respkv.datatypes.sections import Cells
 from respkv.versions import vectors
@@ -95,7 +95,7 @@ class Collection:
         self._told = 0
         """How many items of this list the deltas have told."""
         self.bytes = 0
-        """About how much memory it took when it was measured last. Kept by `storage.elements`."""
+        """About how much memory it took when it was measured last. Kept by `storage.open_collections`."""
         self.large_bytes = 0
         """The same if it was large then, or 0."""
         self.shed: list[Part] = []

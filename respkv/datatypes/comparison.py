@@ -17,9 +17,9 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh64_digest
 
+from respkv.datatypes.causal_context import STAMP_MAX, Context
 from respkv.datatypes.cells import Cell, entries_of, is_sum, joined, replaced_by
 from respkv.datatypes.collection import Collection, identity_of
-from respkv.datatypes.context import STAMP_MAX, Context
 from respkv.datatypes.parts import first_kind
 from respkv.datatypes.sections import Section, bytes_in, hash_of
 from respkv.versions.records import NO_EXPIRY, ORDERED, STRING, VERSION_BYTES

@@ -23,9 +23,9 @@ import struct
 from math import isnan
 from typing import Final, NamedTuple
 
+from respkv.datatypes.causal_context import FOLDER, Context
 from respkv.datatypes.cells import TOTAL_HEADER_BYTES, Cell, anchor_of, counting, is_sum, joined, replaced_by, sum_of, value_of
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.context import FOLDER, Context
 from respkv.datatypes.parts import new_part, score_of
 from respkv.versions.records import HASH, NEVER, SORTED_SET, STRING, VERSION_BYTES, stamp_at, stamped
 

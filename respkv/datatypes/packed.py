@@ -12,8 +12,8 @@ import msgspec
 from librt.strings import read_u64_be
 
 from respkv.datatypes import sections
+from respkv.datatypes.causal_context import ONE_INTERVAL
 from respkv.datatypes.cells import NO_VERSION, TOTAL_HEADER_BYTES, decode, entries_of, joined, take_body, value_of, versions_in, without
-from respkv.datatypes.context import ONE_INTERVAL
 from respkv.datatypes.parts import COLLECTION_FORMS, first_kind
 from respkv.resp.numbers import digits, end_of_number, read_integer
 from respkv.versions.records import (

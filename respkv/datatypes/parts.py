@@ -8,7 +8,7 @@ sorted set   member                                            the score, 8 byte
 list         the place, which is the order of the elements     the element
 stream       the ID of an entry                                its fields and values, as clients receive them
              `STATE`                                           what is known of removed entries
-             longer names, see `groups`                        consumer groups
+             longer names, see `consumer_groups`                        consumer groups
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from __future__ import annotations
 import struct
 from typing import Any, Final, NamedTuple
 
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.cells import (
     NO_VERSION,
     TOTAL_HEADER_BYTES,
@@ -31,7 +32,6 @@ from respkv.datatypes.cells import (
     with_increment,
     without,
 )
-from respkv.datatypes.context import Context
 from respkv.datatypes.entry_ids import FIRST_ID, NO_ID
 from respkv.datatypes.ranking import Ranking, ranked_as
 from respkv.datatypes.sections import Cells

@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import msgspec
 
+from respkv.datatypes.causal_context import ONE_INTERVAL, Context, unpack_context
 from respkv.datatypes.cells import SCORE_TOTAL_BYTES, TOTAL_HEADER_BYTES, Cell, anchor_of, entries_of, is_sum, read_body, replaced_by
-from respkv.datatypes.context import ONE_INTERVAL, Context, unpack_context
-from respkv.datatypes.groups import is_of_group
+from respkv.datatypes.consumer_groups import is_of_group
 from respkv.datatypes.packed import is_counter
 from respkv.datatypes.parts import ORDER, STATE, STATE_BYTES, first_kind
 from respkv.resp.replies import are_replies, blobs_in

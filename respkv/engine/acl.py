@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from respkv.config.cluster_value import users_in
+from respkv.config.shared_config import users_in
 from respkv.engine.client import Client, describe
 from respkv.engine.context import Context
 from respkv.engine.spec import Command, Where

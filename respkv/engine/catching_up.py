@@ -23,7 +23,7 @@ from respkv.leader.blocked import decode_wait
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
-from respkv.repair.alignment import Alignments
+from respkv.repair.collection_sync import Alignments
 from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Pause, Steps
 

@@ -8,9 +8,9 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from respkv.cluster.choosing import Choosing
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
+from respkv.cluster.ring_paxos import Choosing
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
 from respkv.config.quorums import Quorums

@@ -18,9 +18,9 @@ import msgspec
 
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.config.quorums import Quorums
-from respkv.coordinator.calls import TIMED_OUT, is_error
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.rpc import TIMED_OUT, is_error
 from respkv.engine.client import Client
 from respkv.engine.spec import Command
 from respkv.engine.table import INTERNAL, TABLE, find_with_subcommand
@@ -31,7 +31,7 @@ from respkv.leader.executor import Executor
 from respkv.leader.internal_names import RELEASE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, Witness
 from respkv.resp.replies import are_replies
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Ask, Call, Result
 from respkv.versions.records import is_well_formed
 
@@ -49,9 +49,9 @@ NOT_KNOWN: Final = b"-ERR this node does not know the command that was passed on
 Passed = tuple[list[bytes], list[list[bytes]], int, Quorums | None, bytes | None, int, bytes | None]
 """A command on its way to the leader of its keys: words, joined calls (see `Job.joined`), version of the protocol, quorum, what the client
 has read of a key that keeps siblings, how many nodes have passed it on, and the `Executor.testimony` of the last one."""
-_decode_commands: Final = border.reader(tuple[int, list[Passed]])
+_decode_commands: Final = codec.reader(tuple[int, list[Passed]])
 """The epoch of the sender's ring, and commands."""
-_decode_answers: Final = border.reader(list[tuple[int, bool, bytes]])
+_decode_answers: Final = codec.reader(list[tuple[int, bool, bytes]])
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 

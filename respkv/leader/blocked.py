@@ -29,7 +29,7 @@ from respkv.leader.internal_names import AGAIN, BUSY, BUSY_FUNCTION, ELSEWHERE, 
 from respkv.leader.jobs import Job
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.writer import NULL_2
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.turn import Turn
 from respkv.versions.records import STREAM
 
@@ -67,7 +67,7 @@ class Wait(msgspec.Struct, array_like=True, frozen=True):
         return [WAIT, msgspec.msgpack.encode(self)]
 
 
-decode_wait: Final = border.reader(Wait)
+decode_wait: Final = codec.reader(Wait)
 
 
 class _Waiting:

@@ -14,11 +14,11 @@ import random
 from collections.abc import Callable, Sequence
 from typing import cast
 
-from respkv.coordinator.accounts import CoordinatorStatistics
-from respkv.coordinator.succession import Succession
+from respkv.coordinator.actor import Succession
+from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes.cells import anchors_in
 from respkv.datatypes.collection import Collection, open_record
-from respkv.datatypes.groups import keep_late_entries
+from respkv.datatypes.consumer_groups import keep_late_entries
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, value_in
 from respkv.datatypes.parts import List, Part, SortedSet
 from respkv.errors import ClientError, WrongTypeError

@@ -22,9 +22,9 @@ from respkv.ids import NodeId
 from respkv.leader.undo import Undo
 from respkv.resp.writer import OK, ONE, ZERO
 from respkv.scripting.machine import Caller, Library, Machine, Script, sha1_of
-from respkv.storage.elements import Elements
 from respkv.storage.garbage import Garbage
-from respkv.transport import border, frames
+from respkv.storage.open_collections import Elements
+from respkv.transport import codec, frames
 from respkv.transport.bounds import SECTION_BYTES_MAX
 from respkv.transport.steps import Ask, Call, Result, Steps
 from respkv.transport.turn import Turn
@@ -57,7 +57,7 @@ LOG_LINE_BYTES_MAX: Final = 4096
 """What scripts log waits in memory until the turn ends, or for a second if they run beside the node. The rest is dropped."""
 LEVELS: Final = ("debug", "verbose", "notice", "warning")
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = border.reader(list[bytes])
+_decode: Final = codec.reader(list[bytes])
 
 
 class _Text:

@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 
 from respkv.cluster.state import NODE_FILE, RING_FILE, VALUE_FILE
-from respkv.config import cluster_value
+from respkv.config import shared_config
 from respkv.config.settings import Settings
 from respkv.errors import DamageError, PeerProtocolError, StorageError
 from respkv.migration import format_1
@@ -79,7 +79,7 @@ def _convert(directory: DataDirectory, ring: OldRing | None, old: OldValue, *, s
         directory.keep(RING_FILE, converted.encoded)
     if old is not NO_VALUE:
         directory.forget(format_1.RESIZED_FILE)
-        directory.keep(VALUE_FILE, cluster_value.encode(value))
+        directory.keep(VALUE_FILE, shared_config.encode(value))
 
 
 def _doubt_ring_if_marked(directory: DataDirectory) -> None:
@@ -91,7 +91,7 @@ def _doubt_ring_if_marked(directory: DataDirectory) -> None:
     if not files.get(RING_FILE) or VALUE_FILE not in files:
         return
     ring = decode_ring(files[RING_FILE])
-    if format_1.is_converted(ring) and cluster_value.mark_of(cluster_value.decode(files[VALUE_FILE]), files.get(NODE_FILE, b"").decode()):
+    if format_1.is_converted(ring) and shared_config.mark_of(shared_config.decode(files[VALUE_FILE]), files.get(NODE_FILE, b"").decode()):
         doubtful = msgspec.structs.replace(ring, epoch=format_1.DOUBTFUL_EPOCH)
         directory.keep(RING_FILE, doubtful.marked(format_of_file(files[RING_FILE])))
 

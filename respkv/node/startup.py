@@ -16,7 +16,7 @@ from typing import Any
 from respkv import formats
 from respkv.cluster.published import DISK
 from respkv.cluster.state import NODE_FILE, RING_FILE, VALUE_FILE, VOTES_FILE
-from respkv.config import cluster_value
+from respkv.config import shared_config
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.engine.acl import follow_users
@@ -75,8 +75,8 @@ class Startup:
         self._value = self._founding_value = self._find_value(files, given)
         self._ring = self._find_ring(files, unfounded_ring(Member(self.me, address.zone), ring_size=settings.ring_size))
         if not self._ring.epoch:
-            self._value = cluster_value.value_before_joining()
-        self._mark = cluster_value.mark_of(self._value, self.me)
+            self._value = shared_config.value_before_joining()
+        self._mark = shared_config.mark_of(self._value, self.me)
         self._set_aside_mark = int(files.get(SET_ASIDE_FILE, b"0"))
         self.set_aside_reason = ""
         """Why the data in this directory may not be used any more, or empty."""
@@ -111,23 +111,23 @@ class Startup:
             self._events.append(("notice", f"ring-size stays {ring.size}, with which the cluster was founded"))
         return ring
 
-    def _find_value(self, files: Mapping[str, bytes], given: Collection[str]) -> cluster_value.ClusterValue:
+    def _find_value(self, files: Mapping[str, bytes], given: Collection[str]) -> shared_config.ClusterValue:
         """Cluster-wide settings and users on the disk take precedence over the configuration."""
         settings = self._settings
-        founding = value = cluster_value.founding_value(settings, {} if VALUE_FILE in files else self._users)
+        founding = value = shared_config.founding_value(settings, {} if VALUE_FILE in files else self._users)
         if VALUE_FILE in files:
-            value = cluster_value.merge(founding, cluster_value.decode(files[VALUE_FILE]))
-            for name, in_file, in_force in cluster_value.differences(founding, value):
+            value = shared_config.merge(founding, shared_config.decode(files[VALUE_FILE]))
+            for name, in_file, in_force in shared_config.differences(founding, value):
                 if name in given:
                     self._events.append(("notice", f"{name} is {in_force}, as CONFIG SET made it, not {in_file} as the file says"))
             if settings.restore_users:
-                value = cluster_value.with_other_users(value, self._users)
-                self.new_files[VALUE_FILE] = cluster_value.encode(value)
-            elif self._users and self._users != cluster_value.users_in(value):
+                value = shared_config.with_other_users(value, self._users)
+                self.new_files[VALUE_FILE] = shared_config.encode(value)
+            elif self._users and self._users != shared_config.users_in(value):
                 self._events.append(
                     ("notice", "the users are those of the cluster, not those of the configuration; ACL LOAD replaces them")
                 )
-            settings.update(cluster_value.shared_settings(value))
+            settings.update(shared_config.shared_settings(value))
         return value
 
     def restore(self, log: Iterable[LogRecord], rows: Iterable[Row], *, now: float) -> Restoration:

@@ -8,17 +8,17 @@ from functools import partial
 from typing import Any, Protocol
 
 from respkv import formats
-from respkv.cluster import choosing, published, upgrades
-from respkv.cluster.choosing import Choosing
+from respkv.cluster import published, ring_paxos, upgrades
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
+from respkv.cluster.ring_paxos import Choosing
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
 from respkv.commands.legacy.fields import publish_ring_hash
 from respkv.commands.server.basic import SYNCED
-from respkv.config.cluster_value import ClusterValue, libraries_in
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
+from respkv.config.shared_config import ClusterValue, libraries_in
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
@@ -62,23 +62,23 @@ from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL
 from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking
 from respkv.repair import hint_survey
-from respkv.repair.alignment import AlignmentCalls, Alignments
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.background import Background, Foreground
-from respkv.repair.copying import CopyCalls
+from respkv.repair.cleanup import Leftovers
+from respkv.repair.collection_sync import AlignmentCalls, Alignments
 from respkv.repair.downtime import Downtime
 from respkv.repair.exchange import ExchangeCalls
 from respkv.repair.handoff import Handoff
-from respkv.repair.leftovers import Leftovers
 from respkv.repair.local_node import LocalNode
 from respkv.repair.moving import Moving
-from respkv.repair.reaping import Reaping
+from respkv.repair.partition_transfer import CopyCalls
+from respkv.repair.reaper import Reaping
 from respkv.repair.rebuild import Rebuild
 from respkv.repair.ring_changes import RingChanges
 from respkv.repair.rows import RowReader
 from respkv.repair.shortening import Shortening
 from respkv.storage.hints import HintBook
-from respkv.storage.parking import Parking
+from respkv.storage.load_queue import Parking
 from respkv.storage.small_files import COMPLETE_NAME
 from respkv.storage.store import Store
 from respkv.transport.steps import Call, Steps
@@ -451,7 +451,7 @@ class Parts:
             **self.alignment_calls.table(),
             **self.alignments.table(),
             joining.CALL: self.joining.serve,
-            choosing.CALL: self.choosing.serve,
+            ring_paxos.CALL: self.choosing.serve,
             upgrades.CALL: self.upgrades.serve,
             "rows": CopyCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside).serve,
             **self.leftovers.table(),

@@ -1,7 +1,7 @@
 """The ring: its members, and which of them hold copies of each partition.
 
 The partitions never change, only the nodes that hold them (Dynamo section 6.2, strategy 3). A ring is a value. Every change makes a new
-ring with the next epoch, and a majority of the nodes that hold partitions has to choose it (see `cluster.choosing`).
+ring with the next epoch, and a majority of the nodes that hold partitions has to choose it (see `cluster.ring_paxos`).
 
 A partition moves from its present replica set to the next one in stages. Each stage is an epoch of its own:
 

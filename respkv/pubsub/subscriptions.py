@@ -17,10 +17,10 @@ from typing import Any, Final, Literal, Protocol
 import msgspec
 
 from respkv.cluster.live_nodes import LiveNodes
-from respkv.coordinator.calls import Calls
+from respkv.coordinator.rpc import Calls
 from respkv.ids import NodeId
 from respkv.resp.glob import matches
-from respkv.transport import border, frames
+from respkv.transport import codec, frames
 from respkv.transport.steps import Ask, Call
 
 CHANNEL: Final = 0
@@ -37,7 +37,7 @@ Topic = tuple[int, bytes]
 """The kind, and the name of the channel or the pattern."""
 Count = tuple[int, bytes, int]
 """A topic, and how many subscribers it has."""
-_decode: Final = border.reader(tuple[bool, list[tuple[Literal[0, 1, 2, 3], bytes, int]]])
+_decode: Final = codec.reader(tuple[bool, list[tuple[Literal[0, 1, 2, 3], bytes, int]]])
 
 
 class Subscriber(Protocol):

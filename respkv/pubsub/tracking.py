@@ -21,12 +21,12 @@ from respkv.ids import NodeId
 from respkv.pubsub.subscriptions import TRACKING, Subscriptions
 from respkv.resp.writer import bulk, bulks, integer, null
 from respkv.storage.log_format import LOG_HINTS, LOG_WRITES
-from respkv.transport import border, frames
+from respkv.transport import codec, frames
 from respkv.transport.turn import Turn
 
 CHANNEL: Final = b"__redis__:invalidate"
 """The channel whose subscribers in RESP2 get the invalidations of other connections (REDIRECT)."""
-_decode_keys: Final = border.reader(list[bytes])
+_decode_keys: Final = codec.reader(list[bytes])
 _decode_log: Final = msgspec.msgpack.Decoder().decode
 
 

@@ -27,7 +27,7 @@ from respkv.placement.ring import BOTH
 from respkv.repair.background import Backoff
 from respkv.repair.exchange import Exchange, Figures
 from respkv.repair.local_node import LocalNode
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Call, Steps
 
 LOOK_S = 0.2
@@ -74,7 +74,7 @@ class RepairRequest(msgspec.Struct, array_like=True):
     node: str | None = None
 
 
-_decode_request = border.reader(RepairRequest)
+_decode_request = codec.reader(RepairRequest)
 
 
 @dataclass(slots=True)

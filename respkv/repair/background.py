@@ -23,7 +23,7 @@ from respkv.config.settings import Settings
 from respkv.coordinator.operations import REST_PATIENCE_S
 from respkv.ids import NodeId
 from respkv.metrics import LatencyHistogram
-from respkv.transport.delay import Delay
+from respkv.transport.backoff import Delay
 from respkv.transport.steps import Ask, Rest
 from respkv.transport.turn import Turn
 

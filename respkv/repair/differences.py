@@ -69,7 +69,7 @@ class OfferReply(msgspec.Struct, array_like=True):
     taken: int
     """How many of A's records were new to B."""
     large: list[bytes]
-    """Large collections, which `alignment` has to compare."""
+    """Large collections, which `collection_sync` has to compare."""
 
 
 @dataclass(frozen=True, slots=True)

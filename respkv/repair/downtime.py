@@ -18,12 +18,12 @@ from collections.abc import Callable
 import msgspec
 
 from respkv.cluster.published import AWAY, encode_away, reached_by
-from respkv.config.cluster_value import marked_nodes
+from respkv.config.shared_config import marked_nodes
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode
 from respkv.repair.rebuild import Rebuild
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Ask, Call, Steps
 
 SEEN_FILE = "seen"
@@ -47,7 +47,7 @@ class Seen(msgspec.Struct, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = border.reader(Seen)
+_decode = codec.reader(Seen)
 
 
 def _decode_ok(answer: bytes) -> bytes:

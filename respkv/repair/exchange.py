@@ -16,13 +16,13 @@ from typing import Any
 import msgspec
 
 from respkv.cluster.published import REFUSES
-from respkv.coordinator.calls import is_error
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_pairs
+from respkv.coordinator.rpc import is_error
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
-from respkv.repair.alignment import AlignmentFailedError, align
 from respkv.repair.background import Backoff
+from respkv.repair.collection_sync import AlignmentFailedError, align
 from respkv.repair.differences import (
     YOUNG_MS,
     Difference,
@@ -41,7 +41,7 @@ from respkv.repair.differences import (
     unpack_hashes,
 )
 from respkv.repair.local_node import Leaf, LocalNode, is_sendable
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Call, Rest, Steps
 from respkv.versions.records import is_plain
 
@@ -65,15 +65,15 @@ KEYS_PER_LISTING_MAX = 1000
 LISTING_S = 2.0
 """Leaves that take longer to read are sent in several answers."""
 _encode = msgspec.msgpack.Encoder().encode
-_decode_roots = border.reader(bytes)
-_decode_leaf_hashes = border.reader(list[bytes])
-_decode_listings = border.reader(list[Listing])
-_decode_reply = border.reader(OfferReply)
-_decode_roots_request = border.reader(RootsRequest)
-_decode_partitions = border.reader(list[int])
-_decode_leaves = border.reader(list[tuple[int, int]])
-_decode_offers = border.reader(list[Offer])
-_decode_is_whole = border.reader(bool)
+_decode_roots = codec.reader(bytes)
+_decode_leaf_hashes = codec.reader(list[bytes])
+_decode_listings = codec.reader(list[Listing])
+_decode_reply = codec.reader(OfferReply)
+_decode_roots_request = codec.reader(RootsRequest)
+_decode_partitions = codec.reader(list[int])
+_decode_leaves = codec.reader(list[tuple[int, int]])
+_decode_offers = codec.reader(list[Offer])
+_decode_is_whole = codec.reader(bool)
 
 
 class ExchangeFailedError(Exception):

@@ -24,8 +24,8 @@ from respkv.ids import NodeId
 from respkv.repair.background import Backoff
 from respkv.repair.local_node import delete_copies, is_sendable
 from respkv.storage.hints import HintBook
+from respkv.storage.load_queue import Parking
 from respkv.storage.log_format import LOG_HINTS, LOG_HINTS_DROPPED
-from respkv.storage.parking import Parking
 from respkv.storage.store import Store
 from respkv.transport import frames
 from respkv.transport.bounds import transfer_s
@@ -313,7 +313,7 @@ class Handoff:
     def release(self) -> None:
         """Drop all hints but keep the copies, because this node was removed from the ring.
 
-        The copies may be older than tombstones that were deleted everywhere. So `leftovers` offers them to the replicas, which can tell.
+        The copies may be older than tombstones that were deleted everywhere. So `cleanup` offers them to the replicas, which can tell.
         """
         for owner, rows in list(self._hints.rows.items()):
             self._turn.log.append((LOG_HINTS_DROPPED, _encode([owner, self._hints.drop(owner, list(rows), reason="moved")])))

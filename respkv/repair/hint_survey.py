@@ -15,11 +15,11 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from respkv.coordinator.calls import is_error
 from respkv.coordinator.operations import Operations
+from respkv.coordinator.rpc import is_error
 from respkv.ids import NodeId
 from respkv.storage.hints import HintBook
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Ask, Call, Steps
 from respkv.transport.turn import Turn
 
@@ -36,7 +36,7 @@ class HintsHeld(msgspec.Struct, array_like=True):
     """The members that it cannot reach."""
 
 
-_decode = border.reader(HintsHeld)
+_decode = codec.reader(HintsHeld)
 
 
 class HintSurvey:

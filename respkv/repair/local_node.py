@@ -30,8 +30,8 @@ from respkv.repair.background import Background
 from respkv.repair.differences import pack_hashes
 from respkv.repair.rows import RowReader, Rows
 from respkv.storage.hints import HintBook
+from respkv.storage.load_queue import Parking
 from respkv.storage.log_format import LOG_KEYS_DROPPED, LOG_WRITES
-from respkv.storage.parking import Parking
 from respkv.storage.store import Store
 from respkv.transport.steps import Rest, Result, Step
 from respkv.transport.turn import Turn
@@ -184,7 +184,7 @@ class LocalNode:
     def whole(self, rows: Rows) -> Generator[Step, Any, Rows]:
         """Return rows that can be sent to another node. Rows from memory lack the elements of open collections.
 
-        Of large and long collections it returns the identity, because `alignment` has to send them.
+        Of large and long collections it returns the identity, because `collection_sync` has to send them.
         """
         is_long = self.store.elements.travels_in_pieces
         keys = [key for key, record in rows if is_identity(record) and not is_long(key, record)]

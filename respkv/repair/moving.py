@@ -16,8 +16,8 @@ from functools import partial
 from respkv.cluster.published import DONE, MOVES, MOVES_SINCE
 from respkv.placement.ring import BOTH, COPY, Ring
 from respkv.repair.anti_entropy import AntiEntropy
-from respkv.repair.copying import Copying, sources_needed
 from respkv.repair.local_node import LocalNode
+from respkv.repair.partition_transfer import Copying, sources_needed
 
 LOOK_S = 0.1
 

@@ -1,4 +1,4 @@
-"""What the leader of a partition asks of all members to reap its keys. `remains` describes the steps. Pure."""
+"""What the leader of a partition asks of all members to reap its keys. `tombstones` describes the steps. Pure."""
 
 from __future__ import annotations
 

@@ -19,10 +19,10 @@ from collections.abc import Callable
 from functools import partial
 
 from respkv.cluster import published
-from respkv.config.cluster_value import mark_of, marked_nodes
+from respkv.config.shared_config import mark_of, marked_nodes
 from respkv.ids import NodeId
-from respkv.repair.copying import Copying, sources_needed
 from respkv.repair.local_node import LocalNode
+from respkv.repair.partition_transfer import Copying, sources_needed
 
 SET_ASIDE_FILE = "set-aside"
 REPORT_S = 2.0

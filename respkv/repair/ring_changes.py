@@ -20,8 +20,8 @@ from collections.abc import Mapping
 
 import msgspec
 
-from respkv.cluster.choosing import Choosing
 from respkv.cluster.published import DISK, LEFTOVERS, MOVES, REFUSES, RING_EPOCH
+from respkv.cluster.ring_paxos import Choosing
 from respkv.ids import NodeId
 from respkv.placement.claim import Candidate, Plan
 from respkv.placement.ring import BOTH, COPY, Member, ReplicaSet, Ring

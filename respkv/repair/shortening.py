@@ -1,4 +1,4 @@
-"""Keep collections short that are too busy or too large to be settled by `reaping`. `datatypes.folding` says how. Pure.
+"""Keep collections short that are too busy or too large to be settled by `reaper`. `datatypes.folding` says how. Pure.
 
 The leader of a key notes which ones need it, and does it while the cluster is calm:
 
@@ -24,19 +24,19 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from respkv.coordinator.calls import is_error
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_records, decode_keys
 from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.rpc import is_error
+from respkv.datatypes.causal_context import FOLDER, context_of
 from respkv.datatypes.cells import replaced_by
 from respkv.datatypes.collection import identity_of
-from respkv.datatypes.context import FOLDER, context_of
 from respkv.datatypes.folding import Crowded, Place, Survey, floor_for, fold, totals_count
 from respkv.errors import PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Ask, Call, Step, Steps, Write
 from respkv.versions.clock import LOGIC_BITS
 from respkv.versions.records import ABSENT, NO_EXPIRY, is_collection, is_visible, stamp_at
@@ -58,8 +58,8 @@ class Seen(msgspec.Struct, array_like=True):
     """For each key an identity with what it has seen, or None if it holds a hint or is about to fold the key."""
 
 
-_decode_seen = border.reader(Seen)
-_decode_floors = border.reader(list[tuple[bytes, bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]])
+_decode_seen = codec.reader(Seen)
+_decode_floors = codec.reader(list[tuple[bytes, bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]])
 
 
 class Shortening:

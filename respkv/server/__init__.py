@@ -10,6 +10,6 @@
 `disk`          writes, syncs and reads what the node wants.
 `housekeeping`  closes idle clients and collects facts for INFO, twice a second.
 `collector`     runs Python's garbage collector in short steps.
-`journal`       writes the log file.
+`logfile`       writes the log file.
 `config_file`   rewrites the configuration file.
 """

@@ -22,7 +22,7 @@ from respkv.server.names import Host
 from respkv.server.peers import OutgoingLink, Peers
 from respkv.server.sockets import HANDSHAKE_S
 from respkv.server.tls import TlsSocket, reason_of
-from respkv.transport.delay import Delay
+from respkv.transport.backoff import Delay
 from respkv.transport.handshake import CHALLENGE_BYTES, NONCE_BYTES, Dialler, NamesakeError, OtherClusterError
 
 ATTEMPT_INTERVAL_S = 0.9

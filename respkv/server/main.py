@@ -31,8 +31,8 @@ from respkv.server.collector import collect_garbage, take_over_collector
 from respkv.server.config_file import read_files
 from respkv.server.disk import Disk
 from respkv.server.housekeeping import keep_house, process_facts
-from respkv.server.journal import Journal
 from respkv.server.links import Origin, keep_links
+from respkv.server.logfile import Journal
 from respkv.server.peers import Peers
 from respkv.server.reactor import Reactor
 from respkv.server.sockets import Sockets

@@ -19,8 +19,8 @@ from respkv.server.sockets import READ, WRITE, Channel, Handshakes, Sockets
 from respkv.server.tls import Certificates
 from respkv.transport import bounds
 from respkv.transport.bounds import LONG_BYTES
+from respkv.transport.duplicate_ids import Namesakes, Process
 from respkv.transport.handshake import NONCE_BYTES, Listener
-from respkv.transport.namesakes import Namesakes, Process
 from respkv.transport.packets import PacketReader, cut
 
 PEER_READ_BYTES: Final = 262144

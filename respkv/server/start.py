@@ -29,7 +29,7 @@ from respkv.node.node import Node
 from respkv.node.restore import Restoration
 from respkv.node.startup import Startup
 from respkv.server.config_file import ConfigFile
-from respkv.server.journal import Journal
+from respkv.server.logfile import Journal
 from respkv.storage.directory import DataDirectory, Recovery
 from respkv.storage.log import CommitLog
 from respkv.storage.tables import Tables, TablesOptions

@@ -11,7 +11,7 @@ from respkv.datatypes.cells import take_body
 from respkv.datatypes.collection import merge, open_record
 from respkv.datatypes.parts import SortedSet
 from respkv.node.node import Node
-from respkv.repair.remains import KEEP, SETTLE, plan
+from respkv.repair.tombstones import KEEP, SETTLE, plan
 from respkv.simulation.clients import Reader
 from respkv.simulation.process import Process
 from respkv.simulation.world import World

@@ -11,9 +11,9 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from respkv.cluster.choosing import ANSWER_S_MAX
+from respkv.cluster.ring_paxos import ANSWER_S_MAX
 from respkv.cluster.state import FLUSH_LEAD_MS, SAVE_S
-from respkv.coordinator.losses import SLOW_S
+from respkv.coordinator.restamping import SLOW_S
 from respkv.simulation.copies import held_record, value_seen
 from respkv.simulation.history import ADDING, BEGINNING, END, NEVER, History, Outcome, Read, Register, Request, Write
 from respkv.simulation.world import World
@@ -46,7 +46,7 @@ class Order:
         """Return whether `first` was done before `second` began, with more time between them than clocks can be apart.
 
         If clocks are apart, `second` may have met `first` on its way, so its duration counts as well. If it was slow, only clocks decide
-        (see `coordinator.losses`).
+        (see `coordinator.restamping`).
         """
         slack_s = self.flush_slack_s if first.is_flush or second.is_flush else self.slack_s
         took_s = second.done - second.invoked

@@ -7,8 +7,8 @@ import random
 
 from respkv.cluster.members import MemberState
 from respkv.cluster.published import LEFTOVERS
-from respkv.config.cluster_value import marked_nodes
 from respkv.config.founders import MemberAddress
+from respkv.config.shared_config import marked_nodes
 from respkv.ids import NodeId
 from respkv.node.node import Node
 from respkv.placement.slots import key_slot

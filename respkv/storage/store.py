@@ -18,11 +18,11 @@ from typing import Final
 from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.datatypes.packed import ALIKE, merged, replaces
 from respkv.placement.slots import key_slot, partition_shift
-from respkv.storage.census import Census
-from respkv.storage.elements import Elements
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
 from respkv.storage.garbage import FREED_PER_TURN, Garbage
 from respkv.storage.hash_trees import HashTrees
+from respkv.storage.key_counts import Census
+from respkv.storage.open_collections import Elements
 from respkv.storage.tree_changes import HIGHEST_STAMP, TreeChanges
 from respkv.versions.records import (
     ABSENT,

@@ -5,8 +5,8 @@
 `packets`    cuts frames into packets, so that heartbeats can pass between the pieces of a large value.
 `bounds`     limits the length of all of these.
 `handshake`  makes both sides of a new link prove that they know the cluster's secret.
-`namesakes`  notices that two running processes have the same node id.
-`border`     decodes messages of other nodes, and rejects malformed ones.
+`duplicate_ids`  notices that two running processes have the same node id.
+`codec`     decodes messages of other nodes, and rejects malformed ones.
 `steps`      defines what an operation of several rounds can wait for, and calls between nodes.
-`delay`      doubles the pause after each failure.
+`backoff`      doubles the pause after each failure.
 """

@@ -9,7 +9,7 @@ Rule 2: Each proof covers both ids and both nonces, so it cannot be replayed or 
 Rule 3: Nodes of different clusters get no link, even with the same secret. They would exchange settings, rings and FLUSHALL. They can
 meet when an address is used again. A fresh node, which belongs to no cluster yet, gets a link to every node.
 Rule 4: An address does not prove who a node is, because addresses change. The dialler learns the id of the listener.
-Rule 5: A node gets no link while another running process has its id, and precedes it. The verdict says so. See `namesakes`.
+Rule 5: A node gets no link while another running process has its id, and precedes it. The verdict says so. See `duplicate_ids`.
 Rule 6: The version follows the format that the cluster uses, which keeps out releases that cannot read it. A dialler with
 an earlier version gets the listener's version and zeros. If it can, it begins again with that version: it is fresh, or
 has not heard of the switch yet.
@@ -26,7 +26,7 @@ from dataclasses import dataclass
 from respkv import __version__, formats
 from respkv.errors import PeerProtocolError
 from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
-from respkv.transport.namesakes import Process
+from respkv.transport.duplicate_ids import Process
 
 MAGIC = b"respkv\x00\x01"
 VERSION = formats.FORMATS[formats.BASE].handshake

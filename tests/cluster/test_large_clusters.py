@@ -11,9 +11,9 @@ from __future__ import annotations
 import msgspec
 
 from respkv.cluster.state import ClusterState
-from respkv.config.cluster_value import founding_value
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
+from respkv.config.shared_config import founding_value
 from respkv.coordinator.routes import RouteTable, View
 from respkv.placement.ring import Member, Ring
 from respkv.transport import frames

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.config import cluster_value
+from respkv.config import shared_config
 from tests.commands.harness import World
 
 
@@ -11,7 +11,7 @@ def test_the_stricter_quorum_applies_until_all_nodes_know_the_new_one() -> None:
     node = world.nodes[1]
     # The node that handled CONFIG SET died after the first half of the change.
     changed = {"write-quorum": "1", "read-quorum": "all"}
-    begun = cluster_value.successor(node.cluster.value, changed, stamp=node.clock.next(), actor=bytes(8))
+    begun = shared_config.successor(node.cluster.value, changed, stamp=node.clock.next(), actor=bytes(8))
     node.cluster.adopt(begun)
     world.run(1.0)
     assert all(each.cluster.value == begun for each in world.nodes)

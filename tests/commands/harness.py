@@ -15,9 +15,9 @@ from typing import Any
 import hiredis
 from xxhash import xxh64_intdigest
 
-from respkv.config.cluster_value import founding_value
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
+from respkv.config.shared_config import founding_value
 from respkv.node import turns
 from respkv.node.membership.addresses import encode_addresses
 from respkv.node.node import Node

@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
-from respkv.coordinator.accounts import CoordinatorStatistics
-from respkv.coordinator.succession import Succession
+from respkv.coordinator.actor import Succession
+from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes.collection import merge
 from respkv.engine.table import find
 from respkv.errors import ClientError

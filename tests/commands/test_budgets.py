@@ -9,9 +9,9 @@ from contextlib import contextmanager
 import pytest
 
 from respkv.commands import internal
-from respkv.datatypes import rdb
 from respkv.datatypes.entry_ids import pack_id
-from respkv.datatypes.rdb_packed import listpack
+from respkv.datatypes.rdb import encoding
+from respkv.datatypes.rdb.listpacks import listpack
 from respkv.engine.plans import script
 from respkv.leader import executor, limits
 from respkv.node import turns
@@ -72,8 +72,8 @@ def little_memory() -> Iterator[None]:
 def stream_with_a_common_name() -> bytes:
     """Return the dump of a stream whose entries share the long name of their field."""
     entries: list[bytes | int] = [word for number in range(TIMES) for word in (2, 0, number, 0, 4)]
-    node = rdb.string(pack_id(1, 0)) + rdb.string(listpack([TIMES, 0, 1, VALUE, 0, *entries]))
-    return rdb.sealed(b"\x0f\x01" + node + b"".join(map(rdb.length, (TIMES, 1, TIMES, 0))))
+    node = encoding.string(pack_id(1, 0)) + encoding.string(listpack([TIMES, 0, 1, VALUE, 0, *entries]))
+    return encoding.sealed(b"\x0f\x01" + node + b"".join(map(encoding.length, (TIMES, 1, TIMES, 0))))
 
 
 IDS = [f"0-{number}" for number in range(TIMES)]

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from respkv.datatypes.rdb import opened, sealed, string
+from respkv.datatypes.rdb.encoding import opened, sealed, string
 from tests.commands.beside_redis import Command, compare, decoded, forms, mostly, options, sequences
 from tests.commands.keyspace_alone import Leader
 from tests.commands.stock import StockConnection, stock_server

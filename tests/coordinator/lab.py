@@ -43,7 +43,7 @@ from respkv.leader.executor import Executor
 from respkv.placement.ring import BOTH, COPY, Member, Ring
 from respkv.placement.slots import key_slot
 from respkv.storage.hints import HintBook
-from respkv.storage.parking import Parking
+from respkv.storage.load_queue import Parking
 from respkv.storage.store import Store
 from respkv.transport import frames
 from respkv.transport.turn import Turn

@@ -10,8 +10,8 @@ import random
 
 import pytest
 
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.collection import Collection, merge, open_record
-from respkv.datatypes.context import Context
 from respkv.datatypes.packed import merged
 from respkv.versions.records import (
     FOREVER,

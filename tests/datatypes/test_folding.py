@@ -9,9 +9,9 @@ from itertools import combinations, permutations
 import pytest
 
 from respkv.datatypes import comparison, sections
+from respkv.datatypes.causal_context import STAMP_MAX, Context, context_of
 from respkv.datatypes.collection import Collection, merge, open_record, without_flushed
 from respkv.datatypes.comparison import Comparison, Snapshot
-from respkv.datatypes.context import STAMP_MAX, Context, context_of
 from respkv.datatypes.folding import TOTALS_MAX, Crowded, Survey, floor_for, fold
 from respkv.datatypes.parts import SortedSet
 from respkv.datatypes.validity import is_well_formed

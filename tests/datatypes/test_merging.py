@@ -13,10 +13,10 @@ from itertools import combinations
 import pytest
 
 from respkv.datatypes import sections
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.collection import Collection, merge, open_record
-from respkv.datatypes.context import Context
+from respkv.datatypes.consumer_groups import Consumer, Group
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, new_id
-from respkv.datatypes.groups import Consumer, Group
 from respkv.datatypes.parts import List, Part, SortedSet, Stream
 from respkv.resp.writer import bulks
 from respkv.versions import records

@@ -5,11 +5,11 @@ from __future__ import annotations
 import lzf
 import pytest
 
-from respkv.datatypes import rdb
-from respkv.datatypes.dumps import dumped_string, restored, why_incomplete, why_refused
 from respkv.datatypes.entry_ids import FIRST_ID
-from respkv.datatypes.rdb_files import Entry, File, Omission
-from respkv.datatypes.rdb_packed import listpack, listpack_elements
+from respkv.datatypes.rdb import encoding
+from respkv.datatypes.rdb.files import Entry, File, Omission
+from respkv.datatypes.rdb.listpacks import listpack, listpack_elements
+from respkv.datatypes.rdb.values import dumped_string, restored, why_incomplete, why_refused
 from respkv.errors import ClientError, MalformedDumpError
 from respkv.versions.records import STREAM
 
@@ -18,14 +18,14 @@ def test_a_stream_with_negative_counts_is_refused() -> None:
     """These counts led from the second entry back to the first for ever. Random damage of real payloads never makes such a circle."""
     node = listpack([0, 0, -4, -6, b"field", b"value", 0, 0, 1, 0, 1, b"field", b"value", 0])
     with pytest.raises(MalformedDumpError):
-        restored(rdb.sealed(b"\x13" + rdb.length(1) + rdb.string(FIRST_ID) + rdb.string(node)))
+        restored(encoding.sealed(b"\x13" + encoding.length(1) + encoding.string(FIRST_ID) + encoding.string(node)))
 
 
 @pytest.mark.parametrize("data", [b"", b"\x40", b"\x02x", b"\xc3"])
 def test_a_string_that_is_cut_off_is_refused(data: bytes) -> None:
     """Only RESTORE was tested with short payloads, and it caught the IndexError that FUNCTION RESTORE let through."""
     with pytest.raises(MalformedDumpError):
-        rdb.Reader(data).string()
+        encoding.Reader(data).string()
 
 
 END = b"\xff" + bytes(8)
@@ -79,12 +79,12 @@ def test_the_rest_of_a_file_is_named_if_the_end_of_a_record_is_unknown(record: b
 
 def test_a_value_of_a_later_version_is_read() -> None:
     body = b"\x00\x01a" + (81).to_bytes(2, "little")
-    assert restored(body + rdb.checksum(body).to_bytes(8, "little")).elements == [b"a"]
+    assert restored(body + encoding.checksum(body).to_bytes(8, "little")).elements == [b"a"]
 
 
 def test_a_zipmap_is_read() -> None:
     zipmap = b"\x02" + b"\x01a\x01\x02xzz" + b"\x01b\xfe\x2c\x01\0\0\x00" + b"y" * 300 + b"\xff"
-    assert restored(rdb.sealed(b"\x09" + rdb.string(zipmap))).elements == {b"a": b"x", b"b": b"y" * 300}
+    assert restored(encoding.sealed(b"\x09" + encoding.string(zipmap))).elements == {b"a": b"x", b"b": b"y" * 300}
 
 
 @pytest.mark.parametrize(("size", "behind"), [(2**14 - 1, b"\x7f\xff"), (2**21 - 1, b"\x7f\xff\xff")])
@@ -98,29 +98,29 @@ def test_both_forms_of_a_size_at_the_border_are_read_and_the_short_one_is_writte
 
 def compressed(text: bytes, *, size: int = 0) -> bytes:
     packed = lzf.compress(text)
-    return b"\xc3" + rdb.length(len(packed)) + rdb.length(size or len(text)) + packed
+    return b"\xc3" + encoding.length(len(packed)) + encoding.length(size or len(text)) + packed
 
 
 @pytest.mark.parametrize(("start", "nodes_count"), [(b"\x12\x01\x02", 1), (b"\x12\x02\x02", 2)], ids=["one node", "two nodes"])
 def test_compression_cannot_make_any_number_of_elements(monkeypatch: pytest.MonkeyPatch, start: bytes, nodes_count: int) -> None:
-    payload = rdb.sealed(start + b"\x02".join([compressed(listpack([1] * (3000 // nodes_count)))] * nodes_count))
+    payload = encoding.sealed(start + b"\x02".join([compressed(listpack([1] * (3000 // nodes_count)))] * nodes_count))
     assert restored(payload).elements == [b"1"] * 3000
-    monkeypatch.setattr(rdb, "UNPACKED_ELEMENTS_MAX", 2000)
+    monkeypatch.setattr(encoding, "UNPACKED_ELEMENTS_MAX", 2000)
     with pytest.raises(ClientError, match="too much memory"):
         restored(payload)
-    assert restored(rdb.sealed(b"\x12\x01\x02" + rdb.string(listpack([1] * 3000)))).elements == [b"1"] * 3000
+    assert restored(encoding.sealed(b"\x12\x01\x02" + encoding.string(listpack([1] * 3000)))).elements == [b"1"] * 3000
 
 
 def test_the_densest_compression_is_read_and_no_memory_is_reserved_for_a_denser_one(monkeypatch: pytest.MonkeyPatch) -> None:
     text = bytes(1 << 20)
-    assert restored(rdb.sealed(b"\x00" + compressed(text))).elements == [text]
+    assert restored(encoding.sealed(b"\x00" + compressed(text))).elements == [text]
     monkeypatch.delattr(lzf, "decompress")
     with pytest.raises(MalformedDumpError):
-        restored(rdb.sealed(b"\x00" + compressed(text, size=500 << 20)))
+        restored(encoding.sealed(b"\x00" + compressed(text, size=500 << 20)))
 
 
 def test_damaged_payloads_can_be_explained() -> None:
-    assert "type 7" in why_refused(rdb.sealed(b"\x07\xff"))
-    without_producers = rdb.sealed(b"\x1a" + bytes(10) + b"\xff")
+    assert "type 7" in why_refused(encoding.sealed(b"\x07\xff"))
+    without_producers = encoding.sealed(b"\x1a" + bytes(10) + b"\xff")
     assert restored(without_producers).kind == STREAM
     assert "IDMP" in why_incomplete(without_producers)

@@ -9,11 +9,11 @@ import msgspec
 import pytest
 
 from respkv.datatypes import validity
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.cells import read_body, take_body
 from respkv.datatypes.collection import Collection, merge, open_record
-from respkv.datatypes.context import Context
+from respkv.datatypes.consumer_groups import groups_of
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID
-from respkv.datatypes.groups import groups_of
 from respkv.datatypes.packed import incremented, is_counter
 from respkv.datatypes.parts import List, SortedSet, Stream, between
 from respkv.datatypes.validity import is_answer, is_well_formed

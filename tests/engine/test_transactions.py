@@ -8,7 +8,7 @@ from respkv.engine.table import COMMANDS
 from respkv.node import turns
 from respkv.node.clients import dispatch
 from respkv.node.node import Node
-from respkv.storage.parking import KEYS_MAX
+from respkv.storage.load_queue import KEYS_MAX
 from tests.commands.harness import Connection, World, split_replies
 from tests.commands.script import ask, play
 

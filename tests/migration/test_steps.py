@@ -12,7 +12,7 @@ import shutil
 import msgspec
 import pytest
 
-from respkv.config import cluster_value
+from respkv.config import shared_config
 from respkv.config.conf_file import configure
 from respkv.errors import StorageError
 from respkv.migration import format_1
@@ -65,7 +65,7 @@ def ring_after(folder, *arguments):
 
 
 def settings_after(folder, *arguments):
-    return cluster_value.decode(migrated(folder, *arguments)[0]["cluster-value"]).settings
+    return shared_config.decode(migrated(folder, *arguments)[0]["cluster-value"]).settings
 
 
 def before_each_system_call(monkeypatch, action):
@@ -162,8 +162,8 @@ def test_nodes_that_are_a_stage_apart_agree_or_the_later_ring_wins(folder, tmp_p
 def test_a_node_that_learns_of_its_mark_gives_way_to_the_ring_of_the_others(folder):
     files, _ = migrated(folder)
     assert decode_ring(files["ring"]).epoch > DOUBTFUL_EPOCH
-    marked = cluster_value.with_mark(cluster_value.decode(files["cluster-value"]), IDS[0], 5)
-    write_atomic(state_path(folder, "cluster-value"), cluster_value.encode(marked))
+    marked = shared_config.with_mark(shared_config.decode(files["cluster-value"]), IDS[0], 5)
+    write_atomic(state_path(folder, "cluster-value"), shared_config.encode(marked))
     assert ring_after(folder).epoch == DOUBTFUL_EPOCH
 
 
@@ -194,7 +194,7 @@ def test_the_configuration_competes_with_a_value_that_no_command_has_made(folder
 def test_the_value_keeps_its_floor_its_marks_and_a_transition(folder):
     rule = {"replication-factor": "4", "write-quorum": "4"}
     change(folder, "cluster-value", OldValue, flush_floor=99, transition=(rule,), rebuilds={IDS[1]: (8, 3)})
-    value = cluster_value.decode(migrated(folder)[0]["cluster-value"])
+    value = shared_config.decode(migrated(folder)[0]["cluster-value"])
     assert (value.flush_floor, value.transition, value.rebuilds) == (99, (rule,), {IDS[1]: (8, 3)})
 
 

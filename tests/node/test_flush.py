@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.config import cluster_value
+from respkv.config import shared_config
 from respkv.node.node import Node
 from respkv.versions.records import ABSENT, pack_stamp, string, tombstone
 from respkv.versions.vectors import merge, successor
@@ -23,7 +23,7 @@ def next_floor(world: World) -> int:
 
 
 def flush(node: Node, floor: int) -> None:
-    node.cluster.adopt(cluster_value.flushed(node.cluster.value, floor, stamp=node.clock.next(), actor=bytes(8)))
+    node.cluster.adopt(shared_config.flushed(node.cluster.value, floor, stamp=node.clock.next(), actor=bytes(8)))
 
 
 def test_no_turn_visits_all_records() -> None:

@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from respkv.config import cluster_value
+from respkv.config import shared_config
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.context import Context
 from respkv.engine.forwarding import NOT_KNOWN
 from respkv.leader.blocked import Wait
 from respkv.leader.internal_names import WAIT
@@ -267,7 +267,7 @@ def test_cluster_value_of_the_far_future_is_not_adopted() -> None:
     node = world.processes[0].node
     for changed in ({"stamp": 1 << 63}, {"flush_floor": 1 << 63}):
         value = msgspec.structs.replace(node.cluster.value, **changed)
-        assert feed(world, frames.CLUSTER_VALUE, cluster_value.encode(value))
+        assert feed(world, frames.CLUSTER_VALUE, shared_config.encode(value))
     assert node.clock.last >> 16 <= world.wall_ms
 
 

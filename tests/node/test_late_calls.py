@@ -8,8 +8,8 @@ import hiredis
 import msgspec
 import pytest
 
-from respkv.coordinator.calls import TOO_LATE
 from respkv.coordinator.operations import Operations
+from respkv.coordinator.rpc import TOO_LATE
 from respkv.leader.executor import TESTIMONY_S
 from respkv.metrics import NodeStatistics
 from respkv.node import turns

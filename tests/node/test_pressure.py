@@ -8,7 +8,7 @@ from contextlib import contextmanager
 import msgspec
 
 from respkv.node import turns
-from respkv.storage import parking
+from respkv.storage import load_queue
 from respkv.transport import frames
 from respkv.versions import records
 from tests.commands.harness import Process, World
@@ -152,7 +152,7 @@ def test_queue_in_front_of_the_disk_is_limited() -> None:
     node.store.resident = False
     with hanging_disk(process) as held:
         flood(world, 8000, size=10_000)
-        assert parking.BYTES_MAX <= node.parking.bytes_waiting < parking.BYTES_MAX + 20_000
+        assert load_queue.BYTES_MAX <= node.parking.bytes_waiting < load_queue.BYTES_MAX + 20_000
         assert node.replica.records_refused_total > 1000
         assert str(client("GET", "cold")).startswith("BUSY too many requests wait for the disk")
         info = client("INFO", "respkv").decode()

@@ -14,8 +14,8 @@ import redis
 
 from respkv.cli import backups, redis_source
 from respkv.cli.redis_node import Command, RedisNode
-from respkv.datatypes import rdb_files
-from respkv.datatypes.dumps import dumped_string
+from respkv.datatypes.rdb import files
+from respkv.datatypes.rdb.values import dumped_string
 from tests.cli.running import respkv
 from tests.commands.stock import stock_server
 from tests.processes.harness import Cluster, free_ports, wait_until
@@ -121,8 +121,8 @@ def test_a_long_list_is_copied_as_it_was_at_one_moment(cluster: Cluster, monkeyp
     assert (-1 in stops) == is_changed
 
 
-def entries_in(path: Path) -> list[rdb_files.Entry]:
-    return [record for record in rdb_files.File(path.read_bytes()).records() if isinstance(record, rdb_files.Entry)]
+def entries_in(path: Path) -> list[files.Entry]:
+    return [record for record in files.File(path.read_bytes()).records() if isinstance(record, files.Entry)]
 
 
 def test_keys_that_change_are_saved_with_the_expiry_of_their_value(cluster: Cluster, tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ import pytest
 import redis
 
 from respkv.cli import backups, redis_source
-from respkv.datatypes.dumps import FIELDS_EXPIRE
+from respkv.datatypes.rdb.values import FIELDS_EXPIRE
 from tests.cli.running import respkv
 from tests.commands.stock import stock_server
 from tests.processes.harness import HOST, Cluster, free_ports, wait_until

@@ -6,7 +6,7 @@ import msgspec
 
 from respkv.repair.handoff import Handoff
 from respkv.storage.hints import HintBook
-from respkv.storage.parking import Parking
+from respkv.storage.load_queue import Parking
 from respkv.storage.store import Store
 from respkv.transport import frames
 from respkv.transport.turn import Turn

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from respkv.cluster.choosing import Votes
 from respkv.cluster.published import DISK
+from respkv.cluster.ring_paxos import Votes
 from respkv.node.membership import newcomers
 from respkv.node.node import Node
 from respkv.placement.ring import COPY

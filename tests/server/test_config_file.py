@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from respkv.config import cluster_value, conf_file
+from respkv.config import conf_file, shared_config
 from respkv.config.conf_file import Start, configure
 from respkv.config.settings import Settings
 from respkv.engine import users
@@ -83,6 +83,6 @@ def test_selectors_are_limited(content: bytes, monkeypatch: pytest.MonkeyPatch) 
 def test_more_users_than_a_cluster_can_store_are_refused() -> None:
     many = {f"user{number}": b"on ~" + b"k" * 1000 for number in range(600)}
     with pytest.raises(ConfigurationError, match="may take 524288"):
-        cluster_value.founding_value(Settings(), many)
+        shared_config.founding_value(Settings(), many)
     with pytest.raises(ConfigurationError, match="restore-users: there are too many"):
-        cluster_value.with_other_users(cluster_value.founding_value(Settings(), {}), many)
+        shared_config.with_other_users(shared_config.founding_value(Settings(), {}), many)

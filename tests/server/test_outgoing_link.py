@@ -20,7 +20,7 @@ from respkv.server.clients import unacknowledged_bytes
 from respkv.server.peers import STRANGERS_MAX, OutgoingLink, PeerChannel, Peers
 from respkv.server.sockets import Sockets
 from respkv.server.tls import Certificates
-from respkv.transport.namesakes import Process
+from respkv.transport.duplicate_ids import Process
 from respkv.transport.packets import PACKET_BYTES_MAX, PacketReader, cut
 
 SMALL_BUFFER_BYTES = 64 << 10

@@ -9,7 +9,7 @@ import msgspec
 from respkv.repair import exchange
 from respkv.repair.differences import differing
 from respkv.repair.exchange import Exchange
-from respkv.repair.reaping import Reaping
+from respkv.repair.reaper import Reaping
 from respkv.repair.rebuild import Rebuild
 from respkv.simulation.disk import Disk
 from respkv.storage.log_format import LOG_KEYS_DROPPED

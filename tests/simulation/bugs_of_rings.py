@@ -1,4 +1,4 @@
-"""Planted bugs in changes of the ring. Each one leaves out a rule of `placement.ring`, `cluster.choosing` or `repair.moving`."""
+"""Planted bugs in changes of the ring. Each one leaves out a rule of `placement.ring`, `cluster.ring_paxos` or `repair.moving`."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ from typing import Any
 
 import msgspec
 
-from respkv.cluster.choosing import Choosing, Votes
 from respkv.cluster.live_nodes import LiveNodes
-from respkv.config.cluster_value import quorums_among
+from respkv.cluster.ring_paxos import Choosing, Votes
+from respkv.config.shared_config import quorums_among
 from respkv.node.membership import founding, topology
 from respkv.node.membership.topology import Topology
 from respkv.node.peers import frame_handlers
 from respkv.placement.ring import Placement, Ring
-from respkv.repair import copying, downtime, leftovers
+from respkv.repair import cleanup, downtime, partition_transfer
 from respkv.repair.anti_entropy import AntiEntropy
-from respkv.repair.leftovers import Leftovers
+from respkv.repair.cleanup import Leftovers
 from respkv.repair.moving import Moving
-from respkv.repair.reaping import Reaping
+from respkv.repair.reaper import Reaping
 from respkv.repair.ring_changes import RingChanges
 from respkv.simulation import process
 from respkv.simulation.process import id_of
@@ -66,8 +66,8 @@ def leftovers_lost() -> list[Patch]:
 @bug("reused names get old data", rare="forgetting", faults=(), directives={"anti-entropy-interval": "3"})
 def reused_names_get_old_data() -> list[Patch]:
     """A replica checks the copies of a forgotten node against its reaped stamp only if it has no record of the key."""
-    may_be_reaped = leftovers.may_be_reaped
-    return [(leftovers, "may_be_reaped", lambda record, *, held, below: not held and may_be_reaped(record, held=held, below=below))]
+    may_be_reaped = cleanup.may_be_reaped
+    return [(cleanup, "may_be_reaped", lambda record, *, held, below: not held and may_be_reaped(record, held=held, below=below))]
 
 
 @bug("forgotten node is read", rare="forgetting", faults=(), directives={"anti-entropy-interval": "3"})
@@ -256,7 +256,7 @@ def old_copies_taken_back() -> list[Patch]:
 @bug("reaped stamp not copied")
 def reaped_stamp_not_copied() -> list[Patch]:
     """A node that copies a partition does not learn up to when its tombstones were deleted."""
-    return [(copying, "raise_reaped_stamp", lambda *_, **__: None)]
+    return [(partition_transfer, "raise_reaped_stamp", lambda *_, **__: None)]
 
 
 @bug("hints kept for removed nodes")

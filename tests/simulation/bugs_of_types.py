@@ -9,10 +9,10 @@ from respkv.coordinator.routes import Route
 from respkv.coordinator.writes import Writes
 from respkv.datatypes import cells, parts
 from respkv.datatypes import collection as collection_module
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.cells import Cell, with_increment
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.context import Context
-from respkv.datatypes.groups import Group
+from respkv.datatypes.consumer_groups import Group
 from respkv.datatypes.parts import Part
 from respkv.leader import executor
 from respkv.leader.executor import Executor

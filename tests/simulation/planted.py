@@ -15,7 +15,7 @@ from inspect import getattr_static
 from respkv.placement.ring import decode_ring
 from respkv.simulation.scenario import RARE, Scenario
 from respkv.simulation.verdict import Verdict, play
-from tests.cluster import test_choosing
+from tests.cluster import test_ring_paxos
 from tests.node import test_joining, test_rings
 from tests.repair import test_ring_changes as moves
 from tests.simulation import (
@@ -33,7 +33,7 @@ from tests.simulation import (
     test_listings,
     test_lost_disks,
     test_rare_orders,
-    test_reaping,
+    test_reaper,
     test_returns,
     test_ring_changes,
     test_shortening,
@@ -76,7 +76,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "lone node founds": partial(test_joining.test_a_node_that_knows_no_others_founds_a_cluster_unless_some_may_have_joined_it, "10.0.0.1"),
     "lost nodes forgotten at once": rare_rings.test_lost_nodes_that_return_after_a_recovery_hand_on_what_only_they_have,
     "lost nodes waited for": moves.test_dead_nodes_can_leave_although_they_are_most_replicas_of_some_keys,
-    "lowest ballot wins": test_choosing.test_a_proposer_that_restarts_does_not_use_its_ballots_again,
+    "lowest ballot wins": test_ring_paxos.test_a_proposer_that_restarts_does_not_use_its_ballots_again,
     "majority of the next ring": test_ring_changes.test_a_minority_changes_nothing_and_goes_on_serving,
     "newcomer read uncompared": test_ring_changes.test_new_replicas_are_not_read_before_they_were_compared,
     "newer version ignored": test_rare_orders.test_a_later_write_wins_although_its_coordinator_has_not_heard_of_a_fast_clock,
@@ -88,7 +88,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "only newcomers compare": rare_rings.test_the_replica_that_remains_is_compared_anew_before_it_is_read_alone,
     "question shared too late": test_rare_orders.test_a_command_does_not_use_answers_that_are_older_than_itself,
     "read repair left to hints": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
-    "reaped stamp not copied": partial(test_reaping.test_write_that_arrives_after_its_tombstone_was_deleted_is_ignored, is_rebuilt=True),
+    "reaped stamp not copied": partial(test_reaper.test_write_that_arrives_after_its_tombstone_was_deleted_is_ignored, is_rebuilt=True),
     "reaped while moving": test_rare_orders.test_tombstones_stay_while_partitions_move,
     "rebuilt unjudged": test_absences.test_nobody_is_marked_while_another_replica_lacks_data,
     "replica removes expired elements": test_rare_orders.test_a_replica_that_hears_late_of_persist_still_has_the_elements,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.cluster.published import MOVES
-from respkv.config.cluster_value import marked_nodes
+from respkv.config.shared_config import marked_nodes
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH, COPY
 from respkv.repair.moving import is_done

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.repair import copying
-from respkv.repair.copying import PIECE_ROWS
+from respkv.repair import partition_transfer
+from respkv.repair.partition_transfer import PIECE_ROWS
 from respkv.simulation.process import Process
 from respkv.storage.small_files import COMPLETE_NAME
 from tests.simulation.scene import Scene, both_ways
@@ -137,7 +137,7 @@ def test_sources_with_very_slow_disks_are_waited_for() -> None:
 
 def test_transfer_waits_longer_for_slow_nodes(monkeypatch: pytest.MonkeyPatch) -> None:
     # A record of many megabytes takes as long on a slow link.
-    monkeypatch.setattr(copying, "ANSWER_S", 0.001)
+    monkeypatch.setattr(partition_transfer, "ANSWER_S", 0.001)
     scene = Scene(nodes=3, delay_s=(0.004, 0.006))
     assert scene.ask(0, *(f"SET {key} v" for key in KEYS[:50])) == [b"OK"] * 50
     assert scene.ask(0, "CONFIG SET replication-factor 2") == [b"OK"]

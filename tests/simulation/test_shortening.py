@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from respkv.datatypes import sections
+from respkv.datatypes.causal_context import FOLDER
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.context import FOLDER
 from respkv.datatypes.folding import TOTALS_MAX, totals_count
 from respkv.repair.shortening import TOTALS_BEFORE_SWITCH_MAX, Seen, Shortening
 from respkv.simulation.copies import held_record

@@ -7,8 +7,8 @@ import random
 import pytest
 
 from respkv.datatypes import sections
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.collection import Collection, open_record
-from respkv.datatypes.context import Context
 from respkv.node.restore import Restoration
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.store import Store

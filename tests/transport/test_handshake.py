@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from respkv.errors import PeerProtocolError
 from respkv.ids import NO_CLUSTER
+from respkv.transport.duplicate_ids import Process
 from respkv.transport.handshake import CHALLENGE_BYTES, HELLO_BYTES, MAGIC, PROOF_BYTES, VERSION, Dialler, Listener, NamesakeError
-from respkv.transport.namesakes import Process
 
 SECRET = b"sixteen bytes and more"
 CLUSTER = b"cluster of Alice"

@@ -24,13 +24,13 @@ from respkv.commands.cluster.reports import Cluster, Node, Replica, Status, Wher
 from respkv.commands.legacy import fields as legacy
 from respkv.commands.shared.options import options_in
 from respkv.config.checks import quorum_problems
-from respkv.config.cluster_value import mark_of
 from respkv.config.directive import QUORUM_WORDS
 from respkv.config.quorums import Quorums, resolve_quorum
+from respkv.config.shared_config import mark_of
 from respkv.coordinator.batches import ReadBatch, WriteBatch
+from respkv.datatypes.causal_context import Context as Seen
+from respkv.datatypes.causal_context import context_of
 from respkv.datatypes.collection import merge
-from respkv.datatypes.context import Context as Seen
-from respkv.datatypes.context import context_of
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container, key_command
 from respkv.engine.plans.cross_partition import lead_or_raise
@@ -42,7 +42,7 @@ from respkv.repair.anti_entropy import Progress, RepairRequest
 from respkv.resp.numbers import parse_integer
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, bulk, encode
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Ask, Read, Steps
 from respkv.versions import records
 from respkv.versions.clock import milliseconds
@@ -69,7 +69,7 @@ class KeyState(msgspec.Struct, array_like=True):
     """How many elements a collection has, or how long its string is."""
 
 
-_decode_key_state = border.reader(KeyState)
+_decode_key_state = codec.reader(KeyState)
 
 
 @command("RESPKV|KEY key", flags="readonly")
@@ -347,7 +347,7 @@ def respkv_latency(request: Request) -> bytes:
 # --- repair
 
 
-_decode_progress = border.reader(Progress)
+_decode_progress = codec.reader(Progress)
 
 
 @command("RESPKV|REPAIR [STATUS | [PARTITION partition:integer] [NODE id]]", flags=_ADMIN)

@@ -11,8 +11,8 @@ from respkv.engine.context import Context, Request
 from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH, COPY
-from respkv.repair.copying import sources_needed
 from respkv.repair.moving import progress_of
+from respkv.repair.partition_transfer import sources_needed
 
 
 def members_by_id(context: Context) -> dict[NodeId, MemberView]:

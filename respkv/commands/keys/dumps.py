@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import options_in
-from respkv.datatypes.dumps import dumped, dumped_string, restored
+from respkv.datatypes.rdb.values import dumped, dumped_string, restored
 from respkv.engine.declare import key_command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace

@@ -18,7 +18,7 @@ from respkv.commands.keys.listings import Census, CensusRequest
 from respkv.commands.keys.partition_walk import Groups, Readers, Walk, shares_of
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Step
 
 QUICK_ROUNDS = 2
@@ -27,7 +27,7 @@ ROUNDS_MAX = 10
 COUNT_DIGITS_MAX = 18
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_census = border.reader(Census)
+_decode_census = codec.reader(Census)
 
 
 class Counted(NamedTuple):

@@ -13,10 +13,10 @@ from typing import Annotated
 import msgspec
 from xxhash import xxh64_intdigest
 
-from respkv.datatypes.context import context_of
+from respkv.datatypes.causal_context import context_of
 from respkv.errors import PeerProtocolError
 from respkv.storage.hash_trees import HASH_MAX
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.versions.records import is_collection, is_plain, is_well_formed, newest_stamp_of
 
 PIECE_ROWS_MAX = 500
@@ -92,8 +92,8 @@ class Listing(Piece, array_like=True):
     """The type that clients see of each key, or 0 if they see none."""
 
 
-_decode_pieces = border.reader(list[Piece])
-_decode_listings = border.reader(list[Listing])
+_decode_pieces = codec.reader(list[Piece])
+_decode_listings = codec.reader(list[Listing])
 
 
 def read_pieces(positions: Mapping[int, int], answer: bytes) -> list[Piece]:

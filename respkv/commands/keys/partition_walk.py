@@ -18,8 +18,8 @@ import msgspec
 from respkv.cluster.published import FORMAT
 from respkv.commands.keys import listings
 from respkv.commands.keys.listings import PIECE_ROWS_MAX, ListRequest, Piece, Role, ScanRequest
-from respkv.coordinator.calls import is_error
 from respkv.coordinator.routes import Route
+from respkv.coordinator.rpc import is_error
 from respkv.engine.context import Context, Request
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.errors import NoQuorumError, QuorumTimeoutError

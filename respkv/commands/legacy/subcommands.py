@@ -11,7 +11,7 @@ from respkv.commands.cluster.admin import describe_seen
 from respkv.commands.cluster.members import members_by_id, ports_for, state_name, yes_or_no
 from respkv.commands.keys.partition_walk import Walk
 from respkv.commands.legacy.fields import ring_hash
-from respkv.datatypes.context import context_of
+from respkv.datatypes.causal_context import context_of
 from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.errors import ClientError, OverloadedError, as_text

@@ -13,8 +13,8 @@ from typing import Any, Final
 
 from respkv.commands.scripting.scripts import keys_count, kill_everywhere, run_script
 from respkv.commands.shared.options import parse_mode, parse_options
-from respkv.config.cluster_value import libraries_in
-from respkv.datatypes import rdb
+from respkv.config.shared_config import libraries_in
+from respkv.datatypes.rdb import encoding
 from respkv.engine.context import Request
 from respkv.engine.declare import command, container, script_command
 from respkv.engine.plans.script import scripts_of
@@ -25,13 +25,13 @@ from respkv.resp.glob import matches
 from respkv.resp.writer import OK, bulk, encode, status_set
 from respkv.scripting.machine import Function, Library, sha1_of
 from respkv.scripting.shebang import FLAGS, library_name
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Ask, Step, Steps
 
 _FLAGS: Final = "noscript write denyoom"
 LIBRARY: Final = b"\xf5"
 """The byte before each library in what FUNCTION DUMP returns."""
-_decode_running: Final = border.reader(list[tuple[int, list[bytes]]])
+_decode_running: Final = codec.reader(list[tuple[int, list[bytes]]])
 
 
 @script_command("FCALL_RO function numkeys:integer [key ...] [arg ...]", since="7.0.0")
@@ -169,7 +169,7 @@ def function_kill(request: Request) -> Steps:
 def function_dump(request: Request) -> Steps:
     """Dumps all libraries into a serialized binary payload."""
     libraries = yield from _libraries(request)
-    return bulk(rdb.sealed(b"".join([LIBRARY + rdb.string(scripts_of(request).source_of(name)) for name in libraries])))
+    return bulk(encoding.sealed(b"".join([LIBRARY + encoding.string(scripts_of(request).source_of(name)) for name in libraries])))
 
 
 @command("FUNCTION|RESTORE serialized-value [FLUSH | APPEND | REPLACE]", flags=_FLAGS, since="7.0.0")
@@ -177,13 +177,13 @@ def function_restore(request: Request) -> Steps:
     """Restores all libraries from a payload."""
     error = "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
     policy = parse_mode(request.args[3:], (b"APPEND", b"REPLACE", b"FLUSH"), error)
-    sources = _sources_in(rdb.opened(request.args[2]))
+    sources = _sources_in(encoding.opened(request.args[2]))
     held = yield from _libraries(request)
     return (yield from _change(request, sources, held={} if policy == b"FLUSH" else held, may_replace=policy == b"REPLACE"))
 
 
 def _sources_in(body: bytes) -> list[bytes]:
-    reader, end = rdb.Reader(body), len(body)
+    reader, end = encoding.Reader(body), len(body)
     sources: list[bytes] = []
     while reader.position < end:
         if reader.take(1) != LIBRARY:

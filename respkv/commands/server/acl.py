@@ -9,7 +9,7 @@ import secrets
 from collections.abc import Mapping
 from typing import Any, Final
 
-from respkv.config.cluster_value import users_in
+from respkv.config.shared_config import users_in
 from respkv.engine.acl import (
     _explained,
 )

@@ -9,7 +9,7 @@ from respkv.commands.legacy.fields import note_ignored
 from respkv.config import changes
 from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
-from respkv.coordinator.accounts import CoordinatorStatistics
+from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
 from respkv.engine.spec import CommandStatistics

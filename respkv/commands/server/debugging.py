@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.commands.cluster.members import find_node
-from respkv.datatypes.rdb import FOOTER_BYTES
+from respkv.datatypes.rdb.encoding import FOOTER_BYTES
 from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.engine.plans.cross_partition import lead_or_raise

@@ -10,7 +10,7 @@ from respkv.cluster.members import MemberState
 from respkv.cluster.published import ID_DIGITS
 from respkv.commands.cluster.members import change_progress, yes_or_no
 from respkv.commands.legacy import fields as legacy
-from respkv.config.cluster_value import marked_nodes
+from respkv.config.shared_config import marked_nodes
 from respkv.engine.context import Context
 
 Fields = dict[str, Any]

@@ -8,7 +8,7 @@ from typing import Final, cast
 from respkv.commands.shared.options import options_in, parse_options
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, PART_MAX, format_id, id_after, id_before, new_id, pack_id, unpack_id
 from respkv.datatypes.parts import Stream, StreamState
-from respkv.datatypes.rdb_streams import NODE_ENTRIES
+from respkv.datatypes.rdb.streams import NODE_ENTRIES
 from respkv.engine.declare import key_command
 from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace

@@ -10,8 +10,8 @@ from typing import Final
 from respkv.commands.shared.options import Parsers, parse_options
 from respkv.commands.streams.basic import encode_entries, existing_stream, parse_id, parse_range_id, read_stream, write_stream
 from respkv.commands.streams.reads import find_group, note_consumer
+from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.entry_ids import NO_ID, format_id
-from respkv.datatypes.groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.parts import Stream
 from respkv.engine.declare import container, key_command
 from respkv.engine.table import wrong_subcommand

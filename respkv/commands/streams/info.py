@@ -7,9 +7,9 @@ from itertools import islice
 
 from respkv.commands.streams.basic import encode_entries, existing_stream
 from respkv.commands.streams.groups import group_of
+from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, groups_of
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
-from respkv.datatypes.groups import UNKNOWN, Consumer, Group, groups_of
-from respkv.datatypes.rdb_streams import NODE_ENTRIES
+from respkv.datatypes.rdb.streams import NODE_ENTRIES
 from respkv.engine.declare import container, key_command
 from respkv.engine.table import wrong_subcommand
 from respkv.leader.keyspace import Keyspace

@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from respkv.commands.shared.options import options_in
 from respkv.commands.streams.basic import encode_entries, parse_id, read_stream, write_stream
+from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group
 from respkv.datatypes.entry_ids import LAST_ID, NO_ID, format_id
-from respkv.datatypes.groups import UNKNOWN, Consumer, Group
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command
 from respkv.engine.plans.blocking import Blocked, shared_out, take_first

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.coordinator.calls import TIMED_OUT, TOO_LATE
+from respkv.coordinator.rpc import TIMED_OUT, TOO_LATE
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import finish_move, new_token, release, reserving
 from respkv.engine.plans.scratch import check_words

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from respkv.coordinator.calls import TIMED_OUT
+from respkv.coordinator.rpc import TIMED_OUT
 from respkv.engine.plans.scratch import check_words, new_keyspace
 from respkv.errors import ClientError, QuorumTimeoutError, error_from
 from respkv.leader.internal_names import FETCH, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE

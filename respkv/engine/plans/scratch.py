@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from respkv.coordinator.succession import Succession
+from respkv.coordinator.actor import Succession
 from respkv.engine.context import Request
 from respkv.engine.spec import Command
 from respkv.leader.keyspace import Keyspace

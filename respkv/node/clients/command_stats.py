@@ -5,7 +5,7 @@ from __future__ import annotations
 import traceback
 from typing import Final
 
-from respkv.coordinator.accounts import ENDED_SHOWN_MAX, Ended
+from respkv.coordinator.request_stats import ENDED_SHOWN_MAX, Ended
 from respkv.engine.client import Client
 from respkv.engine.context import Context
 from respkv.engine.slowlog import note_slow_command

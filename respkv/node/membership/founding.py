@@ -23,8 +23,8 @@ from msgspec import Meta
 from respkv import formats
 from respkv.cluster.messages import Host, Port, Zone
 from respkv.cluster.state import ClusterState
-from respkv.config.cluster_value import ClusterValue
 from respkv.config.founders import MemberAddress, host_and_port, is_loopback, is_wildcard
+from respkv.config.shared_config import ClusterValue
 from respkv.errors import ClientError, RespkvError
 from respkv.ids import NodeId
 from respkv.placement.ring import Member, first_ring

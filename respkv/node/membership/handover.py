@@ -21,8 +21,8 @@ import msgspec
 
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
-from respkv.coordinator.calls import is_error
 from respkv.coordinator.operations import Operations
+from respkv.coordinator.rpc import is_error
 from respkv.engine.forwarding import Forwarding
 from respkv.errors import ClientError
 from respkv.ids import NodeId
@@ -32,7 +32,7 @@ from respkv.leader.internal_names import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.takeovers import DISPUTE_MAX_S
 from respkv.node.membership.topology import Topology
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Ask, Call, Pause, Step, Steps, Until
 
 CALL: Final = "unfinished"
@@ -53,7 +53,7 @@ class Unfinished(msgspec.Struct, array_like=True):
     """Whether it is stopping, and has not answered all its clients yet."""
 
 
-_decode: Final = border.reader(Unfinished)
+_decode: Final = codec.reader(Unfinished)
 
 
 class Handover:

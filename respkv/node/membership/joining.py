@@ -16,8 +16,8 @@ from collections.abc import Callable, Mapping
 
 import msgspec
 
-from respkv.cluster.choosing import Choosing
 from respkv.cluster.live_nodes import LiveNodes
+from respkv.cluster.ring_paxos import Choosing
 from respkv.cluster.state import ClusterState
 from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.coordinator.operations import Operations
@@ -28,7 +28,7 @@ from respkv.node.membership.founding import Application, Founding, NotYetError
 from respkv.node.membership.newcomers import Newcomers
 from respkv.placement.ring import Member
 from respkv.resp.writer import OK
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Ask, Call, Steps
 
 CALL = "join"
@@ -41,7 +41,7 @@ DISMISSAL_S = 2.0
 """How long a node keeps its clients after it was removed from the ring. `redis-cli --cluster del-node` still has to reset it."""
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = border.reader(Application)
+_decode = codec.reader(Application)
 
 
 def _decode_answer(answer: bytes) -> Application | None:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from respkv.cluster.choosing import Choosing
+from respkv.cluster.ring_paxos import Choosing
 from respkv.cluster.state import ClusterState
 from respkv.coordinator.operations import Operations
 from respkv.placement.ring import Member, Ring

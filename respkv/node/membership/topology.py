@@ -16,8 +16,8 @@ from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
-from respkv.config.cluster_value import effective_sloppy, marked_nodes, quorums_among
 from respkv.config.quorums import Quorums
+from respkv.config.shared_config import effective_sloppy, marked_nodes, quorums_among
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import RouteTable, View

@@ -24,12 +24,12 @@ from respkv.node.peers.late_calls import LateCalls
 from respkv.pubsub.messages import Messages
 from respkv.pubsub.tracking import Tracking
 from respkv.repair.handoff import Handoff
-from respkv.transport import border, frames
+from respkv.transport import codec, frames
 from respkv.transport.bounds import SECTION_BYTES_MAX, bytes_in
 from respkv.transport.turn import Turn
 from respkv.versions.clock import highest_credible, milliseconds
 
-_decode_numbers: Final = border.reader(list[int])
+_decode_numbers: Final = codec.reader(list[int])
 FRAME_HELD_S: Final = 0.002
 FIRST_LINK_S: Final = 5.0
 """Peers send requests to a node that is back before it has a link to answer on. For so long after its start, it keeps those answers."""

@@ -15,17 +15,17 @@ from collections.abc import Callable
 
 import msgspec
 
-from respkv.coordinator.calls import TOO_LATE
 from respkv.coordinator.operations import Operations
+from respkv.coordinator.rpc import TOO_LATE
 from respkv.engine.forwarding import CALL as COMMANDS
 from respkv.ids import NodeId
 from respkv.metrics import NodeStatistics
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Ask, Call, Steps
 
 QUESTION_S = 0.1
 """How long to wait for the answer to the first question, before the caller is asked again. Then twice as long each time."""
-_decode_sequences = border.reader(set[int])
+_decode_sequences = codec.reader(set[int])
 
 
 class _Doubt:

@@ -29,16 +29,16 @@ from respkv.repair.local_node import CHANGES_PER_CHECK, LocalNode
 from respkv.repair.rows import Rows
 from respkv.resp.glob import matches
 from respkv.storage.hash_trees import HASH_MAX
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Call, Pause, Step, Steps
 from respkv.versions.records import STRING, identity, is_collection, is_visible, kind_of
 
 CHANGES_PER_CENSUS = 1000
 """How many changes the hash trees take in for a count that is not thorough. It takes about a millisecond."""
-_decode_census_request = border.reader(CensusRequest)
-_decode_list_request = border.reader(ListRequest)
-_decode_request = border.reader(ScanRequest)
-_decode_partitions = border.reader(list[int])
+_decode_census_request = codec.reader(CensusRequest)
+_decode_list_request = codec.reader(ListRequest)
+_decode_request = codec.reader(ScanRequest)
+_decode_partitions = codec.reader(list[int])
 _encode = msgspec.msgpack.Encoder().encode
 
 

@@ -28,7 +28,7 @@ from respkv.pubsub.tracking import Tracking
 from respkv.repair.background import Arrears
 from respkv.repair.rows import RowReader, Rows
 from respkv.resp.writer import ONE, ZERO
-from respkv.storage.census import first_expiry_ms
+from respkv.storage.key_counts import first_expiry_ms
 from respkv.storage.timetables import NEVER_MS, tick_of
 from respkv.transport.steps import Pause, Steps
 from respkv.versions.records import is_collection, will_expire

@@ -12,7 +12,7 @@ from respkv.coordinator.replica import Replica
 from respkv.metrics import NodeStatistics
 from respkv.node.turns import Departures
 from respkv.node.upkeep.eviction import Eviction
-from respkv.repair.confirmation import Confirmation
+from respkv.repair.checkpoints import Confirmation
 from respkv.storage.hints import HintBook
 
 SYNC_INTERVAL_S: Final = 1.0

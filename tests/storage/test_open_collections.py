@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.collection import Collection, open_record
-from respkv.datatypes.context import Context
-from respkv.storage.elements import OPEN_BYTES
+from respkv.storage.open_collections import OPEN_BYTES
 from respkv.storage.store import ENTRY_OVERHEAD_BYTES, Store
 from respkv.versions.records import ABSENT, SET, pack_stamp, string
 

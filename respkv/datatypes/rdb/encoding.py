@@ -122,7 +122,7 @@ class Reader:
         return b"%d" % int.from_bytes(self.take(_INTEGER_BYTES[form]), "little", signed=True)
 
     def elements(self, unpack: Callable[[bytes], Iterator[bytes]]) -> list[bytes]:
-        """Read a string in one of the forms of `rdb_packed`. Raises ClientError if the payload has too many elements."""
+        """Read a string in one of the forms of `listpacks`. Raises ClientError if the payload has too many elements."""
         found = list(islice(unpack(self.string()), self._elements_left + 1))
         self._elements_left -= len(found)
         if self._elements_left < 0:

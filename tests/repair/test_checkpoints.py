@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.repair.confirmation import Confirmation
+from respkv.repair.checkpoints import Confirmation
 from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED
 from tests.commands.harness import World
 

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from respkv.config.settings import Settings
-from respkv.server.journal import LEVELS, MARKS, Journal
+from respkv.server.logfile import LEVELS, MARKS, Journal
 
 
 @contextlib.contextmanager

@@ -17,17 +17,17 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.config.cluster_value import marked_nodes
-from respkv.coordinator.calls import is_error
+from respkv.config.shared_config import marked_nodes
+from respkv.coordinator.rpc import is_error
 from respkv.ids import ACTOR_BYTES, NodeId
-from respkv.repair import remains
+from respkv.repair import tombstones
 from respkv.repair.background import Arrears
 from respkv.repair.calm import LOOK_S, Calm
 from respkv.repair.differences import record_hash
 from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.reap_messages import KEYS_PER_BATCH, Candidate, Look, Reap
-from respkv.repair.remains import KEEP, REAP, SETTLE
-from respkv.transport import border
+from respkv.repair.tombstones import KEEP, REAP, SETTLE
+from respkv.transport import codec
 from respkv.transport.steps import Ask, Call, Pause, Rest, Step, Steps, Until
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import is_collection, is_remains
@@ -56,8 +56,8 @@ RESTS: Final = b"rests"
 """The result of a look after which the batch goes on."""
 HINTS_ARE_HELD: Final = "hints are held"
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode_look: Final = border.reader(Look)
-_decode_reap: Final = border.reader(Reap)
+_decode_look: Final = codec.reader(Look)
+_decode_reap: Final = codec.reader(Reap)
 
 
 @dataclass(slots=True)
@@ -274,8 +274,8 @@ class Reaping:
     def _decide(self, record: bytes, age_ms: int) -> int:
         """Return what to do with a record now: KEEP, REAP or SETTLE."""
         wall_ms = self._local.turn.wall_ms
-        decided = remains.plan(record, wall_ms=wall_ms)
-        if decided != KEEP and remains.is_ripe(record, clock=self._local.coordinator.clock.last, wall_ms=wall_ms, grace_ms=age_ms):
+        decided = tombstones.plan(record, wall_ms=wall_ms)
+        if decided != KEEP and tombstones.is_ripe(record, clock=self._local.coordinator.clock.last, wall_ms=wall_ms, grace_ms=age_ms):
             return decided
         return KEEP
 
@@ -373,7 +373,7 @@ class Reaping:
         records = yield from local.when_loaded(keys, lambda: {key: get(key) for key in keys})
         agreed = [each for each in batch.candidates if record_hash(each.key, records[each.key]) == each.hash]
         if agreed:
-            below = max(remains.stamp_above(records[each.key]) for each in agreed)
+            below = max(tombstones.stamp_above(records[each.key]) for each in agreed)
             yield Ask(batch.members, "reap", _encode(Reap(batch.epoch, below, agreed, batch.living or [])), timeout_s=ANSWER_S)
         return b""
 
@@ -405,12 +405,12 @@ class Reaping:
             return False
         if not local.replica.holds[local.store.partition(key)]:
             return not record
-        return record_hash(key, record) == candidate.hash and remains.plan(record, wall_ms=local.turn.wall_ms) == candidate.plan
+        return record_hash(key, record) == candidate.hash and tombstones.plan(record, wall_ms=local.turn.wall_ms) == candidate.plan
 
     def _serve_reap(self, call: Call) -> None:
         """The call "reap": delete or shorten the records that have not changed."""
         reap = _decode_reap(call.argument)
-        remains.check_reaped_stamp(reap.below, clock=self._local.coordinator.clock)
+        tombstones.check_reaped_stamp(reap.below, clock=self._local.coordinator.clock)
         if reap.epoch != self._local.cluster.ring.epoch:
             call.answer(b"-ERR this node has another ring\r\n")
             return
@@ -426,7 +426,7 @@ class Reaping:
         dropped: list[bytes] = []
         shortened: list[bytes] = []
         living = frozenset(reap.living)
-        remains.raise_reaped_stamp(reap.below, store=store, turn=self._local.turn)
+        tombstones.raise_reaped_stamp(reap.below, store=store, turn=self._local.turn)
         for key, expected, decided in map(msgspec.structs.astuple, reap.batch):
             partition, record = store.partition(key), store.get(key)
             if not self._local.replica.holds[partition] or record_hash(key, record) != expected:

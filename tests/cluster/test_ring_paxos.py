@@ -9,10 +9,10 @@ from typing import cast
 import msgspec
 import pytest
 
-from respkv.cluster.choosing import Choosing, Question, RingChangedError
+from respkv.cluster.ring_paxos import Choosing, Question, RingChangedError
 from respkv.cluster.state import ClusterState
-from respkv.config.cluster_value import founding_value
 from respkv.config.settings import Settings
+from respkv.config.shared_config import founding_value
 from respkv.placement.ring import Member, Ring, first_ring
 from respkv.resp.writer import OK
 from respkv.transport.steps import Ask, Call, Pause

@@ -12,8 +12,8 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Final, NamedTuple
 
-from respkv.datatypes import rdb
-from respkv.datatypes.rdb_layouts import (
+from respkv.datatypes.rdb import encoding
+from respkv.datatypes.rdb.layouts import (
     NUMBER,
     REDIS_VALUES,
     STRING,
@@ -26,7 +26,7 @@ from respkv.datatypes.rdb_layouts import (
 )
 from respkv.errors import ClientError, MalformedDumpError
 
-HEADER: Final = b"REDIS%04d" % rdb.VERSION
+HEADER: Final = b"REDIS%04d" % encoding.VERSION
 _HEADERS: Final = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})")
 _WITH_CHECKSUM: Final = 5
 _CHECKSUM_BYTES: Final = 8
@@ -83,26 +83,26 @@ class Omission(NamedTuple):
 def packed_entry(key: bytes, expire_at_ms: int, payload: bytes) -> bytes:
     """Return the record of a key. `payload` is what DUMP has returned."""
     expiry = bytes((_EXPIRES_AT_MS,)) + expire_at_ms.to_bytes(8, "little") if expire_at_ms else b""
-    return expiry + payload[:1] + rdb.string(key) + payload[1 : -rdb.FOOTER_BYTES]
+    return expiry + payload[:1] + encoding.string(key) + payload[1 : -encoding.FOOTER_BYTES]
 
 
 def packed_libraries(payload: bytes) -> bytes:
     """Return the records of the libraries that FUNCTION DUMP has returned."""
-    return payload[: -rdb.FOOTER_BYTES]
+    return payload[: -encoding.FOOTER_BYTES]
 
 
 def packed_file(records: Iterable[bytes]) -> Iterator[bytes]:
     """Yield a file with these records, piece by piece."""
     checksum = 0
     for piece in chain([HEADER], records, [bytes((_END,))]):
-        checksum = rdb.checksum(piece, checksum)
+        checksum = encoding.checksum(piece, checksum)
         yield piece
     yield checksum.to_bytes(_CHECKSUM_BYTES, "little")
 
 
 def dumped_library(source: bytes) -> bytes:
     """Return what FUNCTION DUMP returns if this is the only library."""
-    return rdb.sealed(bytes((_LIBRARY,)) + rdb.string(source))
+    return encoding.sealed(bytes((_LIBRARY,)) + encoding.string(source))
 
 
 class File:
@@ -114,7 +114,7 @@ class File:
         if not header:
             raise ClientError("this is not a file of Redis")
         version = int(header[1] or header[2])
-        if version > rdb.VERSION_MAX:
+        if version > encoding.VERSION_MAX:
             raise ClientError("the file was written by a later version of Redis than respkv knows")
         self._end = len(data) - (_CHECKSUM_BYTES if version >= _WITH_CHECKSUM else 0)
         expected = int.from_bytes(data[self._end :], "little")
@@ -135,12 +135,12 @@ class File:
         values = VALKEY_VALUES if self._is_valkey else REDIS_VALUES
         database, expire_at_ms, has_metadata = 0, 0, False
         while True:
-            reader = rdb.Reader(self._data, self.position)
+            reader = encoding.Reader(self._data, self.position)
             kind = reader.byte()
             if kind in values:
                 key, start = reader.string(), reader.position
                 values[kind](reader)
-                yield Entry(key, expire_at_ms, rdb.sealed(bytes((kind,)) + self._data[start : reader.position]), database)
+                yield Entry(key, expire_at_ms, encoding.sealed(bytes((kind,)) + self._data[start : reader.position]), database)
                 if has_metadata:
                     yield Omission(b"metadata of " + key, "it belongs to a module, and respkv has no modules")
                 expire_at_ms, has_metadata = 0, False
@@ -169,7 +169,7 @@ class File:
         return Omission(b"everything from byte %d of %d on" % (self.position, len(self._data)), reason)
 
 
-def _other_record(kind: int, reader: rdb.Reader) -> Library | Omission:
+def _other_record(kind: int, reader: encoding.Reader) -> Library | Omission:
     """Read a record that has content, but no key."""
     if kind == _LIBRARY:
         return Library(reader.string())
@@ -186,5 +186,5 @@ def _checksum(data: bytes) -> int:
     """Return the checksum of a file without its end. It is calculated in pieces, because the file may not fit into memory."""
     checksum, end = 0, len(data) - _CHECKSUM_BYTES
     for start in range(0, end, _PIECE_BYTES):
-        checksum = rdb.checksum(data[start : min(start + _PIECE_BYTES, end)], checksum)
+        checksum = encoding.checksum(data[start : min(start + _PIECE_BYTES, end)], checksum)
     return checksum

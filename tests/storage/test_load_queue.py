@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from respkv.storage.parking import Parking
+from respkv.storage.load_queue import Parking
 from respkv.storage.store import Store
 from respkv.versions import records
 
@@ -110,8 +110,8 @@ def test_requests_on_a_key_run_in_their_order(wanted: list[list[bytes]], rng: ob
 
 
 def test_a_full_queue_accepts_only_requests_that_need_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("respkv.storage.parking.KEYS_MAX", 3)
-    monkeypatch.setattr("respkv.storage.parking.BYTES_MAX", 100)
+    monkeypatch.setattr("respkv.storage.load_queue.KEYS_MAX", 3)
+    monkeypatch.setattr("respkv.storage.load_queue.BYTES_MAX", 100)
     store = cold_store()
     store.loaded(store.partition(b"d"), b"d", None)
     parking = Parking(store)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from respkv.datatypes.entry_ids import ID_BYTES
-from respkv.datatypes.rdb import Reader
+from respkv.datatypes.rdb.encoding import Reader
 from respkv.errors import MalformedDumpError
 
 Layout = Callable[[Reader], object]
@@ -87,7 +87,7 @@ def _skip_score_text(reader: Reader) -> None:
 
 
 def _stream(version: int) -> Layout:
-    """Return the layout that `rdb_streams` describes, up to the producers."""
+    """Return the layout that `streams` describes, up to the producers."""
 
     def since(first: int, *layouts: Layout) -> Layout:
         return parts(*layouts) if version >= first else parts()

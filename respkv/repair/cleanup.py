@@ -20,20 +20,20 @@ from typing import Any
 import msgspec
 
 from respkv.cluster.published import LEFTOVERS
-from respkv.coordinator.calls import is_error
 from respkv.coordinator.replica import decode_pairs
+from respkv.coordinator.rpc import is_error
+from respkv.datatypes.causal_context import context_of
 from respkv.datatypes.cells import entries_of, is_sum
 from respkv.datatypes.collection import open_record
-from respkv.datatypes.context import context_of
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
-from respkv.repair.alignment import AlignmentFailedError, align
 from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, Backoff
-from respkv.repair.copying import keep
+from respkv.repair.collection_sync import AlignmentFailedError, align
 from respkv.repair.differences import Listing, differences, listing_of
 from respkv.repair.local_node import LocalNode, delete_copies
+from respkv.repair.partition_transfer import keep
 from respkv.repair.rows import Rows
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Call, Pause, Step, Steps
 from respkv.versions.records import NO_EXPIRY, VERSION_BYTES, identity, is_collection, is_identity, is_plain, newest_stamp_of
 from respkv.versions.vectors import take_apart
@@ -46,8 +46,8 @@ ROWS_PER_CALL = 50
 """Reading, comparing and deleting them takes about half a millisecond each."""
 KEPT = b"+OK\r\n"
 _encode = msgspec.msgpack.Encoder().encode
-_decode_listing = border.reader(Listing)
-_decode_indices = border.reader(list[int])
+_decode_listing = codec.reader(Listing)
+_decode_indices = codec.reader(list[int])
 
 
 def may_be_reaped(record: bytes, *, held: bytes, below: bytes) -> bool:

@@ -12,11 +12,11 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.coordinator.accounts import Accounts
 from respkv.coordinator.deadlines import Deadlines
+from respkv.coordinator.request_stats import Accounts
 from respkv.errors import OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
-from respkv.transport import border, frames
+from respkv.transport import codec, frames
 from respkv.transport.steps import Ask, Call
 from respkv.transport.turn import Turn
 
@@ -26,7 +26,7 @@ TIMED_OUT: Final = b"-TIMEOUT the key's leader did not answer in time; the comma
 TOO_LATE: Final = b"-TIMEOUT the command was on its way for too long; the key's primary did nothing\r\n"
 _TOO_LONG = OverloadedError("the command is too long to be sent to another node (peer-queue-limit); nothing was done").reply()
 _TOO_LONG_RESULT = OverloadedError("the command was carried out, but its reply is too long to be sent (peer-queue-limit)").reply()
-_decode_request = border.reader(tuple[bytes, bytes])
+_decode_request = codec.reader(tuple[bytes, bytes])
 
 
 @dataclass(slots=True, eq=False)

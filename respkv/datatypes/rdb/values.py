@@ -1,10 +1,10 @@
-"""Values as DUMP returns them and RESTORE takes them: a type, the value, and the footer that `rdb` describes. Pure.
+"""Values as DUMP returns them and RESTORE takes them: a type, the value, and the footer that `encoding` describes. Pure.
 
 Redis has several types for each kind of collection, because it saves small ones in packed forms. respkv reads all of them. It writes the
 oldest ones, which every Redis reads: a count, then the elements as strings, with the scores of a sorted set as numbers. Streams are an
 exception, because the oldest type lacks some of their counters.
 
-To add a kind: a line in `_READERS`, its layout in `rdb_layouts`, and its form in `dumped`.
+To add a kind: a line in `_READERS`, its layout in `layouts`, and its form in `dumped`.
 """
 
 from __future__ import annotations
@@ -14,18 +14,18 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from respkv.datatypes.context import Context
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.parts import List, Part, Stream, pack_score
-from respkv.datatypes.rdb import Reader, length, opened, sealed, string
-from respkv.datatypes.rdb_layouts import MODULE_VALUE, module_name, remembers_producers
-from respkv.datatypes.rdb_packed import intset_elements, listpack_elements, ziplist_elements, zipmap_elements
-from respkv.datatypes.rdb_streams import packed_stream, read_stream
+from respkv.datatypes.rdb.encoding import Reader, length, opened, sealed, string
+from respkv.datatypes.rdb.layouts import MODULE_VALUE, module_name, remembers_producers
+from respkv.datatypes.rdb.listpacks import intset_elements, listpack_elements, ziplist_elements, zipmap_elements
+from respkv.datatypes.rdb.streams import packed_stream, read_stream
 from respkv.errors import MalformedDumpError
 from respkv.resp.budget import Budget
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
 
 Elements = list[bytes] | dict[bytes, bytes] | Stream
-"""The elements of a list, or the names and values of other collections, as `parts` describes them. A string is a list of one element."""
+"""The elements of a list, or the names and values of other collections, as `datatypes.parts` describes them. A string is a list of one element."""
 
 _TYPES: Final = {STRING: b"\x00", LIST: b"\x01", SET: b"\x02", HASH: b"\x04", SORTED_SET: b"\x05", STREAM: b"\x13"}
 """The types that respkv writes."""

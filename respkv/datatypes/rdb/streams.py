@@ -1,4 +1,4 @@
-"""Streams in the format in which Redis saves them (see `rdb`). Pure.
+"""Streams in the format in which Redis saves them (see `encoding`). Pure.
 
     number of nodes; for each of them the ID of its first entry, and a listpack
     number of entries, last ID; since Redis 7 also first ID, greatest deleted ID, number of entries that were ever added
@@ -19,13 +19,13 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.cells import NO_VERSION
-from respkv.datatypes.context import Context
+from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending, groups_of
 from respkv.datatypes.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID, pack_id, unpack_id
-from respkv.datatypes.groups import UNKNOWN, Consumer, Group, Pending, groups_of
 from respkv.datatypes.parts import Stream, StreamState
-from respkv.datatypes.rdb import Reader, length, string
-from respkv.datatypes.rdb_packed import listpack, listpack_elements
+from respkv.datatypes.rdb.encoding import Reader, length, string
+from respkv.datatypes.rdb.listpacks import listpack, listpack_elements
 from respkv.datatypes.sections import Cells
 from respkv.errors import MalformedDumpError
 from respkv.resp.budget import Budget

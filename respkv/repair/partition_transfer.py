@@ -19,19 +19,19 @@ import msgspec
 from xxhash import xxh64_intdigest
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.calls import is_error
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import check_pairs
 from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.rpc import is_error
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
-from respkv.repair.alignment import AlignmentFailedError, align
 from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, Backoff
+from respkv.repair.collection_sync import AlignmentFailedError, align
 from respkv.repair.local_node import LocalNode, is_sendable
-from respkv.repair.remains import check_reaped_stamp, raise_reaped_stamp
+from respkv.repair.tombstones import check_reaped_stamp, raise_reaped_stamp
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.storage.log_format import LOG_WRITES
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Call, Pause, Result, Steps, Until
 from respkv.versions.records import is_identity
 
@@ -70,11 +70,11 @@ class Piece(msgspec.Struct, array_like=True):
     reaped_below: bytes
     """The source has deleted tombstones below this stamp, so they cannot be copied."""
     large: list[bytes]
-    """Large collections, which `alignment` copies."""
+    """Large collections, which `collection_sync` copies."""
 
 
-_decode_wanted = border.reader(Wanted)
-_decode_piece = border.reader(Piece)
+_decode_wanted = codec.reader(Wanted)
+_decode_piece = codec.reader(Piece)
 
 
 def sources_needed(quorum: Quorums) -> int:

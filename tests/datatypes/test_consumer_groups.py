@@ -10,8 +10,8 @@ import pytest
 
 from respkv.datatypes import sections
 from respkv.datatypes.collection import merge, open_record
+from respkv.datatypes.consumer_groups import Group
 from respkv.datatypes.entry_ids import NO_ID, new_id
-from respkv.datatypes.groups import Group
 from respkv.datatypes.parts import Stream
 from respkv.datatypes.validity import is_well_formed
 from respkv.resp.writer import bulks

@@ -19,8 +19,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
+from respkv.datatypes.causal_context import Context, unpack_context
 from respkv.datatypes.cells import entries_of, versions_in
-from respkv.datatypes.context import Context, unpack_context
 from respkv.datatypes.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID
 from respkv.datatypes.parts import GROUP, SEEN_AT, STATE, Part, Stream
 from respkv.versions.records import INTERVAL_BYTES, VERSION_BYTES

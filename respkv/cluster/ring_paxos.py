@@ -26,7 +26,7 @@ from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumT
 from respkv.ids import NodeId
 from respkv.placement.ring import RECOVERY_LEAP, Ring, decode_ring
 from respkv.resp.writer import OK
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.steps import Ask, Call, Pause, Steps
 
 CALL = "ring-vote"
@@ -65,8 +65,8 @@ class Question(msgspec.Struct, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_question = border.reader(Question)
-_decode_votes = border.reader(Votes)
+_decode_question = codec.reader(Question)
+_decode_votes = codec.reader(Votes)
 
 
 class RingChangedError(ClientError):

@@ -4,7 +4,7 @@ Replica A has found that its copy is not the same as that of replica B:
 
     large          a key, and whether B may lack data      ->  what B has seen of it
     large-ranges   ranges in which the copies may differ   ->  digests of their parts, or the cells of ranges with only a few
-    keep           the deltas that B lacks (see `copying`)
+    keep           the deltas that B lacks (see `partition_transfer`)
     large-equal    what A has seen                             B raises its floor, now that it has everything below
 
 `datatypes.comparison` finds the differences. B keeps its copy as it was at the first call until nobody has asked for a while.
@@ -26,8 +26,8 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from respkv.coordinator.calls import is_error
 from respkv.coordinator.replica import check_pairs, check_records
+from respkv.coordinator.rpc import is_error
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.comparison import Comparison, Snapshot
 from respkv.datatypes.parts import ORDER
@@ -36,7 +36,7 @@ from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
-from respkv.transport import border
+from respkv.transport import codec
 from respkv.transport.bounds import transfer_s
 from respkv.transport.steps import Ask, Call, Rest, Steps
 from respkv.versions.records import VERSION_BYTES, is_identity
@@ -85,11 +85,11 @@ class Division(msgspec.Struct, array_like=True):
     cells: dict[bytes, bytes | list[list[bytes]]]
 
 
-_decode_begin = border.reader(tuple[bytes, bool])
-_decode_seen = border.reader(Seen)
-_decode_divisions = border.reader(list[Division])
-_decode_ranges = border.reader(tuple[bytes, list[Range]])
-_decode_end = border.reader(tuple[bytes, bytes])
+_decode_begin = codec.reader(tuple[bytes, bool])
+_decode_seen = codec.reader(Seen)
+_decode_divisions = codec.reader(list[Division])
+_decode_ranges = codec.reader(tuple[bytes, list[Range]])
+_decode_end = codec.reader(tuple[bytes, bytes])
 
 
 class AlignmentFailedError(Exception):
@@ -140,7 +140,7 @@ def align(
         try:
             for delta in comparison.outgoing():
                 yield from ask("keep", _encode([key, delta]))
-            # The peer may drop some deltas of a node that does not count (rule 4 of `leftovers`). Then it must not adopt this floor.
+            # The peer may drop some deltas of a node that does not count (rule 4 of `cleanup`). Then it must not adopt this floor.
             if not local.replica.rebuilding:
                 yield from ask("large-equal", _encode((key, mine.identity)))
         except AlignmentFailedError:

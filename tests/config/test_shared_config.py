@@ -8,7 +8,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.config.checks import combination_problems
-from respkv.config.cluster_value import (
+from respkv.config.directive import InvalidArgumentError
+from respkv.config.directives import PREFIX_BYTES_MAX, SHARED
+from respkv.config.quorums import Quorums
+from respkv.config.settings import Settings
+from respkv.config.shared_config import (
     ENCODED_BYTES_MAX,
     RULES_MAX,
     ClusterValue,
@@ -25,10 +29,6 @@ from respkv.config.cluster_value import (
     shared_settings,
     successor,
 )
-from respkv.config.directive import InvalidArgumentError
-from respkv.config.directives import PREFIX_BYTES_MAX, SHARED
-from respkv.config.quorums import Quorums
-from respkv.config.settings import Settings
 from respkv.errors import OverloadedError, PeerProtocolError
 from tests.config.strategies import with_argument
 

@@ -12,13 +12,13 @@ import msgspec
 import pytest
 
 from respkv.datatypes import sections
+from respkv.datatypes.causal_context import Context
 from respkv.datatypes.collection import Collection, merge, open_record
-from respkv.datatypes.context import Context
 from respkv.datatypes.parts import List
 from respkv.errors import PeerProtocolError
-from respkv.repair.alignment import KEPT_S, AlignmentCalls, AlignmentFailedError, align
+from respkv.repair.collection_sync import KEPT_S, AlignmentCalls, AlignmentFailedError, align
 from respkv.repair.local_node import LocalNode
-from respkv.storage.parking import Parking
+from respkv.storage.load_queue import Parking
 from respkv.storage.store import Store
 from respkv.transport.steps import Ask, Call
 from respkv.versions import records

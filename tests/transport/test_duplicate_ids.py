@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.transport.namesakes import Namesakes, Process
+from respkv.transport.duplicate_ids import Namesakes, Process
 
 NODE = "a1" * 20
 MEMBER, LATER, NEW = Process(is_new=False, started_ms=2), Process(is_new=False, started_ms=3), Process(is_new=True, started_ms=1)
