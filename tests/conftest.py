@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.processes.harness import Cluster, running_cluster, wait_until
+from tests.support.stock import stock_server
+from tools.cluster.harness import Cluster, running_cluster, wait_until
 from tools.programs import PACKAGES, SERVERS, find, redis_version
 
 # Nodes run their sources here, so tracebacks are complete. `RESPKV_COMPILED=yes ./tools/test` tests compiled nodes.
@@ -77,3 +79,10 @@ def cluster(shared_cluster: Cluster) -> Cluster:
     wait_until("all nodes have the default quorums", lambda: shared_cluster[0].ask("CONFIG", "SET", *words) == b"OK")
     shared_cluster.wait_settled()
     return shared_cluster
+
+
+@pytest.fixture(scope="module")
+def stock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    # The limit decides about errors, so it is that of respkv.
+    with stock_server(tmp_path_factory.mktemp("redis"), "--proto-max-bulk-len", "64mb") as path:
+        yield path

@@ -12,8 +12,9 @@ import msgspec
 import pytest
 
 from respkv.transport import frames
-from tools import fuzz, fuzz_cluster
-from tools.fuzz_targets import TARGETS
+from tools import fuzz
+from tools.fuzzing import cluster
+from tools.fuzzing.targets import TARGETS
 
 COUNTS = {"resp": 300, "dump": 2000, "rdb": 200, "conf": 150, "acl": 100, "link": 1500, "frames": 25, "log": 80, "records": 150}
 MEMORY_BYTES_MAX = 64 << 20
@@ -46,10 +47,10 @@ def test_seeds_are_valid(name: str) -> None:
 
 
 def test_conversations_have_each_kind_of_section_and_each_call() -> None:
-    """For a new one, add a scene to `fuzz_cluster.frame_seeds`."""
-    conversations = [msgspec.msgpack.decode(seed, type=fuzz_cluster.Conversation) for seed in fuzz_cluster.frame_seeds()]
-    found = {each for conversation in conversations for each in fuzz_cluster.sections_in(conversation)}
-    process = fuzz_cluster.stopped_world().processes[0]
+    """For a new one, add a scene to `tools.fuzzing.cluster.frame_seeds`."""
+    conversations = [msgspec.msgpack.decode(seed, type=cluster.Conversation) for seed in cluster.frame_seeds()]
+    found = {each for conversation in conversations for each in cluster.sections_in(conversation)}
+    process = cluster.stopped_world().processes[0]
     process.start()
     assert process.node.peers._handlers.keys() - {kind for kind, _ in found} == set()
     assert process.node.call_server._handlers.keys() - {name.decode() for kind, name in found if kind == frames.REQUEST} == set()

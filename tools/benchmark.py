@@ -31,23 +31,23 @@ from pathlib import Path
 TOP = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(TOP))
 
-from tests.processes.harness import running_cluster  # noqa: E402
-from tools import benchmark_changes, benchmark_large, benchmark_operations, benchmark_publish, benchmark_repair, benchmark_return  # noqa: E402 - found only once the path is set
-from tools.benchmark_servers import redis_server  # noqa: E402
+from tools.benchmarks import changes, large, operations, publish, repair, returns  # noqa: E402
+from tools.benchmarks.servers import redis_server  # noqa: E402
+from tools.cluster.harness import running_cluster  # noqa: E402
 
 REQUESTS = {1: 100_000, 16: 600_000}
 PLAIN = ("set", "get")
 TYPES = ("incr", "lpush", "rpush", "lpop", "rpop", "sadd", "hset", "spop", "zadd", "zpopmin", "lrange_100", "lrange_600", "mset", "evalsha")
 SCRIPT = "redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 100) return redis.call('GET', KEYS[1])"
 MEASUREMENTS = {
-    "large": benchmark_large.run,
-    "memory": benchmark_operations.measure_memory,
-    "restart": benchmark_operations.measure_restart,
-    "stall": benchmark_operations.measure_stall,
-    "return": benchmark_return.run,
-    "changes": benchmark_changes.run,
-    "publish": benchmark_publish.run,
-    "repair": benchmark_repair.run,
+    "large": large.run,
+    "memory": operations.measure_memory,
+    "restart": operations.measure_restart,
+    "stall": operations.measure_stall,
+    "return": returns.run,
+    "changes": changes.run,
+    "publish": publish.run,
+    "repair": repair.run,
 }
 """What the other options measure."""
 REQUESTS_OF_SLOW = {"lrange_100": 40_000, "lrange_600": 10_000, "mset": 40_000}

@@ -17,10 +17,10 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 os.environ.setdefault("RESPKV_COMPILED", "no")
 
-import tools.chaos_guests  # noqa: F401
-from tools.chaos_ledger import Ledger, Writer
-from tools.chaos_scenes import SCENES
-from tools.chaos_systems import SYSTEMS, running
+import tools.faults.guests  # noqa: F401
+from tools.faults.ledger import Ledger, Writer
+from tools.faults.scenes import SCENES
+from tools.faults.systems import SYSTEMS, running
 
 WRITERS = 8
 PAUSE_S = 0.01

@@ -23,10 +23,10 @@ from typing import TYPE_CHECKING
 ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
-from tools.fuzz_mutations import INPUT_BYTES_MAX  # noqa: E402
+from tools.fuzzing.mutations import INPUT_BYTES_MAX  # noqa: E402
 
 if TYPE_CHECKING:
-    from tools.fuzz_targets import Target
+    from tools.fuzzing.targets import Target
 
 NO_ATHERIS = "atheris is missing. Install it with `.venv/bin/pip install atheris`, or as the dependency group `fuzz`."
 _LIBRARIES_MB = 1024
@@ -44,7 +44,7 @@ _PROGRESS = re.compile(r"^#(\d+)\s+\w+\s+cov: (\d+)", re.MULTILINE)
 
 def load_targets() -> dict[str, Target]:
     """Import the targets. That must not happen earlier, because atheris instruments modules while they are imported."""
-    targets: dict[str, Target] = importlib.import_module("tools.fuzz_targets").TARGETS
+    targets: dict[str, Target] = importlib.import_module("tools.fuzzing.targets").TARGETS
     return targets
 
 
@@ -68,7 +68,7 @@ def fuzz(name: str, options: argparse.Namespace) -> None:
     """Run libFuzzer, which ends this process. An exception does not end it: the first input for each place is kept."""
     atheris = importlib.import_module("atheris")
     # libFuzzer does not run unless something is instrumented.
-    watched = ["tools.fuzz_targets"] if options.blind else _WATCHED.get(name, ["respkv"])
+    watched = ["tools.fuzzing.targets"] if options.blind else _WATCHED.get(name, ["respkv"])
     with atheris.instrument_imports(include=watched, exclude=["respkv.simulation"]):
         target = load_targets()[name]
     folder: Path = options.dir / name

@@ -15,8 +15,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from tests.libraries.celery_shop import double
-from tests.processes.harness import HOST, ROOT, Cluster, running_cluster, wait_until
+from tools.cluster.harness import HOST, ROOT, Cluster, running_cluster, wait_until
+from tools.faults.celery_shop import double
 
 JOBS = 1000
 THREADS = 4
@@ -41,7 +41,7 @@ def run_celery(cluster: Cluster) -> None:
     urls = [f"redis://{HOST}:{node.port}" for node in cluster.nodes if node is not cluster.preference_list(b"{celery}")[0]]
     os.environ |= {"CELERY_BROKER_URL": ";".join(urls), "CELERY_RESULT_BACKEND": urls[-1]}
     results = [double.delay(number) for number in range(JOBS)]
-    words = ["--quiet", "--app", "tests.libraries.celery_shop", "worker", "--pool", "threads", "-c", str(THREADS)]
+    words = ["--quiet", "--app", "tools.faults.celery_shop", "worker", "--pool", "threads", "-c", str(THREADS)]
     with subprocess.Popen([sys.executable, "-m", "celery", *words], cwd=ROOT) as worker:
         try:
             lose_leader(cluster, b"{celery}", lambda number: bool(results[number].ready()))

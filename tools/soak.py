@@ -25,8 +25,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
-from tests.processes.harness import Cluster, NodeProcess, running_cluster
-from tests.processes.wire import errors_in, packed
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster
+from tools.cluster.wire import errors_in, packed
 
 CONNECTIONS_PER_NODE = 4
 BURST_S = 0.05

@@ -12,8 +12,8 @@ import redis
 from respkv.cli.redis_node import Command, RedisNode
 from respkv.placement.slots import key_slot
 from tests.cli.running import respkv
-from tests.commands.stock import stock_server
-from tests.processes.harness import HOST, free_ports, wait_until
+from tests.support.stock import stock_server
+from tools.cluster.harness import HOST, free_ports, wait_until
 
 KEYS = [b"{a}1", b"{a}2", b"{a}3"]
 SLOT = key_slot(b"a")

@@ -22,7 +22,7 @@ from respkv.cli.ring_changes import (
 )
 from respkv.cli.status import warnings
 from respkv.placement.ring import COPY
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 class Client:

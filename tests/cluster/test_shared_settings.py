@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from respkv.config import shared_config
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 def test_the_stricter_quorum_applies_until_all_nodes_know_the_new_one() -> None:

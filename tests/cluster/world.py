@@ -17,7 +17,7 @@ from respkv.cluster.liveness import Change
 from respkv.cluster.members import MemberState
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
-from tests.addresses import address_at
+from tests.support.addresses import address_at
 
 
 def settings_with(**directives: str) -> Settings:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.commands.beside_redis import Command, Words, compare, forms, mostly, options, sequences
+from tests.support.beside_redis import Command, Words, compare, forms, mostly, options, sequences
 
 NOT_A_STRING = [b"RPUSH", b"list", b"x"]
 key = mostly([b"a", b"a", b"b", b"c", b"none"], b"list")

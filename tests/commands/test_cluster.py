@@ -5,7 +5,7 @@ from itertools import pairwise
 
 import pytest
 
-from tests.commands.harness import Connection, World
+from tests.support.harness import Connection, World
 
 
 def lines(client: Connection) -> list[list[str]]:

@@ -3,7 +3,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from respkv.server.config_file import ConfigFile
-from tests.commands.harness import Connection, World
+from tests.support.harness import Connection, World
 
 
 def shown(client: Connection, *names: str) -> dict[str, str]:

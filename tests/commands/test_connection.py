@@ -10,8 +10,8 @@ import pytest
 from respkv.commands.connection.basic import HELLO_VERSION
 from respkv.engine.client import Client, describe
 from respkv.node import turns
-from tests.commands.harness import Connection, World, packed, split_replies
-from tests.commands.script import ask, play
+from tests.support.harness import Connection, World, packed, split_replies
+from tests.support.script import ask, play
 
 SCRIPTS = {
     "HELLO 3 applies to later replies": """

@@ -16,8 +16,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from respkv.engine.table import find
-from tests.commands.harness import World, split_replies
-from tests.commands.stock import StockConnection, differences, stock_server
+from tests.support.harness import World, split_replies
+from tests.support.stock import StockConnection, differences, stock_server
 
 pytestmark = pytest.mark.stock("redis-server")
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.commands.beside_redis import Command, Words, compare, forms, mostly, options, sequences
+from tests.support.beside_redis import Command, Words, compare, forms, mostly, options, sequences
 
 NAMES = [b"%d" % number for number in range(40)]
 key = mostly([b"a", b"a", b"a", b"b", b"none"], b"string")

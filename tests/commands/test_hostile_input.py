@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.commands.harness import Connection, World, packed
-from tests.commands.stock import StockConnection
+from tests.support.harness import Connection, World, packed
+from tests.support.stock import StockConnection
 
 PING = packed("PING")
 INPUTS = {

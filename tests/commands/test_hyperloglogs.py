@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.commands.beside_redis import Command, compare, decoded, forms, mostly, sequences
-from tests.commands.keyspace_alone import Leader
-from tests.commands.stock import StockConnection
+from tests.support.beside_redis import Command, compare, decoded, forms, mostly, sequences
+from tests.support.keyspace_alone import Leader
+from tests.support.stock import StockConnection
 
 key = mostly([b"a", b"a", b"b", b"c", b"none"], b"list", b"text")
 elements = st.lists(st.binary(max_size=20) | st.integers(0, 99).map(lambda number: b"%d" % number), max_size=6)

@@ -3,7 +3,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.commands.server.info import human
-from tests.commands.harness import Connection, World
+from tests.support.harness import Connection, World
 
 REDIS_FIELDS = (
     "redis_version redis_mode os arch_bits process_id run_id tcp_port uptime_in_seconds uptime_in_days hz config_file executable "

@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.commands.harness import Connection, World
+from tests.support.harness import Connection, World
 
 
 def fill(world: World, count: int) -> set[bytes]:

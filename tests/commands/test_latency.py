@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.metrics import LatencyHistogram, SlowEvents
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 @given(st.lists(st.integers(0, 10**9), min_size=1), st.floats(0, 100))

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.commands.beside_redis import END_TURN, Command, compare, forms
-from tests.commands.keyspace_alone import Leader
+from tests.support.beside_redis import END_TURN, Command, compare, forms
+from tests.support.keyspace_alone import Leader
 
 element = st.sampled_from([b"1", b"2", b"3", b"x", b"", b"\r\n"])
 words: dict[str, st.SearchStrategy[Any]] = {

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.commands.harness import Connection, World
-from tests.commands.stock import Command, StockConnection, stock_server
+from tests.support.harness import Connection, World
+from tests.support.stock import Command, StockConnection, stock_server
 
 COMMANDS: list[Command] = [
     [b"SET", b"a b", b'x\n\r\t\x07\x08\x00\x01"\\\xc3\xa9~\x7f'],

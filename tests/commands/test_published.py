@@ -7,7 +7,7 @@ from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
 from respkv.cluster.published import ID_DIGITS, decode_hints, encode_away, encode_hints
 from respkv.commands.keys.partition_walk import Walk
 from respkv.engine.context import Request
-from tests.commands.harness import World
+from tests.support.harness import World
 
 NODES = st.text("0123456789abcdef", min_size=40, max_size=40)
 

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from respkv.commands.cluster.reports import Status, Whereabouts
-from tests.commands.harness import Connection, World
+from tests.support.harness import Connection, World
 
 
 def pairs(flat: list[Any]) -> dict[str, Any]:

@@ -5,7 +5,7 @@ import pytest
 from respkv.engine.slowlog import shown
 from respkv.engine.table import COMMANDS
 from respkv.node import turns
-from tests.commands.harness import EPOCH_MS, World
+from tests.support.harness import EPOCH_MS, World
 
 
 def test_time_and_lastsave() -> None:

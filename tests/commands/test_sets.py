@@ -12,8 +12,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from respkv.datatypes.names import REPEATED_MAX
-from tests.commands.beside_redis import END_TURN, Command, ask, compare, decoded, forms
-from tests.commands.keyspace_alone import Leader
+from tests.support.beside_redis import END_TURN, Command, ask, compare, decoded, forms
+from tests.support.keyspace_alone import Leader
 
 KEYS = [b"a", b"b", b"c"]
 key = st.sampled_from(KEYS)

@@ -13,8 +13,8 @@ from respkv.engine.read_contexts import AGE_MAX_S, CONTEXT_BYTES_MAX
 from respkv.node import turns
 from respkv.versions.records import siblings_in
 from respkv.versions.vectors import encode_context, take_apart
-from tests.commands.harness import Connection, World
-from tests.commands.script import ask, play, siblings
+from tests.support.harness import Connection, World
+from tests.support.script import ask, play, siblings
 
 
 @pytest.fixture(params=[3, 5])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.commands.harness import World
+from tests.support.harness import World
 
 TRIES = range(8)
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.commands.beside_redis import Command, Words, compare, decoded, forms, mostly, options, sequences
-from tests.commands.keyspace_alone import Leader
+from tests.support.beside_redis import Command, Words, compare, decoded, forms, mostly, options, sequences
+from tests.support.keyspace_alone import Leader
 
 # Redis 7.0 prints 17 digits of a score, and 7.2 as many as are needed. Both print these scores equally.
 SCORES = [b"0", b"1", b"2", b"-1", b"1.5", b"-0.25", b"1e3", b"inf", b"-inf", b"+3", b".5", b"5."]

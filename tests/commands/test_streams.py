@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from respkv.datatypes import sections
-from tests.commands.beside_redis import Command, compare, decoded, forms, mostly, options, sequences
-from tests.commands.keyspace_alone import Leader
-from tests.commands.stock import stock_server
+from tests.support.beside_redis import Command, compare, decoded, forms, mostly, options, sequences
+from tests.support.keyspace_alone import Leader
+from tests.support.stock import stock_server
 from tools.programs import redis_version
 
 ids = [b"%d-%d" % (milliseconds, sequence) for milliseconds in range(1, 7) for sequence in range(3)]

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from respkv.config.quoting import split_words
-from tests.commands.harness import Connection, World
-from tests.commands.script import check, play
-from tests.commands.stock import Command, StockConnection, differences, stock_server
+from tests.support.harness import Connection, World
+from tests.support.script import check, play
+from tests.support.stock import Command, StockConnection, differences, stock_server
 
 DATA = Path(__file__).parent / "data"
 

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from respkv.engine.table import find
 from respkv.versions.records import EXPIRED_BYTES
-from tests.commands.beside_redis import Command, compare, forms, options, sequences
-from tests.commands.keyspace_alone import Leader
+from tests.support.beside_redis import Command, compare, forms, options, sequences
+from tests.support.keyspace_alone import Leader
 
 KEYS = [b"list", b"set", b"zset", b"hash", b"stream", b"string", b"none"]
 key = st.sampled_from(KEYS)

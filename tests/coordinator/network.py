@@ -13,8 +13,8 @@ from respkv.coordinator.routes import RouteTable, View
 from respkv.errors import ClientError
 from respkv.repair.handoff import Handoff
 from respkv.transport import frames
-from tests.addresses import node_id_at
 from tests.coordinator.lab import PARTITIONS, Bench, walked_ring
+from tests.support.addresses import node_id_at
 
 
 @dataclass(eq=False)

@@ -12,7 +12,7 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.routes import Route, RouteTable, View
 from respkv.ids import NodeId
 from respkv.placement.ring import Member, first_ring
-from tests.addresses import node_id_at
+from tests.support.addresses import node_id_at
 
 NODES = sorted(node_id_at("127.0.0.1", 17001 + number) for number in range(7))
 

@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from respkv.engine.users import User, read_user
 from respkv.errors import ClientError
-from tests.commands.harness import World
-from tests.commands.script import play
-from tests.commands.stock import StockConnection, differences
 from tests.commands.test_transcripts import sections_of
+from tests.support.harness import World
+from tests.support.script import play
+from tests.support.stock import StockConnection, differences
 
 
 @pytest.fixture(scope="module")

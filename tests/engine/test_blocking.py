@@ -9,7 +9,7 @@ import pytest
 from respkv.errors import ClientError, WrongTypeError
 from respkv.leader.blocked import COLLECT_S, WAIT_MAX_S, Waits
 from respkv.node import turns
-from tests.commands.harness import Connection, World, packed, split_replies
+from tests.support.harness import Connection, World, packed, split_replies
 
 
 def bulks(*words: str) -> bytes:

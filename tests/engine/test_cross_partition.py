@@ -8,9 +8,9 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from tests.commands.beside_redis import Command, ask, forms
-from tests.commands.harness import World, split_replies
-from tests.commands.keyspace_alone import Leader
+from tests.support.beside_redis import Command, ask, forms
+from tests.support.harness import World, split_replies
+from tests.support.keyspace_alone import Leader
 
 KEYS = [b"a", b"b", b"c", b"d"]
 UNORDERED = frozenset((b"SMEMBERS", b"SINTER", b"SUNION", b"SDIFF"))

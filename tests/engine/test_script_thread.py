@@ -7,8 +7,8 @@ import pytest
 from respkv.leader.script_cache import ABANDONED_S, LOG_LINE_BYTES_MAX, LOG_LINES_MAX
 from respkv.node import turns
 from respkv.scripting.machine import sha1_of
-from tests.commands.harness import World
 from tests.engine.test_scripts import ENDLESS, decoded, with_slow_scripts
+from tests.support.harness import World
 
 SLOW = b"for _ = 1, 200 do redis.call('PING') end "
 WRITES = ["SET {k}s 1", "INCR {k}n", "HSET {k}h f 1", "RPUSH {k}l a", "XADD {k}x 1-1 f v"]

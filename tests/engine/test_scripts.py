@@ -13,9 +13,9 @@ from respkv.engine.plans import script
 from respkv.engine.plans.script_thread import BESIDE_MAX
 from respkv.resp.writer import NULL_2
 from respkv.scripting.machine import sha1_of
-from tests.commands.harness import World, split_replies
-from tests.commands.script import ask, play
-from tests.commands.stock import StockConnection, stock_server
+from tests.support.harness import World, split_replies
+from tests.support.script import ask, play
+from tests.support.stock import StockConnection, stock_server
 
 COUNT = b"local n = tonumber(redis.call('GET', KEYS[1]) or 0) redis.call('SET', KEYS[1], n + 1) return n + 1"
 """An increment that would lose others if anything ran between its two commands."""

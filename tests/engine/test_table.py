@@ -10,9 +10,9 @@ import pytest
 from respkv.commands.server.command_info import tips
 from respkv.engine.spec import Where
 from respkv.engine.table import COMMANDS, all_entries, find, text_of
-from tests.commands.harness import Connection, World
-from tests.commands.script import ask
-from tests.commands.stock import StockConnection, stock_server
+from tests.support.harness import Connection, World
+from tests.support.script import ask
+from tests.support.stock import StockConnection, stock_server
 from tools.programs import redis_version
 
 # What redis-server 7.2 describes differently.

@@ -9,8 +9,8 @@ from respkv.node import turns
 from respkv.node.clients import dispatch
 from respkv.node.node import Node
 from respkv.storage.load_queue import KEYS_MAX
-from tests.commands.harness import Connection, World, split_replies
-from tests.commands.script import ask, play
+from tests.support.harness import Connection, World, split_replies
+from tests.support.script import ask, play
 
 INSIDE = "SET a 1 | INCR a | GET a | SET a x | INCR a | APPEND a y | GET a | DEL a b | EXISTS a | MSET a 1 b 2 | MGET a b"
 SCRIPTS = {

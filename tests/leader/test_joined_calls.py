@@ -6,7 +6,7 @@ import pytest
 
 from respkv.leader.executor import RUN_BYTES_MAX
 from respkv.leader.jobs import JOINED_MAX
-from tests.commands.harness import World, split_replies
+from tests.support.harness import World, split_replies
 
 
 @pytest.mark.parametrize("node", [0, 1, 2])

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from respkv.datatypes import sections
 from respkv.engine.table import find
-from tests.commands.beside_redis import Command, ask, forms
-from tests.commands.keyspace_alone import Leader, contents
+from tests.support.beside_redis import Command, ask, forms
+from tests.support.keyspace_alone import Leader, contents
 
 KEYS = (b"a", b"b")
 many = " ".join(f"{number} {number}" for number in range(12))

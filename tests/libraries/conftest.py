@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from tests.processes.harness import HOST
+from tools.cluster.harness import HOST
 
 
 @pytest.fixture

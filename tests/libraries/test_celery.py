@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from celery import chord, group
 
-from tests.libraries import celery_shop
-from tests.processes.harness import HOST, Cluster, wait_until
+from tools.cluster.harness import HOST, Cluster, wait_until
+from tools.faults import celery_shop
 
 pytestmark = pytest.mark.cluster
 
@@ -28,7 +28,7 @@ def running_worker(urls: list[str]) -> Iterator[tuple[Any, subprocess.Popen[byte
         patch.setenv("CELERY_RESULT_BACKEND", urls[-1])
         # An app keeps its first connections.
         shop = importlib.reload(celery_shop)
-        words = ["--quiet", "--app", "tests.libraries.celery_shop", "worker", "--pool", "threads", "-c", str(THREADS)]
+        words = ["--quiet", "--app", "tools.faults.celery_shop", "worker", "--pool", "threads", "-c", str(THREADS)]
         worker = subprocess.Popen([sys.executable, "-m", "celery", *words])
         try:
             yield shop, worker

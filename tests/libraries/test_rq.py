@@ -15,7 +15,7 @@ os.environ["RQ_KEY_PREFIX"] = "{rq}"  # Must be set before rq is imported. The w
 
 import rq
 
-from tests.processes.harness import HOST, Cluster, wait_until
+from tools.cluster.harness import HOST, Cluster, wait_until
 
 pytestmark = pytest.mark.cluster
 

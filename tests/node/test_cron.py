@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 from respkv.engine.table import COMMANDS
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 def test_nodes_publish_their_size() -> None:

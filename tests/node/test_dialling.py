@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 from respkv.node.membership.addresses import GUEST_S
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 def test_the_addresses_of_the_last_process_are_dialled_until_gossip_brings_those_of_all_members() -> None:

@@ -10,7 +10,7 @@ import pytest
 from respkv.node.upkeep.expiry import KEYS_PER_TURN
 from respkv.storage import timetables
 from respkv.versions import records
-from tests.commands.harness import Connection, World
+from tests.support.harness import Connection, World
 
 SWEEP_S = 20.0
 

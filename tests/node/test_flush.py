@@ -8,7 +8,7 @@ from respkv.config import shared_config
 from respkv.node.node import Node
 from respkv.versions.records import ABSENT, pack_stamp, string, tombstone
 from respkv.versions.vectors import merge, successor
-from tests.commands.harness import Process, World
+from tests.support.harness import Process, World
 
 
 def start() -> tuple[World, Process, Node]:

@@ -20,7 +20,7 @@ from respkv.node import turns
 from respkv.node.clients.dispatch import joined
 from respkv.transport import frames
 from respkv.versions.records import SET, identity, string
-from tests.commands.harness import World
+from tests.support.harness import World
 
 ODD: list[Any] = [None, True, -1, 0, 1, 2**31, 2**63, 2**64 - 1, -(2**63), 1.5, "", "x" * 300, b"", b"\x00", b"\xff" * 17, b"\x02" * 18]
 ODD += [

@@ -23,8 +23,8 @@ from respkv.node.node import Node
 from respkv.node.startup import Startup
 from respkv.placement.ring import Member, first_ring
 from respkv.storage.small_files import COMPLETE_NAME
-from tests.addresses import address_at
-from tests.commands.harness import World
+from tests.support.addresses import address_at
+from tests.support.harness import World
 
 ME = address_at(port=7001)
 FORMER = address_at(port=7002)

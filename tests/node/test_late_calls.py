@@ -16,8 +16,8 @@ from respkv.node import turns
 from respkv.node.peers.late_calls import LateCalls
 from respkv.transport import frames
 from respkv.transport.steps import Call
-from tests.commands.harness import Connection, World
 from tests.coordinator.lab import Lab, node_id
+from tests.support.harness import Connection, World
 
 LEFT, PRIMARY, RIGHT, OTHER = 0, 1, 2, 3
 

@@ -12,7 +12,7 @@ from respkv.repair.handoff import REST_BEFORE_UNSENDABLE_S
 from respkv.transport import frames
 from respkv.transport.bounds import SECTION_BYTES_MAX
 from respkv.versions.records import pack_stamp, string
-from tests.commands.harness import World, packed
+from tests.support.harness import World, packed
 
 MB = 1_000_000
 VALUE = b"x" * MB

@@ -11,7 +11,7 @@ from respkv.node import turns
 from respkv.storage import load_queue
 from respkv.transport import frames
 from respkv.versions import records
-from tests.commands.harness import Process, World
+from tests.support.harness import Process, World
 
 VALUE = b"x" * 100_000
 

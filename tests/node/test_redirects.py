@@ -7,7 +7,7 @@ from itertools import count
 import pytest
 
 from respkv.placement.slots import key_slot
-from tests.commands.harness import World
+from tests.support.harness import World
 
 DOWN = b"-CLUSTERDOWN The cluster is down for this node, which reaches no other node\r\n"
 ABORTED = b"-EXECABORT Transaction discarded because of previous errors.\r\n"

@@ -5,7 +5,7 @@ from __future__ import annotations
 from respkv.node import turns
 from respkv.placement.ring import BOTH, Member, Ring
 from respkv.transport import frames
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 def use(world: World, ring: Ring) -> None:

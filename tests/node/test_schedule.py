@@ -8,7 +8,7 @@ from respkv.node import turns
 from respkv.node.clients.schedule import REPLIES_HELD_S
 from respkv.node.clients.session import Session
 from respkv.resp.writer import bulks
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 def test_replies_that_arrive_together_resume_their_client_once(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,7 +7,7 @@ import pytest
 from respkv.node import turns
 from respkv.node.clients.schedule import LONG_BYTES_MAX
 from respkv.versions.records import string
-from tests.commands.harness import Connection, World, packed
+from tests.support.harness import Connection, World, packed
 
 MB = 1 << 20
 CLIENTS = 30

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.node import turns
-from tests.commands.harness import World, packed
+from tests.support.harness import World, packed
 
 
 def test_a_frame_that_is_held_for_a_closed_link_does_not_keep_the_node_busy() -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 def test_no_request_is_routed_to_a_node_that_is_known_to_be_down() -> None:

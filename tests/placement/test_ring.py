@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from respkv.errors import ConfigurationError
 from respkv.placement.ring import BOTH, COPY, Member, Ring, decode_ring, first_ring, format_of_file, unfounded_ring
-from tests.addresses import node_id_at
+from tests.support.addresses import node_id_at
 
 MEMBERS = [Member(node_id_at("127.0.0.1", 17001 + number), f"zone-{number % 2}") for number in range(5)]
 

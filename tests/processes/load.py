@@ -10,8 +10,8 @@ from typing import Generic, Self, TypeVar
 
 import hiredis
 
-from tests.processes.harness import Cluster, NodeProcess, wait_until
-from tests.processes.wire import Wire, wire_to
+from tools.cluster.harness import Cluster, NodeProcess, wait_until
+from tools.cluster.wire import Wire, wire_to
 
 RECONNECT_PAUSE_S = 0.05
 

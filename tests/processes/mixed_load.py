@@ -8,9 +8,9 @@ import time
 from collections import Counter, defaultdict
 from dataclasses import dataclass
 
-from tests.processes.harness import wait_until
 from tests.processes.load import Client, Clients, ports_from
-from tests.processes.wire import errors_in, packed
+from tools.cluster.harness import wait_until
+from tools.cluster.wire import errors_in, packed
 
 KEYS = range(4)
 SCRIPT = "return redis.call('INCR', KEYS[1])"

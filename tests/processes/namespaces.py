@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from respkv.cli.processes import dying_with
-from tests.processes.harness import PATIENCE_S, ROOT
+from tools.cluster.harness import PATIENCE_S, ROOT
 
 UNSHARE = ("unshare", "--user", "--map-root-user", "--net")
 needs_namespace = pytest.mark.stock("ip", "unshare")

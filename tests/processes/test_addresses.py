@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.harness import NodeProcess, running_cluster, wait_until
 from tests.processes.namespaces import ip, needs_namespace, run_in_namespace
+from tools.cluster.harness import NodeProcess, running_cluster, wait_until
 
 pytestmark = pytest.mark.cluster
 

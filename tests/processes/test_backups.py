@@ -17,8 +17,8 @@ from respkv.cli.redis_node import Command, RedisNode
 from respkv.datatypes.rdb import files
 from respkv.datatypes.rdb.values import dumped_string
 from tests.cli.running import respkv
-from tests.commands.stock import stock_server
-from tests.processes.harness import Cluster, free_ports, wait_until
+from tests.support.stock import stock_server
+from tools.cluster.harness import Cluster, free_ports, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.stock("redis-server")]
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.harness import Cluster, NodeProcess, running_cluster, wait_until
 from tests.processes.load import Load
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
 
 pytestmark = pytest.mark.cluster
 

@@ -19,8 +19,8 @@ import pytest
 from playwright.sync_api import expect, sync_playwright
 
 from respkv.cli.processes import dying_with
-from tests.processes.harness import HOST, PATIENCE_S, ROOT, Cluster, wait_until
 from tests.processes.test_up import ask, free_run, supervised
+from tools.cluster.harness import HOST, PATIENCE_S, ROOT, Cluster, wait_until
 
 pytestmark = pytest.mark.cluster
 

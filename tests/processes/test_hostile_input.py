@@ -9,9 +9,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.processes.harness import Cluster, running_cluster, wait_until
 from tests.processes.load import Load
-from tests.processes.wire import Wire, is_error, packed
+from tools.cluster.harness import Cluster, running_cluster, wait_until
+from tools.cluster.wire import Wire, is_error, packed
 
 pytestmark = pytest.mark.cluster
 

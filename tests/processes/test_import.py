@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import redis
 
-from tests.commands.stock import stock_server
-from tests.processes.harness import Cluster, free_ports
+from tests.support.stock import stock_server
+from tools.cluster.harness import Cluster, free_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.stock("redis-server")]
 

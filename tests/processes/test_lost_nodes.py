@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.harness import Cluster, NodeProcess, running_cluster, wait_until
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
 
 pytestmark = pytest.mark.cluster
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.harness import HOST, ROOT, Cluster, NodeProcess, running_cluster, wait_until
+from tools.cluster.harness import HOST, ROOT, Cluster, NodeProcess, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.stock("redis-cli")]
 

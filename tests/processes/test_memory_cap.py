@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.processes.harness import running_cluster
-from tests.processes.wire import Word, is_error, packed
+from tools.cluster.harness import running_cluster
+from tools.cluster.wire import Word, is_error, packed
 
 pytestmark = pytest.mark.cluster
 

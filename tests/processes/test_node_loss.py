@@ -7,9 +7,9 @@ import time
 
 import pytest
 
-from tests.processes.harness import Cluster, NodeProcess, wait_until
 from tests.processes.load import Client, Clients, Load, ports_from
-from tests.processes.wire import Wire, errors_in, is_error, packed
+from tools.cluster.harness import Cluster, NodeProcess, wait_until
+from tools.cluster.wire import Wire, errors_in, is_error, packed
 
 pytestmark = pytest.mark.cluster
 

@@ -13,9 +13,9 @@ from typing import NamedTuple
 import hiredis
 import pytest
 
-from tests.processes.cuts import cut
-from tests.processes.harness import Cluster, NodeProcess, running_cluster, wait_until
-from tests.processes.wire import Word, errors_in
+from tools.cluster.cuts import cut
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
+from tools.cluster.wire import Word, errors_in
 
 pytestmark = [
     pytest.mark.cluster,

@@ -10,9 +10,9 @@ import pytest
 
 from respkv.storage.log_format import SEGMENT_HEADER_BYTES, SegmentHeader
 from respkv.storage.mark import read_marks
-from tests.processes.harness import Cluster, NodeProcess, running_cluster, wait_until
 from tests.processes.load import Load
-from tests.processes.wire import is_error
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
+from tools.cluster.wire import is_error
 
 pytestmark = pytest.mark.cluster
 

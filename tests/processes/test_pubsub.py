@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from redis.cache import CacheConfig
 
-from tests.processes.harness import Cluster, wait_until
+from tools.cluster.harness import Cluster, wait_until
 
 pytestmark = pytest.mark.cluster
 

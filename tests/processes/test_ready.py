@@ -13,8 +13,8 @@ import pytest
 
 from respkv.cli.processes import dying_with
 from tests.cli.running import respkv
-from tests.processes.harness import HOST, PATIENCE_S, ROOT, running_cluster, wait_until
 from tests.processes.test_console import request
+from tools.cluster.harness import HOST, PATIENCE_S, ROOT, running_cluster, wait_until
 
 pytestmark = pytest.mark.cluster
 

@@ -11,8 +11,8 @@ import subprocess
 
 import pytest
 
-from tests.processes.harness import Cluster, NodeProcess, wait_until
-from tests.processes.wire import packed
+from tools.cluster.harness import Cluster, NodeProcess, wait_until
+from tools.cluster.wire import packed
 
 pytestmark = [pytest.mark.cluster, pytest.mark.stock("redis-cli", "redis-benchmark")]
 

@@ -12,7 +12,7 @@ from redis.cluster import ClusterNode
 from redis.retry import Retry
 
 from respkv.cli.connection import Address, connect
-from tests.processes.harness import HOST, Cluster, wait_until
+from tools.cluster.harness import HOST, Cluster, wait_until
 
 pytestmark = pytest.mark.cluster
 

@@ -10,7 +10,7 @@ import pytest
 import redis
 import redis.asyncio
 
-from tests.processes.harness import Cluster
+from tools.cluster.harness import Cluster
 
 pytestmark = pytest.mark.cluster
 

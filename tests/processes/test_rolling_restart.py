@@ -8,9 +8,9 @@ import socket
 import pytest
 
 from tests.cli.running import respkv
-from tests.processes.harness import running_cluster, wait_until
 from tests.processes.mixed_load import PATIENT, MixedLoad
-from tests.processes.wire import packed
+from tools.cluster.harness import running_cluster, wait_until
+from tools.cluster.wire import packed
 
 pytestmark = pytest.mark.cluster
 

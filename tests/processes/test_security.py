@@ -15,9 +15,9 @@ from respkv.server.main import EXIT_REFUSED
 from respkv.server.sockets import HANDSHAKE_S
 from respkv.transport.duplicate_ids import Process
 from respkv.transport.handshake import CHALLENGE_BYTES, HELLO_BYTES, MAGIC, NONCE_BYTES, VERSION, Dialler
-from tests.processes.harness import HOST, Cluster, NodeProcess, running_cluster, wait_until
 from tests.processes.namespaces import ip, needs_namespace, run_in_namespace
-from tests.processes.wire import Wire, is_error, packed, wire_to
+from tools.cluster.harness import HOST, Cluster, NodeProcess, running_cluster, wait_until
+from tools.cluster.wire import Wire, is_error, packed, wire_to
 
 pytestmark = pytest.mark.cluster
 

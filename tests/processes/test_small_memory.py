@@ -8,9 +8,9 @@ from itertools import chain
 
 import pytest
 
-from tests.processes.harness import Cluster, NodeProcess, running_cluster, wait_until
 from tests.processes.load import Load
-from tests.processes.wire import errors_in
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
+from tools.cluster.wire import errors_in
 
 pytestmark = pytest.mark.cluster
 

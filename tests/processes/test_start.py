@@ -14,8 +14,8 @@ import pytest
 
 from respkv.server.main import EXIT_DAMAGE, EXIT_DISK, EXIT_REFUSED, EXIT_STOPPED
 from respkv.storage.files import write_atomic
-from tests.processes.harness import HOST, NodeProcess, running_cluster, wait_until
-from tests.processes.wire import packed
+from tools.cluster.harness import HOST, NodeProcess, running_cluster, wait_until
+from tools.cluster.wire import packed
 
 pytestmark = pytest.mark.cluster
 

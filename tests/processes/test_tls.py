@@ -18,8 +18,8 @@ import redis
 
 from respkv.server.sockets import HANDSHAKE_S
 from respkv.server.tls_port import CLIENTS_PER_HANDSHAKE
-from tests.processes.harness import HOST, ROOT, Cluster, NodeProcess, free_ports, running_cluster, wait_until
-from tests.processes.wire import Wire, is_error, packed, wire_to
+from tools.cluster.harness import HOST, ROOT, Cluster, NodeProcess, free_ports, running_cluster, wait_until
+from tools.cluster.wire import Wire, is_error, packed, wire_to
 
 pytestmark = [pytest.mark.cluster, pytest.mark.stock("openssl", "redis-cli")]
 

@@ -20,8 +20,8 @@ import pytest
 from respkv.cli.output import EXIT_PROBLEM
 from respkv.cli.processes import dying_with
 from tests.cli import running
-from tests.processes.harness import HOST, PATIENCE_S, PORTS, ROOT, wait_until
-from tests.processes.wire import wire_to
+from tools.cluster.harness import HOST, PATIENCE_S, PORTS, ROOT, wait_until
+from tools.cluster.wire import wire_to
 
 pytestmark = pytest.mark.cluster
 

@@ -7,9 +7,9 @@ from itertools import chain
 
 import pytest
 
-from tests.processes.harness import Cluster, wait_until
 from tests.processes.load import Client, Clients, ports_from
-from tests.processes.wire import Wire
+from tools.cluster.harness import Cluster, wait_until
+from tools.cluster.wire import Wire
 
 pytestmark = pytest.mark.cluster
 

@@ -6,8 +6,8 @@ from collections import Counter
 
 from respkv.node import turns
 from respkv.transport import frames
-from tests.commands.harness import World, count_replies, split_replies
-from tests.commands.script import play
+from tests.support.harness import World, count_replies, split_replies
+from tests.support.script import play
 
 
 class Eavesdropping(World):

@@ -8,8 +8,8 @@ from collections import deque
 import pytest
 
 from respkv.node import turns
-from tests.commands.harness import Connection, World, split_replies
-from tests.commands.script import play
+from tests.support.harness import Connection, World, split_replies
+from tests.support.script import play
 
 KEYS = [b"a", b"b", b"c"]
 FORGET_ALL = b">2\r\n$10\r\ninvalidate\r\n_\r\n"

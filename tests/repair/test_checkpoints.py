@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from respkv.repair.checkpoints import Confirmation
 from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 def test_a_checkpoint_is_confirmed_when_no_older_write_is_in_flight() -> None:

@@ -7,7 +7,7 @@ import msgspec
 from respkv.cluster.published import PACE
 from respkv.repair.background import ROW_COST_BYTES
 from respkv.transport.steps import Ask, Rest
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 def test_everything_is_sent_although_some_keys_vanish_meanwhile() -> None:

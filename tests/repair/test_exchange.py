@@ -7,7 +7,7 @@ import msgspec
 from respkv.repair.differences import RootsRequest
 from respkv.repair.exchange import SILENCE_S
 from respkv.transport.steps import Call
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 def test_only_the_latest_exchange_counts_as_a_comparison_in_the_present_epoch() -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from respkv.node.node import Node
 from respkv.repair.downtime import LOST_S
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 def lose(node: Node) -> None:

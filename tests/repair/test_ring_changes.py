@@ -13,7 +13,7 @@ from respkv.node.node import Node
 from respkv.placement.ring import COPY
 from respkv.repair.downtime import LOST_S
 from respkv.versions.records import ABSENT, string
-from tests.commands.harness import World
+from tests.support.harness import World
 
 DELETED = range(20)
 

@@ -9,7 +9,7 @@ from respkv.repair import rows as rows_module
 from respkv.repair.rows import BUCKET_KEYS, HashOrder, Rows, Scanned
 from respkv.storage.store import ABSENT_KEYS_MAX
 from respkv.transport.steps import Result, Steps
-from tests.commands.harness import World
+from tests.support.harness import World
 
 KEYS = st.lists(st.binary(max_size=6), unique=True, max_size=60)
 

@@ -11,9 +11,9 @@ import pytest
 from respkv.errors import ClientError
 from respkv.resp.writer import bulk
 from respkv.scripting.machine import Machine, Script
-from tests.commands.stock import StockConnection, stock_server
 from tests.scripting.commands import KEYS, Answers, evaluate, new_machine
 from tests.scripting.transcripts import entries, shown
+from tests.support.stock import StockConnection, stock_server
 
 NAMES = ["language", "redis", "json", "binary"]
 

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from respkv.transport.steps import Ask, Steps
-from tests.commands.harness import World
+from tests.support.harness import World
 
 
 @pytest.fixture(params=["everysec", "always"])

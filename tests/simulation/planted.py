@@ -1,6 +1,6 @@
 """Planted bugs: known ways to lose data. The checks of the simulator have to find each of them, which shows that they can fail.
 
-The bugs are in the files `bugs_of_*`, by the part of the node that they change.
+The bugs are in the folder `bugs`, by the part of the node that they change.
 """
 
 from __future__ import annotations
@@ -19,14 +19,6 @@ from tests.cluster import test_ring_paxos
 from tests.node import test_joining, test_rings
 from tests.repair import test_ring_changes as moves
 from tests.simulation import (
-    bugs_of_copies,
-    bugs_of_handovers,
-    bugs_of_quorums,
-    bugs_of_repair,
-    bugs_of_rings,
-    bugs_of_siblings,
-    bugs_of_storage,
-    bugs_of_types,
     test_absences,
     test_forgotten_nodes,
     test_handover,
@@ -40,16 +32,17 @@ from tests.simulation import (
 )
 from tests.simulation import test_rare_ring_changes as rare_rings
 from tests.simulation.bug import BUGS, Bug
+from tests.simulation.bugs import copies, handovers, quorums, repair, rings, siblings, storage, types
 
 FILES = (
-    bugs_of_copies,
-    bugs_of_handovers,
-    bugs_of_quorums,
-    bugs_of_repair,
-    bugs_of_rings,
-    bugs_of_siblings,
-    bugs_of_storage,
-    bugs_of_types,
+    copies,
+    handovers,
+    quorums,
+    repair,
+    rings,
+    siblings,
+    storage,
+    types,
 )
 """Importing them fills `BUGS`."""
 
@@ -150,7 +143,7 @@ def play_planted(scenario: Scenario, bug: Bug) -> Verdict:
     with planted(bug):
         verdict = play(scenario)
     for violation in verdict.violations:
-        is_raised_by_patch = "bugs_of_" in violation.rpartition('File "')[2]
+        is_raised_by_patch = "/simulation/bugs/" in violation.rpartition('File "')[2]
         if is_raised_by_patch or "TypeError" in violation or "AttributeError" in violation:
             raise AssertionError(f"the planted bug no longer fits the code that it patches: {violation}")
     return verdict

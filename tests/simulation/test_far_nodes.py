@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from respkv.repair.background import PIECE_BYTES
-from tests.commands.harness import World
 from tests.simulation.scene import Scene, both_ways
+from tests.support.harness import World
 
 
 def apart(round_trip_s: float, *, nodes: int = 5, **directives: str) -> Scene:

@@ -6,9 +6,9 @@ from respkv.placement.ring import Ring
 from respkv.repair.downtime import LOST_S
 from respkv.simulation.copies import held_record
 from respkv.versions.records import siblings_count
-from tests.commands.harness import World
 from tests.simulation.scene import Scene, both_ways
 from tests.simulation.test_collections import check_equal
+from tests.support.harness import World
 
 STRICT = {"sloppy-quorum": "no", "anti-entropy-interval": "0"}
 READ_ONE = {**STRICT, "read-quorum": "one", "write-quorum": "all"}

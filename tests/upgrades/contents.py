@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.processes.harness import wait_until
-from tests.processes.wire import errors_in
+from tools.cluster.harness import wait_until
+from tools.cluster.wire import errors_in
 
 DIRECTIVES = ("--ring-size", "16", "--memtable-size", "1mb", "--request-timeout", "15000")
 """Every node needs them. A small memtable lets `fill` reach the tables."""

@@ -15,7 +15,7 @@ import urllib.request
 from pathlib import Path
 
 from respkv.cli.processes import dying_with
-from tests.processes.harness import ROOT, running_cluster, wait_until
+from tools.cluster.harness import ROOT, running_cluster, wait_until
 
 LIST = Path(__file__).with_name("offers.txt")
 HOW_TO_ADD = ".venv/bin/python -m tests.upgrades.offers"

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.processes.harness import ROOT
+from tools.cluster.harness import ROOT
 
 FORMAT_1 = "5b04e9c0"
 FORMAT_2 = "0f2420d2"

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import msgspec
 
-from tests.processes.harness import running_cluster
 from tests.upgrades import contents
 from tests.upgrades.releases import FORMAT_1, FORMAT_2, unpack
+from tools.cluster.harness import running_cluster
 
 NODES_COUNT = 4
 EXPECTED_NAME = "expected.msgpack"

@@ -11,12 +11,12 @@ from respkv import formats
 from respkv.storage.directory import state_path
 from respkv.storage.files import write_atomic
 from respkv.storage.format_file import read_format
-from tests.processes.harness import running_cluster, wait_until
 from tests.processes.test_up import free_run, supervised
-from tests.processes.wire import wire_to
 from tests.upgrades import contents, stored
 from tests.upgrades.contents import run
 from tests.upgrades.releases import FORMAT_1, FORMAT_2
+from tools.cluster.harness import running_cluster, wait_until
+from tools.cluster.wire import wire_to
 
 pytestmark = pytest.mark.cluster
 

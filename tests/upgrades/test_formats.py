@@ -15,8 +15,8 @@ from respkv.storage.files import write_atomic
 from respkv.storage.format_file import read_format, write_format
 from respkv.storage.small_files import FORMAT_NAME
 from tests.cli.running import respkv
-from tests.processes.harness import PATIENCE_S, NodeProcess, free_ports, running_cluster, wait_until
 from tests.upgrades.releases import FORMAT_1, FORMAT_2
+from tools.cluster.harness import PATIENCE_S, NodeProcess, free_ports, running_cluster, wait_until
 
 pytestmark = pytest.mark.cluster
 

@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from tests.processes.harness import ROOT, running_cluster
 from tests.upgrades.offers import HOW_TO_ADD, LIST, PRESENT, listed, offers_of
 from tests.upgrades.releases import FORMAT_1, FORMAT_2, has_commit
+from tools.cluster.harness import ROOT, running_cluster
 
 
 def git(*arguments):

@@ -6,9 +6,9 @@ import signal
 
 import pytest
 
-from tests.processes.harness import running_cluster
 from tests.processes.mixed_load import PATIENT, MixedLoad
 from tests.upgrades.releases import FORMAT_2
+from tools.cluster.harness import running_cluster
 
 pytestmark = pytest.mark.cluster
 

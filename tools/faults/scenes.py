@@ -14,9 +14,9 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
-from tests.processes.cuts import cut
-from tests.processes.harness import NodeProcess
-from tools.chaos_systems import System
+from tools.cluster.cuts import cut
+from tools.cluster.harness import NodeProcess
+from tools.faults.systems import System
 
 Scene = Callable[[System, float], None]
 SCENES: dict[str, Scene] = {}
@@ -151,7 +151,7 @@ def clock_jumps(system: System, seconds: float) -> None:
     """The clock of a machine jumps by seconds, then by an hour, in both directions."""
     clock = system.machines[0][0].folder.with_name("clock")
     library = clock.with_suffix(".so")
-    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("chaos_clock.c")], check=True)
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("clock.c")], check=True)
     clock.write_bytes(bytes(8))
     kill(system.machines[0])
     for process in system.machines[0]:

@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 
 from respkv.errors import WrongTypeError
 from respkv.versions.records import HASH, SET
-from tests.commands.keyspace_alone import Leader
-from tests.commands.stock import StockConnection
+from tests.support.keyspace_alone import Leader
+from tests.support.stock import StockConnection
 
 Command = list[bytes]
 Words = st.SearchStrategy[bytes] | st.SearchStrategy[list[bytes]]

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tests.commands.harness import count_replies, packed, split_replies
+from tests.support.harness import count_replies, packed, split_replies
 from tools.programs import find
 
 Command = list[bytes]

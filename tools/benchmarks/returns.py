@@ -23,8 +23,8 @@ from pathlib import Path
 
 import redis
 
-from tests.processes.harness import Cluster, running_cluster, wait_until
-from tools.benchmark_repair import write
+from tools.benchmarks.repair import write
+from tools.cluster.harness import Cluster, running_cluster, wait_until
 
 ROUNDS = 3
 PRELOAD_KEYS = 200_000

@@ -33,7 +33,7 @@ from respkv.resp.writer import bulks
 from respkv.server.config_file import ConfigFile, read_files
 from respkv.server.start import read_users
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
-from tools.fuzz_checks import no_refusal
+from tools.fuzzing.checks import no_refusal
 
 # --- requests
 

@@ -7,10 +7,10 @@ import subprocess
 import time
 
 from respkv.placement.slots import key_slot
-from tests.processes.harness import NodeProcess
-from tests.processes.wire import packed
-from tools.chaos_scenes import scene
-from tools.chaos_systems import System
+from tools.cluster.harness import NodeProcess
+from tools.cluster.wire import packed
+from tools.faults.scenes import scene
+from tools.faults.systems import System
 
 CONNECTIONS = 9900
 """By default, a node accepts 10,000."""

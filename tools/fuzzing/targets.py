@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from functools import partial
 
 from respkv.errors import ClientError, ConfigurationError, DamageError, PeerProtocolError, ProtocolError
-from tools import fuzz_cluster, fuzz_formats, fuzz_storage
-from tools.fuzz_mutations import damaged_bytes
+from tools.fuzzing import cluster, formats, storage
+from tools.fuzzing.mutations import damaged_bytes
 
 
 @dataclass(frozen=True)
@@ -52,15 +52,13 @@ def _with(words: list[bytes]) -> Callable[[bytes, random.Random], bytes]:
 
 
 TARGETS = {
-    "resp": Target(fuzz_formats.read_requests, (ProtocolError,), fuzz_formats.request_seeds, _with(fuzz_formats.REQUEST_WORDS)),
-    "dump": Target(fuzz_formats.restore_dump, (ClientError,), fuzz_formats.dump_seeds, _with(fuzz_formats.RDB_WORDS)),
-    "rdb": Target(fuzz_formats.read_rdb_file, (ClientError,), fuzz_formats.rdb_file_seeds, _with(fuzz_formats.RDB_WORDS)),
-    "conf": Target(fuzz_formats.read_conf_file, (ConfigurationError,), fuzz_formats.conf_seeds, _with(fuzz_formats.CONF_WORDS)),
-    "acl": Target(fuzz_formats.read_acl_file, (ConfigurationError,), fuzz_formats.acl_seeds, _with(fuzz_formats.ACL_WORDS)),
-    "link": Target(fuzz_cluster.read_link, (PeerProtocolError,), fuzz_cluster.link_seeds),
-    "frames": Target(fuzz_cluster.receive_frames, (), fuzz_cluster.frame_seeds, fuzz_cluster.damaged_conversation, is_structured=True),
-    "log": Target(fuzz_storage.recover_log, (ConfigurationError,), fuzz_storage.log_seeds, _with(fuzz_storage.LOG_WORDS)),
-    "records": Target(
-        fuzz_storage.replay_records, (DamageError,), fuzz_storage.record_seeds, fuzz_storage.damaged_records, is_structured=True
-    ),
+    "resp": Target(formats.read_requests, (ProtocolError,), formats.request_seeds, _with(formats.REQUEST_WORDS)),
+    "dump": Target(formats.restore_dump, (ClientError,), formats.dump_seeds, _with(formats.RDB_WORDS)),
+    "rdb": Target(formats.read_rdb_file, (ClientError,), formats.rdb_file_seeds, _with(formats.RDB_WORDS)),
+    "conf": Target(formats.read_conf_file, (ConfigurationError,), formats.conf_seeds, _with(formats.CONF_WORDS)),
+    "acl": Target(formats.read_acl_file, (ConfigurationError,), formats.acl_seeds, _with(formats.ACL_WORDS)),
+    "link": Target(cluster.read_link, (PeerProtocolError,), cluster.link_seeds),
+    "frames": Target(cluster.receive_frames, (), cluster.frame_seeds, cluster.damaged_conversation, is_structured=True),
+    "log": Target(storage.recover_log, (ConfigurationError,), storage.log_seeds, _with(storage.LOG_WORDS)),
+    "records": Target(storage.replay_records, (DamageError,), storage.record_seeds, storage.damaged_records, is_structured=True),
 }

@@ -32,8 +32,8 @@ from respkv.placement.ring import Ring, decode_ring
 from respkv.placement.slots import key_slot
 from respkv.storage.directory import state_path
 from respkv.storage.files import read_checked
-from tests.processes.forks import Fork
-from tests.processes.wire import Wire, Word, wire_to
+from tools.cluster.forks import Fork
+from tools.cluster.wire import Wire, Word, wire_to
 
 ROOT = Path(__file__).parents[2]
 HOST = "127.0.0.1"

@@ -13,7 +13,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.processes.harness import Cluster, NodeProcess, running_cluster, wait_until
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
 
 KEYS = 1_000_000
 MANY = 10_000

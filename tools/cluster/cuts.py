@@ -6,7 +6,7 @@ import contextlib
 import subprocess
 from collections.abc import Iterator, Sequence
 
-from tests.processes.harness import NodeProcess
+from tools.cluster.harness import NodeProcess
 
 
 @contextlib.contextmanager

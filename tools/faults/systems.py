@@ -20,8 +20,8 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.retry import Retry
 from redis.sentinel import Sentinel
 
-from tests.processes.harness import Cluster, NodeProcess, wait_until
-from tools.chaos_ledger import Client
+from tools.cluster.harness import Cluster, NodeProcess, wait_until
+from tools.faults.ledger import Client
 
 DOWN_AFTER_MS = 5000
 """When Redis takes a node for down. The defaults are 30 and 15 seconds; respkv needs about three."""

@@ -12,9 +12,9 @@ from typing import Any
 
 import redis
 
-from tests.processes.harness import NodeProcess, running_cluster, wait_until
-from tests.processes.wire import wire_to
-from tools.benchmark_servers import redis_server
+from tools.benchmarks.servers import redis_server
+from tools.cluster.harness import NodeProcess, running_cluster, wait_until
+from tools.cluster.wire import wire_to
 
 ELEMENTS = 1_000_000
 FEW = 100

@@ -16,8 +16,8 @@ from typing import Any
 import hiredis
 
 from respkv.config.quoting import split_words
-from tests.commands.harness import Connection, World
-from tests.commands.stock import StockConnection
+from tests.support.harness import Connection, World
+from tests.support.stock import StockConnection
 
 
 def play(world: World, script: str) -> None:

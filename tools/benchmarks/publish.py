@@ -12,8 +12,8 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.processes.harness import running_cluster
-from tools.benchmark_servers import redis_server
+from tools.benchmarks.servers import redis_server
+from tools.cluster.harness import running_cluster
 
 SUBSCRIBERS = 100
 MESSAGES = 20_000

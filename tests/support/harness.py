@@ -26,7 +26,7 @@ from respkv.resp.writer import bulks
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
 from respkv.versions.clock import HybridClock
-from tests.addresses import address_at
+from tests.support.addresses import address_at
 
 EPOCH_MS = 1_700_000_000_000
 TURNS_MAX = 20_000

@@ -13,9 +13,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 from respkv.versions.records import HEADER_BYTES
-from tests.processes.harness import Cluster, NodeProcess, running_cluster, wait_until
-from tools.benchmark_repair import write
-from tools.benchmark_return import RATE, Foreground, p99_ms
+from tools.benchmarks.repair import write
+from tools.benchmarks.returns import RATE, Foreground, p99_ms
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
 
 KEYS = 200_000
 VALUE_BYTES = 64

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import redis
 
-from tests.processes.harness import running_cluster, wait_until
-from tools.benchmark_return import Foreground
+from tools.benchmarks.returns import Foreground
+from tools.cluster.harness import running_cluster, wait_until
 
 PRELOAD_KEYS = 1_000_000
 VALUE = b"x" * 64

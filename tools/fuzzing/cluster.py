@@ -28,8 +28,8 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.world import World
 from respkv.transport import duplicate_ids, frames, handshake, packets
 from respkv.versions.records import identity
-from tools.fuzz_checks import check_node
-from tools.fuzz_mutations import damaged_bytes, damaged_message
+from tools.fuzzing.checks import check_node
+from tools.fuzzing.mutations import damaged_bytes, damaged_message
 
 # --- links
 

@@ -6,14 +6,14 @@ import contextlib
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.processes.harness import HOST, wait_until
-from tools import chaos_systems
+from tools.cluster.harness import HOST, wait_until
+from tools.faults import systems
 
 
 @contextlib.contextmanager
 def redis_server(directory: Path) -> Iterator[int]:
     """Run redis-server with the same durability as respkv, and return its port."""
-    node = chaos_systems.redis_server(directory.parent, directory.name, HOST)
+    node = systems.redis_server(directory.parent, directory.name, HOST)
     node.start()
     try:
         wait_until("redis-server answers", lambda: node.ask("PING") == b"PONG")

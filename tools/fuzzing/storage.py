@@ -18,9 +18,9 @@ from respkv.storage.log import CommitLog
 from respkv.storage.log_format import LOG_WRITES, MARK_BYTES, RECORD_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES, Mark, SegmentHeader
 from respkv.storage.log_recovery import LogRecovery
 from respkv.storage.mark import MARK_NAME, SLOT_BYTES
-from tools.fuzz_checks import check_node, no_refusal
-from tools.fuzz_cluster import DIRECTIVES, WRITES, ask, run
-from tools.fuzz_mutations import damaged_message
+from tools.fuzzing.checks import check_node, no_refusal
+from tools.fuzzing.cluster import DIRECTIVES, WRITES, ask, run
+from tools.fuzzing.mutations import damaged_message
 
 # --- files
 

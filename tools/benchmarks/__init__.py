@@ -1,0 +1,5 @@
+"""The further measurements of `tools/benchmark.py`.
+
+`servers` starts the peers. `operations`, `large` and `publish` measure commands.
+`repair`, `returns` and `changes` measure what repairs, returning nodes and changes of the ring cost clients.
+"""

@@ -1,0 +1,4 @@
+"""Real nodes as processes, for tools and tests.
+
+`harness` starts and stops them, and `forks` makes that fast. `wire` is a plain client. `cuts` cuts their network.
+"""
