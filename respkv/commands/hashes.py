@@ -14,11 +14,11 @@ from respkv.versions.records import HASH
 
 
 @key_command("HSET key (field value) ...", flags="write denyoom fast", group="hash", since="2.0.0")
-def hset(keys: Keyspace, words: list[bytes]) -> bytes:
+def hset(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates or modifies the value of a field in a hash."""
     if len(words) % 2:
         raise ArgumentCountError(words[0])
-    fields = keys.write(words[1], HASH)
+    fields = db.write(words[1], HASH)
     if len(words) == 4:
         return ONE if fields.put(words[2], words[3]) else ZERO
     added = [fields.put(words[place], words[place + 1]) for place in range(2, len(words), 2)]
@@ -26,121 +26,121 @@ def hset(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command("HMSET key (field value) ...", flags="write denyoom fast", group="hash", since="2.0.0")
-def hmset(keys: Keyspace, words: list[bytes]) -> bytes:
+def hmset(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the values of multiple fields."""
-    hset(keys, words)
+    hset(db, words)
     return OK
 
 
 @key_command("HSETNX key field value", flags="write denyoom fast", group="hash", since="2.0.0")
-def hsetnx(keys: Keyspace, words: list[bytes]) -> bytes:
+def hsetnx(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the value of a field in a hash only when the field doesn't exist."""
-    if words[2] in elements_of(keys, words[1], HASH).cells:
+    if words[2] in elements_of(db, words[1], HASH).cells:
         return ZERO
-    keys.write(words[1], HASH).put(words[2], words[3])
+    db.write(words[1], HASH).put(words[2], words[3])
     return ONE
 
 
 @key_command("HGET key field", flags="readonly fast", group="hash", since="2.0.0")
-def hget(keys: Keyspace, words: list[bytes]) -> bytes:
+def hget(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the value of a field in a hash."""
-    return bulk(elements_of(keys, words[1], HASH).get(words[2]), keys.resp)
+    return bulk(elements_of(db, words[1], HASH).get(words[2]), db.resp)
 
 
 @key_command("HMGET key field ...", flags="readonly fast", group="hash", since="2.0.0")
-def hmget(keys: Keyspace, words: list[bytes]) -> bytes:
+def hmget(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the values of all fields in a hash."""
-    fields = elements_of(keys, words[1], HASH)
-    return bulks(keys.limits.budget().look_up(words[2:], fields.get), keys.resp)
+    fields = elements_of(db, words[1], HASH)
+    return bulks(db.limits.budget().look_up(words[2:], fields.get), db.resp)
 
 
 @key_command("HGETALL key", flags="readonly", group="hash", since="2.0.0")
-def hgetall(keys: Keyspace, words: list[bytes]) -> bytes:
+def hgetall(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all fields and values in a hash."""
-    fields = elements_of(keys, words[1], HASH)
-    return mapping([(bulk(name), bulk(fields.get(name))) for name in fields.cells], keys.resp)
+    fields = elements_of(db, words[1], HASH)
+    return mapping([(bulk(name), bulk(fields.get(name))) for name in fields.cells], db.resp)
 
 
 @key_command("HKEYS key", flags="readonly", group="hash", since="2.0.0")
-def hkeys(keys: Keyspace, words: list[bytes]) -> bytes:
+def hkeys(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all fields in a hash."""
-    return bulks(list(elements_of(keys, words[1], HASH).cells))
+    return bulks(list(elements_of(db, words[1], HASH).cells))
 
 
 @key_command("HVALS key", flags="readonly", group="hash", since="2.0.0")
-def hvals(keys: Keyspace, words: list[bytes]) -> bytes:
+def hvals(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all values in a hash."""
-    fields = elements_of(keys, words[1], HASH)
+    fields = elements_of(db, words[1], HASH)
     return bulks([fields.get(name) for name in fields.cells])
 
 
 @key_command("HLEN key", flags="readonly fast", group="hash", since="2.0.0")
-def hlen(keys: Keyspace, words: list[bytes]) -> bytes:
+def hlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of fields in a hash."""
-    return integer(len(elements_of(keys, words[1], HASH).cells))
+    return integer(len(elements_of(db, words[1], HASH).cells))
 
 
 @key_command("HEXISTS key field", flags="readonly fast", group="hash", since="2.0.0")
-def hexists(keys: Keyspace, words: list[bytes]) -> bytes:
+def hexists(db: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether a field exists in a hash."""
-    return ONE if words[2] in elements_of(keys, words[1], HASH).cells else ZERO
+    return ONE if words[2] in elements_of(db, words[1], HASH).cells else ZERO
 
 
 @key_command("HSTRLEN key field", flags="readonly fast", group="hash", since="3.2.0")
-def hstrlen(keys: Keyspace, words: list[bytes]) -> bytes:
+def hstrlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of the value of a field."""
-    return integer(len(elements_of(keys, words[1], HASH).get(words[2]) or b""))
+    return integer(len(elements_of(db, words[1], HASH).get(words[2]) or b""))
 
 
 @key_command("HDEL key field ...", flags="write fast", group="hash", since="2.0.0")
-def hdel(keys: Keyspace, words: list[bytes]) -> bytes:
+def hdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes one or more fields and their values from a hash. Deletes the hash if no fields remain."""
-    return remove_named(keys, words, HASH)
+    return remove_named(db, words, HASH)
 
 
 @key_command("HINCRBY key field increment:integer", flags="write denyoom fast", group="hash", since="2.0.0")
-def hincrby(keys: Keyspace, words: list[bytes]) -> bytes:
+def hincrby(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the integer value of a field in a hash by a number. Uses 0 as initial value if the field doesn't exist."""
     increment = parse_integer(words[3])
-    value = elements_of(keys, words[1], HASH).get(words[2])
+    value = elements_of(db, words[1], HASH).get(words[2])
     number = increment + (0 if value is None else parse_integer(value, "hash value is not an integer"))
     if not INTEGER_MIN <= number <= INTEGER_MAX:
         raise ClientError("increment or decrement would overflow")
-    keys.write(words[1], HASH).add(words[2], b"%d" % increment, b"%d" % number)
+    db.write(words[1], HASH).add(words[2], b"%d" % increment, b"%d" % number)
     return integer(number)
 
 
 @key_command("HINCRBYFLOAT key field increment:double", flags="write denyoom fast", group="hash", since="2.6.0")
-def hincrbyfloat(keys: Keyspace, words: list[bytes]) -> bytes:
+def hincrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the floating point value of a field by a number. Uses 0 as initial value if the field doesn't exist."""
     increment = parse_float(words[3])
     if isinstance(increment, float):  # Only an infinite one is.
         raise ClientError("value is NaN or Infinity")
-    value = elements_of(keys, words[1], HASH).get(words[2])
+    value = elements_of(db, words[1], HASH).get(words[2])
     try:
         before = parse_float(b"0" if value is None else value)
     except ClientError:
         raise ClientError("hash value is not a float") from None
     total = format_float(add_floats(before, increment))
-    keys.write(words[1], HASH).add(words[2], words[3], total)
+    db.write(words[1], HASH).add(words[2], words[3], total)
     return bulk(total)
 
 
 @key_command("HRANDFIELD key [count:integer [WITHVALUES]]", flags="readonly", group="hash", since="6.2.0")
-def hrandfield(keys: Keyspace, words: list[bytes]) -> bytes:
+def hrandfield(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random fields from a hash."""
     if len(words) == 2:
-        return random_name(keys, words[1], HASH)
-    fields, names = random_names(keys, words, HASH, option=b"WITHVALUES")
+        return random_name(db, words[1], HASH)
+    fields, names = random_names(db, words, HASH, option=b"WITHVALUES")
     if len(words) == 3:
         return bulks(names)
     values = budget_of_repeated().look_up(names, fields.get) if words[2].startswith(b"-") else [fields.get(name) for name in names]
     pairs = [(bulk(name), bulk(value)) for name, value in zip(names, values, strict=True)]
-    return array([array(pair) for pair in pairs]) if keys.resp == 3 else mapping(pairs, 2)
+    return array([array(pair) for pair in pairs]) if db.resp == 3 else mapping(pairs, 2)
 
 
 @key_command(f"HSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="hash", since="2.8.0")
-def hscan(keys: Keyspace, words: list[bytes]) -> bytes:
+def hscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over fields and values of a hash."""
-    fields, cursor, names = scan_names(keys, words, HASH)
+    fields, cursor, names = scan_names(db, words, HASH)
     return scan_reply(cursor, [word for name in names for word in (name, fields.get(name) or b"")])

@@ -64,41 +64,41 @@ def _find(words: list[bytes]) -> Command | None:
     return INTERNAL.get(words[0]) or find_with_subcommand(words)
 
 
-def _run(keys: Keyspace, words: list[bytes]) -> bytes:
+def _run(db: Keyspace, words: list[bytes]) -> bytes:
     command = _find(words)
     if command is None or command.run is None or not command.accepts(len(words)):
         raise ClientError("this node does not know the command that was passed on to it")
-    return keys.call(command.run, words, command.keys.of(words))
+    return db.call(command.run, words, command.keys.of(words))
 
 
 # --- whole values
 
 
 @internal(FETCH)
-def fetch(keys: Keyspace, words: list[bytes]) -> bytes:
+def fetch(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the record of a key."""
-    return bulk(keys.whole(words[1]))
+    return bulk(db.whole(words[1]))
 
 
 @internal(PUT)
-def put(keys: Keyspace, words: list[bytes]) -> bytes:
+def put(db: Keyspace, words: list[bytes]) -> bytes:
     """Write a record over a key. Return 0 if the key exists and the other node believes that it does not."""
     _, key, record, existed = words
     if not is_well_formed(record):
         raise ClientError("malformed record")
-    if existed == b"0" and keys.exists(key):
+    if existed == b"0" and db.exists(key):
         return ZERO
-    keys.put(key, open_record(record))
+    db.put(key, open_record(record))
     return ONE
 
 
 @internal(REMOVE)
-def remove(keys: Keyspace, words: list[bytes]) -> bytes:
+def remove(db: Keyspace, words: list[bytes]) -> bytes:
     """Delete a key as far as the other node has seen it."""
     _, key, seen = words
     if seen and not is_well_formed(seen):
         raise ClientError("malformed record")
-    keys.remove_seen(key, seen)
+    db.remove_seen(key, seen)
     return OK
 
 
@@ -106,44 +106,44 @@ def remove(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @internal(LIST_END)
-def list_end(keys: Keyspace, words: list[bytes]) -> bytes:
+def list_end(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the name, the version and the value of the first or the last element of a list."""
-    elements = list_of(keys, words[1])
+    elements = list_of(db, words[1])
     # Other commands may be moving the first ones.
-    moving = _moving(keys, words[1])
+    moving = _moving(db, words[1])
     for index in range(min(len(moving) + 1, len(elements))):
         name = elements.place(index if words[2] == b"LEFT" else -1 - index)
         if name not in moving:
             return bulks([name, _version(elements, name), elements.get(name)])
-    return keys.nil
+    return db.nil
 
 
 @internal(MEMBER)
-def member(keys: Keyspace, words: list[bytes]) -> bytes:
+def member(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the same for a member of a set, whose value is empty."""
-    members = elements_of(keys, words[1], SET)
-    if words[2] not in members.cells or words[2] in _moving(keys, words[1]):
-        return keys.nil
+    members = elements_of(db, words[1], SET)
+    if words[2] not in members.cells or words[2] in _moving(db, words[1]):
+        return db.nil
     return bulks([words[2], _version(members, words[2]), b""])
 
 
-def _moving(keys: Keyspace, key: bytes) -> set[bytes | None]:
+def _moving(db: Keyspace, key: bytes) -> set[bytes | None]:
     """Return the names of the elements that other commands move out of a key."""
-    return {name for _, name in keys.reserved.get(key, {}).values()}
+    return {name for _, name in db.reserved.get(key, {}).values()}
 
 
 @internal(LAST)
-def last(keys: Keyspace, words: list[bytes]) -> bytes:
+def last(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the last ID of a stream."""
-    entries = read_stream(keys, words[1])
+    entries = read_stream(db, words[1])
     return bulk(format_id(NO_ID if entries is None else entries.last_id()))
 
 
 @internal(UNREAD)
-def unread(keys: Keyspace, words: list[bytes]) -> bytes:
+def unread(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the key if a group has not got all entries of a stream yet."""
-    find_group_to_read(keys, words[1], words[2])
-    return bulk(words[1]) if Group(write_stream(keys, words[1]), words[2]).has_new() else keys.nil
+    find_group_to_read(db, words[1], words[2])
+    return bulk(words[1]) if Group(write_stream(db, words[1]), words[2]).has_new() else db.nil
 
 
 def _version(part: Part, name: bytes) -> bytes:
@@ -151,17 +151,17 @@ def _version(part: Part, name: bytes) -> bytes:
 
 
 @internal(TAKE)
-def take(keys: Keyspace, words: list[bytes]) -> bytes:
+def take(db: Keyspace, words: list[bytes]) -> bytes:
     """Remove an element of a list or a set, unless it was written again: another SMOVE may have brought the member back.
 
     The last word says at which end of the list it was found, for the event.
     """
     _, key, name, version, _ = words
-    kind = keys.kind(key)
-    part = keys.read(key, kind) if kind in {LIST, SET} else None
+    kind = db.kind(key)
+    part = db.read(key, kind) if kind in {LIST, SET} else None
     if part is None or name not in part.cells or _version(part, name) != version:
         return ZERO
-    keys.write(key, kind).remove(name)
+    db.write(key, kind).remove(name)
     return ONE
 
 
@@ -175,13 +175,13 @@ def _keys_behind_caller(words: list[bytes]) -> list[bytes]:
 
 @internal(AS_WRITER, keys=KeyPositions(find=_keys_behind_caller))
 @internal(AS_READER, keys=KeyPositions(find=_keys_behind_caller), flags="readonly")
-def as_caller(keys: Keyspace, words: list[bytes]) -> bytes:
+def as_caller(db: Keyspace, words: list[bytes]) -> bytes:
     """Run a script or a transaction for a user who may not do everything."""
-    keys.scripts.caller = words[1]
+    db.scripts.caller = words[1]
     try:
-        return _run(keys, words[2:])
+        return _run(db, words[2:])
     finally:
-        keys.scripts.caller = b""
+        db.scripts.caller = b""
 
 
 # --- transactions
@@ -193,12 +193,12 @@ _COUNTED: Final = KeyPositions(count_at=1)
 @internal(EXECUTE, keys=_COUNTED)
 @internal(EXECUTE_READS, keys=_COUNTED, flags="readonly")
 @internal(EXECUTE_BLINDLY, keys=_COUNTED, where=Where.HERE)
-def execute(keys: Keyspace, words: list[bytes]) -> bytes:
+def execute(db: Keyspace, words: list[bytes]) -> bytes:
     """Run the commands of a transaction, unless a watched key has changed. Return each reply as a string."""
     watched, lines = _decode_transaction(words[-1])
-    if any(has_changed((version, existed), (keys.version(key), keys.exists(key))) for key, version, existed in watched):
+    if any(has_changed((version, existed), (db.version(key), db.exists(key))) for key, version, existed in watched):
         return NULL_2
-    scripts = keys.scripts
+    scripts = db.scripts
     for line in lines:
         if line[0].upper() in {b"EVALSHA", b"EVALSHA_RO"} and len(line[1]) == SHA1_DIGITS:
             # If this node has to ask others for the text, it has to do so before the first command.
@@ -207,20 +207,20 @@ def execute(keys: Keyspace, words: list[bytes]) -> bytes:
             with suppress(ClientError):
                 scripts.function(line[1])
     # Plain writes take no more memory than they did in the request.
-    scripts.may_restart, scripts.transaction = False, keys.new_undo() if words[0] == EXECUTE else None
+    scripts.may_restart, scripts.transaction = False, db.new_undo() if words[0] == EXECUTE else None
     try:
-        return _execute_lines(keys, lines, written_bytes_max=WRITTEN_BYTES_MAX + len(words[-1]))
+        return _execute_lines(db, lines, written_bytes_max=WRITTEN_BYTES_MAX + len(words[-1]))
     finally:
         scripts.may_restart, scripts.transaction = True, None
 
 
-def _execute_lines(keys: Keyspace, lines: list[list[bytes]], *, written_bytes_max: int) -> bytes:
+def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max: int) -> bytes:
     """Raises ClientError after undoing all commands if they write too much."""
-    scripts, resp, undo = keys.scripts, keys.resp, keys.scripts.transaction
+    scripts, resp, undo = db.scripts, db.resp, db.scripts.transaction
     replies = []
-    left, end = keys.limits.reply_bytes_max, scripts.clock() + ABANDONED_S
+    left, end = db.limits.reply_bytes_max, scripts.clock() + ABANDONED_S
     for line in lines:
-        keys.resp = resp
+        db.resp = resp
         command = find_with_subcommand(line)
         named = [] if command is None else command.keys.of(line)
         if left < 0 and command is not None and "readonly" in command.flags:
@@ -232,11 +232,11 @@ def _execute_lines(keys: Keyspace, lines: list[list[bytes]], *, written_bytes_ma
                     raise ClientError(f"the scripts of this transaction have run for {ABANDONED_S:.0f} s; this one did nothing")
                 if undo is not None and command.is_write and command.group != "scripting":
                     for key in named:
-                        undo.keep(keys.partition(key), key)
-            reply = _run(keys, line)
+                        undo.keep(db.partition(key), key)
+            reply = _run(db, line)
         except ClientError as error:
             reply = error.reply()
-        keys.end()
+        db.end()
         if undo is not None and command is not None and command.is_write and undo.written_bytes(named) > written_bytes_max:
             undo.run()
             raise ClientError(
@@ -255,41 +255,41 @@ def _execute_lines(keys: Keyspace, lines: list[list[bytes]], *, written_bytes_ma
 
 @internal(MOVE)
 @internal(RESERVE)
-def reserve(keys: Keyspace, words: list[bytes]) -> bytes:
+def reserve(db: Keyspace, words: list[bytes]) -> bytes:
     """Reserve a key, if the command behind it finds something. Without a command, return the key.
 
     MOVE reserves only the element that was found. Others may move further elements of the key meanwhile.
     """
     name, key, token, milliseconds, *inner = words
-    reply = _run(keys, inner) if inner else bulk(key)
+    reply = _run(db, inner) if inner else bulk(key)
     if reply not in NOTHING:
-        keys.reserve(key, token, seconds=int(milliseconds) / 1000, moving=blobs_in(reply)[0] if name == MOVE else None)
+        db.reserve(key, token, seconds=int(milliseconds) / 1000, moving=blobs_in(reply)[0] if name == MOVE else None)
     return reply
 
 
 @internal(ISOLATE, keys=_COUNTED)
-def isolate(keys: Keyspace, words: list[bytes]) -> bytes:
+def isolate(db: Keyspace, words: list[bytes]) -> bytes:
     """Reserve the keys of a script that takes long. The last word says what else to do."""
     end = 2 + int(words[1])
     token, milliseconds, step = words[end:]
     for key in words[2:end]:
-        keys.reserve(key, token, seconds=int(milliseconds) / 1000)
+        db.reserve(key, token, seconds=int(milliseconds) / 1000)
     if step in {BUSY, BUSY_FUNCTION}:
-        keys.busy |= dict.fromkeys(words[2:end], step == BUSY_FUNCTION)
-    return bulks([keys.whole(key) for key in words[2:end]]) if step == COPY else OK
+        db.busy |= dict.fromkeys(words[2:end], step == BUSY_FUNCTION)
+    return bulks([db.whole(key) for key in words[2:end]]) if step == COPY else OK
 
 
 @internal(INSIDE, keys=KeyPositions(find=_keys_behind_caller))
 @internal(AT_KEY)
-def inside(keys: Keyspace, words: list[bytes]) -> bytes:
+def inside(db: Keyspace, words: list[bytes]) -> bytes:
     """Run the command behind a key on the leader of this key: with INSIDE although it is reserved, with AT_KEY a script without keys."""
-    return _run(keys, words[2:])
+    return _run(db, words[2:])
 
 
 @internal(RELEASE)
-def release(keys: Keyspace, words: list[bytes]) -> bytes:
+def release(db: Keyspace, words: list[bytes]) -> bytes:
     """Run a command on a reserved key, and end the reservation or the wait with this token (see `leader.blocked`)."""
-    return _run(keys, words[3:]) if len(words) > 3 else OK
+    return _run(db, words[3:]) if len(words) > 3 else OK
 
 
 def _keys_of_wait(words: list[bytes]) -> list[bytes]:
@@ -299,14 +299,14 @@ def _keys_of_wait(words: list[bytes]) -> list[bytes]:
 
 
 @internal(WAIT, keys=KeyPositions(1, 0, 1, find=_keys_of_wait))
-def wait(keys: Keyspace, words: list[bytes]) -> bytes:
+def wait(db: Keyspace, words: list[bytes]) -> bytes:
     """Run a command on the first of some keys that holds something. If there is none, `leader.blocked` lets it wait."""
     asked = decode_wait(words[1])
     for key, inner in asked.commands.items():
-        kind = keys.kind(key)
+        kind = db.kind(key)
         if kind not in {0, asked.kind}:
             raise WrongTypeError
-        reply = _run(keys, inner) if inner and (kind or asked.kind == STREAM) else NULL_2
+        reply = _run(db, inner) if inner and (kind or asked.kind == STREAM) else NULL_2
         if reply not in NOTHING:
             return reply
     return NULL_2

@@ -30,52 +30,52 @@ _END: Final = "<LEFT | RIGHT>"
 
 @key_command("LPUSH key element ...", flags="write denyoom fast", group="list")
 @key_command("RPUSH key element ...", flags="write denyoom fast", group="list")
-def push(keys: Keyspace, words: list[bytes]) -> bytes:
+def push(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more elements at the left or the right end of a list. Creates the key if it doesn't exist."""
-    elements = keys.write_list(words[1])
+    elements = db.write_list(words[1])
     elements.push(words[2:], left=words[0][:1] in b"Ll")
     return integer(len(elements.cells))
 
 
 @key_command("LPUSHX key element ...", flags="write denyoom fast", group="list", since="2.2.0")
 @key_command("RPUSHX key element ...", flags="write denyoom fast", group="list", since="2.2.0")
-def pushx(keys: Keyspace, words: list[bytes]) -> bytes:
+def pushx(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more elements at the left or the right end of a list only when the list exists."""
-    return ZERO if keys.read_list(words[1]) is None else push(keys, words)
+    return ZERO if db.read_list(words[1]) is None else push(db, words)
 
 
 @key_command("LPOP key [count:integer]", flags="write fast", group="list")
 @key_command("RPOP key [count:integer]", flags="write fast", group="list")
-def pop(keys: Keyspace, words: list[bytes]) -> bytes:
+def pop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns elements from the left or the right end of a list after removing them. Deletes the list if it is empty then."""
     left = words[0][:1] in b"Ll"
     if len(words) == 2:
-        elements = keys.write_existing_list(words[1])
-        return keys.nil if elements is None else bulk(elements.pop(left=left))
+        elements = db.write_existing_list(words[1])
+        return db.nil if elements is None else bulk(elements.pop(left=left))
     if len(words) > 3:
         raise ArgumentCountError(words[0])
     count = parse_at_least(0, words[2])
-    elements = keys.read_list(words[1])
+    elements = db.read_list(words[1])
     if elements is None:
-        return null_array(keys.resp)
-    return bulks(_pop_many(keys, words[1], count, left=left)) if count else EMPTY_ARRAY
+        return null_array(db.resp)
+    return bulks(_pop_many(db, words[1], count, left=left)) if count else EMPTY_ARRAY
 
 
-def _pop_many(keys: Keyspace, key: bytes, count: int, *, left: bool) -> list[bytes]:
-    elements = keys.write_list(key)
+def _pop_many(db: Keyspace, key: bytes, count: int, *, left: bool) -> list[bytes]:
+    elements = db.write_list(key)
     return [elements.pop(left=left) for _ in range(min(count, len(elements.cells)))]
 
 
 @key_command("BRPOP key ... timeout:double", flags="write blocking", group="list", since="2.0.0", across=pop_across)
 @key_command("BLPOP key ... timeout:double", flags="write blocking", group="list", since="2.0.0", across=pop_across)
-def blpop(keys: Keyspace, words: list[bytes]) -> bytes:
+def blpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes and returns the first or the last element of one of several lists. Blocks until there is one."""
     parse_timeout(words[-1])
     for key in words[1:-1]:
-        elements = keys.write_existing_list(key)
+        elements = db.write_existing_list(key)
         if elements is not None:
             return bulks([key, elements.pop(left=words[0].upper() == b"BLPOP")])
-    return null_array(keys.resp)
+    return null_array(db.resp)
 
 
 @key_command(
@@ -86,13 +86,13 @@ def blpop(keys: Keyspace, words: list[bytes]) -> bytes:
     across=pop_across,
 )
 @key_command(f"LMPOP numkeys:integer key ... {_END} [COUNT count:integer]", flags="write", group="list", since="7.0.0", across=pop_across)
-def lmpop(keys: Keyspace, words: list[bytes]) -> bytes:
+def lmpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns multiple elements from one of several lists after removing them. Deletes the list if the last element was popped."""
     names, is_last, count = parse_pop(words, b"LEFT", b"RIGHT")
     for key in names:
-        if keys.read_list(key) is not None:
-            return array([bulk(key), bulks(_pop_many(keys, key, count, left=not is_last))])
-    return null_array(keys.resp)
+        if db.read_list(key) is not None:
+            return array([bulk(key), bulks(_pop_many(db, key, count, left=not is_last))])
+    return null_array(db.resp)
 
 
 def _is_left(word: bytes) -> bool:
@@ -125,16 +125,16 @@ _move = partial(key_command, group="list", across=_move_across)
 @_move(f"BLMOVE source:key destination:key {_END} {_END} timeout:double", flags="write denyoom blocking", since="6.2.0")
 @_move("RPOPLPUSH source:key destination:key", flags="write denyoom", since="1.2.0")
 @_move(f"LMOVE source:key destination:key {_END} {_END}", flags="write denyoom", since="6.2.0")
-def lmove(keys: Keyspace, words: list[bytes]) -> bytes:
+def lmove(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns an element after popping it from one list and pushing it to another. BLMOVE and BRPOPLPUSH block until there is one."""
     from_left, to_left = _ends(words)
     if words[0][:1] in b"Bb":
         parse_timeout(words[-1])
-    if keys.read_list(words[1]) is None:
-        return keys.nil
-    keys.read_list(words[2])  # It may have another type.
-    element = keys.write_list(words[1]).pop(left=from_left)
-    keys.write_list(words[2]).push([element], left=to_left)
+    if db.read_list(words[1]) is None:
+        return db.nil
+    db.read_list(words[2])  # It may have another type.
+    element = db.write_list(words[1]).pop(left=from_left)
+    db.write_list(words[2]).push([element], left=to_left)
     return bulk(element)
 
 
@@ -142,54 +142,54 @@ def lmove(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command("LLEN key", flags="readonly fast", group="list")
-def llen(keys: Keyspace, words: list[bytes]) -> bytes:
+def llen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of a list."""
-    return integer(len(list_of(keys, words[1]).cells))
+    return integer(len(list_of(db, words[1]).cells))
 
 
 @key_command("LRANGE key start:integer stop:integer", flags="readonly", group="list")
-def lrange(keys: Keyspace, words: list[bytes]) -> bytes:
+def lrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a range of elements from a list."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
-    elements = list_of(keys, words[1])
+    elements = list_of(db, words[1])
     start, stop = index_range(first, last, len(elements.cells))
     return bulks(elements.slice(start, stop))
 
 
 @key_command("LINDEX key index:integer", flags="readonly", group="list")
-def lindex(keys: Keyspace, words: list[bytes]) -> bytes:
+def lindex(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns an element from a list by its index."""
-    elements = keys.read_list(words[1])
+    elements = db.read_list(words[1])
     if elements is None:
-        return keys.nil
+        return db.nil
     index = parse_integer(words[2])
     size = len(elements.cells)
-    return bulk(elements.get(elements.place(index))) if -size <= index < size else keys.nil
+    return bulk(elements.get(elements.place(index))) if -size <= index < size else db.nil
 
 
 @key_command("LSET key index:integer element", flags="write denyoom", group="list")
-def lset(keys: Keyspace, words: list[bytes]) -> bytes:
+def lset(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the value of an element in a list by its index."""
-    elements = keys.read_list(words[1])
+    elements = db.read_list(words[1])
     if elements is None:
         raise ClientError("no such key")
     index = parse_integer(words[2])
     if not -len(elements.cells) <= index < len(elements.cells):
         raise ClientError("index out of range")
-    keys.write_list(words[1]).put(elements.place(index), words[3])
+    db.write_list(words[1]).put(elements.place(index), words[3])
     return OK
 
 
 @key_command("LTRIM key start:integer stop:integer", flags="write", group="list")
-def ltrim(keys: Keyspace, words: list[bytes]) -> bytes:
+def ltrim(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from both ends a list. Deletes the list if all elements were trimmed."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
-    size = len(list_of(keys, words[1]).cells)
+    size = len(list_of(db, words[1]).cells)
     start, stop = index_range(first, last, size)
     if start == stop:
-        keys.delete(words[1])
+        db.delete(words[1])
     elif stop - start < size:
-        elements = keys.write_list(words[1])
+        elements = db.write_list(words[1])
         for _ in range(start):
             elements.pop(left=True)
         for _ in range(size - stop):
@@ -203,7 +203,7 @@ def ltrim(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command(
     "LPOS key element [RANK rank:integer] [COUNT num-matches:integer] [MAXLEN len:integer]", flags="readonly", group="list", since="6.0.6"
 )
-def lpos(keys: Keyspace, words: list[bytes]) -> bytes:
+def lpos(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the index of matching elements in a list."""
     rank, count, elements_max = 1, -1, 0
     for name, (argument,) in options_in(words[3:], {b"RANK": 1, b"COUNT": 1, b"MAXLEN": 1}):
@@ -220,29 +220,29 @@ def lpos(keys: Keyspace, words: list[bytes]) -> bytes:
             elements_max = parse_at_least(0, argument, "MAXLEN can't be negative")
     skipped = abs(rank) - 1
     matches_max = skipped + abs(count) if count else 0
-    found = list_of(keys, words[1]).find(words[2], left=rank > 0, matches_max=matches_max, elements_max=elements_max)[skipped:]
+    found = list_of(db, words[1]).find(words[2], left=rank > 0, matches_max=matches_max, elements_max=elements_max)[skipped:]
     if count < 0:
-        return integer(found[0][0]) if found else keys.nil
+        return integer(found[0][0]) if found else db.nil
     return array([integer(index) for index, _ in found])
 
 
 @key_command("LINSERT key <BEFORE | AFTER> pivot element", flags="write denyoom", group="list", since="2.2.0")
-def linsert(keys: Keyspace, words: list[bytes]) -> bytes:
+def linsert(db: Keyspace, words: list[bytes]) -> bytes:
     """Inserts an element before or after another element in a list."""
     side = parse_choice(words[2], (b"BEFORE", b"AFTER"))
-    elements = keys.read_list(words[1])
+    elements = db.read_list(words[1])
     if elements is None:
         return ZERO
     found = elements.find(words[3], left=True, matches_max=1)
     if not found:
         return integer(-1)
-    keys.write_list(words[1]).insert(found[0][0] + (side == b"AFTER"), words[4])
+    db.write_list(words[1]).insert(found[0][0] + (side == b"AFTER"), words[4])
     return integer(len(elements.cells))
 
 
 @key_command("LREM key count:integer element", flags="write", group="list")
-def lrem(keys: Keyspace, words: list[bytes]) -> bytes:
+def lrem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from a list. Deletes the list if the last element was removed."""
     count = parse_integer(words[2])
-    found = list_of(keys, words[1]).find(words[3], left=count >= 0, matches_max=abs(count))
-    return remove(keys, words[1], LIST, [place for _, place in found])
+    found = list_of(db, words[1]).find(words[3], left=count >= 0, matches_max=abs(count))
+    return remove(db, words[1], LIST, [place for _, place in found])

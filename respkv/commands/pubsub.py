@@ -81,12 +81,12 @@ def publish(request: Request) -> bytes:
 
 @at_leader("SPUBLISH")
 @at_leader("PUBLISH")
-def publish_led(keys: Keyspace, words: list[bytes]) -> bytes:
+def publish_led(db: Keyspace, words: list[bytes]) -> bytes:
     """Publish a message together with the changes of a script or a transaction."""
     name, channel, message = words
     kind = _KINDS[name.upper()]
-    keys.events.append((kind, channel, message))
-    return integer(keys.scripts.host.receivers(kind, channel))
+    db.events.append((kind, channel, message))
+    return integer(db.scripts.host.receivers(kind, channel))
 
 
 # --- PUBSUB

@@ -27,76 +27,76 @@ from respkv.versions.records import SET
 
 
 @key_command("SADD key member ...", flags="write denyoom fast", group="set")
-def sadd(keys: Keyspace, words: list[bytes]) -> bytes:
+def sadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a set. Creates the key if it doesn't exist."""
-    members = keys.write(words[1], SET)
+    members = db.write(words[1], SET)
     if len(words) == 3:
         return ONE if members.put(words[2], b"") else ZERO
     return integer(sum(members.put(member, b"") for member in words[2:]))
 
 
 @key_command("SREM key member ...", flags="write fast", group="set")
-def srem(keys: Keyspace, words: list[bytes]) -> bytes:
+def srem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a set. Deletes the set if the last member was removed."""
-    return remove_named(keys, words, SET)
+    return remove_named(db, words, SET)
 
 
 @key_command("SISMEMBER key member", flags="readonly fast", group="set")
-def sismember(keys: Keyspace, words: list[bytes]) -> bytes:
+def sismember(db: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether a member belongs to a set."""
-    return ONE if words[2] in elements_of(keys, words[1], SET).cells else ZERO
+    return ONE if words[2] in elements_of(db, words[1], SET).cells else ZERO
 
 
 @key_command("SMISMEMBER key member ...", flags="readonly fast", group="set", since="6.2.0")
-def smismember(keys: Keyspace, words: list[bytes]) -> bytes:
+def smismember(db: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether multiple members belong to a set."""
-    members = elements_of(keys, words[1], SET).cells
+    members = elements_of(db, words[1], SET).cells
     return array([ONE if member in members else ZERO for member in words[2:]])
 
 
 @key_command("SMEMBERS key", flags="readonly", group="set")
-def smembers(keys: Keyspace, words: list[bytes]) -> bytes:
+def smembers(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns all members of a set."""
-    return _reply(keys, elements_of(keys, words[1], SET).cells)
+    return _reply(db, elements_of(db, words[1], SET).cells)
 
 
-def _reply(keys: Keyspace, members: Iterable[bytes]) -> bytes:
-    return set_of([bulk(member) for member in in_order_of_redis(list(members))], keys.resp)
+def _reply(db: Keyspace, members: Iterable[bytes]) -> bytes:
+    return set_of([bulk(member) for member in in_order_of_redis(list(members))], db.resp)
 
 
 @key_command("SCARD key", flags="readonly fast", group="set")
-def scard(keys: Keyspace, words: list[bytes]) -> bytes:
+def scard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a set."""
-    return integer(len(elements_of(keys, words[1], SET).cells))
+    return integer(len(elements_of(db, words[1], SET).cells))
 
 
 @key_command("SPOP key [count:integer]", flags="write fast", group="set")
-def spop(keys: Keyspace, words: list[bytes]) -> bytes:
+def spop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random members from a set after removing them. Deletes the set if the last member was popped."""
     if len(words) > 3:
         raise SyntaxProblemError
     count = parse_at_least(0, words[2]) if len(words) == 3 else 1
-    members = keys.read(words[1], SET)
+    members = db.read(words[1], SET)
     if len(words) == 2:
         if members is None:
-            return keys.nil
-        member = members.cells.choose(keys.rng)
-        keys.write(words[1], SET).remove(member)
+            return db.nil
+        member = members.cells.choose(db.rng)
+        db.write(words[1], SET).remove(member)
         return bulk(member)
-    found = [] if members is None else sample(members.cells, keys.rng, count)
+    found = [] if members is None else sample(members.cells, db.rng, count)
     if members is not None and len(found) == len(members.cells):
-        keys.delete(words[1])
+        db.delete(words[1])
     else:
-        remove(keys, words[1], SET, found)
-    return _reply(keys, found)
+        remove(db, words[1], SET, found)
+    return _reply(db, found)
 
 
 @key_command("SRANDMEMBER key [count:integer]", flags="readonly", group="set")
-def srandmember(keys: Keyspace, words: list[bytes]) -> bytes:
+def srandmember(db: Keyspace, words: list[bytes]) -> bytes:
     """Get one or multiple random members from a set."""
     if len(words) > 3:
         raise SyntaxProblemError
-    return random_name(keys, words[1], SET) if len(words) == 2 else bulks(random_names(keys, words, SET)[1])
+    return random_name(db, words[1], SET) if len(words) == 2 else bulks(random_names(db, words, SET)[1])
 
 
 def _move_across(request: Request, _: Command) -> Steps:
@@ -110,33 +110,33 @@ def _move_across(request: Request, _: Command) -> Steps:
 
 
 @key_command("SMOVE source:key destination:key member", flags="write fast", group="set", across=_move_across)
-def smove(keys: Keyspace, words: list[bytes]) -> bytes:
+def smove(db: Keyspace, words: list[bytes]) -> bytes:
     """Moves a member from one set to another."""
-    source = keys.read(words[1], SET)
+    source = db.read(words[1], SET)
     if source is None:
         return ZERO
-    destination = keys.read(words[2], SET)
+    destination = db.read(words[2], SET)
     if words[3] not in source.cells:
         return ZERO
     if source is not destination:
-        keys.write(words[1], SET).remove(words[3])
-        keys.write(words[2], SET).put(words[3], b"")
+        db.write(words[1], SET).remove(words[3])
+        db.write(words[2], SET).put(words[3], b"")
     return ONE
 
 
 @key_command(f"SSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="set", since="2.8.0")
-def sscan(keys: Keyspace, words: list[bytes]) -> bytes:
+def sscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members of a set."""
-    _, cursor, names = scan_names(keys, words, SET)
+    _, cursor, names = scan_names(db, words, SET)
     return scan_reply(cursor, in_order_of_redis(names))
 
 
 # --- several sets
 
 
-def _sets(keys: Keyspace, names: list[bytes]) -> list[Cells]:
+def _sets(db: Keyspace, names: list[bytes]) -> list[Cells]:
     """Return the first set, and each of the others once. A repeated one changes no result, but would take time."""
-    return [elements_of(keys, name, SET).cells for name in (names[0], *dict.fromkeys(names[1:]))]
+    return [elements_of(db, name, SET).cells for name in (names[0], *dict.fromkeys(names[1:]))]
 
 
 def _intersection(sets: list[Cells], limit: int = 0) -> list[bytes]:
@@ -167,31 +167,31 @@ _COMBINE: Final[dict[bytes, Callable[[list[Cells]], list[bytes]]]] = {b"SUNION":
 @key_command("SDIFF key ...", flags="readonly", group="set")
 @key_command("SINTER key ...", flags="readonly", group="set")
 @key_command("SUNION key ...", flags="readonly", group="set")
-def sunion(keys: Keyspace, words: list[bytes]) -> bytes:
+def sunion(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the union, the intersection or the difference of sets."""
-    return _reply(keys, _COMBINE[words[0].upper()](_sets(keys, words[1:])))
+    return _reply(db, _COMBINE[words[0].upper()](_sets(db, words[1:])))
 
 
 @key_command("SDIFFSTORE destination:key key ...", flags="write denyoom", group="set")
 @key_command("SINTERSTORE destination:key key ...", flags="write denyoom", group="set")
 @key_command("SUNIONSTORE destination:key key ...", flags="write denyoom", group="set")
-def sunionstore(keys: Keyspace, words: list[bytes]) -> bytes:
+def sunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sets in a key."""
-    members = _COMBINE[words[0].upper().removesuffix(b"STORE")](_sets(keys, words[2:]))
+    members = _COMBINE[words[0].upper().removesuffix(b"STORE")](_sets(db, words[2:]))
     if members:
-        part = keys.overwrite(words[1], SET)
+        part = db.overwrite(words[1], SET)
         for member in members:
             part.put(member, b"")
     else:
-        keys.delete(words[1])
+        db.delete(words[1])
     return integer(len(members))
 
 
 @key_command("SINTERCARD numkeys:integer key ... [LIMIT limit:integer]", flags="readonly", group="set", since="7.0.0")
-def sintercard(keys: Keyspace, words: list[bytes]) -> bytes:
+def sintercard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members of the intersect of multiple sets."""
     count = parse_at_least(1, words[1], NUMKEYS_TEXT)
     if count > len(words) - 2:
         raise ClientError("Number of keys can't be greater than number of args")
     options = parse_options(words[2 + count :], {b"LIMIT": partial(parse_at_least, 0, text="LIMIT can't be negative")})
-    return integer(len(_intersection(_sets(keys, words[2 : 2 + count]), options.get(b"LIMIT", 0))))
+    return integer(len(_intersection(_sets(db, words[2 : 2 + count]), options.get(b"LIMIT", 0))))

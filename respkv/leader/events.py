@@ -18,5 +18,5 @@ CALLED: Final = "called"
 class Observer(Protocol):
     """Finds the events of commands."""
 
-    def watch(self, run: Run, keys: Keyspace, words: list[bytes], names: list[bytes]) -> bytes:
+    def watch(self, run: Run, db: Keyspace, words: list[bytes], names: list[bytes]) -> bytes:
         """Run a command on the keys that it names, and add its events to those of the keyspace. Returns the reply."""

@@ -109,45 +109,45 @@ class Notifications:
                 if "E" in flags:
                     publish(CHANNEL, b"__keyevent@0__:" + event.encode(), key)
 
-    def watch(self, run: Run, keys: Keyspace, words: list[bytes], names: list[bytes]) -> bytes:
+    def watch(self, run: Run, db: Keyspace, words: list[bytes], names: list[bytes]) -> bytes:
         """Run a command, and add its events to those of the keyspace. `names` are its keys."""
         name = words[0].upper()
         if (name.startswith(b"@") and name not in {TAKE, EXPIRED}) or name in _SCRIPTS:
             # The commands inside it are watched one by one.
-            return run(keys, words)
-        before = {key: keys.exists(key) for key in names}
-        expired = [key for key in names if not before[key] and keys.has_expired(key)] if name != EXPIRED else []
-        taken = _take_events(keys, words) if name == TAKE else None
-        scores = _scores(keys, words) if name in _SCORING else []
-        pairs_count, events_count = len(keys.pairs), len(keys.events)
-        reply = run(keys, words)
-        changed = keys.changed_since(pairs_count)
-        keys.end()
+            return run(db, words)
+        before = {key: db.exists(key) for key in names}
+        expired = [key for key in names if not before[key] and db.has_expired(key)] if name != EXPIRED else []
+        taken = _take_events(db, words) if name == TAKE else None
+        scores = _scores(db, words) if name in _SCORING else []
+        pairs_count, events_count = len(db.pairs), len(db.events)
+        reply = run(db, words)
+        changed = db.changed_since(pairs_count)
+        db.end()
         if name == b"LTRIM" and before[words[1]]:
             # Redis has this event even if nothing was removed.
             changed.add(words[1])
-        if not changed or (name == b"SADD" and reply == ZERO) or (name in _SCORING and scores == _scores(keys, words)):
+        if not changed or (name == b"SADD" and reply == ZERO) or (name in _SCORING and scores == _scores(db, words)):
             # The members of a set that exist already only get new versions, which no client sees.
             return reply
         # The command has added some events itself, which come last.
-        further = keys.events[events_count:]
-        del keys.events[events_count:]
+        further = db.events[events_count:]
+        del db.events[events_count:]
         events = taken or _events_of(name, words)
         found = [(key, events[min(place, len(events) - 1)]) for place, key in enumerate(names)]
         for key, event in dict.fromkeys(found[::-1] if name in _PUSHES_FIRST else found):
             if key in changed:
                 if key in expired:
-                    keys.events.append(("expired", key))
-                keys.events += _events_on(name, key, event, existed=before[key], exists=keys.exists(key))
+                    db.events.append(("expired", key))
+                db.events += _events_on(name, key, event, existed=before[key], exists=db.exists(key))
                 if name in {b"SETEX", b"PSETEX"} or (name == b"SET" and not _EXPIRIES.isdisjoint(word.upper() for word in words[3:])):
-                    keys.events.append(("expire", key))
-        keys.events += further
+                    db.events.append(("expire", key))
+        db.events += further
         return reply
 
 
-def _scores(keys: Keyspace, words: list[bytes]) -> list[float | None]:
+def _scores(db: Keyspace, words: list[bytes]) -> list[float | None]:
     """Return the scores of the members that a command names. Its other words may be members, too, but do not change."""
-    members = keys.read_sorted_set(words[1]) if keys.kind(words[1]) == SORTED_SET else None
+    members = db.read_sorted_set(words[1]) if db.kind(words[1]) == SORTED_SET else None
     return [None if members is None else members.score(word) for word in words[2:]]
 
 
@@ -187,8 +187,8 @@ def _end_of(words: list[bytes]) -> bytes:
     return words[place + 1 + int(words[place])].upper()
 
 
-def _take_events(keys: Keyspace, words: list[bytes]) -> list[str]:
+def _take_events(db: Keyspace, words: list[bytes]) -> list[str]:
     """Return the event of TAKE, which depends on the type of the key, and on the end at which the element was."""
-    if keys.kind(words[1]) != LIST:
+    if db.kind(words[1]) != LIST:
         return ["srem"]
     return ["lpop" if words[4] == b"LEFT" else "rpop"]

@@ -176,10 +176,10 @@ def respkv_siblings(request: Request) -> Steps:
 
 
 @key_command("RESPKV|RESOLVE key context value", flags="write denyoom")
-def respkv_resolve(keys: Keyspace, words: list[bytes]) -> bytes:
+def respkv_resolve(db: Keyspace, words: list[bytes]) -> bytes:
     """Replaces the siblings that came with a context by a value."""
     key, context, value = words[2:]
-    keys.resolve(key, value, decode_context(key, context))
+    db.resolve(key, value, decode_context(key, context))
     return OK
 
 

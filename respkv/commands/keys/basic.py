@@ -18,22 +18,22 @@ NO_EXPIRY = -1
 
 @key_command("UNLINK key ...", flags="write fast", group="generic", since="4.0.0")
 @key_command("DEL key ...", flags="write", group="generic")
-def del_(keys: Keyspace, words: list[bytes]) -> bytes:
+def del_(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes one or more keys."""
-    return integer(sum(map(keys.delete, dict.fromkeys(words[1:]))))
+    return integer(sum(map(db.delete, dict.fromkeys(words[1:]))))
 
 
 @read_command("TOUCH key ...", flags="readonly fast", group="generic", since="3.2.1")
 @read_command("EXISTS key ...", flags="readonly fast", group="generic")
-def exists(keys: Keyspace, words: list[bytes]) -> bytes:
+def exists(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns how many of the keys exist."""
-    return integer(sum(map(keys.exists, words[1:])))
+    return integer(sum(map(db.exists, words[1:])))
 
 
 @read_command("TYPE key", flags="readonly fast", group="generic")
-def type_(keys: Keyspace, words: list[bytes]) -> bytes:
+def type_(db: Keyspace, words: list[bytes]) -> bytes:
     """Determines the type of value stored at a key."""
-    kind = keys.kind(words[1])
+    kind = db.kind(words[1])
     return simple(TYPE_NAMES[kind] if kind else "none")
 
 
@@ -56,23 +56,23 @@ _UNITS: Final[dict[bytes, Unit]] = {
 @key_command(f"EXPIREAT key unix-time-seconds:unix-time {_CONDITION}", flags="write fast", group="generic", since="1.2.0")
 @key_command(f"PEXPIRE key milliseconds:integer {_CONDITION}", flags="write fast", group="generic", since="2.6.0")
 @key_command(f"EXPIRE key seconds:integer {_CONDITION}", flags="write fast", group="generic")
-def expire(keys: Keyspace, words: list[bytes]) -> bytes:
+def expire(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the expiration time of a key."""
     key = words[1]
     conditions = check_conditions(words[3:]) if len(words) > 3 else None
-    when = moment(words[2], _UNITS[words[0].upper()], command=words[0], now_ms=keys.now_ms)
-    if conditions and not are_met(conditions, when=when, current=keys.expire_at_ms(key)):
+    when = moment(words[2], _UNITS[words[0].upper()], command=words[0], now_ms=db.now_ms)
+    if conditions and not are_met(conditions, when=when, current=db.expire_at_ms(key)):
         return ZERO
-    exists = keys.set_expiry(key, when) if when > keys.now_ms else keys.delete(key)
+    exists = db.set_expiry(key, when) if when > db.now_ms else db.delete(key)
     return ONE if exists else ZERO
 
 
 @key_command("PERSIST key", flags="write fast", group="generic", since="2.2.0")
-def persist(keys: Keyspace, words: list[bytes]) -> bytes:
+def persist(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes the expiration time of a key."""
-    if keys.expire_at_ms(words[1]) is None:
+    if db.expire_at_ms(words[1]) is None:
         return ZERO
-    keys.set_expiry(words[1], FOREVER)
+    db.set_expiry(words[1], FOREVER)
     return ONE
 
 
@@ -80,14 +80,14 @@ def persist(keys: Keyspace, words: list[bytes]) -> bytes:
 @read_command("EXPIRETIME key", flags="readonly fast", group="generic", since="7.0.0")
 @read_command("PTTL key", flags="readonly fast", group="generic", since="2.6.0")
 @read_command("TTL key", flags="readonly fast", group="generic")
-def ttl(keys: Keyspace, words: list[bytes]) -> bytes:
+def ttl(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the expiration time of a key, or the time until then."""
-    if not keys.exists(words[1]):
+    if not db.exists(words[1]):
         return integer(NO_KEY)
-    when = keys.expire_at_ms(words[1])
+    when = db.expire_at_ms(words[1])
     if when is None:
         return integer(NO_EXPIRY)
     unit = _UNITS[words[0].upper()]
-    start = keys.now_ms if unit.is_relative else 0
+    start = db.now_ms if unit.is_relative else 0
     # A record has room for later times than a reply.
     return integer((min(when, INTEGER_MAX) - start + unit.length_ms // 2) // unit.length_ms)

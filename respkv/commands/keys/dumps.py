@@ -16,14 +16,14 @@ FREQUENCY_MAX = 255
 
 
 @key_command("DUMP key", flags="readonly", group="generic", since="2.6.0")
-def dump(keys: Keyspace, words: list[bytes]) -> bytes:
+def dump(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a serialized representation of the value stored at a key."""
-    kind = keys.kind(words[1])
+    kind = db.kind(words[1])
     if not kind:
-        return keys.nil
+        return db.nil
     if kind == STRING:
-        return bulk(dumped_string(keys.string(words[1]) or b""))
-    return bulk(dumped(kind, elements_of(keys, words[1], kind), keys.collection(words[1]).context))
+        return bulk(dumped_string(db.string(words[1]) or b""))
+    return bulk(dumped(kind, elements_of(db, words[1], kind), db.collection(words[1]).context))
 
 
 @key_command(
@@ -32,10 +32,10 @@ def dump(keys: Keyspace, words: list[bytes]) -> bytes:
     group="generic",
     since="2.6.0",
 )
-def restore(keys: Keyspace, words: list[bytes]) -> bytes:
+def restore(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates a key from the serialized representation of a value."""
     key, payload, options = words[1], words[3], _parse_options(words[4:])
-    if keys.exists(key) and b"REPLACE" not in options:
+    if db.exists(key) and b"REPLACE" not in options:
         raise ClientError("Target key name already exists.", code="BUSYKEY")
     expire_at_ms = parse_integer(words[2])
     if expire_at_ms < 0:
@@ -44,17 +44,17 @@ def restore(keys: Keyspace, words: list[bytes]) -> bytes:
         expire_at_ms = FOREVER
     elif b"ABSTTL" not in options:
         # An error would make `respkv import` fail for keys that expire at the latest possible time.
-        expire_at_ms = min(expire_at_ms + keys.now_ms, INTEGER_MAX)
-    kind, elements = value = restored(payload, keys.limits.budget())
-    if expire_at_ms <= keys.now_ms:
-        keys.delete(key)
+        expire_at_ms = min(expire_at_ms + db.now_ms, INTEGER_MAX)
+    kind, elements = value = restored(payload, db.limits.budget())
+    if expire_at_ms <= db.now_ms:
+        db.delete(key)
     elif kind == STRING:
         assert isinstance(elements, list)
         (text,) = elements
-        keys.limits.check_length(len(text))
-        keys.set_string(key, text, None if expire_at_ms == FOREVER else expire_at_ms)
+        db.limits.check_length(len(text))
+        db.set_string(key, text, None if expire_at_ms == FOREVER else expire_at_ms)
     else:
-        value.fill(keys.overwrite(key, kind, expire_at_ms))
+        value.fill(db.overwrite(key, kind, expire_at_ms))
     return OK
 
 

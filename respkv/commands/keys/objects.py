@@ -29,33 +29,33 @@ container("OBJECT", group="generic", since="2.2.3")
 
 
 @key_command("OBJECT|ENCODING key", flags="readonly", since="2.2.3")
-def encoding(keys: Keyspace, words: list[bytes]) -> bytes:
+def encoding(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the internal encoding of a value, as Redis would store it."""
-    kind = keys.kind(words[2])
+    kind = db.kind(words[2])
     if not kind:
-        return keys.nil
+        return db.nil
     if kind == STRING:
-        return bulk(encoding_of_string(keys.string(words[2]) or b""))
-    return bulk(_encoding_of(elements_of(keys, words[2], kind), kind))
+        return bulk(encoding_of_string(db.string(words[2]) or b""))
+    return bulk(_encoding_of(elements_of(db, words[2], kind), kind))
 
 
 @key_command("OBJECT|REFCOUNT key", flags="readonly", since="2.2.3")
-def refcount(keys: Keyspace, words: list[bytes]) -> bytes:
+def refcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of references to a value, which is always 1."""
-    return ONE if keys.exists(words[2]) else keys.nil
+    return ONE if db.exists(words[2]) else db.nil
 
 
 @key_command("OBJECT|IDLETIME key", flags="readonly", since="2.2.3")
-def idletime(keys: Keyspace, words: list[bytes]) -> bytes:
+def idletime(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the time since the last write to a key."""
-    return integer(max(keys.now_ms - milliseconds(stamp_of(keys.version(words[2]))), 0) // 1000) if keys.exists(words[2]) else keys.nil
+    return integer(max(db.now_ms - milliseconds(stamp_of(db.version(words[2]))), 0) // 1000) if db.exists(words[2]) else db.nil
 
 
 @key_command("OBJECT|FREQ key", flags="readonly", since="4.0.0")
-def freq(keys: Keyspace, words: list[bytes]) -> bytes:
+def freq(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns an error, because access frequencies are not counted."""
-    if not keys.exists(words[2]):
-        return keys.nil
+    if not db.exists(words[2]):
+        return db.nil
     raise ClientError(
         "An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching between policies at "
         "runtime LRU and LFU data will take some time to adjust."

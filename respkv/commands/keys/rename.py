@@ -11,7 +11,7 @@ from respkv.resp.writer import OK, ONE, ZERO
 
 
 @key_command("COPY source:key destination:key [DB destination-db:integer] [REPLACE]", flags="write denyoom", group="generic", since="6.2.0")
-def copy(keys: Keyspace, words: list[bytes]) -> bytes:
+def copy(db: Keyspace, words: list[bytes]) -> bytes:
     """Copies the value of a key to a new key."""
     replaces = False
     for option, arguments in options_in(words[3:], {b"REPLACE": 0, b"DB": 1}):
@@ -22,32 +22,32 @@ def copy(keys: Keyspace, words: list[bytes]) -> bytes:
     source, destination = words[1:3]
     if source == destination:
         raise ClientError("source and destination objects are the same")
-    if not keys.exists(source) or (keys.exists(destination) and not replaces):
+    if not db.exists(source) or (db.exists(destination) and not replaces):
         return ZERO
-    keys.copy(source, destination)
+    db.copy(source, destination)
     return ONE
 
 
 @key_command("RENAME key newkey:key", flags="write", group="generic")
-def rename(keys: Keyspace, words: list[bytes]) -> bytes:
+def rename(db: Keyspace, words: list[bytes]) -> bytes:
     """Renames a key and overwrites the destination."""
-    _rename(keys, words)
+    _rename(db, words)
     return OK
 
 
 @key_command("RENAMENX key newkey:key", flags="write fast", group="generic")
-def renamenx(keys: Keyspace, words: list[bytes]) -> bytes:
+def renamenx(db: Keyspace, words: list[bytes]) -> bytes:
     """Renames a key only when the target key name doesn't exist."""
-    if keys.exists(words[1]) and keys.exists(words[2]):
+    if db.exists(words[1]) and db.exists(words[2]):
         return ZERO
-    _rename(keys, words)
+    _rename(db, words)
     return ONE
 
 
-def _rename(keys: Keyspace, words: list[bytes]) -> None:
+def _rename(db: Keyspace, words: list[bytes]) -> None:
     source, destination = words[1:3]
-    if not keys.exists(source):
+    if not db.exists(source):
         raise ClientError("no such key")
     if source != destination:
-        keys.copy(source, destination)
-        keys.delete(source)
+        db.copy(source, destination)
+        db.delete(source)

@@ -75,33 +75,33 @@ def _where(words: list[bytes]) -> Where:
     keys=KeyPositions(1, 1, 1, find=_destination),
     group="generic",
 )
-def sort(keys: Keyspace, words: list[bytes]) -> bytes:
+def sort(db: Keyspace, words: list[bytes]) -> bytes:
     """Sorts the elements in a list, a set, or a sorted set, optionally storing the result."""
     options = _Options(words[2:], can_store=True)
-    found = _found(keys, words[1], options)
+    found = _found(db, words[1], options)
     if options.destination is None:
-        return bulks(found, keys.resp)
+        return bulks(found, db.resp)
     if found:
-        values = keys.overwrite(options.destination, LIST)
+        values = db.overwrite(options.destination, LIST)
         assert isinstance(values, List)
         values.push([value or b"" for value in found], left=False)
     else:
-        keys.delete(options.destination)
+        db.delete(options.destination)
     return integer(len(found))
 
 
 @key_command(f"SORT_RO {_SORT}", flags="readonly movablekeys", group="generic", since="7.0.0", where=_where)
-def sort_ro(keys: Keyspace, words: list[bytes]) -> bytes:
+def sort_ro(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the sorted elements of a list, a set, or a sorted set."""
-    return bulks(_found(keys, words[1], _Options(words[2:], can_store=False)), keys.resp)
+    return bulks(_found(db, words[1], _Options(words[2:], can_store=False)), db.resp)
 
 
-def _found(keys: Keyspace, key: bytes, options: _Options) -> list[bytes | None]:
+def _found(db: Keyspace, key: bytes, options: _Options) -> list[bytes | None]:
     """Return the sorted elements, or what GET asks for in their place."""
-    elements = _elements(keys, key)
+    elements = _elements(db, key)
     if options.by is None or b"*" in options.by:
-        elements = _sorted(keys, elements, options)
-    elif options.destination is not None and keys.kind(key) == SET:
+        elements = _sorted(db, elements, options)
+    elif options.destination is not None and db.kind(key) == SET:
         # The order of a set is undefined, but what is stored should not be.
         elements.sort(reverse=options.is_descending)
     elif options.is_descending:
@@ -110,10 +110,10 @@ def _found(keys: Keyspace, key: bytes, options: _Options) -> list[bytes | None]:
     elements = elements[start:] if options.limit < 0 else elements[start : start + options.limit]
     if not options.patterns:
         return list(elements)
-    budget, patterns = keys.limits.budget(), options.patterns
+    budget, patterns = db.limits.budget(), options.patterns
     budget.spend(len(elements) * (len(patterns) - 1) * PART_BYTES)
     _spend_on_names(budget, patterns, elements)
-    return budget.look_up(product(elements, patterns), lambda pair: _look_up(keys, pair[1], pair[0]))
+    return budget.look_up(product(elements, patterns), lambda pair: _look_up(db, pair[1], pair[0]))
 
 
 def _spend_on_names(budget: Budget, patterns: list[bytes], elements: list[bytes]) -> None:
@@ -123,23 +123,23 @@ def _spend_on_names(budget: Budget, patterns: list[bytes], elements: list[bytes]
         budget.spend(sum(map(len, starred)) * len(elements) + sum(map(len, elements)) * len(starred))
 
 
-def _elements(keys: Keyspace, key: bytes) -> list[bytes]:
-    kind = keys.kind(key)
+def _elements(db: Keyspace, key: bytes) -> list[bytes]:
+    kind = db.kind(key)
     if kind == LIST:
-        values = list_of(keys, key)
+        values = list_of(db, key)
         return values.slice(0, len(values))
     if kind == SET:
-        return list(elements_of(keys, key, SET).cells)
-    ranked = sorted_set_of(keys, key)
+        return list(elements_of(db, key, SET).cells)
+    ranked = sorted_set_of(db, key)
     return [name for _, name in ranked.ranking().slice(0, len(ranked))] if ranked else []
 
 
-def _sorted(keys: Keyspace, elements: list[bytes], options: _Options) -> list[bytes]:
+def _sorted(db: Keyspace, elements: list[bytes], options: _Options) -> list[bytes]:
     # A list can repeat an element whose weight is long.
     by, distinct = options.by, list(dict.fromkeys(elements))
     if by is not None:
-        _spend_on_names(keys.limits.budget(), [by], distinct)
-    weights = [element if by is None else _look_up(keys, by, element) for element in distinct]
+        _spend_on_names(db.limits.budget(), [by], distinct)
+    weights = [element if by is None else _look_up(db, by, element) for element in distinct]
     if options.is_alphabetical:
         # Elements without a weight come first.
         order: dict[bytes, tuple[float, bytes]] = {
@@ -152,7 +152,7 @@ def _sorted(keys: Keyspace, elements: list[bytes], options: _Options) -> list[by
     return sorted(elements, key=order.__getitem__, reverse=options.is_descending)
 
 
-def _look_up(keys: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
+def _look_up(db: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
     """Return the string or the hash field (`key->field`) that a pattern means if the element stands for its star."""
     if pattern == b"#":
         return element
@@ -162,5 +162,5 @@ def _look_up(keys: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
     suffix, _, field = after.partition(b"->")
     key = before + element + (suffix if field else after)
     if not field:
-        return keys.string(key) if keys.kind(key) == STRING else None
-    return elements_of(keys, key, HASH).get(field) if keys.kind(key) == HASH else None
+        return db.string(key) if db.kind(key) == STRING else None
+    return elements_of(db, key, HASH).get(field) if db.kind(key) == HASH else None

@@ -36,10 +36,10 @@ _decode_running: Final = codec.reader(list[tuple[int, list[bytes]]])
 
 @script_command("FCALL_RO function numkeys:integer [key ...] [arg ...]", since="7.0.0")
 @script_command("FCALL function numkeys:integer [key ...] [arg ...]", since="7.0.0")
-def fcall(keys: Keyspace, words: list[bytes]) -> bytes:
+def fcall(db: Keyspace, words: list[bytes]) -> bytes:
     """Invokes a function."""
-    function = keys.scripts.function(words[1])
-    return run_script(keys, function, words, keys_count(words, "Bad number of keys provided"))
+    function = db.scripts.function(words[1])
+    return run_script(db, function, words, keys_count(words, "Bad number of keys provided"))
 
 
 container("FUNCTION", group="scripting", since="7.0.0")

@@ -33,7 +33,7 @@ def keys_count(words: list[bytes], text: str = "") -> int:
     return count
 
 
-def run_script(keys: Keyspace, script: Script, words: list[bytes], count: int) -> bytes:
+def run_script(db: Keyspace, script: Script, words: list[bytes], count: int) -> bytes:
     """Run a script with the `count` keys and the arguments of a command. Raises ClientError if it may not run."""
     flags, is_read_only = script.flags, words[0][-3] == ord("_")  # As in EVAL_RO.
     if flags is not None:
@@ -43,25 +43,25 @@ def run_script(keys: Keyspace, script: Script, words: list[bytes], count: int) -
             raise ClientError("Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
     declared = words[3 : 3 + count]
-    return ScriptRun(keys, declared, is_read_only=is_read_only).run(script, declared, words[3 + count :])
+    return ScriptRun(db, declared, is_read_only=is_read_only).run(script, declared, words[3 + count :])
 
 
 @script_command("EVAL_RO script numkeys:integer [key ...] [arg ...]", since="7.0.0")
 @script_command("EVAL script numkeys:integer [key ...] [arg ...]", since="2.6.0")
-def eval_(keys: Keyspace, words: list[bytes]) -> bytes:
+def eval_(db: Keyspace, words: list[bytes]) -> bytes:
     """Executes a server-side Lua script."""
     count = keys_count(words)
-    return run_script(keys, keys.scripts.compile(words[1]), words, count)
+    return run_script(db, db.scripts.compile(words[1]), words, count)
 
 
 @script_command("EVALSHA_RO sha1 numkeys:integer [key ...] [arg ...]", since="7.0.0")
 @script_command("EVALSHA sha1 numkeys:integer [key ...] [arg ...]", since="2.6.0")
-def evalsha(keys: Keyspace, words: list[bytes]) -> bytes:
+def evalsha(db: Keyspace, words: list[bytes]) -> bytes:
     """Executes a server-side Lua script by SHA1 digest."""
     if len(words[1]) != SHA1_DIGITS:
         raise NoScriptError
     count = keys_count(words)
-    return run_script(keys, keys.scripts.script(words[1]), words, count)
+    return run_script(db, db.scripts.script(words[1]), words, count)
 
 
 # --- SCRIPT

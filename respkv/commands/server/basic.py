@@ -21,9 +21,9 @@ container("MODULE", since="4.0.0")
 
 
 @keyless_command("TIME", flags="loading stale fast", group="server", since="2.6.0")
-def time(keys: Keyspace, _: list[bytes]) -> bytes:
+def time(db: Keyspace, _: list[bytes]) -> bytes:
     """Returns the server time."""
-    seconds, milliseconds = divmod(keys.now_ms, 1000)
+    seconds, milliseconds = divmod(db.now_ms, 1000)
     return bulks([b"%d" % seconds, b"%d" % (milliseconds * 1000)])
 
 

@@ -16,12 +16,12 @@ container("MEMORY", since="4.0.0")
 
 
 @key_command("MEMORY|USAGE key [SAMPLES count:integer]", flags="readonly", since="4.0.0")
-def memory_usage(keys: Keyspace, words: list[bytes]) -> bytes:
+def memory_usage(db: Keyspace, words: list[bytes]) -> bytes:
     """Estimates the memory usage of a key."""
     for _, (count,) in options_in(words[3:], {b"SAMPLES": 1}):
         if parse_integer(count) < 0:
             raise SyntaxProblemError
-    return integer(keys.size(words[2])) if keys.exists(words[2]) else keys.nil
+    return integer(db.size(words[2])) if db.exists(words[2]) else db.nil
 
 
 @command("MEMORY|STATS", since="4.0.0")

@@ -17,18 +17,18 @@ _EMPTY: Final = {kind: new_part(kind) for kind in (HASH, LIST, SET, SORTED_SET)}
 """All missing keys share these. Only change what `Keyspace.write` returns."""
 
 
-def elements_of(keys: Keyspace, key: bytes, kind: int) -> Part:
+def elements_of(db: Keyspace, key: bytes, kind: int) -> Part:
     """Return the elements of a key to read them. Raises WrongTypeError."""
-    part = keys.read(key, kind)
+    part = db.read(key, kind)
     return _EMPTY[kind] if part is None else part
 
 
-def list_of(keys: Keyspace, key: bytes) -> List:
-    return cast("List", elements_of(keys, key, LIST))
+def list_of(db: Keyspace, key: bytes) -> List:
+    return cast("List", elements_of(db, key, LIST))
 
 
-def sorted_set_of(keys: Keyspace, key: bytes) -> SortedSet:
-    return cast("SortedSet", elements_of(keys, key, SORTED_SET))
+def sorted_set_of(db: Keyspace, key: bytes) -> SortedSet:
+    return cast("SortedSet", elements_of(db, key, SORTED_SET))
 
 
 def index_range(first: int, last: int, size: int) -> tuple[int, int]:
@@ -38,32 +38,32 @@ def index_range(first: int, last: int, size: int) -> tuple[int, int]:
     return (start, stop) if start < stop else (0, 0)
 
 
-def remove(keys: Keyspace, key: bytes, kind: int, names: list[bytes]) -> bytes:
+def remove(db: Keyspace, key: bytes, kind: int, names: list[bytes]) -> bytes:
     """Remove elements that exist, and reply with their number. Without any, the key is not written."""
     if names:
-        part = keys.write(key, kind)
+        part = db.write(key, kind)
         for name in names:
             part.remove(name)
     return integer(len(names))
 
 
-def remove_named(keys: Keyspace, words: list[bytes], kind: int) -> bytes:
+def remove_named(db: Keyspace, words: list[bytes], kind: int) -> bytes:
     """Run HDEL, SREM or ZREM."""
-    cells = elements_of(keys, words[1], kind).cells
-    return remove(keys, words[1], kind, [name for name in dict.fromkeys(words[2:]) if name in cells])
+    cells = elements_of(db, words[1], kind).cells
+    return remove(db, words[1], kind, [name for name in dict.fromkeys(words[2:]) if name in cells])
 
 
-def random_name(keys: Keyspace, key: bytes, kind: int) -> bytes:
+def random_name(db: Keyspace, key: bytes, kind: int) -> bytes:
     """Run HRANDFIELD, SRANDMEMBER or ZRANDMEMBER without a count."""
-    part = keys.read(key, kind)
-    return keys.nil if part is None else bulk(part.cells.choose(keys.rng))
+    part = db.read(key, kind)
+    return db.nil if part is None else bulk(part.cells.choose(db.rng))
 
 
-def random_names(keys: Keyspace, words: list[bytes], kind: int, *, option: bytes = b"") -> tuple[Part, list[bytes]]:
+def random_names(db: Keyspace, words: list[bytes], kind: int, *, option: bytes = b"") -> tuple[Part, list[bytes]]:
     """Return the collection and the names that these commands choose with a count. `option` asks for the values, too."""
     count = parse_signed(words[2])
     parse_mode(words[3:], (option,))
     if len(words) == 4 and abs(count) > INTEGER_MAX // 2:
         raise ClientError("value is out of range")
-    part = elements_of(keys, words[1], kind)
-    return part, sample(part.cells, keys.rng, count) if len(part.cells) else []
+    part = elements_of(db, words[1], kind)
+    return part, sample(part.cells, db.rng, count) if len(part.cells) else []

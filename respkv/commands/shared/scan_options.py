@@ -46,10 +46,10 @@ def parse_pattern(word: bytes) -> bytes | None:
     return None if word == b"*" else word
 
 
-def scan_names(keys: Keyspace, words: list[bytes], kind: int) -> tuple[Part, int, list[bytes]]:
+def scan_names(db: Keyspace, words: list[bytes], kind: int) -> tuple[Part, int, list[bytes]]:
     """Return the collection of HSCAN, SSCAN or ZSCAN, the next cursor, and the names that were found."""
     cursor = parse_cursor(words[2])
-    part = elements_of(keys, words[1], kind)
+    part = elements_of(db, words[1], kind)
     # Like Redis, do not check the options if the key does not exist.
     pattern, count, _ = parse_scan(words[3:] if part else [])
     cursor, names = (0, list(part.cells)) if len(part) <= WHOLE_MAX else scan(part.cells, cursor, count)

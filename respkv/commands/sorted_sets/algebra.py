@@ -35,7 +35,7 @@ _AGGREGATES: Final[dict[bytes, Callable[[float, float], float]]] = {
 class _Sources:
     """The sets that a command reads, and its options."""
 
-    def __init__(self, keys: Keyspace, words: list[bytes]) -> None:
+    def __init__(self, db: Keyspace, words: list[bytes]) -> None:
         self.operation = words[0].upper().removesuffix(b"STORE")
         is_stored = self.operation != words[0].upper()
         start = 2 if is_stored else 1
@@ -45,7 +45,7 @@ class _Sources:
         place = start + 1 + count
         if place > len(words):
             raise SyntaxProblemError
-        self.scores = _read_all(keys, words[start + 1 : place])
+        self.scores = _read_all(db, words[start + 1 : place])
         self.aggregate = _AGGREGATES[b"SUM"]
         self.is_scored = False
         self.limit = 0
@@ -66,20 +66,20 @@ class _Sources:
             self.scores[number] = {name: score * weight for name, score in self.scores[number].items()}
 
 
-def _read_all(keys: Keyspace, names: list[bytes]) -> list[Scores]:
+def _read_all(db: Keyspace, names: list[bytes]) -> list[Scores]:
     """Return the scores of each key. A repeated key counts as a copy, because it can have another weight."""
-    budget = keys.limits.budget()
+    budget = db.limits.budget()
     scores: dict[bytes, Scores] = {}
     for key in names:
         if key in scores:
             budget.spend(len(scores[key]) * PART_BYTES)
         else:
-            scores[key] = _read(keys, key)
+            scores[key] = _read(db, key)
     return [scores[key] for key in names]
 
 
-def _read(keys: Keyspace, key: bytes) -> Scores:
-    return dict.fromkeys(elements_of(keys, key, SET).cells, 1.0) if keys.kind(key) == SET else sorted_set_of(keys, key).scores()
+def _read(db: Keyspace, key: bytes) -> Scores:
+    return dict.fromkeys(elements_of(db, key, SET).cells, 1.0) if db.kind(key) == SET else sorted_set_of(db, key).scores()
 
 
 def _union(sources: _Sources) -> Scores:
@@ -119,22 +119,22 @@ def _combined(sources: _Sources) -> list[Scored]:
 @key_command("ZDIFF numkeys:integer key ... [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
 @key_command(f"ZINTER numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
 @key_command(f"ZUNION numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
-def zunion(keys: Keyspace, words: list[bytes]) -> bytes:
+def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the union, the intersection or the difference of sorted sets."""
-    sources = _Sources(keys, words)
+    sources = _Sources(db, words)
     found = _combined(sources)
-    return scored(found, keys.resp) if sources.is_scored else bulks([name for _, name in found])
+    return scored(found, db.resp) if sources.is_scored else bulks([name for _, name in found])
 
 
 @key_command("ZDIFFSTORE destination:key numkeys:integer key ...", flags="write denyoom", group="sorted-set", since="6.2.0")
 @key_command(f"ZINTERSTORE destination:key numkeys:integer key ... {_WEIGHTS}", flags="write denyoom", group="sorted-set", since="2.0.0")
 @key_command(f"ZUNIONSTORE destination:key numkeys:integer key ... {_WEIGHTS}", flags="write denyoom", group="sorted-set", since="2.0.0")
-def zunionstore(keys: Keyspace, words: list[bytes]) -> bytes:
+def zunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sorted sets in a key."""
-    return store(keys, words[1], _combined(_Sources(keys, words)))
+    return store(db, words[1], _combined(_Sources(db, words)))
 
 
 @key_command("ZINTERCARD numkeys:integer key ... [LIMIT limit:integer]", flags="readonly", group="sorted-set", since="7.0.0")
-def zintercard(keys: Keyspace, words: list[bytes]) -> bytes:
+def zintercard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members of the intersect of multiple sorted sets."""
-    return integer(len(_intersection(_Sources(keys, words))))
+    return integer(len(_intersection(_Sources(db, words))))

@@ -30,14 +30,14 @@ def scored(found: Sequence[Scored], resp: int, *, is_nested: bool = True) -> byt
     return b"*%d\r\n" % (2 * len(found)) + b"".join([bulk(name) + double(score, resp) for score, name in found])
 
 
-def store(keys: Keyspace, key: bytes, found: Sequence[Scored]) -> bytes:
+def store(db: Keyspace, key: bytes, found: Sequence[Scored]) -> bytes:
     """Replace what a key holds by a sorted set, and return the number of its members."""
     if found:
-        members = keys.overwrite_sorted_set(key)
+        members = db.overwrite_sorted_set(key)
         for score, name in found:
             members.put_score(name, score)
     else:
-        keys.delete(key)
+        db.delete(key)
     return integer(len(found))
 
 
@@ -47,19 +47,19 @@ def store(keys: Keyspace, key: bytes, found: Sequence[Scored]) -> bytes:
 @key_command(
     "ZADD key [NX | XX] [GT | LT] [CH] [INCR] (score:double member) ...", flags="write denyoom fast", group="sorted-set", since="1.2.0"
 )
-def zadd(keys: Keyspace, words: list[bytes]) -> bytes:
+def zadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a sorted set, or updates their scores. Creates the key if it doesn't exist."""
     if len(words) == 4:
         try:
             score = parse_double(words[2])
         except NotAFloatError:
             # It may be an option. Then the number of words is wrong.
-            return _add(keys, words)
-        return ONE if keys.write_sorted_set(words[1]).put_score(words[3], score) else ZERO
-    return _add(keys, words)
+            return _add(db, words)
+        return ONE if db.write_sorted_set(words[1]).put_score(words[3], score) else ZERO
+    return _add(db, words)
 
 
-def _add(keys: Keyspace, words: list[bytes]) -> bytes:
+def _add(db: Keyspace, words: list[bytes]) -> bytes:
     flags = leading_flags(words[2:], _OPTIONS)
     start, options = 2 + len(flags), frozenset(flags)
     if start == len(words) or (len(words) - start) % 2:
@@ -71,9 +71,9 @@ def _add(keys: Keyspace, words: list[bytes]) -> bytes:
     if b"INCR" in options:
         if len(words) - start > 2:
             raise ClientError("INCR option supports a single increment-element pair")
-        return _increase(keys, words[1], words[start + 1], parse_double(words[start]), options)
+        return _increase(db, words[1], words[start + 1], parse_double(words[start]), options)
     scores = [parse_double(word) for word in words[start::2]]
-    members = sorted_set_of(keys, words[1])
+    members = sorted_set_of(db, words[1])
     is_open = False
     added = changed = 0
     for score, name in zip(scores, words[start + 1 :: 2], strict=True):
@@ -81,7 +81,7 @@ def _add(keys: Keyspace, words: list[bytes]) -> bytes:
         if not _may_change(options, before=before, score=score):
             continue
         if not is_open:
-            members, is_open = keys.write_sorted_set(words[1]), True
+            members, is_open = db.write_sorted_set(words[1]), True
         members.put_score(name, score)
         added += before is None
         changed += before != score
@@ -97,67 +97,67 @@ def _may_change(options: frozenset[bytes], *, before: float | None, score: float
 
 
 @key_command("ZINCRBY key increment:integer member", flags="write denyoom fast", group="sorted-set", since="1.2.0")
-def zincrby(keys: Keyspace, words: list[bytes]) -> bytes:
+def zincrby(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the score of a member in a sorted set."""
     if words[2].upper() in _OPTIONS:
         raise SyntaxProblemError
-    return _increase(keys, words[1], words[3], parse_double(words[2]), frozenset())
+    return _increase(db, words[1], words[3], parse_double(words[2]), frozenset())
 
 
-def _increase(keys: Keyspace, key: bytes, name: bytes, amount: float, options: frozenset[bytes]) -> bytes:  # noqa: PLR0917
-    before = sorted_set_of(keys, key).score(name)
+def _increase(db: Keyspace, key: bytes, name: bytes, amount: float, options: frozenset[bytes]) -> bytes:  # noqa: PLR0917
+    before = sorted_set_of(db, key).score(name)
     score = amount if before is None else before + amount
     if score != score and b"NX" not in options:  # noqa: PLR0124 - this is how to find NaN
         raise ClientError("resulting score is not a number (NaN)")
     if not _may_change(options, before=before, score=score):
-        return keys.nil
-    return double(keys.write_sorted_set(key).increase(name, amount), keys.resp)
+        return db.nil
+    return double(db.write_sorted_set(key).increase(name, amount), db.resp)
 
 
 @key_command("ZREM key member ...", flags="write fast", group="sorted-set", since="1.2.0")
-def zrem(keys: Keyspace, words: list[bytes]) -> bytes:
+def zrem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a sorted set. Deletes the sorted set if all members were removed."""
-    return remove_named(keys, words, SORTED_SET)
+    return remove_named(db, words, SORTED_SET)
 
 
 # --- reading scores and ranks
 
 
 @key_command("ZSCORE key member", flags="readonly fast", group="sorted-set", since="1.2.0")
-def zscore(keys: Keyspace, words: list[bytes]) -> bytes:
+def zscore(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the score of a member in a sorted set."""
-    score = sorted_set_of(keys, words[1]).score(words[2])
-    return keys.nil if score is None else double(score, keys.resp)
+    score = sorted_set_of(db, words[1]).score(words[2])
+    return db.nil if score is None else double(score, db.resp)
 
 
 @key_command("ZMSCORE key member ...", flags="readonly fast", group="sorted-set", since="6.2.0")
-def zmscore(keys: Keyspace, words: list[bytes]) -> bytes:
+def zmscore(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the score of one or more members in a sorted set."""
-    members = sorted_set_of(keys, words[1])
+    members = sorted_set_of(db, words[1])
     scores = [members.score(name) for name in words[2:]]
-    return array([keys.nil if score is None else double(score, keys.resp) for score in scores])
+    return array([db.nil if score is None else double(score, db.resp) for score in scores])
 
 
 @key_command("ZCARD key", flags="readonly fast", group="sorted-set", since="1.2.0")
-def zcard(keys: Keyspace, words: list[bytes]) -> bytes:
+def zcard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a sorted set."""
-    return integer(len(sorted_set_of(keys, words[1]).cells))
+    return integer(len(sorted_set_of(db, words[1]).cells))
 
 
 @key_command("ZREVRANK key member [WITHSCORE]", flags="readonly fast", group="sorted-set", since="2.0.0")
 @key_command("ZRANK key member [WITHSCORE]", flags="readonly fast", group="sorted-set", since="2.0.0")
-def zrank(keys: Keyspace, words: list[bytes]) -> bytes:
+def zrank(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the index of a member in a sorted set, from the beginning or from the end."""
     if len(words) > 4:
         raise ArgumentCountError(words[0])
     parse_mode(words[3:], (b"WITHSCORE",))
-    members = sorted_set_of(keys, words[1])
+    members = sorted_set_of(db, words[1])
     score = members.score(words[2])
     if score is None:
-        return null_array(keys.resp) if len(words) == 4 else keys.nil
+        return null_array(db.resp) if len(words) == 4 else db.nil
     rank = members.ranking().rank(score, words[2])
     reply = integer(len(members.cells) - 1 - rank if words[0].upper() == b"ZREVRANK" else rank)
-    return array([reply, double(score, keys.resp)]) if len(words) == 4 else reply
+    return array([reply, double(score, db.resp)]) if len(words) == 4 else reply
 
 
 # --- removing the first or the last members
@@ -165,29 +165,29 @@ def zrank(keys: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("ZPOPMAX key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0")
 @key_command("ZPOPMIN key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0")
-def zpopmin(keys: Keyspace, words: list[bytes]) -> bytes:
+def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from a sorted set after removing them. Deletes the sorted set if it is empty then."""
     if len(words) > 3:
         raise SyntaxProblemError
     count = parse_at_least(0, words[2]) if len(words) == 3 else 1
     if not count:
-        keys.read_sorted_set(words[1])  # It raises an error if the type is wrong.
+        db.read_sorted_set(words[1])  # It raises an error if the type is wrong.
         return EMPTY_ARRAY
-    members, is_last = keys.write_existing_sorted_set(words[1]), words[0].upper() == b"ZPOPMAX"
-    return EMPTY_ARRAY if members is None else scored(members.pop(count, is_last=is_last), keys.resp, is_nested=len(words) == 3)
+    members, is_last = db.write_existing_sorted_set(words[1]), words[0].upper() == b"ZPOPMAX"
+    return EMPTY_ARRAY if members is None else scored(members.pop(count, is_last=is_last), db.resp, is_nested=len(words) == 3)
 
 
 @key_command("BZPOPMAX key ... timeout:double", flags="write blocking fast", group="sorted-set", since="5.0.0", across=pop_across)
 @key_command("BZPOPMIN key ... timeout:double", flags="write blocking fast", group="sorted-set", since="5.0.0", across=pop_across)
-def bzpopmin(keys: Keyspace, words: list[bytes]) -> bytes:
+def bzpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes and returns the first or the last member of one of several sorted sets. Blocks until there is one."""
     parse_timeout(words[-1])
     for key in words[1:-1]:
-        members = keys.write_existing_sorted_set(key)
+        members = db.write_existing_sorted_set(key)
         if members is not None:
             ((score, name),) = members.pop(1, is_last=words[0].upper() == b"BZPOPMAX")
-            return array([bulk(key), bulk(name), double(score, keys.resp)])
-    return null_array(keys.resp)
+            return array([bulk(key), bulk(name), double(score, db.resp)])
+    return null_array(db.resp)
 
 
 @key_command(
@@ -200,30 +200,30 @@ def bzpopmin(keys: Keyspace, words: list[bytes]) -> bytes:
 @key_command(
     "ZMPOP numkeys:integer key ... <MIN | MAX> [COUNT count:integer]", flags="write", group="sorted-set", since="7.0.0", across=pop_across
 )
-def zmpop(keys: Keyspace, words: list[bytes]) -> bytes:
+def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from one of several sorted sets after removing them."""
     names, is_last, count = parse_pop(words, b"MIN", b"MAX")
     for key in names:
-        if keys.read_sorted_set(key) is not None:
-            found = keys.write_sorted_set(key).pop(count, is_last=is_last)
-            return array([bulk(key), array([array([bulk(name), double(score, keys.resp)]) for score, name in found])])
-    return null_array(keys.resp)
+        if db.read_sorted_set(key) is not None:
+            found = db.write_sorted_set(key).pop(count, is_last=is_last)
+            return array([bulk(key), array([array([bulk(name), double(score, db.resp)]) for score, name in found])])
+    return null_array(db.resp)
 
 
 # --- random members, and all of them
 
 
 @key_command("ZRANDMEMBER key [count:integer [WITHSCORES]]", flags="readonly", group="sorted-set", since="6.2.0")
-def zrandmember(keys: Keyspace, words: list[bytes]) -> bytes:
+def zrandmember(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random members from a sorted set."""
     if len(words) == 2:
-        return random_name(keys, words[1], SORTED_SET)
-    members, names = random_names(keys, words, SORTED_SET, option=b"WITHSCORES")
-    return bulks(names) if len(words) == 3 else scored([(score_of(members.cells[name]), name) for name in names], keys.resp)
+        return random_name(db, words[1], SORTED_SET)
+    members, names = random_names(db, words, SORTED_SET, option=b"WITHSCORES")
+    return bulks(names) if len(words) == 3 else scored([(score_of(members.cells[name]), name) for name in names], db.resp)
 
 
 @key_command(f"ZSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="sorted-set", since="2.8.0")
-def zscan(keys: Keyspace, words: list[bytes]) -> bytes:
+def zscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members and scores of a sorted set."""
-    members, cursor, names = scan_names(keys, words, SORTED_SET)
+    members, cursor, names = scan_names(db, words, SORTED_SET)
     return scan_reply(cursor, [word for name in names for word in (name, format_double(score_of(members.cells[name])))])

@@ -52,7 +52,7 @@ def encode_place(place: Place, resp: int) -> bytes:
 
 
 @key_command("GEOADD key [NX | XX] [CH] (longitude:double latitude:double member) ...", flags="write denyoom", group="geo", since="3.2.0")
-def geoadd(keys: Keyspace, words: list[bytes]) -> bytes:
+def geoadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a geospatial index. The key is created if it doesn't exist."""
     options = leading_flags(words[2:], _OPTIONS)
     start = 2 + len(options)
@@ -62,31 +62,31 @@ def geoadd(keys: Keyspace, words: list[bytes]) -> bytes:
     for number in range(start, len(words), 3):
         longitude, latitude, name = words[number : number + 3]
         scored += (b"%d" % encode(parse_place(longitude, latitude)), name)
-    return zadd(keys, [b"ZADD", words[1], *options, *scored])
+    return zadd(db, [b"ZADD", words[1], *options, *scored])
 
 
 @key_command("GEOPOS key [member ...]", flags="readonly", group="geo", since="3.2.0")
-def geopos(keys: Keyspace, words: list[bytes]) -> bytes:
+def geopos(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the longitude and latitude of members from a geospatial index."""
-    members = sorted_set_of(keys, words[1])
+    members = sorted_set_of(db, words[1])
     places = [place_of(members, name) for name in words[2:]]
-    return array([null_array(keys.resp) if place is None else encode_place(place, keys.resp) for place in places])
+    return array([null_array(db.resp) if place is None else encode_place(place, db.resp) for place in places])
 
 
 @key_command("GEOHASH key [member ...]", flags="readonly", group="geo", since="3.2.0")
-def geohash_(keys: Keyspace, words: list[bytes]) -> bytes:
+def geohash_(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns members from a geospatial index as geohash strings."""
-    members = sorted_set_of(keys, words[1])
+    members = sorted_set_of(db, words[1])
     places = [place_of(members, name) for name in words[2:]]
-    return array([keys.nil if place is None else bulk(geohash(place).encode()) for place in places])
+    return array([db.nil if place is None else bulk(geohash(place).encode()) for place in places])
 
 
 @key_command("GEODIST key member1 member2 [M | KM | FT | MI]", flags="readonly", group="geo", since="3.2.0")
-def geodist(keys: Keyspace, words: list[bytes]) -> bytes:
+def geodist(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the distance between two members of a geospatial index."""
     if len(words) > 5:
         raise SyntaxProblemError
     unit_m = parse_unit(words[4]) if len(words) == 5 else 1.0
-    members = sorted_set_of(keys, words[1])
+    members = sorted_set_of(db, words[1])
     one, other = place_of(members, words[2]), place_of(members, words[3])
-    return keys.nil if one is None or other is None else encode_distance(distance(one, other) / unit_m)
+    return db.nil if one is None or other is None else encode_distance(distance(one, other) / unit_m)

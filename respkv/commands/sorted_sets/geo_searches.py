@@ -175,15 +175,15 @@ def _nearest_in(area: Area, members: SortedSet, count: int) -> list[_Found]:
     return _members_in(area, members, 0)
 
 
-def _reply(keys: Keyspace, search: _Search) -> bytes:
+def _reply(db: Keyspace, search: _Search) -> bytes:
     """Run a search. Store the result if it has a destination, or return it."""
     found = search.found()
     if search.destination is not None:
         scored = [(each.distance_m / search.unit_m if search.stores_distances else each.score, each.name) for each in found]
-        return store(keys, search.destination, scored)
+        return store(db, search.destination, scored)
     if not search.given & _FIELDS:
         return bulks([each.name for each in found])
-    return array([_encode(each, search, keys.resp) for each in found])
+    return array([_encode(each, search, db.resp) for each in found])
 
 
 def _encode(member: _Found, search: _Search, resp: int) -> bytes:
@@ -198,24 +198,24 @@ def _encode(member: _Found, search: _Search, resp: int) -> bytes:
 
 
 @key_command(f"GEOSEARCH key {_CENTER} {_AREA} {_NEAREST} {_WITH}", flags="readonly", group="geo", since="6.2.0")
-def geosearch(keys: Keyspace, words: list[bytes]) -> bytes:
+def geosearch(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle."""
-    search = _Search(sorted_set_of(keys, words[1]))
+    search = _Search(sorted_set_of(db, words[1]))
     search.set_options(words[2:], _SEARCH_OPTIONS)
     search.check(words[0], storing="")
-    return _reply(keys, search)
+    return _reply(db, search)
 
 
 @key_command(
     f"GEOSEARCHSTORE destination:key source:key {_CENTER} {_AREA} {_NEAREST} [STOREDIST]", flags="write denyoom", group="geo", since="6.2.0"
 )
-def geosearchstore(keys: Keyspace, words: list[bytes]) -> bytes:
+def geosearchstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle, and stores the result."""
-    search = _Search(sorted_set_of(keys, words[2]))
+    search = _Search(sorted_set_of(db, words[2]))
     search.destination = words[1]
     search.set_options(words[3:], _SEARCH_OPTIONS | {b"STOREDIST": 0})
     search.check(words[0], storing="GEOSEARCHSTORE")
-    return _reply(keys, search)
+    return _reply(db, search)
 
 
 # --- the older forms
@@ -238,9 +238,9 @@ _storing = partial(key_command, flags="write denyoom", keys=KeyPositions(1, 1, 1
 
 @_storing(f"GEORADIUSBYMEMBER key member {_RADIUS} {_STORE}")
 @_storing(f"GEORADIUS key longitude:double latitude:double {_RADIUS} {_STORE}")
-def georadius(keys: Keyspace, words: list[bytes]) -> bytes:
+def georadius(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members within a distance from a coordinate or a member."""
-    members, name = sorted_set_of(keys, words[1]), words[0].upper()
+    members, name = sorted_set_of(db, words[1]), words[0].upper()
     search = _Search(members)
     has_member = b"BYMEMBER" in name
     start = 3 if has_member else 4
@@ -250,11 +250,11 @@ def georadius(keys: Keyspace, words: list[bytes]) -> bytes:
         search.set_shape(words[start : start + 2])
     search.set_options(words[start + 2 :], _OPTIONS if name.endswith(b"_RO") else _OPTIONS | _TARGETS)
     search.check(words[0], storing="STORE option in GEORADIUS")
-    return _reply(keys, search)
+    return _reply(db, search)
 
 
 @key_command(f"GEORADIUSBYMEMBER_RO key member {_RADIUS}", flags="readonly", group="geo", since="3.2.10")
 @key_command(f"GEORADIUS_RO key longitude:double latitude:double {_RADIUS}", flags="readonly", group="geo", since="3.2.10")
-def georadius_ro(keys: Keyspace, words: list[bytes]) -> bytes:
+def georadius_ro(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns members from a geospatial index that are within a distance from a coordinate or a member."""
-    return georadius(keys, words)
+    return georadius(db, words)

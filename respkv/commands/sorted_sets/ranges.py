@@ -144,33 +144,33 @@ def _rank_of(members: SortedSet, bound: Bound) -> int:
 @key_command(f"ZRANGEBYSCORE key min:double max:double [WITHSCORES] {_LIMIT}", flags="readonly", group="sorted-set", since="1.0.5")
 @key_command("ZREVRANGE key start:integer stop:integer [WITHSCORES]", flags="readonly", group="sorted-set", since="1.2.0")
 @key_command(f"ZRANGE key start stop [BYSCORE | BYLEX] [REV] {_LIMIT} [WITHSCORES]", flags="readonly", group="sorted-set", since="1.2.0")
-def zrange(keys: Keyspace, words: list[bytes]) -> bytes:
+def zrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the members of a sorted set within a range of indexes, scores or names."""
     asked = Range(words[0], words[2:])
-    found = asked.of(sorted_set_of(keys, words[1]))
-    return scored(found, keys.resp) if asked.is_scored else bulks([name for _, name in found])
+    found = asked.of(sorted_set_of(db, words[1]))
+    return scored(found, db.resp) if asked.is_scored else bulks([name for _, name in found])
 
 
 @key_command(
     f"ZRANGESTORE dst:key src:key min max [BYSCORE | BYLEX] [REV] {_LIMIT}", flags="write denyoom", group="sorted-set", since="6.2.0"
 )
-def zrangestore(keys: Keyspace, words: list[bytes]) -> bytes:
+def zrangestore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores a range of members from a sorted set in a key."""
-    return store(keys, words[1], Range(words[0], words[3:]).of(sorted_set_of(keys, words[2])))
+    return store(db, words[1], Range(words[0], words[3:]).of(sorted_set_of(db, words[2])))
 
 
 @key_command("ZLEXCOUNT key min max", flags="readonly fast", group="sorted-set", since="2.8.9")
 @key_command("ZCOUNT key min:double max:double", flags="readonly fast", group="sorted-set", since="2.0.0")
-def zcount(keys: Keyspace, words: list[bytes]) -> bytes:
+def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a sorted set within a range of scores or names."""
-    start, end = Range(words[0], words[2:]).span(sorted_set_of(keys, words[1]))
+    start, end = Range(words[0], words[2:]).span(sorted_set_of(db, words[1]))
     return integer(max(end - start, 0))
 
 
 @key_command("ZREMRANGEBYLEX key min max", flags="write", group="sorted-set", since="2.8.9")
 @key_command("ZREMRANGEBYSCORE key min:double max:double", flags="write", group="sorted-set", since="1.2.0")
 @key_command("ZREMRANGEBYRANK key start:integer stop:integer", flags="write", group="sorted-set", since="2.0.0")
-def zremrange(keys: Keyspace, words: list[bytes]) -> bytes:
+def zremrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes members in a sorted set within a range of indexes, scores or names. Deletes the sorted set if all members were removed."""
     asked = Range(words[0], words[2:])
-    return remove(keys, words[1], SORTED_SET, [name for _, name in asked.of(sorted_set_of(keys, words[1]))])
+    return remove(db, words[1], SORTED_SET, [name for _, name in asked.of(sorted_set_of(db, words[1]))])

@@ -23,22 +23,22 @@ ID_BYTES_MAX: Final = 127
 _INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
 
 
-def read_stream(keys: Keyspace, key: bytes) -> Stream | None:
+def read_stream(db: Keyspace, key: bytes) -> Stream | None:
     """Return a stream, or None if the key does not exist. Raises WrongTypeError."""
-    return cast("Stream | None", keys.read(key, STREAM))
+    return cast("Stream | None", db.read(key, STREAM))
 
 
-def existing_stream(keys: Keyspace, key: bytes, text: str = "no such key") -> Stream:
+def existing_stream(db: Keyspace, key: bytes, text: str = "no such key") -> Stream:
     """Return a stream that has to exist. `text` is the error otherwise."""
-    entries = read_stream(keys, key)
+    entries = read_stream(db, key)
     if entries is None:
         raise ClientError(text)
     return entries
 
 
-def write_stream(keys: Keyspace, key: bytes) -> Stream:
+def write_stream(db: Keyspace, key: bytes) -> Stream:
     """Return a stream to change it. It is created if the key does not exist."""
-    return cast("Stream", keys.write(key, STREAM))
+    return cast("Stream", db.write(key, STREAM))
 
 
 # --- IDs
@@ -160,7 +160,7 @@ def _trim(entries: Stream, count: int) -> None:
 
 
 @key_command(f"XADD key [NOMKSTREAM] [{_TRIM}] <* | id> (field value) ...", flags="write denyoom fast", group="stream", since="5.0.0")
-def xadd(keys: Keyspace, words: list[bytes]) -> bytes:
+def xadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Appends a new message to a stream. Creates the key if it doesn't exist."""
     trim, place = _parse_trim(words, is_add=True)
     chosen = words[place] if place < len(words) else b"*"
@@ -175,37 +175,37 @@ def xadd(keys: Keyspace, words: list[bytes]) -> bytes:
         raise ArgumentCountError(words[0])
     if entry_id == NO_ID:
         raise ClientError("The ID specified in XADD must be greater than 0-0")
-    found = read_stream(keys, words[1])
+    found = read_stream(db, words[1])
     if found is None and not trim.creates:
-        return keys.nil
+        return db.nil
     last_id = NO_ID if found is None else found.last_id()
     if last_id == LAST_ID:
         raise ClientError("The stream has exhausted the last possible ID, unable to add more items")
     if entry_id is None:
-        entry_id = _next_id(keys, words[1], last_id, milliseconds)
+        entry_id = _next_id(db, words[1], last_id, milliseconds)
     if entry_id is None or entry_id <= last_id:
         raise ClientError("The ID specified in XADD is equal or smaller than the target stream top item")
-    entries = write_stream(keys, words[1])
+    entries = write_stream(db, words[1])
     entries.put(entry_id, bulks(fields))
     removed_count = trim.count(entries)
     _trim(entries, removed_count)
-    if removed_count and keys.observer is not None:
-        keys.events.append(("xtrim", words[1]))
+    if removed_count and db.observer is not None:
+        db.events.append(("xtrim", words[1]))
     return bulk(format_id(entry_id))
 
 
-def _next_id(keys: Keyspace, key: bytes, last_id: bytes, milliseconds: int | None) -> bytes | None:
+def _next_id(db: Keyspace, key: bytes, last_id: bytes, milliseconds: int | None) -> bytes | None:
     """Return a new ID with these milliseconds, or with the current time. If the clock was set back, the time of the last ID is used."""
-    replica = keys.replica(key)
+    replica = db.replica(key)
     if milliseconds is not None:
         return new_id(last_id, milliseconds, replica=replica)
     last_milliseconds, _ = unpack_id(last_id)
-    entry_id = new_id(last_id, max(keys.now_ms, last_milliseconds), replica=replica)
+    entry_id = new_id(last_id, max(db.now_ms, last_milliseconds), replica=replica)
     return entry_id or new_id(last_id, last_milliseconds + 1, replica=replica)
 
 
 @key_command(f"XTRIM key ({_TRIM})", flags="write", group="stream", since="5.0.0")
-def xtrim(keys: Keyspace, words: list[bytes]) -> bytes:
+def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes messages from the beginning of a stream."""
     trim, place = _parse_trim(words, is_add=False)
     if place < len(words):
@@ -213,22 +213,22 @@ def xtrim(keys: Keyspace, words: list[bytes]) -> bytes:
     if not trim.has_threshold and not trim.limit:
         raise ClientError("syntax error, XTRIM must be called with a trimming strategy")
     trim.check()
-    entries = read_stream(keys, words[1])
+    entries = read_stream(db, words[1])
     count = 0 if entries is None else trim.count(entries)
     if count:
-        _trim(write_stream(keys, words[1]), count)
+        _trim(write_stream(db, words[1]), count)
     return integer(count)
 
 
 @key_command("XDEL key id ...", flags="write fast", group="stream", since="5.0.0")
-def xdel(keys: Keyspace, words: list[bytes]) -> bytes:
+def xdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of messages after removing them from a stream."""
-    entries = read_stream(keys, words[1])
+    entries = read_stream(db, words[1])
     if entries is None:
         return ZERO
     ids = [entry_id for entry_id in dict.fromkeys(map(parse_id, words[2:])) if entry_id != NO_ID and entry_id in entries.cells]
     if ids:
-        write_stream(keys, words[1]).remove_entries(ids, deleted_id=max(ids))
+        write_stream(db, words[1]).remove_entries(ids, deleted_id=max(ids))
     return integer(len(ids))
 
 
@@ -238,7 +238,7 @@ def xdel(keys: Keyspace, words: list[bytes]) -> bytes:
     group="stream",
     since="5.0.0",
 )
-def xsetid(keys: Keyspace, words: list[bytes]) -> bytes:
+def xsetid(db: Keyspace, words: list[bytes]) -> bytes:
     """An internal command for replicating stream values."""
     last_id, added_count, deleted_id = parse_id(words[2]), None, NO_ID
     for name, (argument,) in options_in(words[3:], {b"ENTRIESADDED": 1, b"MAXDELETEDID": 1}):
@@ -250,7 +250,7 @@ def xsetid(keys: Keyspace, words: list[bytes]) -> bytes:
             deleted_id = parse_id(argument)
             if last_id < deleted_id:
                 raise ClientError("The ID specified in XSETID is smaller than the provided max_deleted_entry_id")
-    entries = existing_stream(keys, words[1])
+    entries = existing_stream(db, words[1])
     state, length = entries.state(), entries.length()
     if last_id < state.deleted_id:
         raise ClientError("The ID specified in XSETID is smaller than current max_deleted_entry_id")
@@ -261,7 +261,7 @@ def xsetid(keys: Keyspace, words: list[bytes]) -> bytes:
     elif length > added_count:
         raise ClientError("The entries_added specified in XSETID is smaller than the target stream length")
     state = StreamState(last_id, state.deleted_id if deleted_id == NO_ID else deleted_id, added_count - length)
-    write_stream(keys, words[1]).set_state(state)
+    write_stream(db, words[1]).set_state(state)
     return OK
 
 
@@ -269,23 +269,23 @@ def xsetid(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command("XLEN key", flags="readonly fast", group="stream", since="5.0.0")
-def xlen(keys: Keyspace, words: list[bytes]) -> bytes:
+def xlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the number of messages in a stream."""
-    entries = read_stream(keys, words[1])
+    entries = read_stream(db, words[1])
     return ZERO if entries is None else integer(entries.length())
 
 
 @key_command("XREVRANGE key end start [COUNT count:integer]", flags="readonly", group="stream", since="5.0.0")
 @key_command("XRANGE key start end [COUNT count:integer]", flags="readonly", group="stream", since="5.0.0")
-def xrange(keys: Keyspace, words: list[bytes]) -> bytes:
+def xrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the messages from a stream within a range of IDs, from its beginning or from its end."""
     left = words[0].upper() == b"XRANGE"
     start, end = words[2:4] if left else words[3:1:-1]
     first, last = parse_range_id(start), parse_range_id(end, is_end=True)
     count = parse_options(words[4:], {b"COUNT": parse_integer}).get(b"COUNT")
-    entries = read_stream(keys, words[1])
+    entries = read_stream(db, words[1])
     if entries is None:
         return EMPTY_ARRAY
     if count is not None and count <= 0:
-        return null_array(keys.resp)
+        return null_array(db.resp)
     return array(encode_entries(entries.entries(first, last, count=count or 0, left=left)))

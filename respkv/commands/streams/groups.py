@@ -55,15 +55,15 @@ def group_of(entries: Stream, words: list[bytes]) -> Group:
 
 
 @key_command("XGROUP|CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read:integer]", flags="write denyoom", since="5.0.0")
-def create(keys: Keyspace, words: list[bytes]) -> bytes:
+def create(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates a consumer group."""
     options = parse_options(words[5:], {b"ENTRIESREAD": _parse_read_count, b"MKSTREAM": None}, error=lambda _: wrong_subcommand(words))
-    found = read_stream(keys, words[2]) if b"MKSTREAM" in options else existing_stream(keys, words[2], _NO_KEY)
+    found = read_stream(db, words[2]) if b"MKSTREAM" in options else existing_stream(db, words[2], _NO_KEY)
     newest = NO_ID if found is None else found.last_id()
     last_id = newest if words[4] == b"$" else parse_id(words[4])
     if found is not None and Group(found, words[3]).exists():
         raise ClientError("Consumer Group name already exists", code="BUSYGROUP")
-    entries = write_stream(keys, words[2])
+    entries = write_stream(db, words[2])
     if found is None:
         # The stream stays when the group is destroyed.
         entries.set_state(entries.state())
@@ -72,65 +72,65 @@ def create(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command("XGROUP|SETID key group <id | $> [ENTRIESREAD entries-read:integer]", flags="write", since="5.0.0")
-def setid(keys: Keyspace, words: list[bytes]) -> bytes:
+def setid(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the last-delivered ID of a consumer group."""
     options = parse_options(words[5:], {b"ENTRIESREAD": _parse_read_count}, error=lambda _: wrong_subcommand(words))
-    entries = existing_stream(keys, words[2], _NO_KEY)
+    entries = existing_stream(db, words[2], _NO_KEY)
     group_of(entries, words)
     last_id = entries.last_id() if words[4] == b"$" else parse_range_id(words[4]) if words[4] in {b"-", b"+"} else parse_id(words[4])
-    Group(write_stream(keys, words[2]), words[3]).start(last_id, options.get(b"ENTRIESREAD", UNKNOWN))
+    Group(write_stream(db, words[2]), words[3]).start(last_id, options.get(b"ENTRIESREAD", UNKNOWN))
     return OK
 
 
 @key_command("XGROUP|DESTROY key group", flags="write", since="5.0.0")
-def destroy(keys: Keyspace, words: list[bytes]) -> bytes:
+def destroy(db: Keyspace, words: list[bytes]) -> bytes:
     """Destroys a consumer group."""
-    if not Group(existing_stream(keys, words[2], _NO_KEY), words[3]).exists():
+    if not Group(existing_stream(db, words[2], _NO_KEY), words[3]).exists():
         return ZERO
-    Group(write_stream(keys, words[2]), words[3]).destroy()
+    Group(write_stream(db, words[2]), words[3]).destroy()
     return ONE
 
 
 @key_command("XGROUP|CREATECONSUMER key group consumer", flags="write denyoom", since="6.2.0")
-def createconsumer(keys: Keyspace, words: list[bytes]) -> bytes:
+def createconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates a consumer in a consumer group."""
-    if group_of(existing_stream(keys, words[2], _NO_KEY), words).consumer(words[4]) is not None:
+    if group_of(existing_stream(db, words[2], _NO_KEY), words).consumer(words[4]) is not None:
         return ZERO
-    Group(write_stream(keys, words[2]), words[3]).put_consumer(Consumer(words[4], keys.now_ms, UNKNOWN))
+    Group(write_stream(db, words[2]), words[3]).put_consumer(Consumer(words[4], db.now_ms, UNKNOWN))
     return ONE
 
 
 @key_command("XGROUP|DELCONSUMER key group consumer", flags="write", since="5.0.0")
-def delconsumer(keys: Keyspace, words: list[bytes]) -> bytes:
+def delconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes a consumer from a consumer group."""
-    if group_of(existing_stream(keys, words[2], _NO_KEY), words).consumer(words[4]) is None:
+    if group_of(existing_stream(db, words[2], _NO_KEY), words).consumer(words[4]) is None:
         return ZERO
-    return integer(Group(write_stream(keys, words[2]), words[3]).remove_consumer(words[4]))
+    return integer(Group(write_stream(db, words[2]), words[3]).remove_consumer(words[4]))
 
 
 # --- pending entries
 
 
 @key_command("XACK key group id ...", flags="write fast", group="stream", since="5.0.0")
-def xack(keys: Keyspace, words: list[bytes]) -> bytes:
+def xack(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of messages that were successfully acknowledged by the consumer group member of a stream."""
-    entries = read_stream(keys, words[1])
+    entries = read_stream(db, words[1])
     if entries is None or not Group(entries, words[2]).exists():
         return ZERO
     ids = [parse_id(word) for word in words[3:]]
     if not any(map(Group(entries, words[2]).find_pending, ids)):
         return ZERO
-    group = Group(write_stream(keys, words[1]), words[2])
+    group = Group(write_stream(db, words[1]), words[2])
     return integer(sum(map(group.acknowledge, ids)))
 
 
 @key_command(
     "XPENDING key group [[IDLE min-idle-time:integer] start end count:integer [consumer]]", flags="readonly", group="stream", since="5.0.0"
 )
-def xpending(keys: Keyspace, words: list[bytes]) -> bytes:
+def xpending(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the information and entries from a stream consumer group's pending entries list."""
     if len(words) == 3:
-        return _summary(keys, find_group(keys, words[1], words[2]))
+        return _summary(db, find_group(db, words[1], words[2]))
     if not 6 <= len(words) <= 9:
         raise SyntaxProblemError
     idle_ms, place = 0, 3
@@ -140,14 +140,14 @@ def xpending(keys: Keyspace, words: list[bytes]) -> bytes:
             raise SyntaxProblemError
     count = max(parse_integer(words[place + 2]), 0)
     first, last = parse_range_id(words[place]), parse_range_id(words[place + 1], is_end=True)
-    group = find_group(keys, words[1], words[2])
+    group = find_group(db, words[1], words[2])
     consumer = words[place + 3] if place + 3 < len(words) else None
     found = (
         pending
         for pending in group.pending(first, last)
-        if consumer in {None, pending.consumer} and (not idle_ms or keys.now_ms - pending.delivered_ms >= idle_ms)
+        if consumer in {None, pending.consumer} and (not idle_ms or db.now_ms - pending.delivered_ms >= idle_ms)
     )
-    return array([_describe(pending, keys.now_ms) for pending in islice(found, count)])
+    return array([_describe(pending, db.now_ms) for pending in islice(found, count)])
 
 
 def _describe(pending: Pending, now_ms: int) -> bytes:
@@ -155,10 +155,10 @@ def _describe(pending: Pending, now_ms: int) -> bytes:
     return array([bulk(format_id(pending.entry_id)), bulk(pending.consumer), integer(idle_ms), integer(pending.deliveries_count)])
 
 
-def _summary(keys: Keyspace, group: Group) -> bytes:
+def _summary(db: Keyspace, group: Group) -> bytes:
     pending = list(group.pending())
     if not pending:
-        return array([ZERO, keys.nil, keys.nil, null_array(keys.resp)])
+        return array([ZERO, db.nil, db.nil, null_array(db.resp)])
     counts = Counter(each.consumer for each in pending)
     consumers = [array([bulk(name), bulk(b"%d" % counts[name])]) for name in sorted(counts)]
     ends = [bulk(format_id(pending[place].entry_id)) for place in (0, -1)]
@@ -176,9 +176,9 @@ def _parse_idle(word: bytes, command: str) -> int:
     group="stream",
     since="5.0.0",
 )
-def xclaim(keys: Keyspace, words: list[bytes]) -> bytes:
+def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
     """Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a consumer group member."""
-    stream = find_group(keys, words[1], words[2]).stream
+    stream = find_group(db, words[1], words[2]).stream
     idle_ms = _parse_idle(words[4], "XCLAIM")
     ids: list[bytes] = []
     for word in words[5:]:
@@ -191,14 +191,14 @@ def xclaim(keys: Keyspace, words: list[bytes]) -> bytes:
         words[5 + len(ids) :], _CLAIM_OPTIONS, error=lambda word: ClientError(f"Unrecognized XCLAIM option '{as_text(word)}'")
     )
     wants_ids, retries_count = b"JUSTID" in options, options.get(b"RETRYCOUNT", -1)
-    times = [keys.now_ms - number if name == b"IDLE" else number for name, number in options.items() if name in {b"IDLE", b"TIME"}]
-    delivered_ms = times[-1] if times and 0 <= times[-1] <= keys.now_ms else keys.now_ms
+    times = [db.now_ms - number if name == b"IDLE" else number for name, number in options.items() if name in {b"IDLE", b"TIME"}]
+    delivered_ms = times[-1] if times and 0 <= times[-1] <= db.now_ms else db.now_ms
     # Each pending entry keeps a copy of the consumer's name, and the reply has an entry as often as its ID is given.
-    budget = keys.limits.budget()
+    budget = db.limits.budget()
     budget.spend(len(ids) * len(words[3]))
     if not wants_ids and len(set(ids)) < len(ids):
         budget.look_up([entry_id for entry_id in ids if entry_id != NO_ID], stream.get)
-    group = Group(write_stream(keys, words[1]), words[2])
+    group = Group(write_stream(db, words[1]), words[2])
     group.skip_to(options.get(b"LASTID", NO_ID))
     replies: list[bytes] = []
     for entry_id in ids:
@@ -208,11 +208,11 @@ def xclaim(keys: Keyspace, words: list[bytes]) -> bytes:
             group.acknowledge(entry_id)
         elif pending is None and b"FORCE" not in options:
             continue
-        elif pending is None or not idle_ms or keys.now_ms - pending.delivered_ms >= idle_ms:
+        elif pending is None or not idle_ms or db.now_ms - pending.delivered_ms >= idle_ms:
             count = (pending.deliveries_count if pending else 1) + (not wants_ids)
             group.put_pending(Pending(entry_id, words[3], delivered_ms, count if retries_count < 0 else retries_count))
             replies += [bulk(format_id(entry_id))] if wants_ids else encode_entries(entries)
-    note_consumer(keys, words[1], group, words[3], is_active=bool(replies))
+    note_consumer(db, words[1], group, words[3], is_active=bool(replies))
     return array(replies)
 
 
@@ -226,14 +226,14 @@ def _parse_count(word: bytes) -> int:
 @key_command(
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count:integer] [JUSTID]", flags="write fast", group="stream", since="6.2.0"
 )
-def xautoclaim(keys: Keyspace, words: list[bytes]) -> bytes:
+def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
     """Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to as consumer group member."""
     idle_ms, start = _parse_idle(words[4], "XAUTOCLAIM"), parse_range_id(words[5])
     options = parse_options(words[6:], {b"COUNT": _parse_count, b"JUSTID": None})
     count, wants_ids = options.get(b"COUNT", 100), b"JUSTID" in options
-    candidates = list(islice(find_group(keys, words[1], words[2]).pending(start), LOOKED_AT * count + 1))
-    keys.limits.budget().spend(min(count, len(candidates)) * len(words[3]))
-    group = Group(write_stream(keys, words[1]), words[2])
+    candidates = list(islice(find_group(db, words[1], words[2]).pending(start), LOOKED_AT * count + 1))
+    db.limits.budget().spend(min(count, len(candidates)) * len(words[3]))
+    group = Group(write_stream(db, words[1]), words[2])
     replies: list[bytes] = []
     deleted: list[bytes] = []
     next_id = NO_ID
@@ -245,8 +245,8 @@ def xautoclaim(keys: Keyspace, words: list[bytes]) -> bytes:
         if not entries:
             group.acknowledge(pending.entry_id)
             deleted.append(bulk(format_id(pending.entry_id)))
-        elif not idle_ms or keys.now_ms - pending.delivered_ms >= idle_ms:
-            group.put_pending(Pending(pending.entry_id, words[3], keys.now_ms, pending.deliveries_count + (not wants_ids)))
+        elif not idle_ms or db.now_ms - pending.delivered_ms >= idle_ms:
+            group.put_pending(Pending(pending.entry_id, words[3], db.now_ms, pending.deliveries_count + (not wants_ids)))
             replies += [bulk(format_id(pending.entry_id))] if wants_ids else encode_entries(entries)
-    note_consumer(keys, words[1], group, words[3], is_active=bool(replies))
+    note_consumer(db, words[1], group, words[3], is_active=bool(replies))
     return array([bulk(format_id(next_id)), array(replies), array(deleted)])

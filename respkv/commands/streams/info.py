@@ -32,9 +32,9 @@ def _positions(group: Group) -> dict[str, object]:
 
 
 @key_command("XINFO|STREAM key [FULL [COUNT count:integer]]", flags="readonly", since="5.0.0")
-def stream(keys: Keyspace, words: list[bytes]) -> bytes:
+def stream(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns information about a stream."""
-    entries = existing_stream(keys, words[2])
+    entries = existing_stream(db, words[2])
     options = [word.upper() for word in words[3:5]]
     if len(words) not in {3, 4, 6} or options not in [[], [b"FULL"], [b"FULL", b"COUNT"]]:
         raise wrong_subcommand(words)
@@ -59,7 +59,7 @@ def stream(keys: Keyspace, words: list[bytes]) -> bytes:
     else:
         fields["groups"] = len(groups)
         fields["first-entry"], fields["last-entry"] = (Encoded(encode_entries(end)[0]) if end else None for end in ends)
-    return encode(fields, keys.resp)
+    return encode(fields, db.resp)
 
 
 def _describe_fully(group: Group, count: int | None) -> dict[str, object]:
@@ -86,27 +86,27 @@ def _describe_consumer(group: Group, consumer: Consumer, count: int | None) -> d
 
 
 @key_command("XINFO|GROUPS key", flags="readonly", since="5.0.0")
-def groups(keys: Keyspace, words: list[bytes]) -> bytes:
+def groups(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a list of the consumer groups of a stream."""
     described = [
         {"name": group.name, "consumers": len(group.consumers()), "pending": group.pending_count(), **_positions(group)}
-        for group in groups_of(existing_stream(keys, words[2]))
+        for group in groups_of(existing_stream(db, words[2]))
     ]
-    return encode(described, keys.resp)
+    return encode(described, db.resp)
 
 
 @key_command("XINFO|CONSUMERS key group", flags="readonly", since="5.0.0")
-def consumers(keys: Keyspace, words: list[bytes]) -> bytes:
+def consumers(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a list of the consumers in a consumer group."""
-    group = group_of(existing_stream(keys, words[2]), words)
+    group = group_of(existing_stream(db, words[2]), words)
     counts = Counter(pending.consumer for pending in group.pending())
     described = [
         {
             "name": consumer.name,
             "pending": counts[consumer.name],
-            "idle": max(keys.now_ms - consumer.seen_ms, 0),
-            "inactive": UNKNOWN if consumer.active_ms == UNKNOWN else keys.now_ms - consumer.active_ms,
+            "idle": max(db.now_ms - consumer.seen_ms, 0),
+            "inactive": UNKNOWN if consumer.active_ms == UNKNOWN else db.now_ms - consumer.active_ms,
         }
         for consumer in group.consumers()
     ]
-    return encode(described, keys.resp)
+    return encode(described, db.resp)

@@ -177,18 +177,18 @@ _reading = partial(
 
 
 @_reading(f"XREAD {_COUNT_AND_BLOCK} STREAMS (key ... id ...)", flags="readonly blocking")
-def xread(keys: Keyspace, words: list[bytes]) -> bytes:
+def xread(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns messages from multiple streams with IDs greater than the ones requested. Blocks until a message is available otherwise."""
     reading = parse_reading(words)
-    starts = [_start(keys, key, word) for key, word in reading.streams]
+    starts = [_start(db, key, word) for key, word in reading.streams]
     found: list[tuple[bytes, bytes]] = []
-    budget = keys.limits.budget() if reading.has_repeats() else None
+    budget = db.limits.budget() if reading.has_repeats() else None
     for (key, _), start in zip(reading.streams, starts, strict=True):
-        entries = read_stream(keys, key)
+        entries = read_stream(db, key)
         new = [] if entries is None else entries.entries(start + b"\0", LAST_ID, count=reading.count)
         if new:
             found.append((bulk(key), array(_encoded(new, budget))))
-    return encode_streams(found, keys.resp)
+    return encode_streams(found, db.resp)
 
 
 def _encoded(entries: list[tuple[bytes, bytes]], budget: Budget | None) -> list[bytes]:
@@ -197,8 +197,8 @@ def _encoded(entries: list[tuple[bytes, bytes]], budget: Budget | None) -> list[
     return encode_entries(entries)
 
 
-def _start(keys: Keyspace, key: bytes, word: bytes) -> bytes:
-    entries = read_stream(keys, key)
+def _start(db: Keyspace, key: bytes, word: bytes) -> bytes:
+    entries = read_stream(db, key)
     if word == b"$":
         return NO_ID if entries is None else entries.last_id()
     if word == b">":
@@ -216,48 +216,48 @@ def encode_streams(found: list[tuple[bytes, bytes]], resp: int) -> bytes:
 
 
 @_reading(f"XREADGROUP GROUP (group consumer) {_COUNT_AND_BLOCK} [NOACK] STREAMS (key ... id ...)", flags="write blocking")
-def xreadgroup(keys: Keyspace, words: list[bytes]) -> bytes:
+def xreadgroup(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns new or historical messages from a stream for a consumer in a group. Blocks until a message is available otherwise."""
     reading = parse_reading(words)
     name = reading.group or b""
     for key, word in reading.streams:
-        find_group_to_read(keys, key, name)
+        find_group_to_read(db, key, name)
         check_start_in_group(word)
     if not reading.has_repeats() and len(reading.consumer) <= PART_BYTES:
-        return _read_as_group(keys, reading, None)
+        return _read_as_group(db, reading, None)
     # Only the delivery tells how many entries there are.
-    undo = keys.new_undo()
+    undo = db.new_undo()
     for key, _ in reading.streams:
-        undo.keep(keys.partition(key), key)
+        undo.keep(db.partition(key), key)
     try:
-        return _read_as_group(keys, reading, keys.limits.budget())
+        return _read_as_group(db, reading, db.limits.budget())
     except ClientError:
-        keys.end()
+        db.end()
         undo.run()
         raise
 
 
-def _read_as_group(keys: Keyspace, reading: Reading, budget: Budget | None) -> bytes:
+def _read_as_group(db: Keyspace, reading: Reading, budget: Budget | None) -> bytes:
     """Deliver entries. Each pending one keeps a copy of the consumer's name."""
     found: list[tuple[bytes, bytes]] = []
     copied_bytes = len(reading.consumer) * reading.is_pending
     for key, word in reading.streams:
-        group = Group(write_stream(keys, key), reading.group or b"")
+        group = Group(write_stream(db, key), reading.group or b"")
         if word == b">":
             count = reading.count
             if budget is not None and copied_bytes:
                 too_many = budget.left_bytes // copied_bytes + 1
                 count = min(count or too_many, too_many)
-            new = group.deliver(reading.consumer, count=count, now_ms=keys.now_ms, is_pending=reading.is_pending)
+            new = group.deliver(reading.consumer, count=count, now_ms=db.now_ms, is_pending=reading.is_pending)
             if budget is not None:
                 budget.spend(len(new) * copied_bytes)
-            note_consumer(keys, key, group, reading.consumer, is_active=bool(new) and reading.is_pending)
+            note_consumer(db, key, group, reading.consumer, is_active=bool(new) and reading.is_pending)
             if new:
                 found.append((bulk(key), array(_encoded(new, budget))))
         else:
-            note_consumer(keys, key, group, reading.consumer, is_active=False)
-            found.append((bulk(key), _history(keys, group, reading, parse_id(word), budget=budget)))
-    return encode_streams(found, keys.resp)
+            note_consumer(db, key, group, reading.consumer, is_active=False)
+            found.append((bulk(key), _history(db, group, reading, parse_id(word), budget=budget)))
+    return encode_streams(found, db.resp)
 
 
 def check_start_in_group(word: bytes) -> None:
@@ -271,9 +271,9 @@ def check_start_in_group(word: bytes) -> None:
         parse_id(word)
 
 
-def find_group(keys: Keyspace, key: bytes, name: bytes, *, suffix: str = "") -> Group:
+def find_group(db: Keyspace, key: bytes, name: bytes, *, suffix: str = "") -> Group:
     """Return a group that exists. `suffix` ends the text of the error otherwise."""
-    entries = read_stream(keys, key)
+    entries = read_stream(db, key)
     if entries is None or not Group(entries, name).exists():
         raise ClientError(f"No such key '{as_text(key)}' or consumer group '{as_text(name)}'{suffix}", code="NOGROUP")
     return Group(entries, name)
@@ -282,16 +282,16 @@ def find_group(keys: Keyspace, key: bytes, name: bytes, *, suffix: str = "") -> 
 find_group_to_read: Final = partial(find_group, suffix=" in XREADGROUP with GROUP option")
 
 
-def note_consumer(keys: Keyspace, key: bytes, group: Group, name: bytes, *, is_active: bool) -> None:
+def note_consumer(db: Keyspace, key: bytes, group: Group, name: bytes, *, is_active: bool) -> None:
     """Note that a consumer has asked for entries, and whether it has got any. It is created if it does not exist."""
     known = group.consumer(name)
-    if known is None and keys.observer is not None:
-        keys.events.append(("xgroup-createconsumer", key))
-    active_ms = keys.now_ms if is_active else UNKNOWN if known is None else known.active_ms
-    group.put_consumer(Consumer(name, keys.now_ms, active_ms))
+    if known is None and db.observer is not None:
+        db.events.append(("xgroup-createconsumer", key))
+    active_ms = db.now_ms if is_active else UNKNOWN if known is None else known.active_ms
+    group.put_consumer(Consumer(name, db.now_ms, active_ms))
 
 
-def _history(keys: Keyspace, group: Group, reading: Reading, after: bytes, *, budget: Budget | None) -> bytes:
+def _history(db: Keyspace, group: Group, reading: Reading, after: bytes, *, budget: Budget | None) -> bytes:
     """Return what the consumer has got and not acknowledged, as if it were delivered again."""
     mine = (pending for pending in group.pending(after + b"\0") if pending.consumer == reading.consumer)
     parts: list[bytes] = []
@@ -301,7 +301,7 @@ def _history(keys: Keyspace, group: Group, reading: Reading, after: bytes, *, bu
             budget.spend(len(reading.consumer) + PART_BYTES)
         if entries:
             parts += _encoded(entries, budget)
-            group.put_pending(pending._replace(delivered_ms=keys.now_ms, deliveries_count=pending.deliveries_count + 1))
+            group.put_pending(pending._replace(delivered_ms=db.now_ms, deliveries_count=pending.deliveries_count + 1))
         else:
-            parts.append(array([bulk(format_id(pending.entry_id)), null_array(keys.resp)]))
+            parts.append(array([bulk(format_id(pending.entry_id)), null_array(db.resp)]))
     return array(parts)

@@ -24,9 +24,9 @@ _READING_OPTIONS = frozenset((b"NX", b"XX", b"GET", b"KEEPTTL"))
 
 
 @read_command("GET key", flags="readonly fast", group="string")
-def get(keys: Keyspace, words: list[bytes]) -> bytes:
+def get(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the string value of a key."""
-    return bulk(keys.string(words[1]), keys.resp)
+    return bulk(db.string(words[1]), db.resp)
 
 
 def _where_set(arguments: list[bytes]) -> Where:
@@ -48,27 +48,27 @@ def _set(request: Request, words: list[bytes]) -> Write:
 
 
 @at_leader("SET")
-def set_led(keys: Keyspace, words: list[bytes]) -> bytes:
+def set_led(db: Keyspace, words: list[bytes]) -> bytes:
     if len(words) == 3:
-        keys.set_string(words[1], words[2])
+        db.set_string(words[1], words[2])
         return OK
     name, key, value, *rest = words
     options = parse_expiring(rest, SET_OPTIONS)
-    expire_at_ms = moment_in(options, command=name, now_ms=keys.now_ms)
-    old = keys.string_read(key) if b"GET" in options else None
+    expire_at_ms = moment_in(options, command=name, now_ms=db.now_ms)
+    old = db.string_read(key) if b"GET" in options else None
     is_allowed = True
     if b"NX" in options or b"XX" in options:
-        is_allowed = keys.exists(key) == (b"XX" in options)
+        is_allowed = db.exists(key) == (b"XX" in options)
     if is_allowed:
         if b"KEEPTTL" in options:
-            expire_at_ms = keys.expire_at_ms(key)
-        if expire_at_ms is not None and expire_at_ms <= keys.now_ms:
-            keys.delete(key)
+            expire_at_ms = db.expire_at_ms(key)
+        if expire_at_ms is not None and expire_at_ms <= db.now_ms:
+            db.delete(key)
         else:
-            keys.set_string(key, value, expire_at_ms)
+            db.set_string(key, value, expire_at_ms)
     if b"GET" in options:
-        return bulk(old, keys.resp)
-    return OK if is_allowed else keys.nil
+        return bulk(old, db.resp)
+    return OK if is_allowed else db.nil
 
 
 @command("PSETEX key milliseconds:integer value", flags="write denyoom", group="string", since="2.6.0")
@@ -80,8 +80,8 @@ def setex(request: Request) -> Write:
 
 @at_leader("PSETEX")
 @at_leader("SETEX")
-def setex_led(keys: Keyspace, words: list[bytes]) -> bytes:
-    return set_led(keys, _with_option(words))
+def setex_led(db: Keyspace, words: list[bytes]) -> bytes:
+    return set_led(db, _with_option(words))
 
 
 def _with_option(words: list[bytes]) -> list[bytes]:
@@ -91,53 +91,53 @@ def _with_option(words: list[bytes]) -> list[bytes]:
 
 
 @key_command("SETNX key value", flags="write denyoom fast", group="string")
-def setnx(keys: Keyspace, words: list[bytes]) -> bytes:
+def setnx(db: Keyspace, words: list[bytes]) -> bytes:
     """Set the string value of a key only when the key doesn't exist."""
-    if keys.exists(words[1]):
+    if db.exists(words[1]):
         return ZERO
-    keys.set_string(words[1], words[2])
+    db.set_string(words[1], words[2])
     return ONE
 
 
 @key_command("GETSET key value", flags="write denyoom fast", group="string")
-def getset(keys: Keyspace, words: list[bytes]) -> bytes:
+def getset(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the previous string value of a key after setting it to a new value."""
-    old = keys.string_read(words[1])
-    keys.set_string(words[1], words[2])
-    return bulk(old, keys.resp)
+    old = db.string_read(words[1])
+    db.set_string(words[1], words[2])
+    return bulk(old, db.resp)
 
 
 @key_command("GETDEL key", flags="write fast", group="string", since="6.2.0")
-def getdel(keys: Keyspace, words: list[bytes]) -> bytes:
+def getdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the string value of a key after deleting the key."""
-    value = keys.string_read(words[1])
+    value = db.string_read(words[1])
     if value is not None:
-        keys.delete(words[1])
-    return bulk(value, keys.resp)
+        db.delete(words[1])
+    return bulk(value, db.resp)
 
 
 @key_command(f"GETEX key [{_EXPIRY} | PERSIST]", flags="write fast", group="string", since="6.2.0")
-def getex(keys: Keyspace, words: list[bytes]) -> bytes:
+def getex(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the string value of a key after setting its expiration time."""
     key = words[1]
     options = parse_expiring(words[2:], GETEX_OPTIONS)
-    value = keys.string_read(key)
+    value = db.string_read(key)
     if value is None:
         # Like Redis, do not check the time if the key does not exist.
-        return keys.nil
-    when = FOREVER if b"PERSIST" in options else moment_in(options, command=b"getex", now_ms=keys.now_ms)
-    if when is not None and when <= keys.now_ms:
-        keys.delete(key)
-    elif when is not None and (when != FOREVER or keys.expire_at_ms(key) is not None):
-        keys.set_expiry(key, when)
+        return db.nil
+    when = FOREVER if b"PERSIST" in options else moment_in(options, command=b"getex", now_ms=db.now_ms)
+    if when is not None and when <= db.now_ms:
+        db.delete(key)
+    elif when is not None and (when != FOREVER or db.expire_at_ms(key) is not None):
+        db.set_expiry(key, when)
     return bulk(value)
 
 
 @read_command("MGET key ...", flags="readonly fast", group="string")
-def mget(keys: Keyspace, words: list[bytes]) -> bytes:
+def mget(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the string values of one or more keys."""
-    values = keys.limits.budget().look_up(words[1:], lambda key: keys.string(key) if keys.kind(key) == STRING else None)
-    return bulks(values, keys.resp)
+    values = db.limits.budget().look_up(words[1:], lambda key: db.string(key) if db.kind(key) == STRING else None)
+    return bulks(values, db.resp)
 
 
 @command("MSET (key value) ...", flags="write denyoom", group="string", since="1.0.1")
@@ -148,10 +148,10 @@ def mset(request: Request) -> Write:
 
 
 @at_leader("MSET")
-def mset_led(keys: Keyspace, words: list[bytes]) -> bytes:
+def mset_led(db: Keyspace, words: list[bytes]) -> bytes:
     check_pairs(words)
     for place in range(1, len(words), 2):
-        keys.set_string(words[place], words[place + 1])
+        db.set_string(words[place], words[place + 1])
     return OK
 
 
@@ -175,11 +175,11 @@ def _set_if_none_exists(request: Request) -> Steps:
 
 
 @at_leader("MSETNX")
-def msetnx_led(keys: Keyspace, words: list[bytes]) -> bytes:
+def msetnx_led(db: Keyspace, words: list[bytes]) -> bytes:
     check_pairs(words)
-    if any(map(keys.exists, words[1::2])):
+    if any(map(db.exists, words[1::2])):
         return ZERO
-    mset_led(keys, words)
+    mset_led(db, words)
     return ONE
 
 
@@ -194,17 +194,17 @@ def _write_all(request: Request) -> Write:
 
 
 @read_command("STRLEN key", flags="readonly fast", group="string", since="2.2.0")
-def strlen(keys: Keyspace, words: list[bytes]) -> bytes:
+def strlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of a string value."""
-    return integer(len(keys.string(words[1]) or b""))
+    return integer(len(db.string(words[1]) or b""))
 
 
 @read_command("SUBSTR key start:integer end:integer", flags="readonly", group="string")
 @read_command("GETRANGE key start:integer end:integer", flags="readonly", group="string", since="2.4.0")
-def getrange(keys: Keyspace, words: list[bytes]) -> bytes:
+def getrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a substring of the string stored at a key."""
     start, end = parse_integer(words[2]), parse_integer(words[3])
-    value = keys.string(words[1]) or b""
+    value = db.string(words[1]) or b""
     if start < 0 and end < 0 and start > end:
         return EMPTY_BULK
     # As in Redis, a position before the beginning counts as the first one, even as the end.
@@ -213,25 +213,25 @@ def getrange(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command("APPEND key value", flags="write denyoom fast", group="string", since="2.0.0")
-def append(keys: Keyspace, words: list[bytes]) -> bytes:
+def append(db: Keyspace, words: list[bytes]) -> bytes:
     """Appends a string to the value of a key. Creates the key if it doesn't exist."""
     key, part = words[1:]
-    value = keys.string(key) or b""
-    keys.limits.check_length(len(value) + len(part))
-    keys.set_string(key, value + part, keys.expire_at_ms(key))
+    value = db.string(key) or b""
+    db.limits.check_length(len(value) + len(part))
+    db.set_string(key, value + part, db.expire_at_ms(key))
     return integer(len(value) + len(part))
 
 
 @key_command("SETRANGE key offset:integer value", flags="write denyoom", group="string", since="2.2.0")
-def setrange(keys: Keyspace, words: list[bytes]) -> bytes:
+def setrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Overwrites a part of a string value with another by an offset. Creates the key if it doesn't exist."""
     key, offset, part = words[1], parse_integer(words[2]), words[3]
     if offset < 0:
         raise ClientError("offset is out of range")
-    value = keys.string(key) or b""
+    value = db.string(key) or b""
     if not part:
         return integer(len(value))
-    keys.limits.check_length(offset + len(part))
+    db.limits.check_length(offset + len(part))
     value = value[:offset].ljust(offset, b"\0") + part + value[offset + len(part) :]
-    keys.set_string(key, value, keys.expire_at_ms(key))
+    db.set_string(key, value, db.expire_at_ms(key))
     return integer(len(value))

@@ -20,39 +20,39 @@ _BIT_ERROR: Final = "bit is not an integer or out of range"
 _OFFSET_ERROR: Final = "bit offset is not an integer or out of range"
 
 
-def _offset(keys: Keyspace, word: bytes, *, size: int = 1) -> int:
+def _offset(db: Keyspace, word: bytes, *, size: int = 1) -> int:
     """Parse the position of a bit. `size` is how many bits one step stands for."""
     offset = parse_integer(word, _OFFSET_ERROR) * size
-    if not 0 <= offset >> 3 < keys.limits.bulk_bytes_max:
+    if not 0 <= offset >> 3 < db.limits.bulk_bytes_max:
         raise ClientError(_OFFSET_ERROR)
     return offset
 
 
-def _write(keys: Keyspace, key: bytes, old: bytes | None, new: bytes | bytearray) -> None:
+def _write(db: Keyspace, key: bytes, old: bytes | None, new: bytes | bytearray) -> None:
     """Replace a string, unless nothing has changed."""
     if old is None or old != new:
-        keys.set_string(key, bytes(new), keys.expire_at_ms(key))
+        db.set_string(key, bytes(new), db.expire_at_ms(key))
 
 
 @key_command("SETBIT key offset:integer value:integer", flags="write denyoom", group="bitmap", since="2.2.0")
-def setbit(keys: Keyspace, words: list[bytes]) -> bytes:
+def setbit(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist."""
-    key, offset, bit = words[1], _offset(keys, words[2]), words[3]
+    key, offset, bit = words[1], _offset(db, words[2]), words[3]
     if bit not in {b"0", b"1"}:
         raise ClientError(_BIT_ERROR)
-    old = keys.string(key)
+    old = db.string(key)
     buffer = bytearray((old or b"").ljust((offset >> 3) + 1, b"\0"))
     before = bits_between(buffer, offset, offset)
     set_bits(buffer, offset, 1, int(bit))
-    _write(keys, key, old, buffer)
+    _write(db, key, old, buffer)
     return ONE if before else ZERO
 
 
 @key_command("GETBIT key offset:integer", flags="readonly fast", group="bitmap", since="2.2.0")
-def getbit(keys: Keyspace, words: list[bytes]) -> bytes:
+def getbit(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a bit value by offset."""
-    offset = _offset(keys, words[2])
-    return ONE if bits_between(keys.string_read(words[1]) or b"", offset, offset) else ZERO
+    offset = _offset(db, words[2])
+    return ONE if bits_between(db.string_read(words[1]) or b"", offset, offset) else ZERO
 
 
 # --- counting and finding
@@ -69,9 +69,9 @@ def _span(start: int, end: int, size: int) -> tuple[int, int]:
 
 
 @key_command("BITCOUNT key [start:integer end:integer [BYTE | BIT]]", flags="readonly", group="bitmap", since="2.6.0")
-def bitcount(keys: Keyspace, words: list[bytes]) -> bytes:
+def bitcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Counts the number of set bits (population counting) in a string."""
-    value = keys.string_read(words[1])
+    value = db.string_read(words[1])
     if value is None:
         # Like Redis, do not check the range if the key does not exist.
         return ZERO
@@ -89,12 +89,12 @@ def bitcount(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command("BITPOS key bit:integer [start:integer [end:integer [BYTE | BIT]]]", flags="readonly", group="bitmap", since="2.8.7")
-def bitpos(keys: Keyspace, words: list[bytes]) -> bytes:
+def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
     """Finds the first set (1) or clear (0) bit in a string."""
     bit = parse_integer(words[2])
     if bit not in {0, 1}:
         raise ClientError("The bit argument must be 1 or 0.")
-    value = keys.string_read(words[1])
+    value = db.string_read(words[1])
     if value is None:
         return integer(-1 if bit else 0)
     if len(words) > 6:
@@ -113,7 +113,7 @@ def bitpos(keys: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command("BITOP <AND | OR | XOR | NOT> destkey:key key ...", flags="write denyoom", group="bitmap", since="2.6.0")
-def bitop(keys: Keyspace, words: list[bytes]) -> bytes:
+def bitop(db: Keyspace, words: list[bytes]) -> bytes:
     """Performs bitwise operations on multiple strings, and stores the result."""
     operation, key = parse_choice(words[1], (*COMBINE, b"NOT")), words[2]
     if operation == b"NOT" and len(words) != 4:
@@ -121,12 +121,12 @@ def bitop(keys: Keyspace, words: list[bytes]) -> bytes:
     # A repeated key changes nothing, except that XOR takes it back. Only one value at a time is in memory.
     sources = Counter(words[3:])
     again = [source for source, count in sources.items() if operation == b"XOR" and not count % 2]
-    values = (keys.string_read(source) or b"" for source in (*sources, *again))
+    values = (db.string_read(source) or b"" for source in (*sources, *again))
     result = inverted(next(values)) if operation == b"NOT" else combined(operation, values)
     if result:
-        keys.set_string(key, result)
+        db.set_string(key, result)
     else:
-        keys.delete(key)
+        db.delete(key)
     return integer(len(result))
 
 
@@ -151,7 +151,7 @@ def _integer_type(word: bytes) -> IntegerType:
     return IntegerType(size, is_signed=is_signed)
 
 
-def _operations(keys: Keyspace, words: list[bytes]) -> list[_Operation]:
+def _operations(db: Keyspace, words: list[bytes]) -> list[_Operation]:
     found: list[_Operation] = []
     overflow = WRAP
     for name, arguments in options_in(words, {b"GET": 2, b"SET": 3, b"INCRBY": 3, b"OVERFLOW": 1}):
@@ -159,7 +159,7 @@ def _operations(keys: Keyspace, words: list[bytes]) -> list[_Operation]:
             overflow = parse_choice(arguments[0], (WRAP, SAT, FAIL), "Invalid OVERFLOW type specified")
         else:
             kind, start = _integer_type(arguments[0]), arguments[1]
-            offset = _offset(keys, start[1:], size=kind.size) if start.startswith(b"#") else _offset(keys, start)
+            offset = _offset(db, start[1:], size=kind.size) if start.startswith(b"#") else _offset(db, start)
             found.append(_Operation(name, kind, offset, 0 if name == b"GET" else parse_integer(arguments[2]), overflow))
     return found
 
@@ -170,17 +170,17 @@ def _operations(keys: Keyspace, words: list[bytes]) -> list[_Operation]:
     group="bitmap",
     since="3.2.0",
 )
-def bitfield(keys: Keyspace, words: list[bytes]) -> bytes:
+def bitfield(db: Keyspace, words: list[bytes]) -> bytes:
     """Performs arbitrary bitfield integer operations on strings."""
-    operations = _operations(keys, words[2:])
+    operations = _operations(db, words[2:])
     ends = [operation.offset + operation.kind.size for operation in operations if operation.name != b"GET"]
     if not ends:
-        return _read_fields(keys, words[1], operations)
-    old = keys.string(words[1])
+        return _read_fields(db, words[1], operations)
+    old = db.string(words[1])
     buffer = bytearray((old or b"").ljust((max(ends) + 7) >> 3, b"\0"))
     replies = [_change(buffer, operation) for operation in operations]
-    _write(keys, words[1], old, buffer)
-    return array([keys.nil if reply is None else integer(reply) for reply in replies])
+    _write(db, words[1], old, buffer)
+    return array([db.nil if reply is None else integer(reply) for reply in replies])
 
 
 def _change(buffer: bytearray, operation: _Operation) -> int | None:
@@ -195,15 +195,15 @@ def _change(buffer: bytearray, operation: _Operation) -> int | None:
     return before if name == b"SET" else after
 
 
-def _read_fields(keys: Keyspace, key: bytes, operations: list[_Operation]) -> bytes:
-    value = keys.string_read(key) or b""
+def _read_fields(db: Keyspace, key: bytes, operations: list[_Operation]) -> bytes:
+    value = db.string_read(key) or b""
     return array([integer(operation.kind.read(value, operation.offset)) for operation in operations])
 
 
 @key_command(f"BITFIELD_RO key [GET ({_FIELD}) ...]", flags="readonly fast", group="bitmap", since="6.0.0")
-def bitfield_ro(keys: Keyspace, words: list[bytes]) -> bytes:
+def bitfield_ro(db: Keyspace, words: list[bytes]) -> bytes:
     """Performs arbitrary read-only bitfield integer operations on strings."""
-    operations = _operations(keys, words[2:])
+    operations = _operations(db, words[2:])
     if any(operation.name != b"GET" for operation in operations):
         raise ClientError("BITFIELD_RO only supports the GET subcommand")
-    return _read_fields(keys, words[1], operations)
+    return _read_fields(db, words[1], operations)

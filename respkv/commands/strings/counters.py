@@ -12,37 +12,37 @@ _FLAGS = "write denyoom fast"
 
 
 @key_command("INCR key", flags=_FLAGS, group="string")
-def incr(keys: Keyspace, words: list[bytes]) -> bytes:
+def incr(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the integer value of a key by one. Uses 0 as initial value if the key doesn't exist."""
-    return integer(keys.add_integer(words[1], 1))
+    return integer(db.add_integer(words[1], 1))
 
 
 @key_command("DECR key", flags=_FLAGS, group="string")
-def decr(keys: Keyspace, words: list[bytes]) -> bytes:
+def decr(db: Keyspace, words: list[bytes]) -> bytes:
     """Decrements the integer value of a key by one. Uses 0 as initial value if the key doesn't exist."""
-    return integer(keys.add_integer(words[1], -1))
+    return integer(db.add_integer(words[1], -1))
 
 
 @key_command("INCRBY key increment:integer", flags=_FLAGS, group="string")
-def incrby(keys: Keyspace, words: list[bytes]) -> bytes:
+def incrby(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the integer value of a key by a number. Uses 0 as initial value if the key doesn't exist."""
-    return integer(keys.add_integer(words[1], parse_integer(words[2])))
+    return integer(db.add_integer(words[1], parse_integer(words[2])))
 
 
 @key_command("DECRBY key decrement:integer", flags=_FLAGS, group="string")
-def decrby(keys: Keyspace, words: list[bytes]) -> bytes:
+def decrby(db: Keyspace, words: list[bytes]) -> bytes:
     """Decrements a number from the integer value of a key. Uses 0 as initial value if the key doesn't exist."""
     decrement = parse_integer(words[2])
     if decrement == INTEGER_MIN:
         raise ClientError("decrement would overflow")
-    return integer(keys.add_integer(words[1], -decrement))
+    return integer(db.add_integer(words[1], -decrement))
 
 
 @key_command("INCRBYFLOAT key increment:double", flags=_FLAGS, group="string", since="2.6.0")
-def incrbyfloat(keys: Keyspace, words: list[bytes]) -> bytes:
+def incrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
     """Increment the floating point value of a key by a number. Uses 0 as initial value if the key doesn't exist."""
-    value = keys.string(words[1])
+    value = db.string(words[1])
     before = parse_float(b"0" if value is None else value)
     total = format_float(add_floats(before, parse_float(words[2])))
-    keys.add_to_string(words[1], words[2], total)
+    db.add_to_string(words[1], words[2], total)
     return bulk(total)

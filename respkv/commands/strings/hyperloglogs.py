@@ -24,9 +24,9 @@ def _registers(value: bytes | None) -> bytes:
 
 
 @key_command("PFADD key [element ...]", flags="write denyoom fast", group="hyperloglog", since="2.8.9")
-def pfadd(keys: Keyspace, words: list[bytes]) -> bytes:
+def pfadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds elements to a HyperLogLog key. Creates the key if it doesn't exist."""
-    value = keys.string(words[1])
+    value = db.string(words[1])
     if value is not None and is_packed(value) and len(words) == 2:
         # Redis does not look at the registers then, which may be damaged.
         return ZERO
@@ -34,27 +34,27 @@ def pfadd(keys: Keyspace, words: list[bytes]) -> bytes:
     after = added(before, words[2:])
     if value is not None and after == before:
         return ZERO
-    keys.set_string(words[1], packed(after, dense=value is not None and is_dense(value)), keys.expire_at_ms(words[1]))
+    db.set_string(words[1], packed(after, dense=value is not None and is_dense(value)), db.expire_at_ms(words[1]))
     return ONE
 
 
 @key_command("PFCOUNT key ...", flags="readonly", group="hyperloglog", since="2.8.9")
-def pfcount(keys: Keyspace, words: list[bytes]) -> bytes:
+def pfcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s)."""
     if len(words) == 2:
-        value = keys.string_read(words[1])
+        value = db.string_read(words[1])
         found = cached(value) if value is not None and is_packed(value) else None
         return integer(estimate(_registers(value)) if found is None else found)
-    return integer(estimate(reduce(united, (_registers(keys.string_read(key)) for key in dict.fromkeys(words[1:])))))
+    return integer(estimate(reduce(united, (_registers(db.string_read(key)) for key in dict.fromkeys(words[1:])))))
 
 
 @key_command("PFMERGE destkey:key [sourcekey:key ...]", flags="write denyoom", group="hyperloglog", since="2.8.9")
-def pfmerge(keys: Keyspace, words: list[bytes]) -> bytes:
+def pfmerge(db: Keyspace, words: list[bytes]) -> bytes:
     """Merges one or more HyperLogLog values into a single key."""
     merged, dense = EMPTY, False
     for key in dict.fromkeys(words[1:]):
-        value = keys.string(key)
+        value = db.string(key)
         merged = united(merged, _registers(value))
         dense = dense or (value is not None and is_dense(value))
-    keys.set_string(words[1], packed(merged, dense=dense), keys.expire_at_ms(words[1]))
+    db.set_string(words[1], packed(merged, dense=dense), db.expire_at_ms(words[1]))
     return OK

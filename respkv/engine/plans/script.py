@@ -84,8 +84,8 @@ def host_of(context: Context) -> Host:
     )
 
 
-def _ask_node(keys: Keyspace, words: list[bytes]) -> bytes:
-    return keys.scripts.host.ask_node(words, keys.resp)
+def _ask_node(db: Keyspace, words: list[bytes]) -> bytes:
+    return db.scripts.host.ask_node(words, db.resp)
 
 
 def _answer(context: Context, words: list[bytes], resp: int) -> bytes:
@@ -141,16 +141,16 @@ def _check_written(size: int) -> None:
 class ScriptRun(Caller):
     """One run of a script."""
 
-    def __init__(self, keys: Keyspace, declared: list[bytes], *, is_read_only: bool) -> None:
+    def __init__(self, db: Keyspace, declared: list[bytes], *, is_read_only: bool) -> None:
         """Raises CrossSlotError if the declared keys are in several partitions."""
-        scripts, asked = keys.scripts, keys.asked
+        scripts, asked = db.scripts, db.asked
         super().__init__(scripts.clock, SCRIPT_S_MAX if scripts.may_move(declared) else FIXED_S_MAX)
-        self._keys = keys
+        self._db = db
         self._scripts = scripts
         self._is_read_only = is_read_only
         self._may_restart = scripts.may_restart and not scripts.has_restarted
         self._showable_bytes = SHOWN_BYTES_MAX if scripts.host.monitors else 0
-        self._undo: Undo | None = keys.new_undo() if self._showable_bytes else None
+        self._undo: Undo | None = db.new_undo() if self._showable_bytes else None
         """Knows what was written, and the events. Set before the first of them."""
         self._written_bytes = 0
         """The length of the commands that write or publish."""
@@ -163,22 +163,22 @@ class ScriptRun(Caller):
         if scripts.has_used_turn() and scripts.may_restart:
             raise NotReadyError
         if asked is None:
-            if keys.is_followed:
+            if db.is_followed:
                 # Other commands may wait for one of the keys.
                 raise NotReadyError
             asked = declared[:1]
         self._ready = asked
         """The keys that the script may use."""
-        if keys.asked is None or keys.usable is None:
-            keys.usable = set(asked)
-        self._known = keys.usable
+        if db.asked is None or db.usable is None:
+            db.usable = set(asked)
+        self._known = db.usable
         for key in declared:
             if key not in self._known:
                 self._admit(key)
 
     def run(self, script: Script, declared: list[bytes], arguments: list[bytes]) -> bytes:
         """Return the reply of a script. Raises NotReadyError if it has to run again."""
-        resp = self._keys.resp
+        resp = self._db.resp
         try:
             reply = self._scripts.machine.run(script, declared, arguments, self, resp=resp)
             if not self._needed:
@@ -203,13 +203,13 @@ class ScriptRun(Caller):
 
     def _take_long(self) -> bytes:
         """Keep others from the keys of the script until the node of its client runs it. The reply tells it with which token."""
-        keys = self._keys
-        if keys.asked is None:
+        db = self._db
+        if db.asked is None:
             # Commands that run at once have no leader that could let others wait.
             raise NotReadyError
-        token = keys.rng.randbytes(16)
+        token = db.rng.randbytes(16)
         for key in self._ready:
-            keys.reserve(key, token, seconds=RESERVED_S)
+            db.reserve(key, token, seconds=RESERVED_S)
         return TAKES_LONG + bulk(token)
 
     def _take_back(self) -> None:
@@ -222,7 +222,7 @@ class ScriptRun(Caller):
             raise ClientError("Wrong number of args calling Redis command from script")
         if self._scripts.caller:
             self._scripts.host.check_caller(self._scripts.caller, allowed.command, words)
-        keys, known = self._keys, self._known
+        db, known = self._db, self._known
         named = [words[1]] if allowed.has_one_key else allowed.command.keys.of(words)
         for key in named:
             if key not in known:
@@ -235,13 +235,13 @@ class ScriptRun(Caller):
             _check_written(self._written_bytes)
         if self.clock() > self.end:
             raise _EndedError(_TOO_LONG)
-        keys.resp = resp
+        db.resp = resp
         if self._showable_bytes > 0:
             self._show(words)
         try:
-            reply = keys.call(allowed.run, words, named)
+            reply = db.call(allowed.run, words, named)
         finally:
-            keys.end()
+            db.end()
         if allowed.is_write and self._undo is not None:
             # A short command such as COPY or SETRANGE can write much more than its own length.
             _check_written(self._undo.written_bytes(named))
@@ -251,15 +251,15 @@ class ScriptRun(Caller):
 
     def _show(self, words: list[bytes]) -> None:
         """Add a line for MONITOR. The last one says that there are further calls."""
-        line = line_of(words, source=b"lua", wall_ms=self._keys.now_ms)
+        line = line_of(words, source=b"lua", wall_ms=self._db.now_ms)
         self._showable_bytes -= len(line)
         if self._showable_bytes <= 0:
-            line = line_of([b"... (further calls are not shown)"], source=b"lua", wall_ms=self._keys.now_ms)
-        self._keys.events.append((CALLED, line))
+            line = line_of([b"... (further calls are not shown)"], source=b"lua", wall_ms=self._db.now_ms)
+        self._db.events.append((CALLED, line))
 
     def _admit(self, key: bytes) -> None:
         """Let the script use a key that it has not declared, or raise an error."""
-        keys, ready = self._keys, self._ready
+        db, ready = self._db, self._ready
         if not ready:
             # It has declared no keys. The first one decides where it runs.
             self._needed.append(key)
@@ -269,12 +269,12 @@ class ScriptRun(Caller):
         self._admitted_bytes += len(key) + PART_BYTES
         if self._admitted_bytes > WRITTEN_BYTES_MAX:
             raise _EndedError(f"the names of its keys take more than {WRITTEN_BYTES_MAX >> 20} MiB")
-        is_cold = not keys.has_loaded([key])
-        if keys.asked is not None or is_cold:
+        is_cold = not db.has_loaded([key])
+        if db.asked is not None or is_cold:
             if self._may_restart:
                 self._needed.append(key)
                 self._is_cold = self._is_cold or is_cold
-            elif is_cold or key in keys.reserved or keys.has_fragments:
+            elif is_cold or key in db.reserved or db.has_fragments:
                 shown = key.decode("utf-8", "replace")
                 raise _EndedError(f"it uses the key '{shown}', which it has not declared and which is not in memory")
         ready.append(key)
@@ -286,11 +286,11 @@ class ScriptRun(Caller):
         if self._is_cold:
             raise NotReadyError
         if self._undo is None:
-            self._undo = self._keys.new_undo()
+            self._undo = self._db.new_undo()
         for key in named:
             if self._scripts.transaction is not None:
-                self._scripts.transaction.keep(self._keys.partition(key), key)
-            self._undo.keep(self._keys.partition(key), key)
+                self._scripts.transaction.keep(self._db.partition(key), key)
+            self._undo.keep(self._db.partition(key), key)
 
     def is_over(self) -> bool:
         """Do the same as for a library, but do not let the script catch it."""
@@ -325,12 +325,12 @@ def run_without_leader(request: Request, command: Command) -> Steps:
         raise CrossSlotError
     command, words = with_rights(request.client, command, request.args)
     assert command.run is not None
-    keys = request.context.executor.keyspace
+    db = request.context.executor.keyspace
     while True:
-        keys.asked, keys.usable, keys.resp = [], None, request.resp
+        db.asked, db.usable, db.resp = [], None, request.resp
         try:
-            reply = command.run(keys, words)
-            events, keys.events = keys.events, []
+            reply = command.run(db, words)
+            events, db.events = db.events, []
             request.context.notifications.publish(events)
             return reply
         except NotReadyError as needed:
@@ -344,6 +344,6 @@ def run_without_leader(request: Request, command: Command) -> Steps:
                 return bytes(reply)
             wanted = needed.script
         if wanted:
-            yield from keys.scripts.texts.require(wanted)
+            yield from db.scripts.texts.require(wanted)
         else:
             yield Pause(request.context.turn.now)

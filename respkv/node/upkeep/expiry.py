@@ -69,8 +69,8 @@ class _Deletion(Job):
         self._then(self.keys[0], self.reply)
 
 
-def _delete(keys: Keyspace, words: list[bytes]) -> bytes:
-    return ONE if keys.delete_expired(words[1]) else ZERO
+def _delete(db: Keyspace, words: list[bytes]) -> bytes:
+    return ONE if db.delete_expired(words[1]) else ZERO
 
 
 class Expiry:
