@@ -18,7 +18,7 @@ from respkv.coordinator.comparisons import Inequality
 from respkv.engine.forwarding import Forwarding
 from respkv.errors import QuorumTimeoutError
 from respkv.ids import NodeId
-from respkv.leader.batching import Group
+from respkv.leader.batching import CommandBatch
 from respkv.leader.blocked import decode_wait
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
@@ -55,28 +55,28 @@ class CatchingUp:
                 for peer in sorted(found.ahead)[:1] or sorted(found.behind):
                     self._alignments.repair(peer, key)
 
-    def hold(self, group: Group, unequal: dict[bytes, Inequality]) -> None:
+    def hold(self, batch: CommandBatch, unequal: dict[bytes, Inequality]) -> None:
         """Take over a group on a single partition that cannot run yet."""
         ahead = {key: found for key, found in unequal.items() if found.ahead}
-        self._local.operations.start(self._take(group, ahead) if ahead else self._give(group, unequal))
+        self._local.operations.start(self._take(batch, ahead) if ahead else self._give(batch, unequal))
 
-    def _in_order(self, group: Group, nodes: set[NodeId]) -> list[NodeId]:
+    def _in_order(self, batch: CommandBatch, nodes: set[NodeId]) -> list[NodeId]:
         """Return those of some nodes that are replicas, first those that lack no hinted writes."""
-        route = self._local.table.routes[group.lanes[0].partition]
+        route = self._local.table.routes[batch.queues[0].partition]
         return [node for node in route.read_peers if node in nodes and node in route.primary_set]
 
-    def _give(self, group: Group, unequal: dict[bytes, Inequality]) -> Steps:
+    def _give(self, batch: CommandBatch, unequal: dict[bytes, Inequality]) -> Steps:
         until = self._turn.now + self._local.coordinator.request_timeout_s
         for key, found in unequal.items():
-            for peer in self._in_order(group, found.behind)[: found.lacking_count]:
+            for peer in self._in_order(batch, found.behind)[: found.lacking_count]:
                 if not (yield from self._alignments.align(peer, key, gives=True, until=until)):
                     self.repair({key: found})
-        self._executor.load_and_ask(group)
+        self._executor.load_and_ask(batch)
         return b""
 
-    def _take(self, group: Group, ahead: dict[bytes, Inequality]) -> Steps:
-        now, partition = self._turn.now, group.lanes[0].partition
-        has_deputy = self._deputy(group, ahead) is not None
+    def _take(self, batch: CommandBatch, ahead: dict[bytes, Inequality]) -> Steps:
+        now, partition = self._turn.now, batch.queues[0].partition
+        has_deputy = self._deputy(batch, ahead) is not None
         if not has_deputy or now >= self._far_behind_until.get(partition, 0.0):
             until = now + (PATIENCE_S if has_deputy else self._local.coordinator.request_timeout_s)
             for key, peer in [(key, peer) for key, found in ahead.items() for peer in sorted(found.ahead)]:
@@ -84,30 +84,30 @@ class CatchingUp:
                     break
             else:
                 # Replicas that agreed with this node before may lack what it has just got.
-                self._executor.load_and_ask(group)
+                self._executor.load_and_ask(batch)
                 return b""
             self._far_behind_until[partition] = self._turn.now + FAR_BEHIND_S
-        deputy = self._deputy(group, ahead)
+        deputy = self._deputy(batch, ahead)
         if deputy is None:
             self.repair(ahead)
-            self._executor.fail(group, QuorumTimeoutError(_NOT_SENT))
-        elif own := list(takewhile(lambda job: ahead.keys().isdisjoint(job.keys), group.jobs)):
-            self._executor.resume(group.keep_first(len(own)))
-            self._executor.load_and_ask(group)
+            self._executor.fail(batch, QuorumTimeoutError(_NOT_SENT))
+        elif own := list(takewhile(lambda job: ahead.keys().isdisjoint(job.keys), batch.jobs)):
+            self._executor.resume(batch.keep_first(len(own)))
+            self._executor.load_and_ask(batch)
         else:
             # The deputy's own question finds that this node is behind, and starts the repair.
-            yield from self._pass_on(group, deputy, ahead)
+            yield from self._pass_on(batch, deputy, ahead)
         return b""
 
-    def _deputy(self, group: Group, ahead: dict[bytes, Inequality]) -> NodeId | None:
+    def _deputy(self, batch: CommandBatch, ahead: dict[bytes, Inequality]) -> NodeId | None:
         """Return the replica that can run the commands. A deputy has none of its own."""
         local = self._local
-        if local.table.first_live[group.lanes[0].partition] != local.me or any(job.hops_count >= HOPS_MAX for job in group.jobs):
+        if local.table.first_live[batch.queues[0].partition] != local.me or any(job.hops_count >= HOPS_MAX for job in batch.jobs):
             return None
-        able = self._in_order(group, {node for found in ahead.values() for node in found.ahead})
+        able = self._in_order(batch, {node for found in ahead.values() for node in found.ahead})
         return next((node for node in able if node in local.live.links), None)
 
-    def _pass_on(self, group: Group, deputy: NodeId, ahead: dict[bytes, Inequality]) -> Steps:
+    def _pass_on(self, batch: CommandBatch, deputy: NodeId, ahead: dict[bytes, Inequality]) -> Steps:
         """Let the deputy run the commands up to the first one that has to run here."""
         executor, waits = self._executor, self._executor.waits
 
@@ -115,11 +115,11 @@ class CatchingUp:
             is_free = job.words[0] != WAIT and not _reserves(job) and not any(map(waits.concern, job.keys))
             return is_free or not ahead.keys().isdisjoint(job.keys)
 
-        waits.give_up(group.take_late(self._turn.now), QuorumTimeoutError(_NOT_SENT))
-        executor.resume(group.keep_first(len(list(takewhile(is_passed, group.jobs)))))
+        waits.give_up(batch.take_late(self._turn.now), QuorumTimeoutError(_NOT_SENT))
+        executor.resume(batch.keep_first(len(list(takewhile(is_passed, batch.jobs)))))
         jobs: list[Job] = []
         postponed: list[Job] = []
-        for job in group.jobs:
+        for job in batch.jobs:
             if _reserves(job):
                 postponed.append(job)
             elif not waits.holds(job):
@@ -132,7 +132,7 @@ class CatchingUp:
             for job in waits.after_deputy(jobs):
                 job.last = deputy
                 job.finish()
-        executor.go_on(group)
+        executor.go_on(batch)
         if postponed:
             yield Pause(self._turn.now + PATIENCE_S)
             executor.resume(postponed)

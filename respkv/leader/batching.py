@@ -17,14 +17,14 @@ from respkv.pubsub.messages import Message
 from respkv.versions.records import is_identity
 
 
-class Group:
+class CommandBatch:
     """Commands that share a question and a write."""
 
-    __slots__ = ("_doubtful", "_publish", "_writes_left", "alignments_count", "jobs", "keys", "lanes", "partitions", "quorum", "routes")
+    __slots__ = ("_doubtful", "_publish", "_writes_left", "alignments_count", "jobs", "keys", "partitions", "queues", "quorum", "routes")
 
     def __init__(
         self,
-        lanes: list[Lane],
+        queues: list[PartitionQueue],
         quorum: Quorums | None,
         *,
         routes: list[Route],
@@ -40,14 +40,14 @@ class Group:
         self._writes_left = 1
         self.alignments_count = 0
         """How often it has waited because a large collection differed between replicas."""
-        self.lanes = lanes
+        self.queues = queues
         self.quorum = quorum
         self.routes = routes
         self.jobs: list[Job] = []
-        for lane in lanes:
-            self.jobs += lane.waiting
-            lane.waiting.clear()
-            lane.group, lane.is_ready = self, False
+        for queue in queues:
+            self.jobs += queue.waiting
+            queue.waiting.clear()
+            queue.batch, queue.is_ready = self, False
         self.keys: list[bytes] = []
         self.partitions: list[int] = []
         self._list_keys()
@@ -79,35 +79,35 @@ class Group:
         self._list_keys()
         return others
 
-    def split(self) -> list[Group]:
+    def split(self) -> list[CommandBatch]:
         """Return a group for each lane, which takes the place of this one. No question may be under way."""
-        if len(self.lanes) == 1:
+        if len(self.queues) == 1:
             return [self]
-        jobs: dict[int, list[Job]] = {lane.partition: [] for lane in self.lanes}
+        jobs: dict[int, list[Job]] = {queue.partition: [] for queue in self.queues}
         for job in self.jobs:
             jobs[job.partition].append(job)
-        groups = []
-        for lane in self.lanes:
-            later, lane.waiting = lane.waiting, jobs[lane.partition]
-            groups.append(Group([lane], self.quorum, routes=self.routes, doubtful=self._doubtful, publish=self._publish))
-            lane.waiting = later
-        return groups
+        batches = []
+        for queue in self.queues:
+            later, queue.waiting = queue.waiting, jobs[queue.partition]
+            batches.append(CommandBatch([queue], self.quorum, routes=self.routes, doubtful=self._doubtful, publish=self._publish))
+            queue.waiting = later
+        return batches
 
-    def follow(self, batch: WriteBatch) -> None:
+    def follow(self, write: WriteBatch) -> None:
         """Note the write with the changes of these commands. Until it has its quorum, later groups of the same lanes wait for it, too."""
         for job in self.jobs:
-            job.last = batch
-        if batch.instant:
+            job.last = write
+        if write.instant:
             self.written()
         else:
-            for lane in self.lanes:
-                lane.last = batch
+            for queue in self.queues:
+                queue.last = write
 
     def wait_for(self, writes: list[WriteBatch]) -> None:
         """Reply once all these writes have their quorum."""
         self._writes_left = len(writes)
-        for batch in writes:
-            batch.operations.append(self)
+        for write in writes:
+            write.operations.append(self)
 
     def written(self) -> None:
         """The write has its quorum. Commands fail nevertheless if they have seen a change that will not get one."""
@@ -127,15 +127,19 @@ class Group:
 class Question:
     """Collects what the replicas know of the keys of a group."""
 
-    __slots__ = ("_answered", "_failed", "_found", "_group", "_is_open", "_left")
+    __slots__ = ("_answered", "_batch", "_failed", "_found", "_is_open", "_left")
 
     def __init__(
-        self, group: Group, *, answered: Callable[[Group, list[bytes]], None], failed: Callable[[Group, ClientError], None]
+        self,
+        batch: CommandBatch,
+        *,
+        answered: Callable[[CommandBatch, list[bytes]], None],
+        failed: Callable[[CommandBatch, ClientError], None],
     ) -> None:
-        self._group = group
+        self._batch = batch
         self._answered = answered
         self._failed = failed
-        self._left = len(group.keys)
+        self._left = len(batch.keys)
         self._is_open = True
         self._found: list[bytes] = []
         """[key, record, ...], except for collections of which they knew no more than this node."""
@@ -144,28 +148,28 @@ class Question:
         """A quorum of the replicas knows no more of one key than this record."""
         self._left -= 1
         if not is_identity(record):
-            self._found += (self._group.keys[index], record)
+            self._found += (self._batch.keys[index], record)
         if not self._left and self._is_open:
-            self._answered(self._group, self._found)
+            self._answered(self._batch, self._found)
 
     def failed(self, error: ClientError) -> None:
         """Too few replicas have answered. This is called for each key that could not be read, and the group fails once."""
         if self._is_open:
             self._is_open = False
-            self._failed(self._group, error)
+            self._failed(self._batch, error)
 
 
-class Lane:
+class PartitionQueue:
     """The commands on one partition."""
 
-    __slots__ = ("group", "is_alone", "is_ready", "last", "partition", "waiting")
+    __slots__ = ("batch", "is_alone", "is_ready", "last", "partition", "waiting")
 
     def __init__(self, partition: int) -> None:
         self.partition = partition
         self.is_ready = False
         """Whether it asks its next question at the end of this turn."""
         self.waiting: list[Job] = []
-        self.group: Group | None = None
+        self.batch: CommandBatch | None = None
         """The commands whose question is under way."""
         self.is_alone = False
         """Whether the next group takes no commands on other partitions."""
@@ -174,4 +178,4 @@ class Lane:
 
     def is_idle(self) -> bool:
         """Return whether a new command has nothing to wait for. While commands wait, the lane is ready or has a group."""
-        return not self.is_ready and self.group is None and (self.last is None or not self.last.open)
+        return not self.is_ready and self.batch is None and (self.last is None or not self.last.open)

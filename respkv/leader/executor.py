@@ -42,7 +42,7 @@ from respkv.errors import (
     QuorumTimeoutError,
 )
 from respkv.ids import NodeId
-from respkv.leader.batching import Group, Lane, Question
+from respkv.leader.batching import CommandBatch, PartitionQueue, Question
 from respkv.leader.blocked import Waits
 from respkv.leader.events import Event
 from respkv.leader.internal_names import ELSEWHERE, WAIT
@@ -102,11 +102,11 @@ class Executor:
         self.internal_error = internal_error
         self.redirect: Callable[[list[Job]], None]
         """Brings commands to another leader. Set by the owner."""
-        self.hold: Callable[[Group, dict[bytes, Inequality]], None]
+        self.hold: Callable[[CommandBatch, dict[bytes, Inequality]], None]
         """Takes over a group that cannot run because copies of large collections differ (see `engine.catching_up`). Set by the owner."""
         self.repair: Callable[[dict[bytes, Inequality]], None] = lambda _: None
         """Makes such copies equal while commands go on. Set by the owner."""
-        self._lanes = [Lane(partition) for partition in range(store.ring_size)]
+        self._queues = [PartitionQueue(partition) for partition in range(store.ring_size)]
         self._routes: list[Route] = []
         self._epoch = 0
         self._has_new_routes = False
@@ -122,16 +122,16 @@ class Executor:
         self._routes_count = 0
         self._resting_turn = -1
         """The last turn in which scripts took too long, or a group made too many bytes."""
-        self._ready: list[Lane] = []
+        self._ready: list[PartitionQueue] = []
         """The lanes that ask their next question at the end of this turn."""
 
     def __len__(self) -> int:
         """Return the number of partitions on which commands wait."""
-        return sum(bool(lane.waiting or lane.group) for lane in self._lanes)
+        return sum(bool(queue.waiting or queue.batch) for queue in self._queues)
 
     def is_idle(self, partition: int) -> bool:
         """Return whether all commands on a partition have run, and their writes have a quorum."""
-        return self._lanes[partition].is_idle()
+        return self._queues[partition].is_idle()
 
     def use_routes(self, table: RouteTable) -> None:
         """Call this before `Coordinator.use_routes`, because requests that are sent again there can run commands."""
@@ -182,16 +182,16 @@ class Executor:
             self._reads.check_partition(partition, job.quorum)
         if job.is_write:
             self._writes.check_partition(partition, job.quorum)
-        lane = self._lanes[partition]
-        if len(lane.waiting) >= WAITING_MAX:
+        queue = self._queues[partition]
+        if len(queue.waiting) >= WAITING_MAX:
             raise OverloadedError("too many commands wait for this key; nothing was done")
-        lane.waiting.append(job)
-        self._ask_soon(lane)
+        queue.waiting.append(job)
+        self._ask_soon(queue)
 
-    def _ask_soon(self, lane: Lane) -> None:
-        if lane.waiting and lane.group is None and not lane.is_ready:
-            lane.is_ready = True
-            self._ready.append(lane)
+    def _ask_soon(self, queue: PartitionQueue) -> None:
+        if queue.waiting and queue.batch is None and not queue.is_ready:
+            queue.is_ready = True
+            self._ready.append(queue)
 
     def run_now(self, run: Run, words: list[bytes], key: bytes, *, is_write: bool, resp: int) -> bytes | None:
         """Run a command on one key at once, if its reply needs no other node. Returns None if it does. Raises a ClientError.
@@ -201,7 +201,7 @@ class Executor:
         keyspace = self.keyspace
         partition = keyspace.partition(key)
         route = self._routes[partition]
-        if not route.instant_read or not self._lanes[partition].is_idle() or (keyspace.is_followed and self.waits.concern(key)):
+        if not route.instant_read or not self._queues[partition].is_idle() or (keyspace.is_followed and self.waits.concern(key)):
             return None
         if is_write:
             if self._leaders[partition] != self._me or not self._writes.is_instant(route):
@@ -242,41 +242,41 @@ class Executor:
         for job in jobs:
             by_partition.setdefault(job.partition, []).append(job)
         for partition, resumed in by_partition.items():
-            lane = self._lanes[partition]
-            lane.waiting[:0] = resumed
-            self._ask_soon(lane)
+            queue = self._queues[partition]
+            queue.waiting[:0] = resumed
+            self._ask_soon(queue)
 
     def ask(self) -> bool:
         """Ask the replicas about the commands that have arrived. Returns whether there were any."""
         if not self._ready or self.is_resting():
             return False
         ready, self._ready = self._ready, []
-        shared: dict[Any, list[Lane]] = {}
-        for lane in ready:
-            shared.setdefault(self._sharing_key(lane), []).append(lane)
+        shared: dict[Any, list[PartitionQueue]] = {}
+        for queue in ready:
+            shared.setdefault(self._sharing_key(queue), []).append(queue)
         # All groups are formed before one runs, because that may add commands to the other lanes.
-        groups = [
-            (Group(lanes, quorum, routes=self._routes, doubtful=self._writes.doubtful, publish=self.publish), is_witnessed)
-            for (_, quorum, _, is_witnessed), lanes in shared.items()
+        batches = [
+            (CommandBatch(queues, quorum, routes=self._routes, doubtful=self._writes.doubtful, publish=self.publish), is_witnessed)
+            for (_, quorum, _, is_witnessed), queues in shared.items()
         ]
-        for group, is_witnessed in groups:
-            scripts = [job.script for job in group.jobs if job.script]
+        for batch, is_witnessed in batches:
+            scripts = [job.script for job in batch.jobs if job.script]
             if is_witnessed:
-                self._run(group, [])
+                self._run(batch, [])
             elif scripts:
-                self.fetch(scripts, partial(self.load_and_ask, group))
+                self.fetch(scripts, partial(self.load_and_ask, batch))
             else:
-                self.load_and_ask(group)
+                self.load_and_ask(batch)
         return True
 
-    def _sharing_key(self, lane: Lane) -> tuple[Any, Quorums | None, tuple[bool, bool, bool], bool]:
+    def _sharing_key(self, queue: PartitionQueue) -> tuple[Any, Quorums | None, tuple[bool, bool, bool], bool]:
         """Return what partitions have in common if their commands can share a group: (replicas, quorum, kind, needs no question).
 
         The quorum is enough for each command. Reads do not wait for the writes of others, keys in memory not for the disk, and nobody for
         a script of others. Blind commands run even if the question fails, so they share it only with each other.
         """
-        jobs, route, is_alone = lane.waiting, self._routes[lane.partition], lane.is_alone
-        lane.is_alone = is_write = has_quorum = is_cold = False
+        jobs, route, is_alone = queue.waiting, self._routes[queue.partition], queue.is_alone
+        queue.is_alone = is_write = has_quorum = is_cold = False
         is_witnessed, is_blind, may_be_cold = True, jobs[0].is_blind, not self._parking.is_unneeded()
         for job in jobs:
             is_witnessed = is_witnessed and self._is_witnessed(job, route)
@@ -284,9 +284,9 @@ class Executor:
             is_write = is_write or job.is_write
             is_alone = is_alone or job.is_blind != is_blind or len(job.script) > 0
             has_quorum = has_quorum or job.quorum is not None
-            is_cold = is_cold or (may_be_cold and not all(self._parking.is_clear(key, lane.partition) for key in job.keys))
+            is_cold = is_cold or (may_be_cold and not all(self._parking.is_clear(key, queue.partition) for key in job.keys))
         quorum = strictest({job.quorum for job in jobs}, route.quorum) if has_quorum else None
-        return lane.partition if is_alone else route, quorum, (is_write, is_blind, is_cold), is_witnessed and not is_alone
+        return queue.partition if is_alone else route, quorum, (is_write, is_blind, is_cold), is_witnessed and not is_alone
 
     def _is_witnessed(self, job: Job, route: Route) -> bool:
         """Return whether the node that has passed a command on has given the only answer that is needed (rule 6)."""
@@ -308,73 +308,73 @@ class Executor:
         """Return whether commands wait for the next turn, because others have taken too much time or memory in this one."""
         return self._resting_turn == self._turn.number
 
-    def load_and_ask(self, group: Group) -> None:
+    def load_and_ask(self, batch: CommandBatch) -> None:
         """Ask the replicas about the keys of a group, once they are in memory."""
-        self._parking.when_loaded(group.keys, lambda: self._ask(group))
+        self._parking.when_loaded(batch.keys, lambda: self._ask(batch))
 
-    def _ask(self, group: Group) -> None:
-        self._end_late(group)
-        if not group.jobs:
-            self.go_on(group)
+    def _ask(self, batch: CommandBatch) -> None:
+        self._end_late(batch)
+        if not batch.jobs:
+            self.go_on(batch)
             return
         try:
-            self._reads.compare(Question(group, answered=self.answered, failed=self.fail), group.keys, group.partitions, group.quorum)
+            self._reads.compare(Question(batch, answered=self.answered, failed=self.fail), batch.keys, batch.partitions, batch.quorum)
         except ClientError as error:
-            self.fail(group, error)
+            self.fail(batch, error)
 
-    def _end_late(self, group: Group) -> None:
-        if late := group.take_late(self._turn.now):
+    def _end_late(self, batch: CommandBatch) -> None:
+        if late := batch.take_late(self._turn.now):
             self.waits.give_up(late, QuorumTimeoutError("the key's leader took too long, and did nothing"))
 
-    def answered(self, group: Group, found: list[bytes]) -> None:
+    def answered(self, batch: CommandBatch, found: list[bytes]) -> None:
         """Run a group once its keys are in memory. They may have left it while the replicas were asked."""
         reads = self._reads
-        if reads.unequal and not reads.unequal.keys().isdisjoint(group.keys):
-            unequal = {key: reads.unequal.pop(key) for key in group.keys if key in reads.unequal}
-            if group.alignments_count < ALIGNMENTS_MAX and any(each.ahead or each.lacking_count for each in unequal.values()):
-                if len(group.lanes) > 1:
-                    self._ask_alone(group)
+        if reads.unequal and not reads.unequal.keys().isdisjoint(batch.keys):
+            unequal = {key: reads.unequal.pop(key) for key in batch.keys if key in reads.unequal}
+            if batch.alignments_count < ALIGNMENTS_MAX and any(each.ahead or each.lacking_count for each in unequal.values()):
+                if len(batch.queues) > 1:
+                    self._ask_alone(batch)
                 else:
-                    group.alignments_count += 1
-                    self.hold(group, unequal)
+                    batch.alignments_count += 1
+                    self.hold(batch, unequal)
                 return
             self.repair(unequal)
-        self._parking.when_loaded(group.keys, lambda: self._run(group, found))
+        self._parking.when_loaded(batch.keys, lambda: self._run(batch, found))
 
-    def _run(self, group: Group, found: list[bytes]) -> None:
+    def _run(self, batch: CommandBatch, found: list[bytes]) -> None:
         """Merge what the replicas knew, then run the commands in order, and send what they have changed."""
         self.flush()
-        if len(group.lanes) > 1 and group.routes is not self._routes:
+        if len(batch.queues) > 1 and batch.routes is not self._routes:
             # They may go to different replicas now.
-            self._ask_alone(group)
+            self._ask_alone(batch)
             return
-        partition = group.lanes[0].partition
+        partition = batch.queues[0].partition
         keyspace, route = self.keyspace, self._routes[partition]
         if not route.local_write:
             # Nobody would remove what this node took in now.
-            self.go_on(group)
-            self.redirect(group.jobs)
+            self.go_on(batch)
+            self.redirect(batch.jobs)
             return
-        self._end_late(group)
+        self._end_late(batch)
         keyspace.has_fragments = self._me not in route.primary_set
         self._merge(found)
-        write_error = self._write_error(group, partition)
+        write_error = self._write_error(batch, partition)
         served: list[Job] = []
         left_bytes = RUN_BYTES_MAX
         place = 0
-        while place < len(group.jobs):
-            job = group.jobs[place]
+        while place < len(batch.jobs):
+            job = batch.jobs[place]
             if job.is_write and write_error is not None:
                 job.refuse(write_error)
             elif job.joined and left_bytes > 0:
-                group.jobs[place : place + 1] = calls = self._run_joined(job, left_bytes)
+                batch.jobs[place : place + 1] = calls = self._run_joined(job, left_bytes)
                 replies = [call.reply for call in calls if call.reply]
                 place += len(replies)
                 left_bytes -= sum(map(len, replies)) + sum(map(bytes_in, job.joined)) // WRITTEN_RATIO
                 continue
             elif left_bytes <= 0 or not self._run_job(job, served):
-                self.resume(group.jobs[place:])
-                del group.jobs[place:]
+                self.resume(batch.jobs[place:])
+                del batch.jobs[place:]
                 break
             written = keyspace.pairs[-1] if job.is_write and keyspace.pairs else b""
             left_bytes -= len(job.reply) + max(len(written), bytes_in(job.words)) // WRITTEN_RATIO
@@ -383,17 +383,17 @@ class Executor:
             self._resting_turn = self._turn.number
         if keyspace.is_followed:
             # A command that began to wait in this group may have been served in it, too.
-            group.jobs = [job for job in dict.fromkeys(group.jobs + served) if job.reply]
+            batch.jobs = [job for job in dict.fromkeys(batch.jobs + served) if job.reply]
             self.waits.end_run()
         pairs = self._take_changes()
-        before = list(dict.fromkeys([lane.last for lane in group.lanes if lane.last is not None and lane.last.open]))
+        before = list(dict.fromkeys([queue.last for queue in batch.queues if queue.last is not None and queue.last.open]))
         if pairs:
-            group.follow(self._writes.lead(group, pairs, group.quorum, after=before))
+            batch.follow(self._writes.lead(batch, pairs, batch.quorum, after=before))
         elif before:
-            group.wait_for(before)
+            batch.wait_for(before)
         else:
-            group.written()
-        self.go_on(group)
+            batch.written()
+        self.go_on(batch)
 
     def _run_job(self, job: Job, served: list[Job]) -> bool:
         """Run a command unless it has to wait. Waiting commands that can end because of it are added to `served`.
@@ -453,11 +453,11 @@ class Executor:
                 # Nobody would remove what this node has taken in for the replicas, unless it is written for them, with hints.
                 self.keyspace.pairs += news
 
-    def _write_error(self, group: Group, partition: int) -> ClientError | None:
+    def _write_error(self, batch: CommandBatch, partition: int) -> ClientError | None:
         """Return the error for writes if they are not possible now. The replicas may have changed since the commands arrived."""
-        if any(job.is_write for job in group.jobs):
+        if any(job.is_write for job in batch.jobs):
             try:
-                self._writes.check_partition(partition, group.quorum)
+                self._writes.check_partition(partition, batch.quorum)
             except ClientError as error:
                 return error
         return None
@@ -498,34 +498,34 @@ class Executor:
         if elements.is_full and run in self.growing and any(map(elements.is_divided, keys)):
             raise OutOfMemoryError
 
-    def fail(self, group: Group, error: ClientError) -> None:
+    def fail(self, batch: CommandBatch, error: ClientError) -> None:
         """Reply to the commands of a group with an error. Blind ones run nevertheless, because they do not read."""
-        if len(group.lanes) > 1 and not isinstance(error, QuorumTimeoutError):
-            self._ask_alone(group)
+        if len(batch.queues) > 1 and not isinstance(error, QuorumTimeoutError):
+            self._ask_alone(batch)
             return
-        jobs = group.jobs
+        jobs = batch.jobs
         first = next((place for place, job in enumerate(jobs) if job.is_blind), len(jobs))
         blind = list(takewhile(lambda job: job.is_blind, jobs[first:]))
         # The commands behind the blind ones ask again. What the blind ones write may be enough to answer them.
         self.resume(jobs[first + len(blind) :])
-        group.jobs = blind
+        batch.jobs = blind
         self.waits.give_up(jobs[:first], error)
         if blind:
             # The routes may have changed with the timeout. Partitions that ran together would then ask again, and wait as long again.
-            for part in group.split():
+            for part in batch.split():
                 self._parking.when_loaded(part.keys, partial(self._run, part, []))
         else:
-            self.go_on(group)
+            self.go_on(batch)
 
-    def _ask_alone(self, group: Group) -> None:
+    def _ask_alone(self, batch: CommandBatch) -> None:
         """Ask again for each partition alone, because a command has to wait or fails, which must not harm those on other partitions."""
-        for lane in group.lanes:
-            lane.is_alone = True
-        self.resume(group.jobs)
-        self.go_on(group)
+        for queue in batch.queues:
+            queue.is_alone = True
+        self.resume(batch.jobs)
+        self.go_on(batch)
 
-    def go_on(self, group: Group) -> None:
+    def go_on(self, batch: CommandBatch) -> None:
         """Let the commands ask that have arrived since the last question."""
-        for lane in group.lanes:
-            lane.group = None
-            self._ask_soon(lane)
+        for queue in batch.queues:
+            queue.batch = None
+            self._ask_soon(queue)

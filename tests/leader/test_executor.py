@@ -47,15 +47,15 @@ def test_blind_writes_run_once_if_several_keys_cannot_be_read(monkeypatch: pytes
 def test_group_fails_once_if_several_of_its_keys_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
     lab = Lab("abc")
     coordinator = lab.coordinator
-    groups: list[Any] = []
-    monkeypatch.setattr(coordinator.reads, "compare", lambda group, *_: groups.append(group))
+    batches: list[Any] = []
+    monkeypatch.setattr(coordinator.reads, "compare", lambda batch, *_: batches.append(batch))
     keys = [b"a{k}", b"b{k}"]
     jobs = [_Count(lambda keyspace, words: b"", [key], [key], is_write=False, is_blind=False, resp=2, quorum=None) for key in keys]
     for job in jobs:
         lab.executor.submit(job)
     lab.executor.ask()
     for _ in keys:
-        groups[0].failed(NoQuorumError("no primary"))
+        batches[0].failed(NoQuorumError("no primary"))
     assert [(job.ends, job.reply[:9]) for job in jobs] == [(1, b"-NOQUORUM")] * 2
 
 
@@ -209,7 +209,7 @@ def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_w
     questions: list[Any] = []
     ended: list[Any] = []
     monkeypatch.setattr(executor._reads, "compare", lambda question, *_: questions.append(question))
-    executor.hold = lambda group, _: ended.append(group)
+    executor.hold = lambda batch, _: ended.append(batch)
     large, other = b"large{k}", b"other{k}"
 
     def write(keyspace: Keyspace, words: list[bytes]) -> bytes:
@@ -242,7 +242,7 @@ def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_s
     lab = Lab("abc")
     executor = lab.executor
     aligning: list[Any] = []
-    executor.hold = lambda group, _: aligning.append(group)
+    executor.hold = lambda batch, _: aligning.append(batch)
     late, behind = (_Count(lambda *_: OK, [key], [key], is_write=False, is_blind=False, resp=2, quorum=None) for key in (large, other))
     late.write_by = lab.turn.now + 0.1
     executor.submit(late)

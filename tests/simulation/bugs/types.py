@@ -75,10 +75,10 @@ def question_shared_too_late() -> list[Patch]:
 
     def join(self: Executor, job: Job) -> None:
         submit(self, job)
-        lane = self._lanes[self._store.partition(job.keys[0])]
-        if lane.group is not None and set(job.keys) <= set(lane.group.keys):
-            lane.waiting.remove(job)
-            lane.group.jobs.append(job)
+        queue = self._queues[self._store.partition(job.keys[0])]
+        if queue.group is not None and set(job.keys) <= set(queue.group.keys):
+            queue.waiting.remove(job)
+            queue.group.jobs.append(job)
 
     return [(Executor, "submit", join)]
 
