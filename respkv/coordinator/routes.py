@@ -76,8 +76,8 @@ class Route:
         "spread_count",
         "stand_ins",
         "stored_set",
+        "trusted_senders",
         "turn_peer",
-        "witnesses",
         "write_batches",
         "write_peers",
         "write_up",
@@ -170,7 +170,7 @@ class Route:
         holders = {holder for node in counting for holder in view.hint_holders.get(node, ()) if holder in view.usable}
         self.consulted = (*self.read_peers, *sorted(holders - {me, *self.read_peers})) if holders else ()
         """Nodes to ask before a command writes what depends on the answers. Empty unless replicas may lack hinted writes."""
-        self.witnesses = frozenset(clean if self.local_confirms and not holders else ())
+        self.trusted_senders = frozenset(clean if self.local_confirms and not holders else ())
         """Replicas whose forwarded commands may need no question (rule 6 of `leader.executor`). Empty while a replica may lack hinted writes."""
         # A fallback does not know what it lacks, so it has to ask a primary.
         self.instant_read = self.local_read and me in self.primary_set and quorum.r <= 1 and quorum.pr <= 1 and me not in view.stale

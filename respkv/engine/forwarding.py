@@ -29,7 +29,7 @@ from respkv.ids import NodeId
 from respkv.leader.blocked import WAIT_MAX_S, decode_wait
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import RELEASE, WAIT
-from respkv.leader.jobs import HOPS_MAX, Job, Witness
+from respkv.leader.jobs import HOPS_MAX, Job, Sender
 from respkv.resp.replies import are_replies
 from respkv.transport import codec
 from respkv.transport.steps import Ask, Call, Result
@@ -48,7 +48,7 @@ NOT_KNOWN: Final = b"-ERR this node does not know the command that was passed on
 
 Passed = tuple[list[bytes], list[list[bytes]], int, Quorums | None, bytes | None, int, bytes | None]
 """A command on its way to the leader of its keys: words, joined calls (see `Job.joined`), version of the protocol, quorum, what the client
-has read of a key that keeps siblings, how many nodes have passed it on, and the `Executor.testimony` of the last one."""
+has read of a key that keeps siblings, how many nodes have passed it on, and the `Executor.version_to_forward` of the last one."""
 _decode_commands: Final = codec.reader(tuple[int, list[Passed]])
 """The epoch of the sender's ring, and commands."""
 _decode_answers: Final = codec.reader(list[tuple[int, bool, bytes]])
@@ -168,7 +168,9 @@ class Forwarding:
             for job in jobs:
                 self.run(job)
             return
-        passed = [(job.words, job.joined, job.resp, job.quorum, job.seen, job.hops_count + 1, executor.testimony(job)) for job in jobs]
+        passed = [
+            (job.words, job.joined, job.resp, job.quorum, job.seen, job.hops_count + 1, executor.version_to_forward(job)) for job in jobs
+        ]
         body = _encode((table.ring.epoch, passed))
         # Commands that have waited for a leader do not get their whole time once more.
         now, unit_s = self._turn.now, self._coordinator.request_timeout_s
@@ -235,9 +237,9 @@ class Forwarding:
         """The call "commands": run them for the clients of another node, which keeps the statistics."""
         write_by = call.came_at + PASSED_ON_TIMEOUTS * self._coordinator.request_timeout_s
         epoch, commands = _decode_commands(call.argument)
-        witness = Witness(call.source, epoch=epoch, told_after=call.sent_after)
+        sender = Sender(call.source, epoch=epoch, told_after=call.sent_after)
         for place, passed in enumerate(commands):
-            words, joined, _, _, seen, _, testimony = passed
+            words, joined, _, _, seen, _, version_to_forward = passed
             command = _find(words)
             if command is None or command.run is None or (seen and not is_well_formed(seen)) or not _can_join(command, joined):
                 self.reply(call, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
@@ -247,8 +249,8 @@ class Forwarding:
                 self.reply(call, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
                 continue
             job.write_by = write_by
-            if testimony is not None:
-                job.witness, job.witnessed = witness, testimony
+            if version_to_forward is not None:
+                job.sender, job.sender_version = sender, version_to_forward
             self.run(job)
 
     def reply(self, call: Call, place: int, reply: bytes, *, has_replaced: bool) -> None:

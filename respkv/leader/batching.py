@@ -124,7 +124,7 @@ class CommandBatch:
             job.finish()
 
 
-class Question:
+class VersionCheck:
     """Collects what the replicas know of the keys of a group."""
 
     __slots__ = ("_answered", "_batch", "_failed", "_found", "_is_open", "_left")

@@ -11,7 +11,7 @@ Rule 4: Only a replica leads a collection. A node that stands in for a replica m
 Rule 5: While a script runs, it may turn out that its text or further keys are needed. Then it and the commands behind it wait for the next
 question.
 Rule 6: A replica that forwards a command (a witness) adds the identity of its record (its testimony). If this node has the same record and
-R is at most 2, the two are a read quorum, and no question is sent. The witness must have answered a request of the last `TESTIMONY_S`.
+R is at most 2, the two are a read quorum, and no question is sent. The witness must have answered a request of the last `FORWARDED_VERSION_S`.
 Otherwise the testimony may be old, or the replicas may no longer hear this node.
 """
 
@@ -42,7 +42,7 @@ from respkv.errors import (
     QuorumTimeoutError,
 )
 from respkv.ids import NodeId
-from respkv.leader.batching import CommandBatch, PartitionQueue, Question
+from respkv.leader.batching import CommandBatch, PartitionQueue, VersionCheck
 from respkv.leader.blocked import Waits
 from respkv.leader.events import Event
 from respkv.leader.internal_names import ELSEWHERE, WAIT
@@ -61,7 +61,7 @@ RUN_BYTES_MAX: Final = 1 << 20
 WRITTEN_RATIO: Final = 32
 """This many bytes of written values count as one byte of replies: what a group writes has to fit into the queues to the replicas."""
 _encode: Final = msgspec.msgpack.Encoder().encode
-TESTIMONY_S: Final = 0.02
+FORWARDED_VERSION_S: Final = 0.02
 """The maximum age of a testimony (rule 6). A command may miss writes that other nodes have made in this time."""
 ALIGNMENTS_MAX: Final = 5
 """How often a group waits for this node and a replica to agree on a collection. While other nodes write to it, they might never agree."""
@@ -256,12 +256,12 @@ class Executor:
             shared.setdefault(self._sharing_key(queue), []).append(queue)
         # All groups are formed before one runs, because that may add commands to the other lanes.
         batches = [
-            (CommandBatch(queues, quorum, routes=self._routes, doubtful=self._writes.doubtful, publish=self.publish), is_witnessed)
-            for (_, quorum, _, is_witnessed), queues in shared.items()
+            (CommandBatch(queues, quorum, routes=self._routes, doubtful=self._writes.doubtful, publish=self.publish), is_confirmed)
+            for (_, quorum, _, is_confirmed), queues in shared.items()
         ]
-        for batch, is_witnessed in batches:
+        for batch, is_confirmed in batches:
             scripts = [job.script for job in batch.jobs if job.script]
-            if is_witnessed:
+            if is_confirmed:
                 self._run(batch, [])
             elif scripts:
                 self.fetch(scripts, partial(self.load_and_ask, batch))
@@ -277,28 +277,28 @@ class Executor:
         """
         jobs, route, is_alone = queue.waiting, self._routes[queue.partition], queue.is_alone
         queue.is_alone = is_write = has_quorum = is_cold = False
-        is_witnessed, is_blind, may_be_cold = True, jobs[0].is_blind, not self._parking.is_unneeded()
+        is_confirmed, is_blind, may_be_cold = True, jobs[0].is_blind, not self._parking.is_unneeded()
         for job in jobs:
-            is_witnessed = is_witnessed and self._is_witnessed(job, route)
-            job.witness = None
+            is_confirmed = is_confirmed and self._is_confirmed_by_sender(job, route)
+            job.sender = None
             is_write = is_write or job.is_write
             is_alone = is_alone or job.is_blind != is_blind or len(job.script) > 0
             has_quorum = has_quorum or job.quorum is not None
             is_cold = is_cold or (may_be_cold and not all(self._parking.is_clear(key, queue.partition) for key in job.keys))
         quorum = strictest({job.quorum for job in jobs}, route.quorum) if has_quorum else None
-        return queue.partition if is_alone else route, quorum, (is_write, is_blind, is_cold), is_witnessed and not is_alone
+        return queue.partition if is_alone else route, quorum, (is_write, is_blind, is_cold), is_confirmed and not is_alone
 
-    def _is_witnessed(self, job: Job, route: Route) -> bool:
+    def _is_confirmed_by_sender(self, job: Job, route: Route) -> bool:
         """Return whether the node that has passed a command on has given the only answer that is needed (rule 6)."""
-        witness = job.witness
-        if witness is None or witness.epoch != self._epoch or witness.node not in route.witnesses:
+        sender = job.sender
+        if sender is None or sender.epoch != self._epoch or sender.node not in route.trusted_senders:
             return False
-        if self._turn.now - witness.told_after > TESTIMONY_S:
+        if self._turn.now - sender.told_after > FORWARDED_VERSION_S:
             return False
         quorum = route.quorum_for(job.quorum)
-        return max(quorum.r, quorum.pr) <= 2 and len(job.keys) == 1 and job.witnessed == self.testimony(job)
+        return max(quorum.r, quorum.pr) <= 2 and len(job.keys) == 1 and job.sender_version == self.version_to_forward(job)
 
-    def testimony(self, job: Job) -> bytes | None:
+    def version_to_forward(self, job: Job) -> bytes | None:
         """Return the identity of this node's record of a command's first key, or None if it cannot answer as a replica at once."""
         if not self._routes[job.partition].local_confirms or not self._parking.is_unneeded():
             return None
@@ -318,7 +318,7 @@ class Executor:
             self.go_on(batch)
             return
         try:
-            self._reads.compare(Question(batch, answered=self.answered, failed=self.fail), batch.keys, batch.partitions, batch.quorum)
+            self._reads.compare(VersionCheck(batch, answered=self.answered, failed=self.fail), batch.keys, batch.partitions, batch.quorum)
         except ClientError as error:
             self.fail(batch, error)
 

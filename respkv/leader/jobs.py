@@ -25,7 +25,7 @@ _TOO_LONG: Final = ClientError(
 ).reply()
 
 
-class Witness:
+class Sender:
     """A node that has sent commands to their leader. If it is a replica of their keys, it has told what it holds of them."""
 
     __slots__ = ("epoch", "node", "told_after")
@@ -65,8 +65,8 @@ class Job:
         "run",
         "script",
         "seen",
-        "witness",
-        "witnessed",
+        "sender",
+        "sender_version",
         "words",
         "write_by",
     )
@@ -93,8 +93,8 @@ class Job:
         """When it began to wait for a leader that is suspected to be away."""
         self.hops_count = 0
         """How many nodes have passed it on to the next one."""
-        self.witness: Witness | None = None
-        self.witnessed = b""
+        self.sender: Sender | None = None
+        self.sender_version = b""
         """The identity of the record that the witness held of the first key."""
         self.script = b""
         """The SHA1 of a script that this node has to get from others first."""

@@ -27,8 +27,8 @@ def test_blind_writes_run_once_if_several_keys_cannot_be_read(monkeypatch: pytes
     """The second key that could not be read made the leader refuse writes that it had just done."""
     lab = Lab("abc")
     coordinator = lab.coordinator
-    questions: list[Any] = []
-    monkeypatch.setattr(coordinator.reads, "compare", lambda question, *_: questions.append(question))
+    checks: list[Any] = []
+    monkeypatch.setattr(coordinator.reads, "compare", lambda check, *_: checks.append(check))
 
     def write(keyspace: Keyspace, words: list[bytes]) -> bytes:
         keyspace.set_string(words[0], b"value")
@@ -40,7 +40,7 @@ def test_blind_writes_run_once_if_several_keys_cannot_be_read(monkeypatch: pytes
         lab.executor.submit(job)
     lab.executor.ask()
     for _ in keys:
-        questions[0].failed(NoQuorumError("no primary"))
+        checks[0].failed(NoQuorumError("no primary"))
     assert [job.reply for job in jobs] == [OK] * 2
 
 
@@ -63,15 +63,15 @@ def test_group_with_long_replies_runs_in_several_turns(monkeypatch: pytest.Monke
     """A node that sent 800 replies of LRANGE in one turn was silent for seconds."""
     lab = Lab("abc")
     coordinator = lab.coordinator
-    questions: list[Any] = []
-    monkeypatch.setattr(coordinator.reads, "compare", lambda question, *_: questions.append(question))
+    checks: list[Any] = []
+    monkeypatch.setattr(coordinator.reads, "compare", lambda check, *_: checks.append(check))
     reply = bytes(RUN_BYTES_MAX // 2)
     jobs = [_Count(lambda keyspace, words: reply, [b"k"], [b"k"], is_write=False, is_blind=False, resp=2, quorum=None) for _ in range(5)]
     for job in jobs:
         lab.executor.submit(job)
     done = []
     while lab.executor.ask():
-        questions.pop().receive(0, b"")
+        checks.pop().receive(0, b"")
         done.append([hasattr(job, "ends") for job in jobs].count(True))
         assert not lab.executor.ask()
         coordinator.turn.number += 1
@@ -99,24 +99,24 @@ def test_leader_of_a_counter_is_asked_once_if_a_replica_is_behind() -> None:
 def _asked_together(monkeypatch: pytest.MonkeyPatch, *, writes: str) -> tuple[Executor, list[Any], dict[str, _Count]]:
     """Let commands on different partitions ask the replicas. Those in `writes` write their key, and the others read it."""
     executor = Lab("abc").executor
-    questions: list[Any] = []
-    monkeypatch.setattr(executor._reads, "compare", lambda question, keys, *_: questions.append((question, keys)))
+    checks: list[Any] = []
+    monkeypatch.setattr(executor._reads, "compare", lambda check, keys, *_: checks.append((check, keys)))
     jobs = {}
     for name in "abcd":
         key = name.encode()
         jobs[name] = _Count(lambda keyspace, words: OK, [key], [key], is_write=name in writes, is_blind=False, resp=2, quorum=None)
         executor.submit(jobs[name])
     executor.ask()
-    return executor, questions, jobs
+    return executor, checks, jobs
 
 
 def test_partitions_with_the_same_replicas_share_a_question(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reads have one of their own, because they need not wait for the writes of others."""
-    _, questions, jobs = _asked_together(monkeypatch, writes="ac")
-    assert [keys for _, keys in questions] == [[b"a", b"c"], [b"b", b"d"]]
-    question, keys = questions[1]
+    _, checks, jobs = _asked_together(monkeypatch, writes="ac")
+    assert [keys for _, keys in checks] == [[b"a", b"c"], [b"b", b"d"]]
+    check, keys = checks[1]
     for index in range(len(keys)):
-        question.receive(index, b"")
+        check.receive(index, b"")
     assert {name for name, job in jobs.items() if job.reply == OK} == {"b", "d"}
 
 
@@ -136,38 +136,38 @@ def test_blind_writes_share_a_question_and_run_if_it_times_out(monkeypatch: pyte
     """Routes often change meanwhile, because the silent replicas are suspected. The partition of "d" has both kinds of writes."""
     lab = Lab("abc")
     executor = lab.executor
-    questions: list[Any] = []
-    monkeypatch.setattr(executor._reads, "compare", lambda question, keys, *_: questions.append((question, keys)))
+    checks: list[Any] = []
+    monkeypatch.setattr(executor._reads, "compare", lambda check, keys, *_: checks.append((check, keys)))
     kinds = {b"a": True, b"b": False, b"c": True, b"1{d}": True, b"2{d}": False}
     jobs = {key: _submit(executor, key, is_blind=is_blind) for key, is_blind in kinds.items()}
     executor.ask()
-    assert [keys for _, keys in questions] == [[b"a", b"c"], [b"b"], [b"1{d}", b"2{d}"]]
+    assert [keys for _, keys in checks] == [[b"a", b"c"], [b"b"], [b"1{d}", b"2{d}"]]
     later = _submit(executor, b"later{a}", is_blind=True)
     if has_new_routes:
         lab.run("view stale=b")
-    for question, _ in questions[:3]:
-        question.failed(QuorumTimeoutError("too few replicas have answered"))
+    for check, _ in checks[:3]:
+        check.failed(QuorumTimeoutError("too few replicas have answered"))
     assert [job.reply[:8] for job in (*jobs.values(), later)] == [OK, b"-TIMEOUT", OK, OK, b"", b""]
     assert [key for key in kinds if lab.store.get(key)] == [b"a", b"c", b"1{d}"]
     executor.ask()
-    assert [keys for _, keys in questions[3:]] == [[b"later{a}"], [b"2{d}"]]
+    assert [keys for _, keys in checks[3:]] == [[b"later{a}"], [b"2{d}"]]
 
 
 @pytest.mark.parametrize("is_blind", [False, True])
 def test_commands_on_keys_in_memory_do_not_wait_for_the_disk(monkeypatch: pytest.MonkeyPatch, *, is_blind: bool) -> None:
     lab = cold_lab("abc")
     executor = lab.executor
-    questions: list[Any] = []
-    monkeypatch.setattr(executor._reads, "compare", lambda question, keys, *_: questions.append((question, keys)))
+    checks: list[Any] = []
+    monkeypatch.setattr(executor._reads, "compare", lambda check, keys, *_: checks.append((check, keys)))
     for key in (b"b", b"d"):
         lab.store.loaded(lab.store.partition(key), key, None)
     jobs = [_submit(executor, key, is_blind=is_blind) for key in (b"a", b"b", b"c", b"d")]
 
     def answer(keys: list[bytes]) -> list[bytes]:
-        question, asked = questions.pop()
-        assert (asked, questions) == (keys, [])
+        check, asked = checks.pop()
+        assert (asked, checks) == (keys, [])
         for index in range(len(keys)):
-            question.receive(index, b"")
+            check.receive(index, b"")
         return [job.reply for job in jobs]
 
     executor.ask()
@@ -178,26 +178,26 @@ def test_commands_on_keys_in_memory_do_not_wait_for_the_disk(monkeypatch: pytest
 
 
 def test_key_that_cannot_be_read_does_not_harm_other_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
-    executor, questions, jobs = _asked_together(monkeypatch, writes="")
-    questions.pop()[0].failed(NoQuorumError("no primary"))
+    executor, checks, jobs = _asked_together(monkeypatch, writes="")
+    checks.pop()[0].failed(NoQuorumError("no primary"))
     executor.ask()
-    assert [keys for _, keys in questions] == [[b"a"], [b"b"], [b"c"], [b"d"]]
-    questions[0][0].failed(NoQuorumError("no primary"))
-    for question, _ in questions[1:]:
-        question.receive(0, b"")
+    assert [keys for _, keys in checks] == [[b"a"], [b"b"], [b"c"], [b"d"]]
+    checks[0][0].failed(NoQuorumError("no primary"))
+    for check, _ in checks[1:]:
+        check.receive(0, b"")
     assert [job.reply[:9] for job in jobs.values()] == [b"-NOQUORUM", OK, OK, OK]
 
 
 def test_commands_follow_their_key_to_another_leader(monkeypatch: pytest.MonkeyPatch) -> None:
     """Clients got errors when their key moved while a command waited for the replicas."""
-    executor, questions, jobs = _asked_together(monkeypatch, writes="a")
+    executor, checks, jobs = _asked_together(monkeypatch, writes="a")
     redirected: list[Any] = []
     executor.redirect = redirected.extend
     for route in executor._routes:
         route.local_write = False
-    for question, keys in questions:
+    for check, keys in checks:
         for index in range(len(keys)):
-            question.receive(index, b"")
+            check.receive(index, b"")
     assert sorted(job.words[0] for job in redirected) == [b"a", b"b", b"c", b"d"]
     assert not any(job.reply for job in jobs.values())
     assert not executor.ask()
@@ -206,9 +206,9 @@ def test_commands_follow_their_key_to_another_leader(monkeypatch: pytest.MonkeyP
 def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     lab = cold_lab("abc")
     executor, parking = lab.executor, lab.parking
-    questions: list[Any] = []
+    checks: list[Any] = []
     ended: list[Any] = []
-    monkeypatch.setattr(executor._reads, "compare", lambda question, *_: questions.append(question))
+    monkeypatch.setattr(executor._reads, "compare", lambda check, *_: checks.append(check))
     executor.hold = lambda batch, _: ended.append(batch)
     large, other = b"large{k}", b"other{k}"
 
@@ -223,7 +223,7 @@ def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_w
     parking.loaded(1, [None, None])
     executor._reads.unequal.setdefault(large, Inequality()).ahead.add(node_id("b"))
     for index in range(2):
-        questions[0].receive(index, b"")
+        checks[0].receive(index, b"")
     lab.store._remove(lab.store.partition(other), other)
     executor.fail(ended[0], QuorumTimeoutError("a replica did not send it"))
     assert [job.reply for job in jobs] == [b"", b""]

@@ -10,7 +10,7 @@ import pytest
 
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.rpc import TOO_LATE
-from respkv.leader.executor import TESTIMONY_S
+from respkv.leader.executor import FORWARDED_VERSION_S
 from respkv.metrics import NodeStatistics
 from respkv.node import turns
 from respkv.node.peers.late_calls import LateCalls
@@ -150,7 +150,7 @@ def test_stopped_process_does_not_finish_commands_that_have_timed_out(world: Fau
     (key,) = world.keys("number:")
     client, right = world.connect(asked), world.connect(RIGHT)
     assert right("INCR", key) == 1
-    world.run(2 * TESTIMONY_S)  # Then the leader has to ask, and is stopped before the answer.
+    world.run(2 * FORWARDED_VERSION_S)  # Then the leader has to ask, and is stopped before the answer.
     world.part([LEFT, RIGHT, OTHER, 4], [PRIMARY])
     world.cut.discard((world.addresses[LEFT].node, world.addresses[PRIMARY].node))
     client.begin("INCR", key)
@@ -223,7 +223,7 @@ def test_testimony_does_not_become_recent_while_its_call_waits(world: FaultyWorl
     world.part([LEFT, RIGHT], [PRIMARY])
     for client, key in zip(clients, keys, strict=True):
         client.post(f"SETNX {key} late")
-        world.run(TESTIMONY_S)
+        world.run(FORWARDED_VERSION_S)
         assert right("SET", key, "meanwhile") == b"OK"
     world.connect(PRIMARY).post(f"SET {{{keys[0]}}} other")
     # The first call waits for several turns. The second one arrives in the same turn as the acknowledgement and the end of the wait.

@@ -179,7 +179,7 @@ class Handover:
         if leader != self._me and job.hops_count < HOPS_MAX:
             return False
         # The former leader may change the key after the sender has looked at it.
-        job.witness = None
+        job.sender = None
         if self._holds_wait(job):
             return True
         if self._run_meanwhile is not None and not _reserves(job):

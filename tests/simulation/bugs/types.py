@@ -69,7 +69,7 @@ def one_context_for_all_ranges() -> list[Patch]:
 
 
 @bug("question shared too late", faults=("cut", "stop", "slow-link"), directives=STRICT, **BUSY)
-def question_shared_too_late() -> list[Patch]:
+def version_check_shared_too_late() -> list[Patch]:
     """A command joins a question that the replicas may have answered before it arrived."""
     submit = Executor.submit
 
@@ -84,29 +84,29 @@ def question_shared_too_late() -> list[Patch]:
 
 
 @bug("witness not compared", faults=("cut", "slow-link"), directives=STRICT, **BUSY)
-def witness_not_compared() -> list[Patch]:
+def forwarded_version_not_compared() -> list[Patch]:
     """A leader asks nobody about the commands that a replica has passed on, whatever that replica holds."""
-    is_witnessed = Executor._is_witnessed
+    is_confirmed = Executor._is_confirmed_by_sender
 
     def believe(self: Executor, job: Job, route: Route) -> bool:
-        job.witnessed = self.testimony(job) or b""
-        return is_witnessed(self, job, route)
+        job.sender_version = self.version_to_forward(job) or b""
+        return is_confirmed(self, job, route)
 
     return [(Executor, "_is_witnessed", believe)]
 
 
 @bug("witness never too old", faults=("cut", "slow-link"), directives=STRICT, **BUSY)
-def witness_never_too_old() -> list[Patch]:
+def forwarded_version_never_too_old() -> list[Patch]:
     """What a replica has told counts however long it was on its way."""
     return [(executor, "TESTIMONY_S", math.inf)]
 
 
 @bug("stranger is a witness", faults=("cut", "slow-link"), directives=STRICT, nodes=5, **BUSY)
-def stranger_is_a_witness() -> list[Patch]:
+def stranger_confirms_version() -> list[Patch]:
     """A node that is no replica says that a key does not exist, and the leader counts that as an answer."""
     return [
         (Executor, "testimony", lambda self, job: identity(self._store.get(job.keys[0]))),
-        (Executor, "_is_witnessed", lambda self, job, route: job.witness is not None and job.witnessed == self.testimony(job)),
+        (Executor, "_is_witnessed", lambda self, job, route: job.sender is not None and job.sender_version == self.version_to_forward(job)),
     ]
 
 
