@@ -101,8 +101,8 @@ def warnings(status: Status) -> list[Text]:
     marked = [node.name for node in status.nodes if node.must_rebuild and not node.rebuilding]
     if marked:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
-    stand_ins = any(node.state == "up" and not node.refuses_writes for node in status.nodes)
-    instead = "others stand in while they have room" if stand_ins else "there is nobody to stand in: clients are refused"
+    has_fallbacks = any(node.state == "up" and not node.refuses_writes for node in status.nodes)
+    instead = "others stand in while they have room" if has_fallbacks else "there is nobody to stand in: clients are refused"
     for reason in sorted({node.refuses_writes for node in status.nodes if node.refuses_writes}):
         names = ", ".join(node.name for node in status.nodes if node.refuses_writes == reason)
         lines.append(warning(f"no writes are stored by {names}: {reason}; {instead}"))

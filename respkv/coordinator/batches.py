@@ -156,7 +156,7 @@ class WriteBatch(Parcel):
         self.stamp = 0
         """Of the last record, for RESPKV LAST."""
         self.count = 0
-        self.diverted: dict[NodeId, StandIn] = {}
+        self.diverted: dict[NodeId, FallbackSet] = {}
         """The fallbacks of each owner that did not take its records."""
         self.hinted = 0
         """Records for which this node keeps a hint. `fallbacks` counts them."""
@@ -184,7 +184,7 @@ class WriteBatch(Parcel):
         return [batch for batch in dependents if batch.tally.release() and batch.open]
 
 
-class StandIn:
+class FallbackSet:
     """The fallbacks that together take the records of one unreachable owner. They count as one node."""
 
     __slots__ = ("keys", "shares_left")

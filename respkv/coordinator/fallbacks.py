@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from respkv.coordinator.batches import Share, StandIn, WriteBatch
+from respkv.coordinator.batches import FallbackSet, Share, WriteBatch
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.routes import Route, RouteTable
 from respkv.ids import NodeId
@@ -60,10 +60,10 @@ class Fallbacks:
 
     def replace(self, batch: WriteBatch, node: NodeId) -> None:
         """Let fallbacks stand in for a node, or keep hints if there are none."""
-        if not self.stand_in_for(batch, node):
+        if not self.send_to_fallbacks(batch, node):
             self.keep_for(batch, node)
 
-    def stand_in_for(self, batch: WriteBatch, node: NodeId) -> bool:
+    def send_to_fallbacks(self, batch: WriteBatch, node: NodeId) -> bool:
         """Ask fallbacks to stand in for a node. Returns whether they were asked for all of the batch."""
         owners = self._owners_behind(batch, node)
         if not self.table.sloppy or not batch.items or not owners:
@@ -75,14 +75,14 @@ class Fallbacks:
         """Keep hints on this node for what another one was asked to take, unless fallbacks stand in already."""
         for owner in self._owners_behind(batch, node):
             if owner not in batch.diverted:
-                batch.diverted[owner] = StandIn()
+                batch.diverted[owner] = FallbackSet()
                 self._keep(batch, owner, batch.items)
 
     @staticmethod
     def _owners_behind(batch: WriteBatch, node: NodeId) -> list[NodeId]:
         """Return for which owners a node was asked to take a batch: itself if it is a primary, and those for which it stands in."""
         owners = [node] if node in batch.route.stored_set else []
-        for peer, stood_for in batch.route.stand_ins:
+        for peer, stood_for in batch.route.fallback_peers:
             if peer == node:
                 owners += stood_for
         return owners
@@ -106,7 +106,7 @@ class Fallbacks:
                 self._turn.log.append(logged)
         return is_whole
 
-    def stand_in_here(self, batch: WriteBatch) -> bool:
+    def keep_as_fallback(self, batch: WriteBatch) -> bool:
         """Keep hints for the owners for which this node stands in. Returns whether its copy counts.
 
         A copy without a hint does not count and is not kept: it would never be handed back.
@@ -135,10 +135,10 @@ class Fallbacks:
         shares = self._find_fallbacks(batch, pairs)
         if shares is None:
             return False
-        stand_in = batch.diverted.setdefault(owner, StandIn())
-        stand_in.shares_left += len(shares)
+        fallback_set = batch.diverted.setdefault(owner, FallbackSet())
+        fallback_set.shares_left += len(shares)
         for fallback, items in sorted(shares.items()):
-            stand_in.keys.setdefault(fallback, set()).update(items[::2])
+            fallback_set.keys.setdefault(fallback, set()).update(items[::2])
             if fallback == self._me:
                 self._keep(batch, owner, items, lambda: self._count(batch, owner))
             else:
@@ -152,8 +152,8 @@ class Fallbacks:
         because it would count twice.
         """
         route, table = batch.route, self.table
-        taken = route.stored_set | {peer for peer, _ in route.stand_ins} | ({self._me} if route.local_write else set())
-        asked = [(node, keys) for stand_in in batch.diverted.values() for node, keys in stand_in.keys.items()]
+        taken = route.stored_set | {peer for peer, _ in route.fallback_peers} | ({self._me} if route.local_write else set())
+        asked = [(node, keys) for fallback_set in batch.diverted.values() for node, keys in fallback_set.keys.items()]
         shares: dict[NodeId, list[bytes]] = {}
         items = iter(pairs)
         for key, record in zip(items, items, strict=True):
@@ -173,7 +173,7 @@ class Fallbacks:
         self._deadlines.watch(share)
         body = frames.pack_owners((share.owner,)) + _encode(share.items)
         if turn.fits(fallback, body):
-            turn.post(fallback, frames.STAND_IN, share.sequence, body)
+            turn.post(fallback, frames.FALLBACK_WRITE, share.sequence, body)
         else:
             self.lose(share)
 
@@ -189,19 +189,19 @@ class Fallbacks:
 
     def _count(self, batch: WriteBatch, owner: NodeId) -> None:
         """A share is in a log. With the last one, the fallbacks together count as one replica."""
-        stand_in = batch.diverted[owner]
-        stand_in.shares_left -= 1
-        if stand_in.shares_left == 0 and batch.tally.acknowledge_for(owner) and batch.open:
+        fallback_set = batch.diverted[owner]
+        fallback_set.shares_left -= 1
+        if fallback_set.shares_left == 0 and batch.tally.acknowledge_for(owner) and batch.open:
             self._finish(batch)
 
     def lose(self, share: Share) -> None:
         """A fallback will not take its share: ask the next ones, or keep hints here."""
         self._close(share)
-        stand_in = share.batch.diverted[share.owner]
+        fallback_set = share.batch.diverted[share.owner]
         # The shares of the next fallbacks take the place of this one.
-        stand_in.shares_left -= 1
+        fallback_set.shares_left -= 1
         if not self.table.sloppy or not self._share_out(share.batch, share.owner, share.items):
-            stand_in.shares_left += 1
+            fallback_set.shares_left += 1
             self._keep(share.batch, share.owner, share.items)
 
     def give_up(self, share: Share) -> None:

@@ -187,7 +187,7 @@ class Reads:
         """Open a batch that other reads of this turn do not join. Raises NoQuorumError."""
         self._check(route, quorum)
         batch = ReadBatch(route, quorum, local=route.local_read)
-        if route.local_guest and quorum.r <= route.spread_count:
+        if route.local_fallback and quorum.r <= route.spread_count:
             # Enough primaries are up. So this node, which is a fallback, merges its own copy, but the copy does not count.
             batch.need += 1
         self._opened.append(batch)
@@ -281,9 +281,9 @@ class Reads:
             return
         batch.waiting.add(peer)
         if batch.compares:
-            kind = frames.COMPARE if peer in batch.route.primary_set else frames.COMPARE_STAND_IN
+            kind = frames.COMPARE if peer in batch.route.primary_set else frames.FALLBACK_COMPARE
         else:
-            kind = frames.READ if peer in batch.route.primary_set else frames.READ_STAND_IN
+            kind = frames.READ if peer in batch.route.primary_set else frames.FALLBACK_READ
         self._turn.add(peer, frames.pack_section(kind, batch.sequence, body))
 
     def _ask_missing(self, batch: ReadBatch, body: bytes = b"") -> None:

@@ -161,7 +161,7 @@ class Replica:
 
     # --- Writes for other owners.
 
-    def stand_in(self, peer: NodeId, sequence: int, body: bytes) -> None:
+    def write_as_fallback(self, peer: NodeId, sequence: int, body: bytes) -> None:
         """Store records for owners that are away, with a hint for each."""
         owners, body = frames.unpack_owners(body)
         if not self.others.issuperset(owners):
@@ -218,8 +218,8 @@ class Replica:
 
     # --- Reads.
 
-    def read(self, peer: NodeId, sequence: int, body: bytes, *, stand_in: bool = False, compares: bool = False) -> None:
-        """Answer with the records of some keys. As a `stand_in` this node may not be their primary.
+    def read(self, peer: NodeId, sequence: int, body: bytes, *, write_as_fallback: bool = False, compares: bool = False) -> None:
+        """Answer with the records of some keys. As a `write_as_fallback` this node may not be their primary.
 
         If it `compares`, the peer sends the identities of its records, and gets only those that differ. Then collections are whole, except
         for large and long ones.
@@ -233,7 +233,7 @@ class Replica:
         partitions = self._partitions(keys)
         if self.rebuilding:
             self._refuse(peer, sequence, "rebuilding: keys that are missing here may exist")
-        elif not stand_in and not all(self.holds[partition] for partition in partitions):
+        elif not write_as_fallback and not all(self.holds[partition] for partition in partitions):
             self._refuse(peer, sequence, NOT_HELD)
         elif self._parking.is_unneeded():
             self._answer(peer, sequence, partitions, keys, identities=identities)

@@ -60,9 +60,10 @@ class Route:
         "_sizes",
         "consulted",
         "counting",
+        "fallback_peers",
         "instant_read",
         "local_confirms",
-        "local_guest",
+        "local_fallback",
         "local_owners",
         "local_read",
         "local_write",
@@ -74,7 +75,6 @@ class Route:
         "reading",
         "spare",
         "spread_count",
-        "stand_ins",
         "stored_set",
         "trusted_senders",
         "turn_peer",
@@ -103,15 +103,15 @@ class Route:
                 continue
             if free:
                 owners_of[free.pop(0)] = (owner,)
-            elif keepers := up or list(owners_of):
+            elif hint_holders := up or list(owners_of):
                 # No fallback is left. A live primary keeps the hint, or else a fallback that has another owner already.
                 # It still counts as one node.
-                keeper = me if me in keepers else keepers[0]
-                owners_of[keeper] = (*owners_of.get(keeper, ()), owner)
+                hint_holder = me if me in hint_holders else hint_holders[0]
+                owners_of[hint_holder] = (*owners_of.get(hint_holder, ()), owner)
         outside = [node for node in owners_of if view.sloppy and node not in core and node not in view.rebuilding]
-        standing_in = [node for node in outside if not core.isdisjoint(owners_of[node])]
+        counting_fallbacks = [node for node in outside if not core.isdisjoint(owners_of[node])]
         counting = [node for node in whole if node in core]
-        self.counting = frozenset((*counting, *standing_in))
+        self.counting = frozenset((*counting, *counting_fallbacks))
         """Nodes whose acknowledgements count."""
         self._answering_count = len(self.counting) if view.sloppy else len(core)
         self.quorum = joint_quorums([quorums(size) for size in self._sizes], n=len(core), answering=self._answering_count)
@@ -122,13 +122,13 @@ class Route:
         # The copy of a fallback counts only once it has its hint.
         self.local_confirms = me in counting
         self.write_peers = tuple(node for node in up if node != me and node not in owners_of)
-        self.stand_ins = tuple((node, owners) for node, owners in owners_of.items() if node != me)
+        self.fallback_peers = tuple((node, owners) for node, owners in owners_of.items() if node != me)
         self.writing: WriteBatch | None = None
         """The open batch at the default quorum."""
         self.write_batches: dict[Quorums, WriteBatch] = {}
         # Fallbacks still have what they took for a node until it had been away for too long. They are read last.
         forgotten = sum(node in view.forgotten for node in core)
-        self._draw_reads(view, counting=counting, standing_in=standing_in, last=free[:forgotten])
+        self._draw_reads(view, counting=counting, counting_fallbacks=counting_fallbacks, last=free[:forgotten])
 
     def quorum_for(self, wanted: Quorums | None) -> Quorums:
         if wanted is None:
@@ -156,15 +156,15 @@ class Route:
         writers = self.primaries_up if of_primaries else self.write_up
         return quorum.n > 0 and readers >= quorum.r and writers >= quorum.w and self.primaries_up >= max(quorum.pr, quorum.pw)
 
-    def _draw_reads(self, view: View, *, counting: list[NodeId], standing_in: list[NodeId], last: list[NodeId]) -> None:
+    def _draw_reads(self, view: View, *, counting: list[NodeId], counting_fallbacks: list[NodeId], last: list[NodeId]) -> None:
         """Decide which nodes reads ask: first primaries that count, then fallbacks that stand in for others, last those that did."""
         me, quorum = view.me, self.quorum
-        self.local_read = me in counting or me in standing_in or me in last
-        self.local_guest = self.local_read and me not in self.primary_set
+        self.local_read = me in counting or me in counting_fallbacks or me in last
+        self.local_fallback = self.local_read and me not in self.primary_set
         """Whether this node has its copy only as a fallback."""
         clean = [node for node in counting if node != me and node not in view.stale]
         late = [node for node in counting if node != me and node in view.stale]
-        self.read_peers = tuple(clean + [node for node in standing_in if node != me] + late + [node for node in last if node != me])
+        self.read_peers = tuple(clean + [node for node in counting_fallbacks if node != me] + late + [node for node in last if node != me])
         self.spread_count = len(clean)
         """Reads are spread over this many of the first `read_peers`."""
         holders = {holder for node in counting for holder in view.hint_holders.get(node, ()) if holder in view.usable}

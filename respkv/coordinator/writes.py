@@ -264,7 +264,7 @@ class Writes:
         body = _encode(batch.items)
         if route.local_write:
             turn.log.append((LOG_WRITES, body))
-            counts = not route.local_owners or self._fallbacks.stand_in_here(batch)
+            counts = not route.local_owners or self._fallbacks.keep_as_fallback(batch)
             if counts and me in route.counting:
                 batch.waiting.add(me)
         batch.sequence = turn.next_sequence()
@@ -275,9 +275,9 @@ class Writes:
             if peer not in full:
                 turn.add(peer, section)
         batch.waiting.update(route.write_peers)
-        for peer, owners in route.stand_ins:
+        for peer, owners in route.fallback_peers:
             if peer not in full:
-                turn.post(peer, frames.STAND_IN, batch.sequence, frames.pack_owners(owners) + body)
+                turn.post(peer, frames.FALLBACK_WRITE, batch.sequence, frames.pack_owners(owners) + body)
             batch.waiting.add(peer)
         self._in_flight[batch.sequence] = batch
         if batch.open:
@@ -295,7 +295,7 @@ class Writes:
 
     def _full_queues(self, route: Route, body: bytes) -> list[NodeId]:
         """Return the replicas whose queues have no room for a long batch. They count as unreachable for it."""
-        asked = (*route.write_peers, *(peer for peer, _ in route.stand_ins))
+        asked = (*route.write_peers, *(peer for peer, _ in route.fallback_peers))
         return [peer for peer in asked if not self._turn.fits(peer, body)]
 
     # --- Answers.
@@ -427,7 +427,7 @@ class Writes:
     def speculate(self, batch: WriteBatch, peers: list[NodeId]) -> None:
         """A batch is slow: ask fallbacks to stand in for the peers that should have acknowledged it by now."""
         for peer in peers:
-            if self._fallbacks.stand_in_for(batch, peer):
+            if self._fallbacks.send_to_fallbacks(batch, peer):
                 self._accounts.statistics.speculative_writes_total += batch.count
 
     def give_up(self, batch: WriteBatch | Share) -> None:

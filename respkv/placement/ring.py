@@ -32,7 +32,7 @@ RING_SIZE_MIN = 16
 RING_SIZE_MAX = 16384
 EPOCH_MAX = 2**32 - 1
 """Frames have four bytes for it."""
-STAND_INS_MAX = 16
+FALLBACKS_MAX = 16
 """How many further nodes a preference list has. More would only make routes expensive in large clusters."""
 OWNERS_MAX = 64
 """Among the owners of so many partitions there are nearly always that many nodes, or all."""
@@ -198,7 +198,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             following = self._owners[partition + 1 : partition + 1 + OWNERS_MAX]
             places = dict.fromkeys((*replicas, *following, *self._staying))
             places.pop(NOBODY, None)
-            known = self._preference_lists[partition] = self.names(tuple(islice(places, len(replicas) + STAND_INS_MAX)))
+            known = self._preference_lists[partition] = self.names(tuple(islice(places, len(replicas) + FALLBACKS_MAX)))
         return known
 
     @cached_property
@@ -216,7 +216,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     def _staying(self) -> list[int]:
         """The first members that are not to leave. In small clusters some of them own nothing yet."""
         staying = [place for place, member in enumerate(self.members) if member.weight and self.epoch]
-        return staying[: self.replica_count + STAND_INS_MAX]
+        return staying[: self.replica_count + FALLBACKS_MAX]
 
     @cached_property
     def copied_counts(self) -> Mapping[NodeId, int]:

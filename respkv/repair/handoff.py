@@ -338,8 +338,8 @@ class Handoff:
     def _drop(self, owner: NodeId, keys: list[bytes], *, reason: str | None) -> None:
         """Drop hints, and the copies that this node held only for them."""
         dropped = self._hints.drop(owner, keys, reason=reason)
-        guests = [key for key in dropped if not self._is_replica(self._me, key) and not self._hints.is_held(key)]
+        fallback_copies = [key for key in dropped if not self._is_replica(self._me, key) and not self._hints.is_held(key)]
         # The copies go first. A power cut may leave only one of the two entries, and a copy without a hint would stay for ever.
-        delete_copies(guests, store=self._store, turn=self._turn)
+        delete_copies(fallback_copies, store=self._store, turn=self._turn)
         if dropped:
             self._turn.log.append((LOG_HINTS_DROPPED, _encode([owner, dropped])))

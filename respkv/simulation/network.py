@@ -30,7 +30,16 @@ RESEND_S: Final = (0.05, 1.5)
 SLOW_MAX_S: Final = 1.5
 ECHO_LEN: Final = 6
 ECHOED_KINDS: Final = frozenset(
-    (frames.WRITE, frames.WRITE_ACK, frames.WRITE_ACK_NEWER, frames.STAND_IN, frames.RECORDS, frames.REPAIR, frames.REFUSED, frames.GOSSIP)
+    (
+        frames.WRITE,
+        frames.WRITE_ACK,
+        frames.WRITE_ACK_NEWER,
+        frames.FALLBACK_WRITE,
+        frames.RECORDS,
+        frames.REPAIR,
+        frames.REFUSED,
+        frames.GOSSIP,
+    )
 )
 Pairs = list[tuple[int, int]]
 """Directions between two machines, given by their indexes."""

@@ -55,11 +55,11 @@ STAGES = {"": 0, "copy": COPY, "both": BOTH}
 ACTOR = b"actor-me"
 KINDS = {
     frames.WRITE: "write",
-    frames.STAND_IN: "stand-in",
+    frames.FALLBACK_WRITE: "stand-in",
     frames.READ: "read",
-    frames.READ_STAND_IN: "read-stand-in",
+    frames.FALLBACK_READ: "read-stand-in",
     frames.COMPARE: "compare",
-    frames.COMPARE_STAND_IN: "compare-stand-in",
+    frames.FALLBACK_COMPARE: "compare-stand-in",
     frames.REPAIR: "repair",
     frames.REFUSED: "refused",
     frames.WRITE_ACK: "ack",
@@ -382,12 +382,12 @@ class Lab(Bench):
             case "write", [number, *pairs]:
                 self.replica.write(peer, int(number), self._body(pairs))
             case "stand-in", [number, owners, *pairs]:
-                self.replica.stand_in(peer, int(number), frames.pack_owners(tuple(map(node_id, owners))) + self._body(pairs))
+                self.replica.write_as_fallback(peer, int(number), frames.pack_owners(tuple(map(node_id, owners))) + self._body(pairs))
             case "repair", [number, *pairs]:
                 self.replica.repair(peer, int(number), self._body(pairs))
             case "read" | "read-stand-in", [number, *names]:
                 body = msgspec.msgpack.encode([wire_key(name) for name in names])
-                self.replica.read(peer, int(number), body, stand_in=verb == "read-stand-in")
+                self.replica.read(peer, int(number), body, write_as_fallback=verb == "read-stand-in")
             case _:
                 raise AssertionError(verb)
 
@@ -424,7 +424,7 @@ class Lab(Bench):
     @staticmethod
     def _section(kind: int, sequence: int, body: bytes) -> str:
         head = f"#{sequence} {KINDS[kind]}"
-        if kind == frames.STAND_IN:
+        if kind == frames.FALLBACK_WRITE:
             owners, body = frames.unpack_owners(body)
             head += " for " + "".join(owner[0] for owner in owners)
         if kind == frames.REFUSED:
@@ -435,9 +435,9 @@ class Lab(Bench):
                 return f"{head} {' '.join(map(show_newer, numbers[::2], numbers[1::2]))}"
             return f"{head} {' '.join(map(str, numbers))}"
         parts = msgspec.msgpack.decode(body, type=list[bytes])
-        if kind in {frames.COMPARE, frames.COMPARE_STAND_IN}:
+        if kind in {frames.COMPARE, frames.FALLBACK_COMPARE}:
             parts = parts[::2]
-        if kind in {frames.READ, frames.READ_STAND_IN, frames.COMPARE, frames.COMPARE_STAND_IN}:
+        if kind in {frames.READ, frames.FALLBACK_READ, frames.COMPARE, frames.FALLBACK_COMPARE}:
             return f"{head} {' '.join(map(key_name, parts))}"
         if kind == frames.REQUEST:
             return f"{head} {parts[0].decode()}"

@@ -132,10 +132,10 @@ class Machine(Bench):
             match kind:
                 case frames.WRITE:
                     replica.write(peer, sequence, body)
-                case frames.STAND_IN:
-                    replica.stand_in(peer, sequence, body)
-                case frames.READ | frames.READ_STAND_IN:
-                    replica.read(peer, sequence, body, stand_in=kind == frames.READ_STAND_IN)
+                case frames.FALLBACK_WRITE:
+                    replica.write_as_fallback(peer, sequence, body)
+                case frames.READ | frames.FALLBACK_READ:
+                    replica.read(peer, sequence, body, write_as_fallback=kind == frames.FALLBACK_READ)
                 case frames.REPAIR:
                     replica.repair(peer, sequence, body)
                 case frames.WRITE_ACK:

@@ -61,6 +61,6 @@ def test_malformed_pairs_are_refused(body: list[bytes]) -> None:
 def test_a_fallback_without_an_owner_stores_nothing() -> None:
     lab = Lab()
     body = b"\x00" + msgspec.msgpack.encode([wire_key("k1"), version("v@5")])
-    lab.replica.stand_in(node_id("b"), 7, body)
+    lab.replica.write_as_fallback(node_id("b"), 7, body)
     assert not lab.store.get(wire_key("k1"))
     assert lab.replica.records_refused_total == 1

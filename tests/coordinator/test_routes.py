@@ -51,8 +51,8 @@ def test_routes_keep_their_rules(drawn: tuple[RouteTable, View, Quorums]) -> Non
         assert route.primary_set == primaries
         assert table.holds[partition] == (me in primaries)
         # Every live node gets each write once, as a primary or as a fallback.
-        keepers = [peer for peer, _ in route.stand_ins]
-        sent = [*route.write_peers, *keepers]
+        hint_holders = [peer for peer, _ in route.fallback_peers]
+        sent = [*route.write_peers, *hint_holders]
         assert len(sent) == len(set(sent))
         assert me not in sent
         assert set(sent) <= view.usable
@@ -60,10 +60,10 @@ def test_routes_keep_their_rules(drawn: tuple[RouteTable, View, Quorums]) -> Non
         assert route.local_write or me not in primaries
         # Fallbacks are the first able nodes behind the primaries.
         able = [node for node in preference[len(primaries) :] if node in view.usable - view.rebuilding]
-        guests = {node for node in (*keepers, *((me,) if route.local_owners else ())) if node not in primaries}
+        guests = {node for node in (*hint_holders, *((me,) if route.local_owners else ())) if node not in primaries}
         assert guests == set(able[: len(guests)])
         # One node keeps the hints of each owner that is away, if that is possible.
-        owners = [owner for _, owners in route.stand_ins for owner in owners] + list(route.local_owners)
+        owners = [owner for _, owners in route.fallback_peers for owner in owners] + list(route.local_owners)
         away = primaries - view.usable
         assert len(owners) == len(set(owners))
         assert set(owners) <= away
@@ -146,8 +146,8 @@ def test_fallbacks_that_rebuild_their_data_are_passed_over() -> None:
         table = RouteTable(ring, view=view, quorums=lambda _: Quorums(3, 2, 2, 0, 0))
         for partition, route in enumerate(table.routes):
             able = [node for node in table.ring.preference_list(partition)[3:] if node not in {away, rebuilds}]
-            keepers = [peer for peer, _ in route.stand_ins] + [view.me] * bool(route.local_owners)
-            assert keepers == able[: len(keepers)]
+            hint_holders = [peer for peer, _ in route.fallback_peers] + [view.me] * bool(route.local_owners)
+            assert hint_holders == able[: len(hint_holders)]
 
 
 def test_fallbacks_of_nodes_that_have_been_away_for_too_long_are_still_read() -> None:
@@ -159,7 +159,7 @@ def test_fallbacks_of_nodes_that_have_been_away_for_too_long_are_still_read() ->
             preference = table.ring.preference_list(partition)
             gone = len(route.primary_set & set(away))
             assert route.write_up == 3 - gone
-            assert not route.stand_ins
+            assert not route.fallback_peers
             assert not route.local_owners
             readers = [*route.read_peers, *[view.me] * route.local_read]
             assert set(readers) == (route.primary_set - set(away)) | set([node for node in preference[3:] if node not in away][:gone])

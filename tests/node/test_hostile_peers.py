@@ -230,7 +230,7 @@ def test_malformed_records_are_refused_everywhere(record: bytes) -> None:
     owner = frames.pack_owners((world.addresses[2].node,))
     assert feed(world, frames.WRITE, body)
     assert feed(world, frames.REPAIR, body)
-    assert feed(world, frames.STAND_IN, owner + body)
+    assert feed(world, frames.FALLBACK_WRITE, owner + body)
     assert feed(world, frames.RECORDS, msgspec.msgpack.encode([b"", record]))
     assert not any(node.store.shards)
     assert node.hints.count() == 0
@@ -251,7 +251,7 @@ def test_well_formed_records_are_accepted(record: bytes) -> None:
     world = World(3)
     body = msgspec.msgpack.encode([KEY, record])
     assert not feed(world, frames.WRITE, body)
-    assert not feed(world, frames.STAND_IN, frames.pack_owners((world.addresses[2].node,)) + body)
+    assert not feed(world, frames.FALLBACK_WRITE, frames.pack_owners((world.addresses[2].node,)) + body)
     assert not feed(world, frames.RECORDS, msgspec.msgpack.encode([b"", record]))
 
 
@@ -259,7 +259,7 @@ def test_well_formed_records_are_accepted(record: bytes) -> None:
 def test_hints_for_wrong_owners_are_refused(owner: str | None) -> None:
     world = World(3)
     owners = frames.pack_owners((owner or world.addresses[0].node,))
-    assert feed(world, frames.STAND_IN, owners + msgspec.msgpack.encode([KEY, bytes(16) + b"\x01sv"]))
+    assert feed(world, frames.FALLBACK_WRITE, owners + msgspec.msgpack.encode([KEY, bytes(16) + b"\x01sv"]))
 
 
 def test_cluster_value_of_the_far_future_is_not_adopted() -> None:

@@ -110,7 +110,7 @@ def batch_fields(batch: ReadBatch | WriteBatch) -> dict[str, int]:
             "keys": len(batch.keys) or batch.count,
             "stamp": stamp,
         }
-    asked = len(batch.route.write_peers) + len(batch.route.stand_ins) + batch.route.local_write
+    asked = len(batch.route.write_peers) + len(batch.route.fallback_peers) + batch.route.local_write
     return {"asked": asked, "waiting": len(batch.waiting), "keys": batch.count, "stamp": batch.stamp}
 
 

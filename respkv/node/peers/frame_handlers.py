@@ -35,7 +35,9 @@ FIRST_LINK_S: Final = 5.0
 """Peers send requests to a node that is back before it has a link to answer on. For so long after its start, it keeps those answers."""
 OLD_S: Final = 1.0
 """After a silence of this length, the caller may have given up on the requests that arrive."""
-_NEEDS_EPOCH: Final = frozenset((frames.WRITE, frames.STAND_IN, frames.READ, frames.READ_STAND_IN, frames.COMPARE, frames.COMPARE_STAND_IN))
+_NEEDS_EPOCH: Final = frozenset(
+    (frames.WRITE, frames.FALLBACK_WRITE, frames.READ, frames.FALLBACK_READ, frames.COMPARE, frames.FALLBACK_COMPARE)
+)
 
 
 class Peers:
@@ -68,11 +70,11 @@ class Peers:
             frames.WRITE: replica.write,
             frames.WRITE_ACK: self._on_write_ack,
             frames.WRITE_ACK_NEWER: self._on_write_newer,
-            frames.STAND_IN: replica.stand_in,
+            frames.FALLBACK_WRITE: replica.write_as_fallback,
             frames.READ: replica.read,
-            frames.READ_STAND_IN: lambda peer, sequence, body: replica.read(peer, sequence, body, stand_in=True),
+            frames.FALLBACK_READ: lambda peer, sequence, body: replica.read(peer, sequence, body, write_as_fallback=True),
             frames.COMPARE: lambda peer, sequence, body: replica.read(peer, sequence, body, compares=True),
-            frames.COMPARE_STAND_IN: lambda peer, sequence, body: replica.read(peer, sequence, body, stand_in=True, compares=True),
+            frames.FALLBACK_COMPARE: lambda peer, sequence, body: replica.read(peer, sequence, body, write_as_fallback=True, compares=True),
             frames.RECORDS: coordinator.reads.on_records,
             frames.TOO_LONG: coordinator.reads.on_too_long,
             frames.REQUEST: calls.on_request,
@@ -115,7 +117,7 @@ class Peers:
             if epoch < present and kind in _NEEDS_EPOCH:
                 turn.post(peer, frames.OUTDATED, sequence, b"")
                 continue
-            if kind == frames.STAND_IN and epoch > self._coordinator.table.ring.epoch:
+            if kind == frames.FALLBACK_WRITE and epoch > self._coordinator.table.ring.epoch:
                 # The owners may be new nodes. Even if their ring has just arrived, the routes only follow at the end of the turn.
                 turn.post(peer, frames.REFUSED, sequence, b"an older ring")
                 continue

@@ -103,7 +103,7 @@ def expiry_from_arrival() -> list[Patch]:
 
 
 @bug("guest copy stays", faults=("cut", "kill", "stop"), directives=SLOPPY, nodes=5)
-def guest_copy_stays() -> list[Patch]:
+def fallback_copy_stays() -> list[Patch]:
     """A stand-in keeps its copy after the owner has received it."""
     forget = Store.forget
 

@@ -70,7 +70,7 @@ def newer_version_ignored() -> list[Patch]:
 
 
 @bug("stand-ins count (strict)", faults=("cut", "kill"), directives=STRICT, nodes=5)
-def stand_ins_count() -> list[Patch]:
+def fallbacks_count() -> list[Patch]:
     """Stand-ins count although the quorum is strict."""
     return [(topology, "effective_sloppy", lambda value: True)]
 

@@ -118,7 +118,7 @@ def reply_before_what_it_saw() -> list[Patch]:
 
 
 @bug("stand-in leads", faults=("cut", "kill"), directives=SLOPPY, nodes=5, **BUSY)
-def stand_in_leads() -> list[Patch]:
+def fallback_leads() -> list[Patch]:
     """A node leads a key although it is none of its replicas, and holds fragments only."""
     run_job = Executor._run_job
 
