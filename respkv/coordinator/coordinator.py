@@ -21,7 +21,7 @@ from respkv.coordinator.writes import Writes
 from respkv.ids import NodeId
 from respkv.placement.slots import key_slot
 from respkv.storage.hints import HintBook
-from respkv.storage.load_queue import Parking
+from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
@@ -40,7 +40,7 @@ class Coordinator:
         clock: HybridClock,
         turn: Turn,
         hints: HintBook,
-        parking: Parking,
+        load_queue: LoadQueue,
         on_late: Callable[[NodeId], None],
     ) -> None:
         """`use_routes` has to follow before the first request. See `Deadlines` for `on_late`."""
@@ -48,7 +48,7 @@ class Coordinator:
         self.store = store
         self.clock = clock
         self.turn = turn
-        self.parking = parking
+        self.load_queue = load_queue
         self.table: RouteTable
         self.quorum = Quorums(3, 2, 2, 0, 0)
         """Among the present replicas of a partition."""
@@ -58,13 +58,15 @@ class Coordinator:
         self.statistics = accounts.statistics
         self.deadlines = deadlines = Deadlines(turn, accounts.statistics, on_late=on_late)
         self.repairs = ReadRepairs(me=me, store=store, turn=turn, accounts=accounts, deadlines=deadlines, take_in=self.take_in)
-        self.reads = Reads(me=me, store=store, parking=parking, turn=turn, accounts=accounts, deadlines=deadlines, repairs=self.repairs)
+        self.reads = Reads(
+            me=me, store=store, load_queue=load_queue, turn=turn, accounts=accounts, deadlines=deadlines, repairs=self.repairs
+        )
         self.succession = Succession(actor=actor, store=store, clock=clock, turn=turn)
         self.writes = Writes(
             me=me,
             succession=self.succession,
             store=store,
-            parking=parking,
+            load_queue=load_queue,
             clock=clock,
             turn=turn,
             accounts=accounts,
@@ -116,14 +118,14 @@ class Coordinator:
 
     def is_ready(self, key: bytes) -> bool:
         """Return whether a request for a key need not wait for the disk: the record is in memory, or this node does not hold it."""
-        if self.parking.is_unneeded():
+        if self.load_queue.is_unneeded():
             return True
         partition = key_slot(key) >> self.store.shift
         route = self.table.routes[partition]
-        return not (route.local_read or route.local_write) or self.parking.is_clear(key, partition)
+        return not (route.local_read or route.local_write) or self.load_queue.is_clear(key, partition)
 
     def get_long(self, conn: Waiter, key: bytes, cell: Cell, size: int) -> None:
-        self.parking.when_loaded([] if self.is_ready(key) else [key], lambda: self.reads.get_long(conn, key, cell, size))
+        self.load_queue.when_loaded([] if self.is_ready(key) else [key], lambda: self.reads.get_long(conn, key, cell, size))
 
     def take_in(self, pairs: list[bytes], logged: tuple[int, bytes], then: Callable[[], None]) -> bool:
         """Merge [key, record, ...] into this node's own copies, and log `logged` in the same turn. Then call `then`.
@@ -137,7 +139,7 @@ class Coordinator:
             self.turn.log.append(logged)
             self.turn.when_logged(then)
 
-        return self.parking.when_loaded(pairs[::2], merge, len(logged[1]))
+        return self.load_queue.when_loaded(pairs[::2], merge, len(logged[1]))
 
     # --- Turns.
 

@@ -118,16 +118,16 @@ class Operation:
 
     def _begin(self, step: Step) -> None:
         runner = self._runner
-        parking = runner.coordinator.parking
+        load_queue = runner.coordinator.load_queue
         gathering = self._gathering = _Gathering(self)
         match step:
             case Read(keys, keep):
                 gathering.value, gathering.left, gathering.keep = [b""] * len(keys), len(keys), keep
-                parking.when_loaded(self._to_load(keys), lambda: self._read(gathering, list(keys)))
+                load_queue.when_loaded(self._to_load(keys), lambda: self._read(gathering, list(keys)))
             case Write(pairs):
                 cold = self._to_load([key for key, _ in pairs])
                 size = sum(len(record) for _, record in pairs) if cold else 0
-                parking.when_loaded(cold, lambda: self._write(gathering, pairs), size)
+                load_queue.when_loaded(cold, lambda: self._write(gathering, pairs), size)
             case Ask(nodes):
                 gathering.value = dict.fromkeys(nodes)
                 gathering.left = len(gathering.value)
@@ -148,7 +148,7 @@ class Operation:
     def _to_load(self, keys: Sequence[bytes]) -> Sequence[bytes]:
         """Return the keys that have to be in memory first: none, or all. A key must not leave while the others are loaded."""
         coordinator = self._runner.coordinator
-        if coordinator.parking.is_unneeded():
+        if coordinator.load_queue.is_unneeded():
             return ()
         return () if all(map(coordinator.is_ready, keys)) else keys
 

@@ -20,7 +20,7 @@ from respkv.errors import ClientError, NoQuorumError, OverloadedError, PeerProto
 from respkv.ids import NodeId
 from respkv.placement.slots import key_slot
 from respkv.resp.writer import bulk
-from respkv.storage.load_queue import Parking
+from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.transport import codec, frames
 from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES, SECTION_BYTES_MAX
@@ -34,10 +34,10 @@ class Reads:
     """The reads that this node coordinates."""
 
     def __init__(
-        self, *, me: NodeId, store: Store, parking: Parking, turn: Turn, accounts: Accounts, deadlines: Deadlines, repairs: ReadRepairs
+        self, *, me: NodeId, store: Store, load_queue: LoadQueue, turn: Turn, accounts: Accounts, deadlines: Deadlines, repairs: ReadRepairs
     ) -> None:
         self._me = me
-        self._parking = parking
+        self._load_queue = load_queue
         self._store = store
         self._shift = store.shift
         self._turn = turn
@@ -210,7 +210,7 @@ class Reads:
         """Ask again by the present routes. Nodes with a newer ring refuse what was asked by the old ones."""
         for batch in [batch for batch in self._in_flight.values() if batch.open]:
             self._take_back(batch)
-            self._parking.when_loaded(batch.keys, partial(self._ask_again, batch))
+            self._load_queue.when_loaded(batch.keys, partial(self._ask_again, batch))
 
     def _ask_again(self, withdrawn: ReadBatch) -> None:
         parts: dict[Route, ReadBatch] = {}

@@ -21,7 +21,7 @@ from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.placement.slots import key_slot
 from respkv.storage.hints import HintBook
-from respkv.storage.load_queue import Parking
+from respkv.storage.load_queue import LoadQueue
 from respkv.storage.log_format import LOG_HINTS, LOG_WRITES
 from respkv.storage.store import Store
 from respkv.transport import codec, frames
@@ -61,11 +61,11 @@ def check_records(records: list[bytes], *, wall_ms: int) -> None:
 class Replica:
     """This node's copies, as other nodes use them."""
 
-    def __init__(self, *, store: Store, turn: Turn, hints: HintBook, parking: Parking) -> None:
+    def __init__(self, *, store: Store, turn: Turn, hints: HintBook, load_queue: LoadQueue) -> None:
         self._store = store
         self._turn = turn
         self._hints = hints
-        self._parking = parking
+        self._load_queue = load_queue
         self._acks: defaultdict[NodeId, list[int]] = defaultdict(list)
         self.holds: list[bool] = []
         """For each partition whether this node is one of its primaries."""
@@ -91,10 +91,10 @@ class Replica:
         pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
         if self.writes_disabled:
             self._refuse(peer, sequence, self.writes_disabled)
-        elif self._parking.is_unneeded():
+        elif self._load_queue.is_unneeded():
             self._merge(peer, sequence, pairs, body)
-        elif self._parking.has_room_for(pairs[::2]):
-            self._parking.when_loaded(pairs[::2], lambda: self._merge(peer, sequence, pairs, body), len(body))
+        elif self._load_queue.has_room_for(pairs[::2]):
+            self._load_queue.when_loaded(pairs[::2], lambda: self._merge(peer, sequence, pairs, body), len(body))
         else:
             self._refuse(peer, sequence, QUEUE_FULL)
 
@@ -168,10 +168,10 @@ class Replica:
             msg = "asks to stand in for a node that is no other member"
             raise PeerProtocolError(msg)
         pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
-        if self.writes_disabled or not self._parking.has_room_for(pairs[::2]):
+        if self.writes_disabled or not self._load_queue.has_room_for(pairs[::2]):
             self._refuse(peer, sequence, self.writes_disabled or QUEUE_FULL)
             return
-        self._parking.when_loaded(pairs[::2], lambda: self._keep(peer, sequence, owners, pairs), len(body))
+        self._load_queue.when_loaded(pairs[::2], lambda: self._keep(peer, sequence, owners, pairs), len(body))
 
     def _keep(self, peer: NodeId, sequence: int, owners: list[NodeId], sent: list[bytes]) -> None:
         store, log = self._store, self._turn.log
@@ -203,10 +203,10 @@ class Replica:
             reason = NOT_HELD
         if peer in self.distrusted:
             reason = "this node was away for too long: its copies must not be merged"
-        if not self._parking.has_room_for(pairs[::2]):
+        if not self._load_queue.has_room_for(pairs[::2]):
             reason = reason or QUEUE_FULL
         if not reason:
-            self._parking.when_loaded(pairs[::2], lambda: self._merge_repair(peer, sequence, pairs, body), len(body))
+            self._load_queue.when_loaded(pairs[::2], lambda: self._merge_repair(peer, sequence, pairs, body), len(body))
         elif sequence:
             self._refuse(peer, sequence, reason)
 
@@ -235,10 +235,10 @@ class Replica:
             self._refuse(peer, sequence, "rebuilding: keys that are missing here may exist")
         elif not write_as_fallback and not all(self.holds[partition] for partition in partitions):
             self._refuse(peer, sequence, NOT_HELD)
-        elif self._parking.is_unneeded():
+        elif self._load_queue.is_unneeded():
             self._answer(peer, sequence, partitions, keys, identities=identities)
-        elif self._parking.has_room_for(keys):
-            self._parking.when_loaded(keys, lambda: self._answer(peer, sequence, partitions, keys, identities=identities))
+        elif self._load_queue.has_room_for(keys):
+            self._load_queue.when_loaded(keys, lambda: self._answer(peer, sequence, partitions, keys, identities=identities))
         else:
             self._refuse(peer, sequence, QUEUE_FULL)
 

@@ -27,7 +27,7 @@ from respkv.ids import NodeId
 from respkv.placement.slots import key_slot
 from respkv.resp.writer import OK
 from respkv.storage.hints import HintBook
-from respkv.storage.load_queue import Parking
+from respkv.storage.load_queue import LoadQueue
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.store import Store
 from respkv.transport import frames
@@ -48,7 +48,7 @@ class Writes:
         me: NodeId,
         succession: Succession,
         store: Store,
-        parking: Parking,
+        load_queue: LoadQueue,
         clock: HybridClock,
         turn: Turn,
         accounts: Accounts,
@@ -60,7 +60,7 @@ class Writes:
         self._succession = succession
         self._store = store
         self._shift = store.shift
-        self._parking = parking
+        self._load_queue = load_queue
         self._clock = clock
         self._turn = turn
         self._accounts = accounts
@@ -338,7 +338,7 @@ class Writes:
             again.items = pairs
             batch.wait_for(again)
             self._accounts.statistics.resends_total += len(pairs) >> 1
-            self._parking.when_loaded(pairs[::2] if batch.route.local_write else [], partial(self._merge, again))
+            self._load_queue.when_loaded(pairs[::2] if batch.route.local_write else [], partial(self._merge, again))
         return settled
 
     def _sent(self) -> list[tuple[list[bytes], WriteBatch]]:
@@ -400,7 +400,7 @@ class Writes:
             for part in parts.values():
                 if batch.open:
                     batch.wait_for(part)
-                self._parking.when_loaded(part.items[::2], partial(self._merge, part))
+                self._load_queue.when_loaded(part.items[::2], partial(self._merge, part))
 
     # --- Nodes that do not answer.
 

@@ -84,7 +84,7 @@ class Executor:
         self._coordinator = coordinator
         self._me = coordinator.me
         self._store = store
-        self._parking = coordinator.parking
+        self._load_queue = coordinator.load_queue
         self._turn = turn
         self._reads = coordinator.reads
         self._writes = coordinator.writes
@@ -277,14 +277,14 @@ class Executor:
         """
         jobs, route, is_alone = queue.waiting, self._routes[queue.partition], queue.is_alone
         queue.is_alone = is_write = has_quorum = is_cold = False
-        is_confirmed, is_blind, may_be_cold = True, jobs[0].is_blind, not self._parking.is_unneeded()
+        is_confirmed, is_blind, may_be_cold = True, jobs[0].is_blind, not self._load_queue.is_unneeded()
         for job in jobs:
             is_confirmed = is_confirmed and self._is_confirmed_by_sender(job, route)
             job.sender = None
             is_write = is_write or job.is_write
             is_alone = is_alone or job.is_blind != is_blind or len(job.script) > 0
             has_quorum = has_quorum or job.quorum is not None
-            is_cold = is_cold or (may_be_cold and not all(self._parking.is_clear(key, queue.partition) for key in job.keys))
+            is_cold = is_cold or (may_be_cold and not all(self._load_queue.is_clear(key, queue.partition) for key in job.keys))
         quorum = strictest({job.quorum for job in jobs}, route.quorum) if has_quorum else None
         return queue.partition if is_alone else route, quorum, (is_write, is_blind, is_cold), is_confirmed and not is_alone
 
@@ -300,7 +300,7 @@ class Executor:
 
     def version_to_forward(self, job: Job) -> bytes | None:
         """Return the identity of this node's record of a command's first key, or None if it cannot answer as a replica at once."""
-        if not self._routes[job.partition].local_confirms or not self._parking.is_unneeded():
+        if not self._routes[job.partition].local_confirms or not self._load_queue.is_unneeded():
             return None
         return identity(self._store.held(job.partition, job.keys[0]))
 
@@ -310,7 +310,7 @@ class Executor:
 
     def load_and_ask(self, batch: CommandBatch) -> None:
         """Ask the replicas about the keys of a group, once they are in memory."""
-        self._parking.when_loaded(batch.keys, lambda: self._ask(batch))
+        self._load_queue.when_loaded(batch.keys, lambda: self._ask(batch))
 
     def _ask(self, batch: CommandBatch) -> None:
         self._end_late(batch)
@@ -339,7 +339,7 @@ class Executor:
                     self.hold(batch, unequal)
                 return
             self.repair(unequal)
-        self._parking.when_loaded(batch.keys, lambda: self._run(batch, found))
+        self._load_queue.when_loaded(batch.keys, lambda: self._run(batch, found))
 
     def _run(self, batch: CommandBatch, found: list[bytes]) -> None:
         """Merge what the replicas knew, then run the commands in order, and send what they have changed."""
@@ -513,7 +513,7 @@ class Executor:
         if blind:
             # The routes may have changed with the timeout. Partitions that ran together would then ask again, and wait as long again.
             for part in batch.split():
-                self._parking.when_loaded(part.keys, partial(self._run, part, []))
+                self._load_queue.when_loaded(part.keys, partial(self._run, part, []))
         else:
             self.go_on(batch)
 

@@ -82,7 +82,7 @@ class Node(Parts):
             case turns.LOG_DURABLE:
                 self._turn.durable(arrival[1])
             case turns.LOADED:
-                self.parking.loaded(arrival[1], arrival[2])
+                self.load_queue.loaded(arrival[1], arrival[2])
             case turns.SCANNED:
                 self.rows.on_scanned(arrival[1], arrival[2], arrival[3])
             case turns.FLUSHED:
@@ -169,7 +169,7 @@ class Node(Parts):
             ]
         else:
             self.framing.held_until = math.inf  # The link may have closed while a frame was held.
-        out.loads, self.parking.requests = self.parking.requests, []
+        out.loads, self.load_queue.requests = self.load_queue.requests, []
         out.scans, self.rows.requests = self.rows.requests, []
         out.events, turn.events = turn.events, []
         self.persistence.depart(out)

@@ -52,7 +52,7 @@ from respkv.node.peers.frame_handlers import Framing, Peers
 from respkv.node.peers.rpc_server import CallServer
 from respkv.node.peers.scans import Scans
 from respkv.node.stopping import Stopping
-from respkv.node.upkeep.cron import Pulse
+from respkv.node.upkeep.cron import Cron
 from respkv.node.upkeep.expiry import Expiry
 from respkv.node.upkeep.flush import Flush
 from respkv.node.upkeep.persistence import Persistence, Pressure
@@ -78,7 +78,7 @@ from respkv.repair.ring_changes import RingChanges
 from respkv.repair.rows import RowReader
 from respkv.repair.shortening import Shortening
 from respkv.storage.hints import HintBook
-from respkv.storage.load_queue import Parking
+from respkv.storage.load_queue import LoadQueue
 from respkv.storage.small_files import COMPLETE_NAME
 from respkv.storage.store import Store
 from respkv.transport.steps import Call, Steps
@@ -135,7 +135,7 @@ class Parts:
         turn.sequence = rng.randrange(1 << 31)
         self._out = turns.Departures()
         self.statistics = NodeStatistics()
-        self.parking = Parking(store)
+        self.load_queue = LoadQueue(store)
         self._build_cluster(address, actor=actor, ring=ring, value=value, rng=rng, directory_format=directory_format)
         self._is_returning = self.cluster.is_founded
         """Whether it was a member before this start, so that others may lead its partitions."""
@@ -146,7 +146,7 @@ class Parts:
             clock=clock,
             turn=turn,
             hints=hints,
-            parking=self.parking,
+            load_queue=self.load_queue,
             on_late=lambda peer: self.membership.late_answer(peer, turn.now),
         )
         self.coordinator.deadlines.far_peers = self.membership.far_peers
@@ -156,7 +156,7 @@ class Parts:
             internal_error=partial(report_bug, self.statistics, turn),
         )
         self.upgrades = Upgrades(self.cluster, self.choosing, self.membership, start=self._start, newest=newest_format)
-        self.replica = Replica(store=store, turn=turn, hints=hints, parking=self.parking)
+        self.replica = Replica(store=store, turn=turn, hints=hints, load_queue=self.load_queue)
         self.persistence = Persistence(coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics)
         self.freeze_soon = self.persistence.freeze_soon
         self._build_background(rng)
@@ -212,7 +212,7 @@ class Parts:
             me=self.me,
             turn=self._turn,
             store=self.store,
-            parking=self.parking,
+            load_queue=self.load_queue,
             hints=self.hints,
             coordinator=self.coordinator,
             replica=self.replica,
@@ -249,7 +249,7 @@ class Parts:
             turn=self._turn,
             store=self.store,
             hints=self.hints,
-            parking=self.parking,
+            load_queue=self.load_queue,
             replicas=self.coordinator.replicas,
             pause_s=self.background.pause_s,
             align=self.alignments.repair,
@@ -383,7 +383,7 @@ class Parts:
             statistics=self.statistics,
             rows=self.rows,
         )
-        self.pulse = Pulse(
+        self.cron = Cron(
             coordinator=self.coordinator,
             facts=self.context.facts,
             hints=self.hints,
@@ -407,7 +407,7 @@ class Parts:
             self.topology.survey,
             self.flush,
             self.rows,
-            self.pulse,
+            self.cron,
             self.rebuild,
             self.joining,
             self.moving,

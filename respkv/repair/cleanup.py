@@ -226,7 +226,7 @@ class Leftovers:
         if not all(local.replica.holds[local.store.partition(key)] for key in listing.keys):
             call.answer(b"-ERR this node does not hold these keys\r\n")
         else:
-            local.parking.when_loaded(listing.keys, lambda: call.answer(_encode(self._lacking(listing))))
+            local.load_queue.when_loaded(listing.keys, lambda: call.answer(_encode(self._lacking(listing))))
 
     def _lacking(self, listing: Listing) -> list[int]:
         store = self._local.store
@@ -248,7 +248,7 @@ class Leftovers:
         if call.source in replica.distrusted or replica.writes_disabled or not all(replica.holds[partition(key)] for key in pairs[::2]):
             call.answer(b"-ERR this node cannot keep these records\r\n")
         elif local.cluster.ring.is_outsider(call.source):
-            local.parking.when_loaded(pairs[::2], lambda: self._keep_unreaped(call, pairs))
+            local.load_queue.when_loaded(pairs[::2], lambda: self._keep_unreaped(call, pairs))
         else:
             keep(local.coordinator, pairs, lambda: call.answer(KEPT))
 

@@ -317,7 +317,7 @@ class AlignmentCalls:
         if self._may_set_aside() or call.source in local.replica.distrusted or (local.replica.rebuilding and not may_lack_data):
             call.answer(b"-ERR it lacks data\r\n")
         else:
-            local.parking.when_loaded([key], partial(self._keep, call, key))
+            local.load_queue.when_loaded([key], partial(self._keep, call, key))
 
     def _keep(self, call: Call, key: bytes) -> None:
         local = self._local
@@ -361,5 +361,5 @@ class AlignmentCalls:
             return
         if (call.source, key) not in self._shared:
             del self._snapshots[call.source, key]
-        self._local.parking.when_loaded([key], partial(_raise_floor, self._local, key, open_record(identity + _NOTHING)))
+        self._local.load_queue.when_loaded([key], partial(_raise_floor, self._local, key, open_record(identity + _NOTHING)))
         call.answer(OK)

@@ -447,7 +447,7 @@ class ExchangeCalls:
     def _take_offers(self, call: Call, offers: list[Offer]) -> Steps:
         local = self._local
         yield from local.background.step()
-        local.parking.when_loaded([offer.key for offer in offers], partial(self._merge_offers, call, offers))
+        local.load_queue.when_loaded([offer.key for offer in offers], partial(self._merge_offers, call, offers))
         return b""
 
     def _merge_offers(self, call: Call, offers: list[Offer]) -> None:

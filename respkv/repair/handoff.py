@@ -24,7 +24,7 @@ from respkv.ids import NodeId
 from respkv.repair.background import Backoff
 from respkv.repair.local_node import delete_copies, is_sendable
 from respkv.storage.hints import HintBook
-from respkv.storage.load_queue import Parking
+from respkv.storage.load_queue import LoadQueue
 from respkv.storage.log_format import LOG_HINTS, LOG_HINTS_DROPPED
 from respkv.storage.store import Store
 from respkv.transport import frames
@@ -89,7 +89,7 @@ class Handoff:
         turn: Turn,
         store: Store,
         hints: HintBook,
-        parking: Parking,
+        load_queue: LoadQueue,
         replicas: Callable[[int], Sequence[NodeId]],
         pause_s: Callable[[int, float], float],
         align: Callable[[NodeId, bytes, Callable[[bool], None]], None],
@@ -104,7 +104,7 @@ class Handoff:
         self._turn = turn
         self._store = store
         self._hints = hints
-        self._parking = parking
+        self._load_queue = load_queue
         self._replicas = replicas
         self._align = align
         self._flows: dict[NodeId, _Flow] = {}
@@ -166,7 +166,7 @@ class Handoff:
         flow.wake_at = math.inf
         # Each write that has a hint by now is merged, or waits for the disk before this batch. So the batch will contain it.
         batch = _Batch(self._hints.begin_delivery(owner, keys), {})
-        self._parking.when_loaded(keys, lambda: self._send(owner, flow, batch, keys))
+        self._load_queue.when_loaded(keys, lambda: self._send(owner, flow, batch, keys))
 
     def _send(self, owner: NodeId, flow: _Flow, batch: _Batch, keys: list[bytes]) -> None:
         """Send the records of a batch, and deal with those hints that cannot be delivered in this way."""
@@ -226,7 +226,7 @@ class Handoff:
 
         def end(is_complete: bool) -> None:  # noqa: FBT001
             if is_complete:
-                self._parking.when_loaded([key], partial(self._settle, owner, batch))
+                self._load_queue.when_loaded([key], partial(self._settle, owner, batch))
 
         self._align(owner, key, end)
 
@@ -270,7 +270,7 @@ class Handoff:
             if batch is not None:
                 if sequence == flow.awaited:
                     self._rest(flow)
-                self._parking.when_loaded(list(batch.identities), partial(self._settle, peer, batch))
+                self._load_queue.when_loaded(list(batch.identities), partial(self._settle, peer, batch))
 
     def _rest(self, flow: _Flow) -> None:
         """Pause before the next batch, because the owner has taken this one."""

@@ -30,7 +30,7 @@ from respkv.repair.background import Background
 from respkv.repair.differences import pack_hashes
 from respkv.repair.rows import RowReader, Rows
 from respkv.storage.hints import HintBook
-from respkv.storage.load_queue import Parking
+from respkv.storage.load_queue import LoadQueue
 from respkv.storage.log_format import LOG_KEYS_DROPPED, LOG_WRITES
 from respkv.storage.store import Store
 from respkv.transport.steps import Rest, Result, Step
@@ -77,7 +77,7 @@ class LocalNode:
     me: NodeId
     turn: Turn
     store: Store
-    parking: Parking
+    load_queue: LoadQueue
     hints: HintBook
     coordinator: Coordinator
     replica: Replica
@@ -177,7 +177,7 @@ class LocalNode:
     def when_loaded(self, keys: Sequence[bytes], action: Callable[[], T]) -> Generator[Result[T], Any, T]:
         """Run an action once all these keys are in memory, and return its result."""
         result: Result[T] = Result()
-        self.parking.when_loaded(keys, lambda: result.set(action()))
+        self.load_queue.when_loaded(keys, lambda: result.set(action()))
         yield result
         return result.value
 

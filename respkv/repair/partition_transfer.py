@@ -208,7 +208,7 @@ class Copying:
             self.keys_total += len(pairs) >> 1
             keep(self._local.coordinator, pairs, lambda: None)
         merged: Result[None] = Result()
-        self._local.parking.behind_all(lambda: merged.set(None))
+        self._local.load_queue.behind_all(lambda: merged.set(None))
         yield merged
 
 

@@ -89,7 +89,7 @@ class Reaping:
         """How many times hints were seen in the cluster."""
         self._sharers_count = 1
         """This node leads about one in so many of the partitions that it holds."""
-        self._arrears = Arrears(lambda: local.store.census.remains_total // self._sharers_count, step_min=KEYS_PER_BATCH)
+        self._arrears = Arrears(lambda: local.store.key_counts.remains_total // self._sharers_count, step_min=KEYS_PER_BATCH)
         self._step_left = 0
         self._pass_began: float | None = None
         """When the present pass through the partitions began."""
@@ -139,8 +139,8 @@ class Reaping:
         return now + self._resting[0].rested_at_s - self._calm.seconds(now)
 
     def figures(self) -> dict[str, int | str]:
-        census = self._local.store.census
-        in_memory, on_disk = sum(map(len, census.remains)), sum(census.remains_dropped)
+        key_counts = self._local.store.key_counts
+        in_memory, on_disk = sum(map(len, key_counts.remains)), sum(key_counts.remains_dropped)
         return {
             "tombstones_reaped": self.reaped_total,
             "siblings_settled": self.settled_total,
@@ -205,25 +205,25 @@ class Reaping:
         self._pass_at = self._local.turn.now + PASS_PAUSE_S
 
     def _pass(self) -> Steps:
-        local, census = self._local, self._local.store.census
+        local, key_counts = self._local, self._local.store.key_counts
         self._last_obstacle, self._obstacle = self._obstacle, ""
         self._pass_members, self._pass_epoch, led = self.members(), local.cluster.ring.epoch, self._led_partitions()
         self._sharers_count = max(sum(local.table.holds) // max(len(led), 1), 1)
         self._arrears.clear()
         for partition in led:
-            if not census.remains[partition] and partition not in census.unscanned:
+            if not key_counts.remains[partition] and partition not in key_counts.unscanned:
                 continue
             age_ms = yield from self._wait_for_calm()
             if not self._is_current(self._pass_members, self._pass_epoch):
                 break
             before_ms = milliseconds(local.coordinator.clock.last) - age_ms
-            keys = [key for key, since_ms in census.remains[partition].items() if since_ms <= before_ms]
-            yield from self._spend(len(census.remains[partition]) // LISTED_PER_KEY)
+            keys = [key for key, since_ms in key_counts.remains[partition].items() if since_ms <= before_ms]
+            yield from self._spend(len(key_counts.remains[partition]) // LISTED_PER_KEY)
             for start in range(0, len(keys), KEYS_PER_BATCH):
                 some = keys[start : start + KEYS_PER_BATCH]
                 self._select(some)
                 yield from self._spend(len(some))
-            if partition in census.unscanned and local.turn.now >= self._scan_at.get(partition, 0.0):
+            if partition in key_counts.unscanned and local.turn.now >= self._scan_at.get(partition, 0.0):
                 yield from self._scan(partition)
         yield from self._begin_batches(1)
         return b""
@@ -283,7 +283,7 @@ class Reaping:
         """Find ripe remains that are only in the tables."""
         local, store = self._local, self._local.store
         self._scan_at[partition] = local.turn.now + self._grace_s() / 2
-        store.census.begin_scan(partition)
+        store.key_counts.begin_scan(partition)
         has_left_some = False
         first_hash: int | None = 0
         while first_hash is not None:
@@ -299,7 +299,7 @@ class Reaping:
             # Most of a large table may be of no use here, so it is read slowly unless there is much to reap.
             if not self._arrears.owed and SCANNED_PER_KEY * len(ripe) <= len(rows):
                 yield Rest(local.turn.now + SCAN_PAUSE_S * max(len(rows), 1) / SCAN_ROWS)
-        store.census.end_scan(partition, has_left_some=has_left_some)
+        store.key_counts.end_scan(partition, has_left_some=has_left_some)
 
     # --- look, rest, reap: see `remains`
 
@@ -396,7 +396,7 @@ class Reaping:
             agreements = bytes(map(self._agrees, look.batch)) + self._local.coordinator.actor
             self._local.turn.when_durable(lambda: call.answer(agreements))
 
-        self._local.parking.when_loaded([each.key for each in look.batch], answer)
+        self._local.load_queue.when_loaded([each.key for each in look.batch], answer)
 
     def _agrees(self, candidate: Candidate) -> bool:
         local, key = self._local, candidate.key
@@ -419,7 +419,7 @@ class Reaping:
             self._carry_out(reap)
             call.answer(b"+OK\r\n")
 
-        self._local.parking.when_loaded([each.key for each in reap.batch], carry_out)
+        self._local.load_queue.when_loaded([each.key for each in reap.batch], carry_out)
 
     def _carry_out(self, reap: Reap) -> None:
         store = self._local.store

@@ -214,12 +214,12 @@ class Shortening:
         if local.replica.rebuilding:
             call.answer(b"-ERR this node lacks data\r\n")
         else:
-            local.parking.when_loaded(keys, answer)
+            local.load_queue.when_loaded(keys, answer)
 
     def _serve_floor(self, call: Call) -> None:
         local, floors = self._local, _decode_floors(call.argument)
         check_records([seen for _, seen, _ in floors], wall_ms=local.turn.wall_ms)
-        local.parking.when_loaded([key for key, _, _ in floors], partial(self._take_floors, floors))
+        local.load_queue.when_loaded([key for key, _, _ in floors], partial(self._take_floors, floors))
         call.answer(OK)
 
     def _take_floors(self, floors: list[tuple[bytes, bytes, bytes]]) -> None:

@@ -93,7 +93,7 @@ class Reactor:
                 client = clients.get(client_id)
                 if client is not None:
                     client.send(replies)
-            node.pulse.busy_s += time.monotonic() - started
+            node.cron.busy_s += time.monotonic() - started
         if departures.control:
             for peer, frame in departures.control:
                 link = links.get(peer)

@@ -138,7 +138,7 @@ class World:
         if node.hints.rows:
             owners = {f"n{self.index_of[owner]}": len(rows) for owner, rows in node.hints.rows.items()}
             return f"n{process.index} holds hints for {owners}"
-        if node.coordinator.in_flight_count() or node.parking.keys or node.operations.running_count:
+        if node.coordinator.in_flight_count() or node.load_queue.keys or node.operations.running_count:
             return f"n{process.index} has requests in flight"
         if node.membership.application_value(process.me, LEFTOVERS) != f"{node.cluster.ring.epoch}.0":
             return f"n{process.index} may have copies that belong to others"

@@ -40,7 +40,7 @@ def _remains_since_ms(record: bytes) -> int:
     return max(written_ms, expiry_of(record) or 0) if record[16] == VALUE_EXPIRING else written_ms
 
 
-class Census:
+class KeyCounts:
     """Counts and lists of the keys of a store."""
 
     __slots__ = (

@@ -20,7 +20,7 @@ BYTES_MAX: Final = 64 * 1024 * 1024
 """... or with this many bytes."""
 
 
-class _Parked:
+class _Waiting:
     __slots__ = ("action", "is_loading", "keys", "size")
 
     def __init__(self, keys: Sequence[bytes], action: Callable[[], object], *, is_loading: bool, size: int) -> None:
@@ -30,7 +30,7 @@ class _Parked:
         self.size = size
 
 
-class Parking:
+class LoadQueue:
     """A queue of requests. It stays empty while all keys are in memory."""
 
     __slots__ = ("_loading", "_queue", "_store", "_token", "bytes_waiting", "keys", "keys_waiting", "requests")
@@ -38,8 +38,8 @@ class Parking:
     def __init__(self, store: Store) -> None:
         """`keys` counts the waiting requests of each key. `requests` are loads that the caller has to start."""
         self._store = store
-        self._queue: deque[_Parked] = deque()
-        self._loading: dict[int, tuple[_Parked, list[tuple[int, bytes]]]] = {}
+        self._queue: deque[_Waiting] = deque()
+        self._loading: dict[int, tuple[_Waiting, list[tuple[int, bytes]]]] = {}
         self._token = 0
         self.keys_waiting = 0
         self.bytes_waiting = 0
@@ -68,27 +68,27 @@ class Parking:
         if not cold and (not self.keys or self.keys.keys().isdisjoint(keys)):
             action()
             return True
-        parked = _Parked(keys, action, is_loading=bool(cold), size=size + sum(map(len, keys)))
+        waiting = _Waiting(keys, action, is_loading=bool(cold), size=size + sum(map(len, keys)))
         for key in keys:
             self.keys[key] = self.keys.get(key, 0) + 1
-        self._append(parked)
+        self._append(waiting)
         if cold:
             self._token += 1
-            self._loading[self._token] = (parked, cold)
+            self._loading[self._token] = (waiting, cold)
             self.requests.append((self._token, cold))
         return False
 
     def behind_all(self, action: Callable[[], object]) -> None:
         """Run an action after all requests that wait now. A count of keys must include the writes before it."""
         if self._queue:
-            self._append(_Parked((), action, is_loading=False, size=0))
+            self._append(_Waiting((), action, is_loading=False, size=0))
         else:
             action()
 
-    def _append(self, parked: _Parked) -> None:
-        self._queue.append(parked)
-        self.keys_waiting += len(parked.keys) or 1
-        self.bytes_waiting += parked.size
+    def _append(self, waiting: _Waiting) -> None:
+        self._queue.append(waiting)
+        self.keys_waiting += len(waiting.keys) or 1
+        self.bytes_waiting += waiting.size
 
     def is_clear(self, key: bytes, partition: int) -> bool:
         """Whether a request on this key could run at once."""
@@ -96,10 +96,10 @@ class Parking:
 
     def loaded(self, token: int, found: Sequence[bytes | None]) -> None:
         """Take in records from the tables, and run the requests at the front that have all their keys."""
-        parked, cold = self._loading.pop(token)
+        waiting, cold = self._loading.pop(token)
         for (partition, key), record in zip(cold, found, strict=True):
             self._store.loaded(partition, key, record)
-        parked.is_loading = False
+        waiting.is_loading = False
         while self._queue and not self._queue[0].is_loading:
             first = self._queue.popleft()
             self.keys_waiting -= len(first.keys) or 1

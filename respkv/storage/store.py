@@ -21,7 +21,7 @@ from respkv.placement.slots import key_slot, partition_shift
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
 from respkv.storage.garbage import FREED_PER_TURN, Garbage
 from respkv.storage.hash_trees import HashTrees
-from respkv.storage.key_counts import Census
+from respkv.storage.key_counts import KeyCounts
 from respkv.storage.open_collections import Elements
 from respkv.storage.tree_changes import HIGHEST_STAMP, TreeChanges
 from respkv.versions.records import (
@@ -64,7 +64,7 @@ class Store:
         self.elements = Elements(self.garbage)
         self.newest = ABSENT
         """The record with the latest stamp that was ever in memory."""
-        self.census = Census(ring_size=ring_size)
+        self.key_counts = KeyCounts(ring_size=ring_size)
         self.counting: int | None = None
         """The partition whose keys in the tables are being counted. Until that is done its records stay in memory."""
         self.dirty: list[dict[bytes, None]] = [{} for _ in range(ring_size)]
@@ -134,10 +134,10 @@ class Store:
         return self._record_bytes + self.elements.bytes
 
     def keys_count(self) -> int:
-        return sum(self.census.live)
+        return sum(self.key_counts.live)
 
     def size(self, partition: int) -> int:
-        return max(len(self.shards[partition]), self.census.live[partition])
+        return max(len(self.shards[partition]), self.key_counts.live[partition])
 
     def merge(self, partition: int, key: bytes, record: bytes) -> bool:
         """Merge a record into a key. Returns whether the key already has another version that wins over it."""
@@ -153,7 +153,7 @@ class Store:
                         return self._merge_other(partition, key, record)
                     self.merges_total += 1
                 if likeness != ALIKE:
-                    self.census.replace(partition, key, old or ABSENT, record, floor=self.floor)
+                    self.key_counts.replace(partition, key, old or ABSENT, record, floor=self.floor)
             self._put(partition, key, old, record)
             return False
         if old[16] > PLAIN_FORM_MAX or record[16] > PLAIN_FORM_MAX:
@@ -244,7 +244,7 @@ class Store:
         """Replace a record that `record` contains, or that all replicas replace. `is_alike`: it exists, with the same type and expiry."""
         old = self.shards[partition].get(key)
         if not is_alike:
-            self.census.replace(partition, key, old or ABSENT, record, floor=self.floor)
+            self.key_counts.replace(partition, key, old or ABSENT, record, floor=self.floor)
         self._put(partition, key, old, record)
 
     def _put(self, partition: int, key: bytes, old: bytes | None, record: bytes) -> None:
@@ -270,7 +270,7 @@ class Store:
         if old:
             if not by_all:
                 self._partitions_dropped.add(partition)
-            self.census.replace(partition, key, old, ABSENT, floor=self.floor)
+            self.key_counts.replace(partition, key, old, ABSENT, floor=self.floor)
         # Without this entry the key would be loaded from the tables again, if records may leave memory.
         shard[key] = ABSENT
         self._record_bytes -= len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES
@@ -314,7 +314,7 @@ class Store:
         shard[key] = record
         self._came_unchanged(record)
         self._record_bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
-        self.census.load(partition, key, record)
+        self.key_counts.load(partition, key, record)
 
     def _came_unchanged(self, record: bytes) -> None:
         """Note that a record from the tables is in memory now, and neither in `changes` nor in `dirty`."""
@@ -337,11 +337,11 @@ class Store:
         self._came_unchanged(record)
         if memory_bytes_max and self.used_bytes > memory_bytes_max:
             self.resident = False
-            self.census.count_row(partition, key, record)
+            self.key_counts.count_row(partition, key, record)
             return
         shard[key] = record
         self._record_bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
-        self.census.replace(partition, key, ABSENT, record, floor=self.floor)
+        self.key_counts.replace(partition, key, ABSENT, record, floor=self.floor)
 
     def warm_divided(self, partition: int, key: bytes, collection: Collection, rows: set[int]) -> None:
         """Do the same for a large collection, which always stays in memory. `rows` are the numbers of its rows."""
@@ -362,7 +362,7 @@ class Store:
         if not self.bounded:
             self._checked_count = 0
         self.bounded = bool(memory_bytes_max) or not self.resident
-        self.census.cold_timetable.limit(memory_bytes_max)
+        self.key_counts.cold_timetable.limit(memory_bytes_max)
 
     def evict(self, memory_bytes_max: int, *, keep: Container[bytes], partitions_max: int = 8) -> int:
         """Remove some records that the tables have if memory is full, but not `keep`, for which requests wait. Returns how many."""
@@ -407,7 +407,7 @@ class Store:
         self.changes.settle(partition, key, now)
         self._record_bytes -= len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         self.removals[partition] += 1
-        self.census.evict(partition, key, record)
+        self.key_counts.evict(partition, key, record)
 
     def begin_count(self, partition: int) -> None:
         """Keep the records of a partition in memory until `sweep` is given the keys that only the tables have."""
@@ -449,7 +449,7 @@ class Store:
                 # The hash trees need no update, because the identity stays the same.
                 self.shards[partition][key] = new
                 self.dirty[partition][key] = None
-                self.census.replace(partition, key, old, new, floor=self.floor)
+                self.key_counts.replace(partition, key, old, new, floor=self.floor)
                 self._record_bytes += len(new) - len(old)
                 expired.append(key)
         return expired
@@ -467,10 +467,10 @@ class Store:
             # The next freeze deletes the rows of large collections that are gone.
             self.dirty[self.partition(key)][key] = None
         if highest >= floor:
-            self.census.forget_values()
+            self.key_counts.forget_values()
             self.trees.spoil(range(self.ring_size))
             return False
-        self.census.clear()
+        self.key_counts.clear()
         self.garbage.add_dictionaries(self.shards)
         self.shards = [{} for _ in range(self.ring_size)]
         self._record_bytes = 0
@@ -495,5 +495,5 @@ class Store:
         self.garbage.add_dictionaries([shard])
         self.shards[partition] = kept
         self.trees.spoil((partition,))
-        self.census.recount(partition, kept, elsewhere, is_whole=self.resident)
+        self.key_counts.recount(partition, kept, elsewhere, is_whole=self.resident)
         self.counting = None

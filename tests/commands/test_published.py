@@ -37,7 +37,7 @@ def test_replicas_that_lack_writes_are_not_asked_for_keys() -> None:
     # Another node publishes that it holds hints for this one.
     holder.hints.replay_add(lagging, [b"a", b"b"], world.now)
     holder.handoff.usable = frozenset()
-    holder.pulse.due = world.now
+    holder.cron.due = world.now
     world.run(0.9)
     assert walk.groups([0])[0] == {(context.me, holder.me): [0]}
 

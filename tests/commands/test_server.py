@@ -50,8 +50,8 @@ def test_a_node_that_stops_does_not_wait_for_the_disk_for_others() -> None:
     client("MSET", *(word for key in keys for word in (key, b"v")))
     process.flush_to_tables()
     for key in keys:
-        process.node.parking.when_loaded([key], lambda: None)
-        process.node.parking.requests.clear()
+        process.node.load_queue.when_loaded([key], lambda: None)
+        process.node.load_queue.requests.clear()
     process.arrivals.append((turns.SIGNALLED, "TERM"))
     world.run(0.1)
     assert process.stopped == 0

@@ -43,7 +43,7 @@ from respkv.leader.executor import Executor
 from respkv.placement.ring import BOTH, COPY, Member, Ring
 from respkv.placement.slots import key_slot
 from respkv.storage.hints import HintBook
-from respkv.storage.load_queue import Parking
+from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.transport import frames
 from respkv.transport.turn import Turn
@@ -162,7 +162,7 @@ class Bench:
     def __init__(self, me: str, *, actor: bytes, clock: int) -> None:
         self.turn = Turn()
         self.store = Store(ring_size=PARTITIONS)
-        self.parking = Parking(self.store)
+        self.load_queue = LoadQueue(self.store)
         self.clock = HybridClock(clock)
         self.hints = HintBook(bytes_max=0)
         self.coordinator = Coordinator(
@@ -172,13 +172,13 @@ class Bench:
             clock=self.clock,
             turn=self.turn,
             hints=self.hints,
-            parking=self.parking,
+            load_queue=self.load_queue,
             on_late=lambda _: None,
         )
         self.executor = Executor(
             self.coordinator, publish=lambda _: None, fetch=lambda _, then: then(), growing=frozenset(), internal_error=lambda _: None
         )
-        self.replica = Replica(store=self.store, turn=self.turn, hints=self.hints, parking=self.parking)
+        self.replica = Replica(store=self.store, turn=self.turn, hints=self.hints, load_queue=self.load_queue)
 
     def use_routes(self, table: RouteTable) -> None:
         self.seal()
@@ -417,9 +417,9 @@ class Lab(Bench):
                     sent[text] = sent.get(text, "") + peer[0]
         self.out += [f"-> {peers} {text}" for text, peers in sent.items()]
         self.turn.sections.clear()
-        for token, wanted in self.parking.requests:
+        for token, wanted in self.load_queue.requests:
             self.out.append(f"load {token} {' '.join(key_name(key) for _, key in wanted)}")
-        self.parking.requests = []
+        self.load_queue.requests = []
 
     @staticmethod
     def _section(kind: int, sequence: int, body: bytes) -> str:

@@ -96,7 +96,7 @@ class Machine(Bench):
             turn=self.turn,
             store=self.store,
             hints=self.hints,
-            parking=self.parking,
+            load_queue=self.load_queue,
             replicas=self.coordinator.replicas,
             pause_s=lambda _size, _since: 0.0,
             align=lambda _owner, _key, then: then(False),

@@ -18,7 +18,7 @@ def told(lab: Lab, line: str) -> list[str]:
 def load(lab: Lab, text: str, line: str) -> list[str]:
     """Return what happens once the tables have been read."""
     lab.out.clear()
-    lab.parking.loaded(1, [version(text)])
+    lab.load_queue.loaded(1, [version(text)])
     lab.run(line)
     return lab.out
 
@@ -28,7 +28,7 @@ def drop_from_memory(lab: Lab, key: str) -> None:
     lab.store.bound(1)
     list(lab.store.freeze([]).batches())
     lab.store.flushed()
-    lab.store.evict(0, keep=lab.parking.keys, partitions_max=16)
+    lab.store.evict(0, keep=lab.load_queue.keys, partitions_max=16)
     assert lab.store.cold([wire_key(key)])
 
 

@@ -293,7 +293,7 @@ def test_cold_keys_are_loaded_before_they_are_read_or_written() -> None:
     bench.start(append)
     assert bench.lab.out == ["load 1 k"]
     assert bench.replies == []
-    bench.lab.parking.loaded(1, [version("v@5")])
+    bench.lab.load_queue.loaded(1, [version("v@5")])
     bench.run("held k")
     assert bench.replies == [b"+done\r\n"]
     assert "held k=v!@500" in bench.lab.out

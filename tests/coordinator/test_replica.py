@@ -20,7 +20,7 @@ def test_requests_for_a_key_run_in_order_once_it_is_loaded() -> None:
     assert lab.out == ["load 1 k", "load 2 k", "load 3 k", "load 4 k"]
     lab.out.clear()
     for token in (1, 2, 3, 4):
-        lab.parking.loaded(token, [version("v@5")])
+        lab.load_queue.loaded(token, [version("v@5")])
     lab.run("held k")
     assert lab.out == [
         "held k=w@9",
@@ -36,7 +36,7 @@ def test_requests_for_a_key_run_in_order_once_it_is_loaded() -> None:
 def test_a_write_does_not_hide_a_newer_version_in_the_tables() -> None:
     lab = cold_lab()
     lab.run("b write 1 k=U@4")
-    lab.parking.loaded(1, [version("v@5")])
+    lab.load_queue.loaded(1, [version("v@5")])
     lab.run("held k")
     assert "held k=v@5" in lab.out
     assert "-> b #1 newer 0@5" in lab.out

@@ -270,9 +270,9 @@ def test_the_place_is_released_even_if_too_many_requests_wait_for_the_disk() -> 
     holding = Holding()
     holding.client.post("EXEC")
     holding.world.run_until(lambda: not holding.is_free())
-    holding.leader.parking.keys_waiting += KEYS_MAX
+    holding.leader.load_queue.keys_waiting += KEYS_MAX
     holding.world.run(0.5)
-    holding.leader.parking.keys_waiting -= KEYS_MAX
+    holding.leader.load_queue.keys_waiting -= KEYS_MAX
     assert holding.client.replies(1) == b"*1\r\n+OK\r\n"
     holding.world.run(0.2)
     assert holding.is_free()

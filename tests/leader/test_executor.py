@@ -172,8 +172,8 @@ def test_commands_on_keys_in_memory_do_not_wait_for_the_disk(monkeypatch: pytest
 
     executor.ask()
     assert answer([b"b", b"d"]) == [b"", OK, b"", OK]
-    ((token, cold),) = lab.parking.requests
-    lab.parking.loaded(token, [None] * len(cold))
+    ((token, cold),) = lab.load_queue.requests
+    lab.load_queue.loaded(token, [None] * len(cold))
     assert answer([b"a", b"c"]) == [OK] * 4
 
 
@@ -205,7 +205,7 @@ def test_commands_follow_their_key_to_another_leader(monkeypatch: pytest.MonkeyP
 
 def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     lab = cold_lab("abc")
-    executor, parking = lab.executor, lab.parking
+    executor, load_queue = lab.executor, lab.load_queue
     checks: list[Any] = []
     ended: list[Any] = []
     monkeypatch.setattr(executor._reads, "compare", lambda check, *_: checks.append(check))
@@ -220,14 +220,14 @@ def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_w
     for job in jobs:
         executor.submit(job)
     executor.ask()
-    parking.loaded(1, [None, None])
+    load_queue.loaded(1, [None, None])
     executor._reads.unequal.setdefault(large, Inequality()).ahead.add(node_id("b"))
     for index in range(2):
         checks[0].receive(index, b"")
     lab.store._remove(lab.store.partition(other), other)
     executor.fail(ended[0], QuorumTimeoutError("a replica did not send it"))
     assert [job.reply for job in jobs] == [b"", b""]
-    parking.loaded(2, [None])
+    load_queue.loaded(2, [None])
     assert [job.reply for job in jobs] == [OK, OK]
 
 

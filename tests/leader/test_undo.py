@@ -29,8 +29,8 @@ def state(leader: Leader) -> object:
     return (
         versions,
         [contents(store.get_whole(key)) for key in KEYS],
-        store.census.live[:],
-        [set(keys) for keys in store.census.volatile],
+        store.key_counts.live[:],
+        [set(keys) for keys in store.key_counts.volatile],
         leader.keys.events,
         leader.keys.pairs[:],
     )

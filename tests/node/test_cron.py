@@ -23,7 +23,7 @@ def test_time_is_divided_among_commands() -> None:
     for _ in range(3):
         client("SET", "a", "1")
     client("STRLEN", "a")
-    world.processes[0].node.pulse.busy_s = 0.002
+    world.processes[0].node.cron.busy_s = 0.002
     world.run(1.0)
     plain, timed = COMMANDS["SET"].statistics, COMMANDS["STRLEN"].statistics
     assert (plain.microseconds, timed.microseconds) == (1500, 500)

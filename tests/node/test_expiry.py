@@ -111,7 +111,7 @@ def test_keys_that_the_timetable_has_left_out_expire(monkeypatch: pytest.MonkeyP
     for number in range(600):
         client("SET", f"short:{number}", "v", "PX", 5000 + number // 100 * 5000)
     process.flush_to_tables()
-    cold = process.node.store.census.cold_timetable
+    cold = process.node.store.key_counts.cold_timetable
     assert cold.complete_before_ms < world.wall_ms + 30_000
     world.run(0.3)
     for left in range(500, -1, -100):

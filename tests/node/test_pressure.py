@@ -152,13 +152,13 @@ def test_queue_in_front_of_the_disk_is_limited() -> None:
     node.store.resident = False
     with hanging_disk(process) as held:
         flood(world, 8000, size=10_000)
-        assert load_queue.BYTES_MAX <= node.parking.bytes_waiting < load_queue.BYTES_MAX + 20_000
+        assert load_queue.BYTES_MAX <= node.load_queue.bytes_waiting < load_queue.BYTES_MAX + 20_000
         assert node.replica.records_refused_total > 1000
         assert str(client("GET", "cold")).startswith("BUSY too many requests wait for the disk")
         info = client("INFO", "respkv").decode()
-        assert f"respkv_loads_waiting_bytes:{node.parking.bytes_waiting}\r\n" in info
-        assert f"respkv_loads_waiting_keys:{node.parking.keys_waiting}\r\n" in info
+        assert f"respkv_loads_waiting_bytes:{node.load_queue.bytes_waiting}\r\n" in info
+        assert f"respkv_loads_waiting_keys:{node.load_queue.keys_waiting}\r\n" in info
     process.arrivals += held
     world.run(0.1)
-    assert (len(node.parking), node.parking.keys_waiting, node.parking.bytes_waiting) == (0, 0, 0)
+    assert (len(node.load_queue), node.load_queue.keys_waiting, node.load_queue.bytes_waiting) == (0, 0, 0)
     assert client("GET", "cold") is None

@@ -75,7 +75,7 @@ def hint_row(owner: str, key: bytes) -> tuple[int, bytes, bytes]:
 def test_newest_record_wins() -> None:
     start = Start([writes(b"a", record(5), b"b", record(1))], [row(b"a", record(3)), row(b"b", record(9)), row(b"c", record(2))])
     assert [start.store.get(key) for key in (b"a", b"b", b"c")] == [record(5), record(9), record(2)]
-    assert sum(start.store.census.live) == 3
+    assert sum(start.store.key_counts.live) == 3
     assert start.restored.log_records_count == 1
     assert start.restored.rows_count == 3
 
@@ -122,7 +122,7 @@ def test_last_log_entry_about_a_hint_counts() -> None:
 def test_deleted_copy_does_not_return_from_the_tables() -> None:
     start = Start([keys_dropped(b"a")], [row(b"a", record(5))])
     assert start.store.get(b"a") == b""
-    assert sum(start.store.census.live) == 0
+    assert sum(start.store.key_counts.live) == 0
     # The next freeze deletes it from the tables.
     frozen = start.store.freeze([])
     assert [(key, held) for batch in frozen.batches() for _, key, held in batch] == [(b"a", None)]
@@ -153,7 +153,7 @@ def test_result_does_not_depend_on_how_much_was_flushed(entries: list[tuple[byte
     for kept in (log, log[part:]):
         start = Start(kept, rows)
         assert [start.store.get(key) for key in (b"a", b"b", b"c")] == [whole.store.get(key) for key in (b"a", b"b", b"c")]
-        assert start.store.census.live == whole.store.census.live
+        assert start.store.key_counts.live == whole.store.key_counts.live
         assert start.clock.last == whole.clock.last
 
 

@@ -6,7 +6,7 @@ import msgspec
 
 from respkv.repair.handoff import Handoff
 from respkv.storage.hints import HintBook
-from respkv.storage.load_queue import Parking
+from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.transport import frames
 from respkv.transport.turn import Turn
@@ -27,7 +27,7 @@ class Holder:
         self.turn.now = 100.0
         self.store = Store(ring_size=16)
         self.hints = HintBook(bytes_max=0)
-        self.parking = Parking(self.store)
+        self.load_queue = LoadQueue(self.store)
         self.replicas = [A, B, C] if is_replica else [B, C]
         self.pause_s = 0.0
         """How long background work rests after each piece."""
@@ -36,7 +36,7 @@ class Holder:
             turn=self.turn,
             store=self.store,
             hints=self.hints,
-            parking=self.parking,
+            load_queue=self.load_queue,
             replicas=lambda _partition: self.replicas,
             pause_s=lambda _size, _since: self.pause_s,
             align=lambda _owner, _key, then: then(False),
@@ -83,10 +83,10 @@ class Holder:
         list(freeze.batches())
         self.store.flushed()
         self.store.bound(1)
-        assert self.store.evict(0, keep=self.parking.keys, partitions_max=16)
+        assert self.store.evict(0, keep=self.load_queue.keys, partitions_max=16)
 
     def load(self, **records: bytes) -> None:
         """The disk answers; other keys are not there."""
-        requests, self.parking.requests = self.parking.requests, []
+        requests, self.load_queue.requests = self.load_queue.requests, []
         for token, wanted in requests:
-            self.parking.loaded(token, [records.get(key.decode()) for _, key in wanted])
+            self.load_queue.loaded(token, [records.get(key.decode()) for _, key in wanted])

@@ -18,7 +18,7 @@ from respkv.datatypes.parts import List
 from respkv.errors import PeerProtocolError
 from respkv.repair.collection_sync import KEPT_S, AlignmentCalls, AlignmentFailedError, align
 from respkv.repair.local_node import LocalNode
-from respkv.storage.load_queue import Parking
+from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.transport.steps import Ask, Call
 from respkv.versions import records
@@ -49,7 +49,7 @@ class Replica:
         self.bytes_answered = self.longest_answer_bytes = 0
         self.local: Any = SimpleNamespace(
             store=store,
-            parking=Parking(store),
+            load_queue=LoadQueue(store),
             turn=SimpleNamespace(now=0.0, wall_ms=NOW_MS, record_bytes_max=1 << 20),
             replica=SimpleNamespace(holds=[True] * 16, rebuilding=False, distrusted=()),
             operations=SimpleNamespace(start=_run_to_end),

@@ -99,7 +99,7 @@ def test_a_hint_whose_write_waits_for_the_disk_is_not_settled_by_an_older_record
         def merge() -> None:
             holder.store.merge_pairs(pairs)
 
-        holder.parking.when_loaded([b"k"], merge)
+        holder.load_queue.when_loaded([b"k"], merge)
 
     miss(b"missed", stamp=9)
     holder.load(k=string(b"v"))

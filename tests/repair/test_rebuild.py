@@ -13,7 +13,7 @@ def lose(node: Node) -> None:
     """Delete all records, and begin to rebuild."""
     for partition, shard in enumerate(node.store.shards):
         shard.clear()
-        node.store.census.live[partition] = 0
+        node.store.key_counts.live[partition] = 0
     node.rebuild.begin("the test deleted its data")
 
 

@@ -24,7 +24,7 @@ REAPED_S = 25.0
 
 def remains(scene: Scene) -> int:
     """Return how many remains all nodes have."""
-    return sum(sum(map(len, node.store.census.remains)) + sum(node.store.census.remains_dropped) for _, node in scene.world.nodes())
+    return sum(sum(map(len, node.store.key_counts.remains)) + sum(node.store.key_counts.remains_dropped) for _, node in scene.world.nodes())
 
 
 def is_gone(scene: Scene, key: str) -> bool:
@@ -224,7 +224,7 @@ def test_remains_that_are_only_in_the_tables_are_found() -> None:
     for number in range(100):
         scene.ask(0, f"SET m{number} {'v' * 40}")
     scene.run(2.0)
-    assert all(sum(node.store.census.remains_dropped) for _, node in scene.world.nodes())
+    assert all(sum(node.store.key_counts.remains_dropped) for _, node in scene.world.nodes())
     scene.run(60.0)
     freeze(scene)
     assert all(is_gone(scene, f"k{number}") != bool(number % 2) for number in range(100))

@@ -35,7 +35,7 @@ def run_until_complete(scene: Scene, process: Process, *, step_s: float = 0.0002
     while COMPLETE_NAME not in process.disk.files:
         assert scene.world.schedule.now < end
         scene.run(step_s)
-        waiting = max(waiting, scene.node(1).parking.keys_waiting)
+        waiting = max(waiting, scene.node(1).load_queue.keys_waiting)
     return waiting
 
 

@@ -75,7 +75,7 @@ def test_two_stores_have_equal_trees_if_and_only_if_their_records_are_equal(
     if looks[2]:
         updated(other)
     fill(other, right, at_once=looks[0])
-    mine.expire_keys(mine.census.timetable.take(NOW_MS + TICK_MS, 100), NOW_MS)
+    mine.expire_keys(mine.key_counts.timetable.take(NOW_MS + TICK_MS, 100), NOW_MS)
     assert (shape(updated(mine)) == shape(updated(other))) == (content(mine) == content(other))
     assert (list(mine.trees.roots) == list(other.trees.roots)) == (content(mine) == content(other))
     assert_right(mine)
@@ -154,7 +154,7 @@ def test_trees_are_right_whatever_happens_during_an_update(steps: list[tuple[str
             case "look":
                 store.update_trees(taken)
             case "expire":
-                store.expire_keys(store.census.timetable.take(NOW_MS + TICK_MS, 100), NOW_MS)
+                store.expire_keys(store.key_counts.timetable.take(NOW_MS + TICK_MS, 100), NOW_MS)
             case "forget":
                 for key, _ in pairs[:2]:
                     store.forget(store.partition(key), key)

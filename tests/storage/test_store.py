@@ -27,11 +27,11 @@ ACTOR = b"actor-aa"
 
 def expire_some(store: Store, now_ms: int, keys_max: int) -> int:
     """Check some keys as a node does, but without waiting for the end of the tick. Returns how many have expired."""
-    keys = store.census.timetable.take(tick_of(now_ms), keys_max)
+    keys = store.key_counts.timetable.take(tick_of(now_ms), keys_max)
     expired = store.expire_keys(keys, now_ms)
     for key in keys:
-        if key in store.census.volatile[store.partition(key)]:
-            store.census.postpone(store.partition(key), key, now_ms, now_ms=now_ms)
+        if key in store.key_counts.volatile[store.partition(key)]:
+            store.key_counts.postpone(store.partition(key), key, now_ms, now_ms=now_ms)
     return len(expired)
 
 
@@ -200,8 +200,8 @@ class StoreAgainstModel(RuleBasedStateMachine):
             assert self.alive(self.stored(key)) == self.alive(self.model.get(key, ABSENT)), key
         assert store.used_bytes == held_bytes
         for partition in range(RING_SIZE):
-            assert store.census.live[partition] + self.uncounted[partition] == self.held(partition)
-            volatile = store.census.volatile[partition]
+            assert store.key_counts.live[partition] + self.uncounted[partition] == self.held(partition)
+            volatile = store.key_counts.volatile[partition]
             assert volatile.keys() == {key for key, record in store.shards[partition].items() if records.will_expire(record)}
             assert all(key in slot.keys for key, slot in volatile.items())
 

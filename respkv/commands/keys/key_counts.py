@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from respkv.commands.keys.listings import Census, CensusRequest
+from respkv.commands.keys.listings import CountRequest, PartitionCount
 from respkv.commands.keys.partition_walk import Groups, Readers, Walk, shares_of
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
@@ -27,7 +27,7 @@ ROUNDS_MAX = 10
 COUNT_DIGITS_MAX = 18
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_census = codec.reader(Census)
+_decode_counts = codec.reader(PartitionCount)
 
 
 class Counted(NamedTuple):
@@ -94,16 +94,16 @@ def ask_counts(walk: Walk, partitions: Iterable[int], *, is_thorough: bool = Fal
     left = list(partitions)
     while left:
         groups, is_mixed = walk.groups(left)
-        found |= yield from (_ask_sums(walk, groups) if is_mixed else _ask_census(walk, groups, is_thorough=is_thorough))
+        found |= yield from (_ask_sums(walk, groups) if is_mixed else _ask_counts(walk, groups, is_thorough=is_thorough))
         left = sorted(set(left).difference(chain.from_iterable(found)))
     return found
 
 
-def _ask_census(walk: Walk, groups: Groups, *, is_thorough: bool) -> Generator[Step, Any, Counts]:
+def _ask_counts(walk: Walk, groups: Groups, *, is_thorough: bool) -> Generator[Step, Any, Counts]:
     """Partitions are missing in the result if one of their readers has failed."""
     shares = shares_of(groups)
-    arguments = {node: _encode(CensusRequest(walk.role_of(node, share), share, is_thorough)) for node, share in shares.items()}
-    answers: dict[NodeId, Census] = yield from walk.call("census", arguments, _decode_census)
+    arguments = {node: _encode(CountRequest(walk.role_of(node, share), share, is_thorough)) for node, share in shares.items()}
+    answers: dict[NodeId, PartitionCount] = yield from walk.call("census", arguments, _decode_counts)
     for node, answer in answers.items():
         if not len(answer.counts) == len(answer.roots) == len(shares[node]):
             raise ClientError(f"node {node[:8]} has counted other partitions than it was asked for")

@@ -57,7 +57,7 @@ class ListRequest(msgspec.Struct, array_like=True):
     pattern: bytes | None
 
 
-class CensusRequest(msgspec.Struct, array_like=True):
+class CountRequest(msgspec.Struct, array_like=True):
     """The call "census"."""
 
     role: Role
@@ -66,7 +66,7 @@ class CensusRequest(msgspec.Struct, array_like=True):
     """Whether the hash trees have to take in all changes first, for up to half of `request-timeout`."""
 
 
-class Census(msgspec.Struct, array_like=True):
+class PartitionCount(msgspec.Struct, array_like=True):
     """The number of keys and the root of the hash tree of each partition. A root is None if the tree is not up to date."""
 
     counts: list[Annotated[int, msgspec.Meta(ge=0)]]

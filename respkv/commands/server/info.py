@@ -262,14 +262,14 @@ def _latencystats(context: Context) -> Fields:
 def _keyspace(context: Context) -> Fields:
     """The keys of which this node has a copy, as in a Redis cluster. DBSIZE counts the keys of the whole cluster."""
     store = context.store
-    keys, expires = store.keys_count(), sum(map(len, store.census.volatile))
+    keys, expires = store.keys_count(), sum(map(len, store.key_counts.volatile))
     return {"db0": f"keys={keys},expires={expires},avg_ttl={_mean_ttl_ms(context)}"} if keys else {}
 
 
 def _mean_ttl_ms(context: Context) -> int:
     """Return the mean of a few keys. Expired keys that have not been removed yet count as 0."""
     store, now_ms = context.store, context.turn.wall_ms
-    expiring = (store.get(key) for names in store.census.volatile for key in names)
+    expiring = (store.get(key) for names in store.key_counts.volatile for key in names)
     ttls = [max((expiry_of(record) or 0) - now_ms, 0) for record in islice(expiring, TTL_SAMPLES)]
     return sum(ttls) // len(ttls) if ttls else 0
 

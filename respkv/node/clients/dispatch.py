@@ -57,7 +57,7 @@ class Dispatcher:
     def begin_turn(self) -> None:
         """Check whether this node can take more requests."""
         coordinator = self.coordinator
-        if coordinator.parking.is_full:
+        if coordinator.load_queue.is_full:
             self.overloaded = DISK_OVERLOADED
         else:
             is_overloaded = coordinator.accounts.waiting_count > WAITING_MAX
@@ -98,7 +98,7 @@ class Dispatcher:
         if result is None or isinstance(result, bytes):
             return result
         if isinstance(result, Write):
-            if self.coordinator.parking.is_unneeded():
+            if self.coordinator.load_queue.is_unneeded():
                 return self._write(command, request, result, session)
             result = _writing(result)
         return self._run(command, request, result, session)

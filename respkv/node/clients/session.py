@@ -140,7 +140,7 @@ class Session(Client):
         out, pending, busy, table = self.out, self.pending, self.busy, TABLE
         may_be_plain = dispatcher.runs_plain and not schedule.is_starting
         long_bytes_max = schedule.long_bytes_max()
-        in_memory = coordinator.parking.is_unneeded()
+        in_memory = coordinator.load_queue.is_unneeded()
         last_wins = not coordinator.succession.policy.is_used
         all_plain = last_wins and not dispatcher.redirects
         may_be_quick = may_be_plain and in_memory and last_wins

@@ -59,11 +59,11 @@ class CallServer:
             self._begin(call)
 
     def _begin(self, call: Call) -> None:
-        parking = self._coordinator.parking
-        if parking.is_full:
+        load_queue = self._coordinator.load_queue
+        if load_queue.is_full:
             call.answer(OverloadedError(DISK_OVERLOADED).reply())
         else:
-            parking.behind_all(lambda: self._handle(call))
+            load_queue.behind_all(lambda: self._handle(call))
 
     def _handle(self, call: Call) -> None:
         try:

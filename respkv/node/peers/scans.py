@@ -16,10 +16,10 @@ from respkv.commands.keys.listings import (
     PIECE_BYTES_MAX,
     PIECE_ROWS_MAX,
     RANDOM_ROWS,
-    Census,
-    CensusRequest,
+    CountRequest,
     Listing,
     ListRequest,
+    PartitionCount,
     Piece,
     Role,
     ScanRequest,
@@ -33,9 +33,9 @@ from respkv.transport import codec
 from respkv.transport.steps import Call, Pause, Step, Steps
 from respkv.versions.records import STRING, identity, is_collection, is_visible, kind_of
 
-CHANGES_PER_CENSUS = 1000
+CHANGES_PER_COUNT = 1000
 """How many changes the hash trees take in for a count that is not thorough. It takes about a millisecond."""
-_decode_census_request = codec.reader(CensusRequest)
+_decode_count_request = codec.reader(CountRequest)
 _decode_list_request = codec.reader(ListRequest)
 _decode_request = codec.reader(ScanRequest)
 _decode_partitions = codec.reader(list[int])
@@ -59,7 +59,7 @@ class Scans:
 
     def table(self) -> dict[str, Callable[[Call], None]]:
         return {
-            "census": self._census,
+            "census": self._key_counts,
             "list": self._list,
             "key": self._key,
             "count": self._count,
@@ -67,23 +67,23 @@ class Scans:
             "random": self._random,
         }
 
-    def _census(self, call: Call) -> None:
+    def _key_counts(self, call: Call) -> None:
         """Return the numbers of keys and the roots of some partitions, for `commands.keys.key_counts`."""
-        request = _decode_census_request(call.argument)
+        request = _decode_count_request(call.argument)
         self._check_role(request.role, request.partitions)
-        self._local.operations.start(self._take_census(request), on_done=call.answer)
+        self._local.operations.start(self._count_partitions(request), on_done=call.answer)
 
-    def _take_census(self, request: CensusRequest) -> Steps:
+    def _count_partitions(self, request: CountRequest) -> Steps:
         store, turn = self._local.store, self._local.turn
         look, give_up_at = store.changes.rounds, turn.now + self._local.coordinator.request_timeout_s / 2
-        is_current = store.update_trees(CHANGES_PER_CENSUS)
+        is_current = store.update_trees(CHANGES_PER_COUNT)
         while request.is_thorough and not is_current and turn.now < give_up_at:
             yield Pause(turn.now)
             is_current = store.update_trees(CHANGES_PER_CHECK) or store.changes.are_up_to_date(look)
         self._check_role(request.role, request.partitions)
-        live, trees = store.census.live, store.trees
+        live, trees = store.key_counts.live, store.trees
         roots = [trees.roots[number] if is_current and number not in trees.spoilt else None for number in request.partitions]
-        return _encode(Census([live[number] for number in request.partitions], roots))
+        return _encode(PartitionCount([live[number] for number in request.partitions], roots))
 
     def _list(self, call: Call) -> None:
         """Return the keys of some partitions with their identities, for `commands.keys.partition_walk`."""
@@ -122,7 +122,7 @@ class Scans:
         """Return the number of live keys in some partitions."""
         partitions = _decode_partitions(call.argument)
         self._check_held(partitions)
-        live = self._local.store.census.live
+        live = self._local.store.key_counts.live
         call.answer(b"%d" % sum(live[partition] for partition in partitions))
 
     def _scan(self, call: Call) -> None:
@@ -143,7 +143,7 @@ class Scans:
         self._local.operations.start(self._find_random_key(partitions), on_done=call.answer)
 
     def _find_random_key(self, partitions: Sequence[int]) -> Steps:
-        live, rng = self._local.store.census.live, self._rng
+        live, rng = self._local.store.key_counts.live, self._rng
         filled = [partition for partition in partitions if live[partition] > 0]
         if filled:
             partition = rng.choices(filled, weights=[live[number] for number in filled])[0]
@@ -172,7 +172,7 @@ class Scans:
                 size = collection.count() if kind_of(record) != STRING else len(collection.string() or b"")
             call.answer(_encode(KeyState(record, owners, size)))
 
-        self._local.parking.when_loaded([key], answer)
+        self._local.load_queue.when_loaded([key], answer)
 
     def _check_role(self, role: Role, partitions: Sequence[int]) -> None:
         if role.epoch < self._local.cluster.ring.epoch:

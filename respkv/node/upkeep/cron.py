@@ -29,7 +29,7 @@ KEYS_PER_SAMPLE = 200
 SAMPLED_KEYS_MAX = 20_000
 
 
-class Pulse:
+class Cron:
     """Does what is due once a second."""
 
     def __init__(

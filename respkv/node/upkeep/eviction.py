@@ -33,7 +33,7 @@ class Eviction:
     def __init__(self, coordinator: Coordinator, *, settings: Settings, statistics: NodeStatistics) -> None:
         self._turn = coordinator.turn
         self._store = coordinator.store
-        self._parking = coordinator.parking
+        self._load_queue = coordinator.load_queue
         self._reads = coordinator.reads
         self._settings = settings
         self._statistics = statistics
@@ -60,14 +60,17 @@ class Eviction:
             self._evicted_at = now
 
     def _needed_keys(self) -> set[bytes]:
-        return self._parking.keys.keys() | self._reads.compared_keys()
+        return self._load_queue.keys.keys() | self._reads.compared_keys()
 
     def _evict_tombstones(self) -> int:
         store, keep, count = self._store, self._needed_keys(), 0
         ripe_ms = self._turn.wall_ms - 1000 * self._settings.tombstone_grace
         for _ in range(PARTITIONS_PER_STEP):
             partition = self._partition = (self._partition + 1) % store.ring_size
-            shard, newest = store.records(partition), islice(reversed(store.census.remains[partition].items()), TOMBSTONES_PER_PARTITION)
+            shard, newest = (
+                store.records(partition),
+                islice(reversed(store.key_counts.remains[partition].items()), TOMBSTONES_PER_PARTITION),
+            )
             dirty = store.dirty[partition]
             young = [key for key, since_ms in newest if since_ms > ripe_ms and key not in dirty and not holds_value(shard[key])]
             count += store.evict_keys(partition, young, keep=keep)

@@ -104,8 +104,8 @@ class Expiry:
         self._deleting: set[bytes] = set()
         """Expired collections that are being deleted."""
         self._loading_count = 0
-        census = self._census = coordinator.store.census
-        self._arrears = Arrears(lambda: census.volatile_total, step_min=KEYS_PER_TURN)
+        key_counts = self._key_counts = coordinator.store.key_counts
+        self._arrears = Arrears(lambda: key_counts.volatile_total, step_min=KEYS_PER_TURN)
 
     def tick(self) -> None:
         turn = self._turn
@@ -126,31 +126,31 @@ class Expiry:
 
     def next_due(self) -> float:
         """Return when it needs the next turn: never, as long as nothing expires."""
-        if self._census.cold_timetable.complete_before_ms < NEVER_MS:
+        if self._key_counts.cold_timetable.complete_before_ms < NEVER_MS:
             return self.due
         first_ms = self._first_ms()
         return max(self.due, self._turn.now + (first_ms - self._turn.wall_ms) / 1000) if first_ms < NEVER_MS else math.inf
 
     def figures(self) -> dict[str, int | str]:
-        cold = self._census.cold_timetable
+        cold = self._key_counts.cold_timetable
         return {
             "expiry_behind_ms": max(self._wall_ms() - min(self._first_ms(), cold.complete_before_ms), 0),
             "expiry_timetable_bytes": cold.used_bytes,
         }
 
     def _first_ms(self) -> int:
-        return min(self._census.timetable.first_ms(), self._census.cold_timetable.first_ms())
+        return min(self._key_counts.timetable.first_ms(), self._key_counts.cold_timetable.first_ms())
 
     def _step(self) -> None:
         """Check some of the keys whose time has come, and decide when to go on."""
-        census, arrears, wall_ms = self._census, self._arrears, self._wall_ms()
+        key_counts, arrears, wall_ms = self._key_counts, self._arrears, self._wall_ms()
         size = arrears.step_size()
-        keys = census.timetable.take(wall_ms, size if len(self._deleting) < UNDER_WAY_MAX else 0)
+        keys = key_counts.timetable.take(wall_ms, size if len(self._deleting) < UNDER_WAY_MAX else 0)
         self._expire(keys)
-        cold = census.cold_timetable.take(wall_ms, min(size, UNDER_WAY_MAX - self._loading_count - len(self._deleting)))
+        cold = key_counts.cold_timetable.take(wall_ms, min(size, UNDER_WAY_MAX - self._loading_count - len(self._deleting)))
         if cold:
             self._loading_count += len(cold)
-            self._coordinator.parking.when_loaded(cold, partial(self._loaded, cold))
+            self._coordinator.load_queue.when_loaded(cold, partial(self._loaded, cold))
         arrears.pay(len(keys) + len(cold))
         if self._first_ms() > wall_ms:
             arrears.clear()
@@ -181,21 +181,21 @@ class Expiry:
             self._notifications.publish([("expired", key) for key in expired if self._executor.leader_of(key) == coordinator.me])
         for key in keys:
             partition = store.partition(key)
-            if key in self._census.volatile[partition]:
+            if key in self._key_counts.volatile[partition]:
                 self._check_later(partition, key, wall_ms)
 
     def _check_later(self, partition: int, key: bytes, wall_ms: int) -> None:
         record = self._store.held(partition, key)
         if not record:
             # It lies below the floor of FLUSHALL. If it is written again before it is swept, that keeps its place.
-            self._census.postpone(partition, key, wall_ms + RETRY_MS_MIN, now_ms=wall_ms)
+            self._key_counts.postpone(partition, key, wall_ms + RETRY_MS_MIN, now_ms=wall_ms)
             return
         at_ms = first_expiry_ms(record)
         if at_ms <= wall_ms:
             at_ms = _retry_ms(at_ms, wall_ms)
             if is_collection(record) and key not in self._deleting:
                 self._delete_collection(partition, key)
-        self._census.postpone(partition, key, at_ms, now_ms=wall_ms)
+        self._key_counts.postpone(partition, key, at_ms, now_ms=wall_ms)
 
     def _delete_collection(self, partition: int, key: bytes) -> None:
         """Delete an expired collection if this node leads its key."""
@@ -231,15 +231,15 @@ class Expiry:
 
     def _next_sweep_ms(self) -> int:
         """Return when a sweep has to begin, so that it ends before the first key expires that was left out."""
-        left_out_ms = self._census.cold_timetable.complete_before_ms
+        left_out_ms = self._key_counts.cold_timetable.complete_before_ms
         if left_out_ms == NEVER_MS:
             return NEVER_MS
-        rows = self._store.keys_count() + sum(self._census.remains_dropped) + COST_OF_A_SCAN * self._store.ring_size
+        rows = self._store.keys_count() + sum(self._key_counts.remains_dropped) + COST_OF_A_SCAN * self._store.ring_size
         return left_out_ms - SWEEP_LEAD_MS - int(1000 * CYCLE_S * rows / ROWS_PER_CYCLE)
 
     def _sweep(self) -> Steps:
         """Read all rows of the tables, `ROWS_PER_CYCLE` in each cycle, or faster if many of them are urgent."""
-        cold = self._census.cold_timetable
+        cold = self._key_counts.cold_timetable
         left_out_ms, budget = cold.begin_refill(), ROWS_PER_CYCLE
         for partition in range(self._store.ring_size):
             first_hash: int | None = 0
@@ -266,9 +266,9 @@ class Expiry:
                 continue
             at_ms = first_expiry_ms(record)
             if at_ms <= wall_ms and is_collection(record) and not can_delete:
-                self._census.cold_timetable.add(key, wall_ms + RETRY_MS_MAX)
+                self._key_counts.cold_timetable.add(key, wall_ms + RETRY_MS_MAX)
             elif at_ms <= wall_ms or tick_of(at_ms) >= left_out_ms:
-                self._census.cold_timetable.add(key, max(at_ms, wall_ms))
+                self._key_counts.cold_timetable.add(key, max(at_ms, wall_ms))
                 urgent_count += at_ms < wall_ms + SWEEP_LEAD_MS
         return urgent_count
 

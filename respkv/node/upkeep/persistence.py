@@ -49,7 +49,7 @@ class Persistence:
         self._settings = settings
         self._store = coordinator.store
         self._hints = hints
-        self._parking = coordinator.parking
+        self._load_queue = coordinator.load_queue
         self._writes = coordinator.writes
         self._eviction = Eviction(coordinator, settings=settings, statistics=statistics)
         self._confirmation = Confirmation(coordinator.turn.now)
@@ -132,7 +132,7 @@ class Persistence:
             self._is_packing = not store.elements.pack_unused(CELLS_PACKED_PER_TURN, store.add_packed)
             self._pack_at = self._turn.now + (PACK_PAUSE_S if self._is_packing else PACK_INTERVAL_S)
         store.elements.limit_large(memory_bytes_max)
-        store.drop_absent(keep=self._parking.keys)
+        store.drop_absent(keep=self._load_queue.keys)
         if memory_bytes_max:
             self._eviction.evict()
 

@@ -55,7 +55,7 @@ def tombstone_reaped_by_age() -> list[Patch]:
     def hasty(self: Reaping) -> None:
         store, clock, turn = self._local.store, self._local.coordinator.clock, self._local.turn
         self._look_at = turn.now + 0.5
-        for partition, keys in enumerate(store.census.remains):
+        for partition, keys in enumerate(store.key_counts.remains):
             old = [key for key in keys if (clock.last - newest_stamp_of(store.get(key))) >> 16 > 1000]
             for key in old:
                 store.forget(partition, key)
