@@ -26,7 +26,7 @@ CONTEXT_AHEAD_MAX_MS = CLOCK_AHEAD_MAX_MS // 2
 """A context that is further in the future is forged. Following it would spoil every clock. Other nodes believe twice as much."""
 
 
-class Succession:
+class LocalActor:
     """Has the actor as which this node writes, and makes the new records of keys that keep siblings."""
 
     def __init__(self, *, actor: bytes, store: Store, clock: HybridClock, turn: Turn) -> None:

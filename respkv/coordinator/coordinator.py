@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
-from respkv.coordinator.actor import Succession
+from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.batches import Batch, Cell, ReadBatch, Waiter, WriteBatch
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
@@ -61,10 +61,10 @@ class Coordinator:
         self.reads = Reads(
             me=me, store=store, load_queue=load_queue, turn=turn, accounts=accounts, deadlines=deadlines, repairs=self.repairs
         )
-        self.succession = Succession(actor=actor, store=store, clock=clock, turn=turn)
+        self.local_actor = LocalActor(actor=actor, store=store, clock=clock, turn=turn)
         self.writes = Writes(
             me=me,
-            succession=self.succession,
+            local_actor=self.local_actor,
             store=store,
             load_queue=load_queue,
             clock=clock,
@@ -77,12 +77,12 @@ class Coordinator:
 
     @property
     def actor(self) -> bytes:
-        return self.succession.actor
+        return self.local_actor.actor
 
     def use_routes(self, table: RouteTable) -> None:
         """Use new routes. Call `seal` before: the open batches of a turn belong to the old routes."""
         self.table = self.repairs.table = table
-        self.reads.routes = self.succession.routes = table.routes
+        self.reads.routes = self.local_actor.routes = table.routes
         self.writes.use_routes(table)
         self.quorum = table.quorums(table.ring.replica_count)
         if self._epoch not in {None, table.ring.epoch}:
@@ -96,7 +96,7 @@ class Coordinator:
         self.repairs.mode = settings.read_repair
         thresholds_us = (settings.slowlog_log_slower_than, settings.latency_monitor_threshold * 1000)
         self.accounts.slow_us = min((threshold for threshold in thresholds_us if threshold > 0), default=NEVER_SLOW)
-        self.succession.apply_settings(settings)
+        self.local_actor.apply_settings(settings)
 
     @property
     def request_timeout_s(self) -> float:
@@ -104,7 +104,7 @@ class Coordinator:
 
     def strings(self, words: list[bytes]) -> list[tuple[bytes, bytes]]:
         """Return (key, record) for [key, value, key, value, ...], as new versions."""
-        clock, tail = self.clock, self.succession.string_tail
+        clock, tail = self.clock, self.local_actor.string_tail
         pairs: list[tuple[bytes, bytes]] = []
         for place in range(0, len(words), 2):
             clock.last += 1

@@ -21,7 +21,7 @@ SLOW_S: Final = 0.05
 """A write that takes this long is slow. It is used if `speculative-retry` is off."""
 
 
-class Losses:
+class Restamping:
     """Judges records that lost to a newer version."""
 
     def __init__(self, *, turn: Turn, clock: HybridClock, deadlines: Deadlines) -> None:

@@ -14,12 +14,12 @@ from typing import Final
 import msgspec
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.actor import Succession
+from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.batches import BLIND_WRITES, Share, Waiter, WriteBatch, Writing
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import Fallbacks, TakeIn
 from respkv.coordinator.request_stats import Accounts
-from respkv.coordinator.restamping import Losses
+from respkv.coordinator.restamping import Restamping
 from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import refusal
 from respkv.errors import ClockSkewError, OverloadedError, PeerProtocolError
@@ -46,7 +46,7 @@ class Writes:
         self,
         *,
         me: NodeId,
-        succession: Succession,
+        local_actor: LocalActor,
         store: Store,
         load_queue: LoadQueue,
         clock: HybridClock,
@@ -57,7 +57,7 @@ class Writes:
         take_in: TakeIn,
     ) -> None:
         self._me = me
-        self._succession = succession
+        self._local_actor = local_actor
         self._store = store
         self._shift = store.shift
         self._load_queue = load_queue
@@ -65,7 +65,7 @@ class Writes:
         self._turn = turn
         self._accounts = accounts
         self._deadlines = deadlines
-        self._losses = Losses(turn=turn, clock=clock, deadlines=deadlines)
+        self._restamping = Restamping(turn=turn, clock=clock, deadlines=deadlines)
         self._opened: list[WriteBatch] = []
         self._in_flight: dict[int, WriteBatch] = {}
         self.routes: list[Route] = []
@@ -105,7 +105,7 @@ class Writes:
             batch = self._open(route, None)
         clock = self._clock
         clock.last += 1
-        record = stamped(clock.last, self._succession.string_tail) + value
+        record = stamped(clock.last, self._local_actor.string_tail) + value
         if route.local_write:
             self._store.merge(partition, key, record)
         items = batch.items
@@ -331,7 +331,7 @@ class Writes:
     def _send_again(self, sent: WriteBatch | Share, batch: WriteBatch, newer: dict[int, int]) -> set[int]:
         """Send records that lost to an earlier write again. Returns the indices that need no further care."""
         others = [*self._sent(), *((other.items, other) for other in self._opened)]
-        settled, pairs = self._losses.judge(sent, batch, newer, others)
+        settled, pairs = self._restamping.judge(sent, batch, newer, others)
         if pairs:
             again = WriteBatch(batch.route, batch.tally.quorum)
             again.original = batch

@@ -159,7 +159,7 @@ class Request:
 
     def note_read(self, found: Mapping[bytes, bytes]) -> None:
         """Remember the records that the client has read of keys that keep siblings."""
-        policy = self.context.coordinator.succession.policy
+        policy = self.context.coordinator.local_actor.policy
         if self.client is not None and policy.is_used:
             for key, record in found.items():
                 if policy.keeps_siblings(key):

@@ -92,9 +92,9 @@ class Executor:
             store=store,
             clock=coordinator.clock,
             turn=turn,
-            succession=coordinator.succession,
+            local_actor=coordinator.local_actor,
             statistics=coordinator.statistics,
-            rng=coordinator.succession.rng,
+            rng=coordinator.local_actor.rng,
         )
         self.publish = publish
         self.fetch = fetch

@@ -14,7 +14,7 @@ import random
 from collections.abc import Callable, Sequence
 from typing import cast
 
-from respkv.coordinator.actor import Succession
+from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes.cells import anchors_in
 from respkv.datatypes.collection import Collection, open_record
@@ -49,13 +49,13 @@ class Keyspace:
         store: Store,
         clock: HybridClock,
         turn: Turn,
-        succession: Succession,
+        local_actor: LocalActor,
         statistics: CoordinatorStatistics,
         rng: random.Random,
     ) -> None:
         self._statistics = statistics
         self._store, self._clock, self._turn = store, clock, turn
-        self._succession, self.rng = succession, rng
+        self._local_actor, self.rng = local_actor, rng
         self.limits = Limits()
         self.scripts: Scripts
         self.asked: list[bytes] | None = None
@@ -170,7 +170,7 @@ class Keyspace:
         if records.is_collection(record):
             self._clear(key, record)
         else:
-            self._put(key, records.tombstone(stamp=self._clock.next(), actor=self._succession.actor))
+            self._put(key, records.tombstone(stamp=self._clock.next(), actor=self._local_actor.actor))
         return True
 
     def has_expired(self, key: bytes) -> bool:
@@ -289,7 +289,7 @@ class Keyspace:
 
     def set_string(self, key: bytes, value: bytes, expire_at_ms: int | None = None) -> None:
         """Write a string over whatever the key holds."""
-        self._put(key, records.string(value, stamp=self._clock.next(), actor=self._succession.actor, expire_at_ms=expire_at_ms))
+        self._put(key, records.string(value, stamp=self._clock.next(), actor=self._local_actor.actor, expire_at_ms=expire_at_ms))
 
     def add_to_string(self, key: bytes, amount: bytes, total: bytes) -> None:
         """Add to the number in a string, which is `total` afterwards. Increments on both sides of a cut add up."""
@@ -329,13 +329,13 @@ class Keyspace:
 
     def keeps_siblings(self, key: bytes) -> bool:
         """Return whether concurrent writes of a string are all kept (`conflict-resolution`)."""
-        policy = self._succession.policy
+        policy = self._local_actor.policy
         return policy.is_used and policy.keeps_siblings(key)
 
     def _put(self, key: bytes, record: bytes) -> None:
         """Write a plain record over what the client has read, or over what this node holds."""
         if self.keeps_siblings(key):
-            record = self._succession.replaced(key, record, self.seen)
+            record = self._local_actor.replaced(key, record, self.seen)
             self.has_replaced = True
         self._write(key, record)
 
@@ -349,8 +349,8 @@ class Keyspace:
     def resolve(self, key: bytes, value: bytes, seen: bytes) -> None:
         """Replace those siblings of a string that a context covers."""
         self.has_replaced = True
-        record = records.string(value, stamp=self._clock.next(), actor=self._succession.actor)
-        self._write(key, self._succession.replaced(key, record, seen))
+        record = records.string(value, stamp=self._clock.next(), actor=self._local_actor.actor)
+        self._write(key, self._local_actor.replaced(key, record, seen))
 
     # --- collections
 
@@ -427,7 +427,7 @@ class Keyspace:
         if collection is None or self._part is not None:
             return None
         stamp = self._clock.next()
-        part = collection.again(kind, self._succession.actor, stamp=stamp)
+        part = collection.again(kind, self._local_actor.actor, stamp=stamp)
         if part is not None:
             self._key, self._part = key, part
             self._outdated[key] = None
@@ -449,12 +449,12 @@ class Keyspace:
     def _version(self, partition: int, record: bytes) -> bytes:
         """Return the version of a change, which is later than everything that this node has seen of the key."""
         if self._store.needs_new_actor(partition):
-            self._succession.renew_actor()
+            self._local_actor.renew_actor()
         clock = self._clock
         if record and (record[16] != COLLECTION or records.stamp_of(record) > self._taken):
             clock.last = max(clock.last, records.newest_stamp_of(record))
         clock.last += 1
-        return stamped(clock.last, self._succession.actor)
+        return stamped(clock.last, self._local_actor.actor)
 
     def end(self) -> None:
         """End a command: update those records in the store that the next command needs."""

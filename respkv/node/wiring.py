@@ -167,7 +167,7 @@ class Parts:
         self._build_service()
         self._build_upkeep()
         self._connect()
-        self.coordinator.succession.rng = random.Random(rng.random())
+        self.coordinator.local_actor.rng = random.Random(rng.random())
         self._apply_changes()
 
     def _build_cluster(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
-from respkv.coordinator.actor import Succession
+from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes.collection import merge
 from respkv.engine.table import find
@@ -27,12 +27,12 @@ class Leader:
         self.clock = HybridClock()
         self.store = Store(ring_size=16)
         self.replica: dict[bytes, bytes] = {}
-        succession = Succession(actor=ACTOR, store=self.store, clock=self.clock, turn=self.turn)
+        local_actor = LocalActor(actor=ACTOR, store=self.store, clock=self.clock, turn=self.turn)
         self.keys = Keyspace(
             store=self.store,
             clock=self.clock,
             turn=self.turn,
-            succession=succession,
+            local_actor=local_actor,
             statistics=CoordinatorStatistics(),
             rng=random.Random(1),
         )

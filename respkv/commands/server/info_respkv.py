@@ -43,7 +43,7 @@ def _respkv(context: Context) -> Fields:
         "memory_complete": int(store.resident),
         "records_dropped_from_memory": statistics.evicted_records_total,
         "keys_with_siblings": sum(store.key_counts.conflicted),
-        "siblings_refused": coordinator.succession.refused_total,
+        "siblings_refused": coordinator.local_actor.refused_total,
         "collection_merges": store.merges_total,
         "leader_caught_up": context.executor.caught_up_total,
         "loads_waiting": len(coordinator.load_queue),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from respkv.coordinator.actor import Succession
+from respkv.coordinator.actor import LocalActor
 from respkv.engine.context import Request
 from respkv.engine.spec import Command
 from respkv.leader.keyspace import Keyspace
@@ -16,13 +16,13 @@ from respkv.versions.clock import HybridClock
 def new_keyspace(request: Request, store: Store, *, clock: HybridClock | None = None, turn: Turn | None = None) -> Keyspace:
     """Return a keyspace that holds copies. A thread needs a clock and a turn of its own."""
     coordinator = request.context.coordinator
-    rng = coordinator.succession.rng if turn is None else random.Random(coordinator.succession.rng.random())
+    rng = coordinator.local_actor.rng if turn is None else random.Random(coordinator.local_actor.rng.random())
     clock, turn = clock or coordinator.clock, turn or coordinator.turn
     keyspace = Keyspace(
         store=store,
         clock=clock,
         turn=turn,
-        succession=Succession(actor=coordinator.actor, store=store, clock=clock, turn=turn),
+        local_actor=LocalActor(actor=coordinator.actor, store=store, clock=clock, turn=turn),
         statistics=coordinator.statistics,
         rng=rng,
     )

@@ -48,7 +48,7 @@ def together(request: Request, queued: Queued, watched: Mapping[bytes, Watched])
         if entry.run is None or (entry.keys and not found) or entry.where_of(words) is Where.COPIES:
             return []
         keys.update(dict.fromkeys(found))
-    are_plain = not any(map(coordinator.succession.policy.keeps_siblings, keys))
+    are_plain = not any(map(coordinator.local_actor.policy.keeps_siblings, keys))
     return [*keys] if are_plain and len(set(map(coordinator.store.partition, keys))) == 1 else []
 
 

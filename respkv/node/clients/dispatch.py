@@ -72,7 +72,7 @@ class Dispatcher:
         coordinator = self.coordinator
         if self.redirects and not coordinator.table.holds[coordinator.store.partition(key)]:
             return False
-        policy = coordinator.succession.policy
+        policy = coordinator.local_actor.policy
         return not (policy.is_used and policy.keeps_siblings(key))
 
     def start(self, command: Command, request: Request, keys: list[bytes], session: Session) -> bytes | Cell | None:
@@ -111,7 +111,7 @@ class Dispatcher:
         if where is Where.COPIES:
             return False
         if where is Where.HERE:
-            policy = self.coordinator.succession.policy
+            policy = self.coordinator.local_actor.policy
             needs_leader = self.notifies or (policy.is_used and any(map(policy.keeps_siblings, keys)))
             if not (command.is_write and needs_leader):
                 return False

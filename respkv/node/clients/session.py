@@ -141,7 +141,7 @@ class Session(Client):
         may_be_plain = dispatcher.runs_plain and not schedule.is_starting
         long_bytes_max = schedule.long_bytes_max()
         in_memory = coordinator.load_queue.is_unneeded()
-        last_wins = not coordinator.succession.policy.is_used
+        last_wins = not coordinator.local_actor.policy.is_used
         all_plain = last_wins and not dispatcher.redirects
         may_be_quick = may_be_plain and in_memory and last_wins
         position = sets = gets = quick = 0

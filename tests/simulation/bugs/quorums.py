@@ -86,7 +86,7 @@ def refused_yet_done() -> list[Patch]:
         except NoQuorumError:
             partition = self._store.partition(key)
             if self.routes[partition].local_write:
-                self._store.merge(partition, key, records.pack_stamp(self._clock.next()) + self._succession.string_tail + value)
+                self._store.merge(partition, key, records.pack_stamp(self._clock.next()) + self._local_actor.string_tail + value)
             raise
 
     return [(Writes, "set_plain", eager)]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from typing import Any
 
-from respkv.coordinator.actor import Succession
+from respkv.coordinator.actor import LocalActor
 from respkv.node.node import Node
 from respkv.simulation.scenario import SIBLINGS_PREFIXES
 from respkv.versions import vectors
@@ -37,7 +37,7 @@ def actor_reused() -> list[Patch]:
 )
 def actor_kept() -> list[Patch]:
     """A node that gave up copies goes on with its old actor id."""
-    return [(Succession, "renew_actor", lambda self: None)]
+    return [(LocalActor, "renew_actor", lambda self: None)]
 
 
 @bug("sibling dropped by a merge", faults=("cut", "stop"), directives={**SLOPPY, **SIBLINGS})
@@ -66,5 +66,5 @@ def replaced_comes_back() -> list[Patch]:
 @bug("context ignored", directives=SIBLINGS)
 def context_ignored() -> list[Patch]:
     """A write replaces all values that its coordinator holds, not only those that its client has seen."""
-    replaced = Succession.replaced
-    return [(Succession, "replaced", lambda self, key, plain, seen: replaced(self, key, plain, None))]
+    replaced = LocalActor.replaced
+    return [(LocalActor, "replaced", lambda self, key, plain, seen: replaced(self, key, plain, None))]
