@@ -66,7 +66,7 @@ class LiveNodes:
         ring = self._cluster.ring
         if node not in ring.places or not ring.is_outsider(node):
             return False
-        epoch, _, count = str(self._membership.application_value(node, published.LEFTOVERS)).partition(".")
+        epoch, _, count = str(self._membership.application_value(node, published.CLEANUP)).partition(".")
         return not (count == "0" and epoch.isdecimal() and int(epoch) >= ring.members[ring.places[node]].since)
 
     def behind(self) -> frozenset[NodeId]:

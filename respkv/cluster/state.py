@@ -320,7 +320,7 @@ class ClusterState:
             self._on_change()
             self.turn.events.append(("warning", "this node was removed from the ring while it was away, so it asks to join again"))
 
-    def note_no_leftovers(self, epoch: int) -> None:
+    def note_cleaned_up(self, epoch: int) -> None:
         """Take note that this node has only the copies that the ring of an epoch gives it."""
         if self.has_old_copies and epoch == self.ring.epoch and not self.was_removed:
             self.has_old_copies = False

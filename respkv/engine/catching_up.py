@@ -23,7 +23,7 @@ from respkv.leader.blocked import decode_wait
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
-from respkv.repair.collection_sync import Alignments
+from respkv.repair.collection_sync import CollectionSyncs
 from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Pause, Steps
 
@@ -38,11 +38,11 @@ _NOT_SENT: Final = "a replica did not send what it knows of a large collection; 
 class CatchingUp:
     """Decides what becomes of a group whose question has found unequal copies."""
 
-    def __init__(self, local: LocalNode, executor: Executor, alignments: Alignments, forwarding: Forwarding) -> None:
+    def __init__(self, local: LocalNode, executor: Executor, collection_syncs: CollectionSyncs, forwarding: Forwarding) -> None:
         self._local = local
         self._turn = local.turn
         self._executor = executor
-        self._alignments = alignments
+        self._collection_syncs = collection_syncs
         self._forwarding = forwarding
         self._far_behind_until: dict[int, float] = {}
         """By partition."""
@@ -53,7 +53,7 @@ class CatchingUp:
         for key, found in unequal.items():
             if not local.table.routes[local.store.partition(key)].consulted:
                 for peer in sorted(found.ahead)[:1] or sorted(found.behind):
-                    self._alignments.repair(peer, key)
+                    self._collection_syncs.repair(peer, key)
 
     def hold(self, batch: CommandBatch, unequal: dict[bytes, Inequality]) -> None:
         """Take over a group on a single partition that cannot run yet."""
@@ -69,7 +69,7 @@ class CatchingUp:
         until = self._turn.now + self._local.coordinator.request_timeout_s
         for key, found in unequal.items():
             for peer in self._in_order(batch, found.behind)[: found.lacking_count]:
-                if not (yield from self._alignments.align(peer, key, gives=True, until=until)):
+                if not (yield from self._collection_syncs.sync_collection(peer, key, gives=True, until=until)):
                     self.repair({key: found})
         self._executor.load_and_ask(batch)
         return b""
@@ -80,7 +80,7 @@ class CatchingUp:
         if not has_deputy or now >= self._far_behind_until.get(partition, 0.0):
             until = now + (PATIENCE_S if has_deputy else self._local.coordinator.request_timeout_s)
             for key, peer in [(key, peer) for key, found in ahead.items() for peer in sorted(found.ahead)]:
-                if not (yield from self._alignments.align(peer, key, gives=False, until=until)):
+                if not (yield from self._collection_syncs.sync_collection(peer, key, gives=False, until=until)):
                     break
             else:
                 # Replicas that agreed with this node before may lack what it has just got.

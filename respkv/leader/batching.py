@@ -20,7 +20,7 @@ from respkv.versions.records import is_identity
 class CommandBatch:
     """Commands that share a question and a write."""
 
-    __slots__ = ("_doubtful", "_publish", "_writes_left", "alignments_count", "jobs", "keys", "partitions", "queues", "quorum", "routes")
+    __slots__ = ("_doubtful", "_publish", "_writes_left", "jobs", "keys", "partitions", "queues", "quorum", "routes", "syncs_count")
 
     def __init__(
         self,
@@ -38,7 +38,7 @@ class CommandBatch:
         self._doubtful = doubtful
         self._publish = publish
         self._writes_left = 1
-        self.alignments_count = 0
+        self.syncs_count = 0
         """How often it has waited because a large collection differed between replicas."""
         self.queues = queues
         self.quorum = quorum

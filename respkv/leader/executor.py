@@ -63,7 +63,7 @@ WRITTEN_RATIO: Final = 32
 _encode: Final = msgspec.msgpack.Encoder().encode
 FORWARDED_VERSION_S: Final = 0.02
 """The maximum age of a testimony (rule 6). A command may miss writes that other nodes have made in this time."""
-ALIGNMENTS_MAX: Final = 5
+SYNCS_MAX: Final = 5
 """How often a group waits for this node and a replica to agree on a collection. While other nodes write to it, they might never agree."""
 
 
@@ -331,11 +331,11 @@ class Executor:
         reads = self._reads
         if reads.unequal and not reads.unequal.keys().isdisjoint(batch.keys):
             unequal = {key: reads.unequal.pop(key) for key in batch.keys if key in reads.unequal}
-            if batch.alignments_count < ALIGNMENTS_MAX and any(each.ahead or each.lacking_count for each in unequal.values()):
+            if batch.syncs_count < SYNCS_MAX and any(each.ahead or each.lacking_count for each in unequal.values()):
                 if len(batch.queues) > 1:
                     self._ask_alone(batch)
                 else:
-                    batch.alignments_count += 1
+                    batch.syncs_count += 1
                     self.hold(batch, unequal)
                 return
             self.repair(unequal)

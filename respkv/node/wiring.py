@@ -64,15 +64,15 @@ from respkv.pubsub.tracking import Tracking
 from respkv.repair import hint_survey
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.background import Background, Foreground
-from respkv.repair.cleanup import Leftovers
-from respkv.repair.collection_sync import AlignmentCalls, Alignments
+from respkv.repair.cleanup import Cleanup
+from respkv.repair.collection_sync import CollectionSyncs, CollectionSyncServer
 from respkv.repair.downtime import Downtime
 from respkv.repair.exchange import ExchangeCalls
 from respkv.repair.handoff import Handoff
 from respkv.repair.local_node import LocalNode
 from respkv.repair.moving import Moving
-from respkv.repair.partition_transfer import CopyCalls
-from respkv.repair.reaper import Reaping
+from respkv.repair.partition_transfer import TransferServer
+from respkv.repair.reaper import Reaper
 from respkv.repair.rebuild import Rebuild
 from respkv.repair.ring_changes import RingChanges
 from respkv.repair.rows import RowReader
@@ -243,7 +243,7 @@ class Parts:
 
     def _build_repair(self, rng: random.Random) -> None:
         """Build what makes replicas equal, deletes tombstones, and moves partitions between nodes."""
-        self.alignments = Alignments(self.local)
+        self.collection_syncs = CollectionSyncs(self.local)
         self.handoff = Handoff(
             me=self.me,
             turn=self._turn,
@@ -252,7 +252,7 @@ class Parts:
             load_queue=self.load_queue,
             replicas=self.coordinator.replicas,
             pause_s=self.background.pause_s,
-            align=self.alignments.repair,
+            sync_collection=self.collection_syncs.repair,
         )
         self.topology = Topology(
             executor=self.executor,
@@ -266,18 +266,18 @@ class Parts:
         )
         local, topology = self.local, self.topology
         self.anti_entropy = AntiEntropy(local, returns=topology.returns, is_flushing=self.flush.is_under_way, rng=rng)
-        self.alignment_calls = AlignmentCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside)
-        self.reaping = Reaping(local)
+        self.collection_sync_server = CollectionSyncServer(local, may_set_aside=lambda: self.rebuild.may_set_aside)
+        self.reaper = Reaper(local)
         self.shortening = Shortening(
             local,
             crowded=self.executor.crowded,
             flush=self.executor.flush,
-            members=self.reaping.members,
-            ripe_age_ms=self.reaping.ripe_age_ms,
+            members=self.reaper.members,
+            ripe_age_ms=self.reaper.ripe_age_ms,
         )
         self.rebuild = Rebuild(local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=self._start_again)
         self.moving = Moving(local, self.anti_entropy)
-        self.leftovers = Leftovers(local, freeze_soon=self.freeze_soon)
+        self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
         self.ring_changes = RingChanges(local, self.choosing)
         self.downtime = Downtime(local, rebuild=self.rebuild, save_file=self._save)
 
@@ -339,7 +339,7 @@ class Parts:
             has_left=self.joining.has_left,
             why_outside=self.joining.problem,
             mark_node=self.downtime.mark,
-            repair_figures=lambda: self.anti_entropy.info() | self.background.info() | self.reaping.figures() | self.expiry.figures(),
+            repair_figures=lambda: self.anti_entropy.info() | self.background.info() | self.reaper.figures() | self.expiry.figures(),
         )
 
     def _build_service(self) -> None:
@@ -399,7 +399,7 @@ class Parts:
         self.operations.lead = self.coordinator.accounts.lead = self.forwarding.run_words
         self.executor.keyspace.scripts = self.scripts
         self.executor.redirect = self.forwarding.redirect
-        catching_up = CatchingUp(self.local, self.executor, self.alignments, self.forwarding)
+        catching_up = CatchingUp(self.local, self.executor, self.collection_syncs, self.forwarding)
         self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         self.coordinator.accounts.on_ended = self.accounting.plain_ended
@@ -411,13 +411,13 @@ class Parts:
             self.rebuild,
             self.joining,
             self.moving,
-            self.leftovers,
+            self.cleanup,
             self.ring_changes,
             self.upgrades,
             self.downtime,
             self.anti_entropy,
-            self.alignment_calls,
-            self.reaping,
+            self.collection_sync_server,
+            self.reaper,
             self.shortening,
             self.scripts.texts,
         )
@@ -448,14 +448,14 @@ class Parts:
             "repair-progress": anti_entropy.tell_progress,
             **Scans(local, rng=self.context.rng).table(),
             **exchange_calls.table(),
-            **self.alignment_calls.table(),
-            **self.alignments.table(),
+            **self.collection_sync_server.table(),
+            **self.collection_syncs.table(),
             joining.CALL: self.joining.serve,
             ring_paxos.CALL: self.choosing.serve,
             upgrades.CALL: self.upgrades.serve,
-            "rows": CopyCalls(local, may_set_aside=lambda: self.rebuild.may_set_aside).serve,
-            **self.leftovers.table(),
-            **self.reaping.table(),
+            "rows": TransferServer(local, may_set_aside=lambda: self.rebuild.may_set_aside).serve,
+            **self.cleanup.table(),
+            **self.reaper.table(),
             **self.shortening.table(),
             **self.scripts.calls(),
         }

@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 
-from respkv.cluster.published import LEFTOVERS
+from respkv.cluster.published import CLEANUP
 from respkv.coordinator.replica import decode_pairs
 from respkv.coordinator.rpc import is_error
 from respkv.datatypes.causal_context import context_of
@@ -28,7 +28,7 @@ from respkv.datatypes.collection import open_record
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, Backoff
-from respkv.repair.collection_sync import AlignmentFailedError, align
+from respkv.repair.collection_sync import SyncFailedError, sync_collection
 from respkv.repair.differences import Listing, differences, listing_of
 from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.partition_transfer import keep
@@ -74,7 +74,7 @@ def _writes_in(record: bytes) -> Iterator[bytes]:
             yield from [total[16:24] + total[8:16] for total in totals if not is_sum(total)]
 
 
-class Leftovers:
+class Cleanup:
     """Finds and deletes such copies."""
 
     def __init__(self, local: LocalNode, *, freeze_soon: Callable[[], None]) -> None:
@@ -115,12 +115,12 @@ class Leftovers:
         # The only replicas of the others are lost. A change of the ring has to give them to nodes that can take these copies.
         lost, primaries = self._local.live.lost, self._local.table.primaries
         awaited = [number for number in partitions if self._cleared.get(number) != epoch and not lost.issuperset(primaries(number))]
-        self._local.membership.publish(LEFTOVERS, f"{epoch}.{len(awaited)}")
+        self._local.membership.publish(CLEANUP, f"{epoch}.{len(awaited)}")
 
     def _end(self, epoch: int) -> None:
         self._clean_epoch = epoch
-        self._local.membership.publish(LEFTOVERS, f"{epoch}.0")
-        self._local.cluster.note_no_leftovers(epoch)
+        self._local.membership.publish(CLEANUP, f"{epoch}.0")
+        self._local.cluster.note_cleaned_up(epoch)
 
     def _ended(self, _: bytes) -> None:
         self._is_running = False
@@ -191,9 +191,9 @@ class Leftovers:
         for number, (key, record) in enumerate(wanted, 1):
             if is_identity(record):
                 try:
-                    if not (yield from align(local, holder, key)):
+                    if not (yield from sync_collection(local, holder, key)):
                         return False
-                except (AlignmentFailedError, PeerProtocolError):
+                except (SyncFailedError, PeerProtocolError):
                     return False
             else:
                 pairs += (key, record)

@@ -92,11 +92,11 @@ _decode_ranges = codec.reader(tuple[bytes, list[Range]])
 _decode_end = codec.reader(tuple[bytes, bytes])
 
 
-class AlignmentFailedError(Exception):
+class SyncFailedError(Exception):
     """The other node does not answer, or cannot take part."""
 
 
-def align(
+def sync_collection(
     local: LocalNode, peer: NodeId, key: bytes, *, gives: bool = True, may_lack_data: bool = False, until: float = math.inf
 ) -> Generator[Any, Any, bool]:
     """Take over what a peer has of a large collection, and give it what it lacks. Returns whether both have the same now.
@@ -143,7 +143,7 @@ def align(
             # The peer may drop some deltas of a node that does not count (rule 4 of `cleanup`). Then it must not adopt this floor.
             if not local.replica.rebuilding:
                 yield from ask("large-equal", _encode((key, mine.identity)))
-        except AlignmentFailedError:
+        except SyncFailedError:
             return False
     return gives
 
@@ -154,11 +154,11 @@ def _ask(  # noqa: PLR0917
     # A single element may be as long as a record.
     timeout_s = min(ANSWER_S + transfer_s(local.turn.record_bytes_max), until - local.turn.now)
     if timeout_s <= 0:
-        raise AlignmentFailedError("it takes too long")
+        raise SyncFailedError("it takes too long")
     answers = yield Ask([peer], name, argument, timeout_s, decode)
     answer = answers[peer]
     if answer is None or is_error(answer):
-        raise AlignmentFailedError("no answer" if answer is None else answer[1:].decode("utf-8", "replace").strip())
+        raise SyncFailedError("no answer" if answer is None else answer[1:].decode("utf-8", "replace").strip())
     return answer
 
 
@@ -218,7 +218,7 @@ def _raise_floor(local: LocalNode, key: bytes, other: Collection) -> None:
         store.update(partition, key, collection)
 
 
-class Alignments:
+class CollectionSyncs:
     """The alignments that hints and leaders ask for. Only one repair of a key runs with each peer."""
 
     def __init__(self, local: LocalNode) -> None:
@@ -226,11 +226,11 @@ class Alignments:
         self._repairing: set[tuple[NodeId, bytes]] = set()
         self._taking: set[bytes] = set()
 
-    def align(self, peer: NodeId, key: bytes, *, gives: bool, until: float = math.inf) -> Generator[Any, Any, bool]:
+    def sync_collection(self, peer: NodeId, key: bytes, *, gives: bool, until: float = math.inf) -> Generator[Any, Any, bool]:
         """Take what a peer has, and perhaps give it what it lacks. Returns whether all that was done by the time `until`."""
         try:
-            return (yield from align(self._local, peer, key, gives=gives, until=until)) or not gives
-        except (AlignmentFailedError, PeerProtocolError):
+            return (yield from sync_collection(self._local, peer, key, gives=gives, until=until)) or not gives
+        except (SyncFailedError, PeerProtocolError):
             return False
 
     def repair(self, peer: NodeId, key: bytes, then: Callable[[bool], None] = lambda _: None) -> None:
@@ -250,13 +250,13 @@ class Alignments:
         partition = local.store.partition(key)
         if peer not in local.table.stored(partition):
             # Stand-ins keep only what they were sent for others.
-            yield from self.align(peer, key, gives=False)
+            yield from self.sync_collection(peer, key, gives=False)
             return b""
         is_replica = local.replica.holds[partition]
-        if is_replica and (yield from self.align(peer, key, gives=True)):
+        if is_replica and (yield from self.sync_collection(peer, key, gives=True)):
             return OK
         answer = (yield Ask([peer], TAKE, key, TAKE_S))[peer] if peer in local.live.links else None
-        if answer == UNKNOWN_CALL and not is_replica and (yield from self.align(peer, key, gives=True)):
+        if answer == UNKNOWN_CALL and not is_replica and (yield from self.sync_collection(peer, key, gives=True)):
             return OK
         return answer or b""
 
@@ -277,7 +277,7 @@ class Alignments:
         return is_trusted and replica.holds[local.store.partition(key)] and not replica.writes_disabled
 
     def _take(self, source: NodeId, key: bytes) -> Steps:
-        is_taken = yield from self.align(source, key, gives=False)
+        is_taken = yield from self.sync_collection(source, key, gives=False)
         return OK if is_taken and self._may_take(source, key) else b"-ERR this node could not take everything\r\n"
 
     def _taken(self, call: Call, answer: bytes) -> None:
@@ -285,7 +285,7 @@ class Alignments:
         self._local.turn.when_logged(partial(call.answer, answer))
 
 
-class AlignmentCalls:
+class CollectionSyncServer:
     """Answers other nodes that compare large collections with this one's."""
 
     def __init__(self, local: LocalNode, *, may_set_aside: Callable[[], bool]) -> None:

@@ -22,7 +22,7 @@ from respkv.coordinator.rpc import is_error
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.repair.background import Backoff
-from respkv.repair.collection_sync import AlignmentFailedError, align
+from respkv.repair.collection_sync import SyncFailedError, sync_collection
 from respkv.repair.differences import (
     YOUNG_MS,
     Difference,
@@ -265,8 +265,8 @@ class Exchange:
         while self._large:
             key, _ = self._large.popitem()
             try:
-                yield from align(self._local, self.peer, key, gives=self.gives)
-            except AlignmentFailedError as error:
+                yield from sync_collection(self._local, self.peer, key, gives=self.gives)
+            except SyncFailedError as error:
                 raise ExchangeFailedError(str(error)) from None
             self.figures.keys_repaired += 1
 

@@ -92,11 +92,11 @@ class Handoff:
         load_queue: LoadQueue,
         replicas: Callable[[int], Sequence[NodeId]],
         pause_s: Callable[[int, float], float],
-        align: Callable[[NodeId, bytes, Callable[[bool], None]], None],
+        sync_collection: Callable[[NodeId, bytes, Callable[[bool], None]], None],
     ) -> None:
         """`replicas` returns the replicas of a partition.
 
-        `pause_s` returns how long to rest after a number of bytes that were sent at some time. `align` gives a node what it lacks of a
+        `pause_s` returns how long to rest after a number of bytes that were sent at some time. `sync_collection` gives a node what it lacks of a
         large or long collection, and tells whether that was possible.
         """
         self._me = me
@@ -106,7 +106,7 @@ class Handoff:
         self._hints = hints
         self._load_queue = load_queue
         self._replicas = replicas
-        self._align = align
+        self._sync_collection = sync_collection
         self._flows: dict[NodeId, _Flow] = {}
         self.usable: frozenset[NodeId] = frozenset()
         self.set_aside: frozenset[NodeId] = frozenset()
@@ -228,7 +228,7 @@ class Handoff:
             if is_complete:
                 self._load_queue.when_loaded([key], partial(self._settle, owner, batch))
 
-        self._align(owner, key, end)
+        self._sync_collection(owner, key, end)
 
     def _await(self, flow: _Flow, sequence: int, batch: _Batch, *, size: int) -> None:
         now = self._turn.now

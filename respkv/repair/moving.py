@@ -17,7 +17,7 @@ from respkv.cluster.published import DONE, MOVES, MOVES_SINCE
 from respkv.placement.ring import BOTH, COPY, Ring
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.local_node import LocalNode
-from respkv.repair.partition_transfer import Copying, sources_needed
+from respkv.repair.partition_transfer import PartitionTransfer, sources_needed
 
 LOOK_S = 0.1
 
@@ -30,7 +30,7 @@ class Moving:
         self._anti_entropy = anti_entropy
         self._epoch = -1
         """The ring that this node works for."""
-        self._copying: Copying | None = None
+        self._transfer: PartitionTransfer | None = None
         self._is_done = self._is_ending = False
         self._look_at = 0.0
 
@@ -51,9 +51,9 @@ class Moving:
         local.membership.publish(MOVES, f"{ring.epoch}.{DONE if self._is_done else self.percent()}")
 
     def _begin(self, ring: Ring) -> None:
-        if self._copying is not None:
-            self._copying.is_over = True
-            self._copying = None
+        if self._transfer is not None:
+            self._transfer.is_over = True
+            self._transfer = None
         self._epoch = ring.epoch
         self._is_done = self._is_ending = False
         self._local.membership.publish(MOVES, "")
@@ -61,7 +61,7 @@ class Moving:
             me = ring.places.get(self._local.me)
             gained = [partition for partition, following in ring.moves if me in following and me not in ring.sets[partition]]
             # If some data is there already, comparing it is cheaper than copying everything again.
-            self._copying = Copying(self._local, [each for each in gained if not self._local.store.size(each)], sources_needed=1)
+            self._transfer = PartitionTransfer(self._local, [each for each in gained if not self._local.store.size(each)], sources_needed=1)
             self._local.membership.publish(MOVES_SINCE, self._local.turn.wall_ms // 1000)
 
     def _end(self, epoch: int) -> None:
@@ -69,12 +69,12 @@ class Moving:
         self._look_at = self._local.turn.now
 
     def percent(self) -> int:
-        return 99 if self._copying is None else min(self._copying.percent(), 99)
+        return 99 if self._transfer is None else min(self._transfer.percent(), 99)
 
     def _has_all(self, ring: Ring) -> bool:
         """Return whether this node has done its part of the stage."""
-        if self._copying is not None:
-            return self._copying.tick()
+        if self._transfer is not None:
+            return self._transfer.tick()
         return ring.stage != BOTH or self._has_compared(ring)
 
     def _has_compared(self, ring: Ring) -> bool:

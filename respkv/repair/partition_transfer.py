@@ -26,7 +26,7 @@ from respkv.coordinator.rpc import is_error
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, Backoff
-from respkv.repair.collection_sync import AlignmentFailedError, align
+from respkv.repair.collection_sync import SyncFailedError, sync_collection
 from respkv.repair.local_node import LocalNode, is_sendable
 from respkv.repair.tombstones import check_reaped_stamp, raise_reaped_stamp
 from respkv.storage.hash_trees import HASH_MAX
@@ -88,7 +88,7 @@ def keep(coordinator: Coordinator, pairs: list[bytes], then: Callable[[], None])
     coordinator.take_in(pairs, (LOG_WRITES, _encode(pairs)), then)
 
 
-class Copying:
+class PartitionTransfer:
     """Copies some partitions from the replicas that are read at present."""
 
     def __init__(self, local: LocalNode, partitions: Iterable[int], *, sources_needed: int) -> None:
@@ -177,8 +177,8 @@ class Copying:
             yield from self._merge(piece.pairs)
             for key in piece.large:
                 try:
-                    yield from align(local, source, key, gives=False, may_lack_data=True)
-                except (AlignmentFailedError, PeerProtocolError):
+                    yield from sync_collection(local, source, key, gives=False, may_lack_data=True)
+                except (SyncFailedError, PeerProtocolError):
                     return b""
             self.keys_total += len(piece.large)
             is_whole = is_whole and piece.is_whole
@@ -212,7 +212,7 @@ class Copying:
         yield merged
 
 
-class CopyCalls:
+class TransferServer:
     """Serves the call "rows"."""
 
     def __init__(self, local: LocalNode, *, may_set_aside: Callable[[], bool]) -> None:

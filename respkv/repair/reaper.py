@@ -1,4 +1,4 @@
-"""Delete tombstones and other remains once all replicas have them. `remains` explains when that is safe. Pure.
+"""Delete tombstones and other remains once all replicas have them. `reapable` explains when that is safe. Pure.
 
 A leader reaps only while the cluster is calm: all members are up and have their data. Members that were away for too long do not count,
 because they are rebuilt when they return. `tombstone-grace` and the rest between two steps are measured in calm time (see `calm`).
@@ -30,7 +30,7 @@ from respkv.repair.tombstones import KEEP, REAP, SETTLE
 from respkv.transport import codec
 from respkv.transport.steps import Ask, Call, Pause, Rest, Step, Steps, Until
 from respkv.versions.clock import milliseconds
-from respkv.versions.records import is_collection, is_remains
+from respkv.versions.records import is_collection, is_reapable
 from respkv.versions.vectors import settled
 
 ANSWER_S: Final = 5.0
@@ -62,7 +62,7 @@ _decode_reap: Final = codec.reader(Reap)
 
 @dataclass(slots=True)
 class _Batch:
-    """Keys on their way through the steps of `remains`."""
+    """Keys on their way through the steps of `reapable`."""
 
     candidates: list[Candidate]
     """Those on which all members have agreed so far."""
@@ -78,7 +78,7 @@ class _Batch:
     """In calm time."""
 
 
-class Reaping:
+class Reaper:
     """Goes through the partitions that this node leads, again and again, and reaps in batches."""
 
     def __init__(self, local: LocalNode) -> None:
@@ -89,7 +89,7 @@ class Reaping:
         """How many times hints were seen in the cluster."""
         self._sharers_count = 1
         """This node leads about one in so many of the partitions that it holds."""
-        self._arrears = Arrears(lambda: local.store.key_counts.remains_total // self._sharers_count, step_min=KEYS_PER_BATCH)
+        self._arrears = Arrears(lambda: local.store.key_counts.reapable_total // self._sharers_count, step_min=KEYS_PER_BATCH)
         self._step_left = 0
         self._pass_began: float | None = None
         """When the present pass through the partitions began."""
@@ -140,7 +140,7 @@ class Reaping:
 
     def figures(self) -> dict[str, int | str]:
         key_counts = self._local.store.key_counts
-        in_memory, on_disk = sum(map(len, key_counts.remains)), sum(key_counts.remains_dropped)
+        in_memory, on_disk = sum(map(len, key_counts.reapable)), sum(key_counts.reapable_dropped)
         return {
             "tombstones_reaped": self.reaped_total,
             "siblings_settled": self.settled_total,
@@ -211,14 +211,14 @@ class Reaping:
         self._sharers_count = max(sum(local.table.holds) // max(len(led), 1), 1)
         self._arrears.clear()
         for partition in led:
-            if not key_counts.remains[partition] and partition not in key_counts.unscanned:
+            if not key_counts.reapable[partition] and partition not in key_counts.unscanned:
                 continue
             age_ms = yield from self._wait_for_calm()
             if not self._is_current(self._pass_members, self._pass_epoch):
                 break
             before_ms = milliseconds(local.coordinator.clock.last) - age_ms
-            keys = [key for key, since_ms in key_counts.remains[partition].items() if since_ms <= before_ms]
-            yield from self._spend(len(key_counts.remains[partition]) // LISTED_PER_KEY)
+            keys = [key for key, since_ms in key_counts.reapable[partition].items() if since_ms <= before_ms]
+            yield from self._spend(len(key_counts.reapable[partition]) // LISTED_PER_KEY)
             for start in range(0, len(keys), KEYS_PER_BATCH):
                 some = keys[start : start + KEYS_PER_BATCH]
                 self._select(some)
@@ -290,7 +290,7 @@ class Reaping:
             rows, first_hash = yield from local.rows.fetch_tables(partition, first_hash, SCAN_ROWS)
             age_ms = yield from self._wait_for_calm()
             shard = store.records(partition)
-            cold = [(key, record) for key, record in rows if key not in shard and record >= store.floor and is_remains(record)]
+            cold = [(key, record) for key, record in rows if key not in shard and record >= store.floor and is_reapable(record)]
             ripe = [key for key, record in cold if self._decide(record, age_ms) != KEEP]
             has_left_some |= len(ripe) < len(cold)
             # Load them before they are judged, because the tables may lack later writes.
@@ -301,7 +301,7 @@ class Reaping:
                 yield Rest(local.turn.now + SCAN_PAUSE_S * max(len(rows), 1) / SCAN_ROWS)
         store.key_counts.end_scan(partition, has_left_some=has_left_some)
 
-    # --- look, rest, reap: see `remains`
+    # --- look, rest, reap: see `reapable`
 
     def _begin_batches(self, size_min: int) -> Generator[Step, Any, None]:
         """Begin with what was found, as long as there are at least `size_min` keys."""

@@ -22,7 +22,7 @@ from respkv.cluster import published
 from respkv.config.shared_config import mark_of, marked_nodes
 from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode
-from respkv.repair.partition_transfer import Copying, sources_needed
+from respkv.repair.partition_transfer import PartitionTransfer, sources_needed
 
 SET_ASIDE_FILE = "set-aside"
 REPORT_S = 2.0
@@ -46,7 +46,7 @@ class Rebuild:
         self._on_change = on_change
         self._on_complete = on_complete
         self._restart = restart
-        self._copying: Copying | None = None
+        self._transfer: PartitionTransfer | None = None
         self._epoch = 0
         """The epoch of the ring for which it copies."""
         self._is_restarting = self._is_finishing = False
@@ -171,27 +171,27 @@ class Rebuild:
 
     def _copy(self, *, may_finish: bool) -> None:
         ring, table = self._local.cluster.ring, self._local.table
-        if self._copying is None or ring.epoch != self._epoch:
+        if self._transfer is None or ring.epoch != self._epoch:
             # A node that lost everything learns from the others which partitions it holds.
             self._cancel()
             self._epoch = ring.epoch
             held = [partition for partition in range(ring.size) if self._local.me in table.primaries(partition)]
-            self._copying = Copying(self._local, held, sources_needed=sources_needed(self._local.coordinator.quorum))
+            self._transfer = PartitionTransfer(self._local, held, sources_needed=sources_needed(self._local.coordinator.quorum))
         # With a single replica there is nothing to copy, but the cluster may have another ring by now.
-        if self._copying.tick() and may_finish and not self._is_finishing and self._agrees_with_majority(published.RING_EPOCH):
+        if self._transfer.tick() and may_finish and not self._is_finishing and self._agrees_with_majority(published.RING_EPOCH):
             self._is_finishing = True
-            self._local.turn.when_durable(partial(self._finish, self._copying))
+            self._local.turn.when_durable(partial(self._finish, self._transfer))
 
     def _cancel(self) -> None:
-        if self._copying is not None:
-            self._copying.is_over = True
-        self._copying = None
+        if self._transfer is not None:
+            self._transfer.is_over = True
+        self._transfer = None
         self._is_finishing = False
 
-    def _finish(self, copying: Copying) -> None:
-        if copying.is_over or self._mark() > self.set_aside:
+    def _finish(self, transfer: PartitionTransfer) -> None:
+        if transfer.is_over or self._mark() > self.set_aside:
             return
         self.needed = self.is_damaged = False
         self._on_change()
         self._on_complete()
-        self._local.turn.events.append(("notice", f"rebuild complete: copied {copying.keys_total} records"))
+        self._local.turn.events.append(("notice", f"rebuild complete: copied {transfer.keys_total} records"))

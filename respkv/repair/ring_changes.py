@@ -20,7 +20,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from respkv.cluster.published import DISK, LEFTOVERS, MOVES, REFUSES, RING_EPOCH
+from respkv.cluster.published import CLEANUP, DISK, MOVES, REFUSES, RING_EPOCH
 from respkv.cluster.ring_paxos import Choosing
 from respkv.ids import NodeId
 from respkv.placement.claim import Candidate, Plan
@@ -131,7 +131,7 @@ class RingChanges:
         away = staying - live
         for node in sorted(away):
             self._tell("warning", f"no partitions move while {node[:8]} is away. If it does not come back, let it leave: RESPKV LEAVE")
-        return bool(away) or any(published(node, LEFTOVERS) != f"{ring.epoch}.0" for node in live & staying)
+        return bool(away) or any(published(node, CLEANUP) != f"{ring.epoch}.0" for node in live & staying)
 
     def _tell(self, level: str, text: str) -> None:
         """Write to the log what it does not say yet about the present ring."""

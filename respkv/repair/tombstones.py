@@ -31,7 +31,7 @@ from respkv.versions.records import (
     expiry_of,
     holds_value,
     is_collection,
-    is_remains,
+    is_reapable,
     newest_stamp_of,
     pack_stamp,
     siblings_in,
@@ -46,7 +46,7 @@ SETTLE: Final = 2
 
 def plan(record: bytes, *, wall_ms: int) -> int:
     """Return what to do with a record once all replicas have it: KEEP, REAP or SETTLE."""
-    if not is_remains(record):
+    if not is_reapable(record):
         return KEEP
     if not holds_value(record):
         return REAP if _expired_at(record) <= wall_ms else KEEP

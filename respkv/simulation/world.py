@@ -6,7 +6,7 @@ import math
 import random
 
 from respkv.cluster.members import MemberState
-from respkv.cluster.published import LEFTOVERS
+from respkv.cluster.published import CLEANUP
 from respkv.config.founders import MemberAddress
 from respkv.config.shared_config import marked_nodes
 from respkv.ids import NodeId
@@ -140,7 +140,7 @@ class World:
             return f"n{process.index} holds hints for {owners}"
         if node.coordinator.in_flight_count() or node.load_queue.keys or node.operations.running_count:
             return f"n{process.index} has requests in flight"
-        if node.membership.application_value(process.me, LEFTOVERS) != f"{node.cluster.ring.epoch}.0":
+        if node.membership.application_value(process.me, CLEANUP) != f"{node.cluster.ring.epoch}.0":
             return f"n{process.index} may have copies that belong to others"
         if node.flush.is_under_way():
             return f"n{process.index} still counts what FLUSHALL left"

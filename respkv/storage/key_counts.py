@@ -13,13 +13,13 @@ from respkv.versions.records import (
     ABSENT,
     HOLDS_SIBLINGS,
     HOLDS_VALUE,
-    IS_REMAINS,
+    IS_REAPABLE,
     SIBLINGS,
     VALUE_EXPIRING,
     WILL_EXPIRE,
     expiry_of,
     holds_value,
-    is_remains,
+    is_reapable,
     siblings_in,
     stamp_of,
     traits,
@@ -34,7 +34,7 @@ def first_expiry_ms(record: bytes) -> int:
     return expiry_of(record) or 0
 
 
-def _remains_since_ms(record: bytes) -> int:
+def _reapable_since_ms(record: bytes) -> int:
     """Return when a record became remains, or an earlier time."""
     written_ms = milliseconds(stamp_of(record))
     return max(written_ms, expiry_of(record) or 0) if record[16] == VALUE_EXPIRING else written_ms
@@ -47,9 +47,9 @@ class KeyCounts:
         "cold_timetable",
         "conflicted",
         "live",
-        "remains",
-        "remains_dropped",
-        "remains_total",
+        "reapable",
+        "reapable_dropped",
+        "reapable_total",
         "timetable",
         "unscanned",
         "volatile",
@@ -65,14 +65,14 @@ class KeyCounts:
         """Keys in memory that expire, with their places in `timetable`."""
         self.timetable = Timetable()
         self.cold_timetable = ColdTimetable()
-        self.remains: list[dict[bytes, int]] = [{} for _ in range(ring_size)]
+        self.reapable: list[dict[bytes, int]] = [{} for _ in range(ring_size)]
         """Keys in memory that can be deleted or shortened once all replicas have them, and since when at the earliest (unix ms)."""
-        self.remains_dropped: list[int] = [0] * ring_size
+        self.reapable_dropped: list[int] = [0] * ring_size
         """About how many more of them are only in the tables."""
         self.unscanned: set[int] = set()
         """Partitions whose tables may have such keys."""
         self.volatile_total = 0
-        self.remains_total = 0
+        self.reapable_total = 0
         """How many records with an expiry were written, and how many became remains. Background work has to keep up with these counts."""
 
     def replace(self, partition: int, key: bytes, old: bytes, new: bytes, *, floor: bytes) -> None:
@@ -89,11 +89,11 @@ class KeyCounts:
         self.conflicted[partition] += bool(now & HOLDS_SIBLINGS) - bool(before & HOLDS_SIBLINGS)
         if old and not now & WILL_EXPIRE:
             self._drop_volatile(partition, key)
-        if now & IS_REMAINS:
-            self.remains[partition][key] = _remains_since_ms(new)
-            self.remains_total += 1
+        if now & IS_REAPABLE:
+            self.reapable[partition][key] = _reapable_since_ms(new)
+            self.reapable_total += 1
         elif old:
-            self.remains[partition].pop(key, None)
+            self.reapable[partition].pop(key, None)
 
     def _expect(self, partition: int, key: bytes, record: bytes) -> None:
         """Let a key come up in the timetable when it expires, unless it does so before."""
@@ -120,16 +120,16 @@ class KeyCounts:
         now = traits(record)
         if now & WILL_EXPIRE:
             self._expect(partition, key, record)
-        if now & IS_REMAINS:
-            self.remains[partition][key] = _remains_since_ms(record)
-            self.remains_dropped[partition] = max(self.remains_dropped[partition] - 1, 0)
+        if now & IS_REAPABLE:
+            self.reapable[partition][key] = _reapable_since_ms(record)
+            self.reapable_dropped[partition] = max(self.reapable_dropped[partition] - 1, 0)
 
     def evict(self, partition: int, key: bytes, record: bytes) -> None:
         """Note that only the tables have a record now."""
         slot = self._drop_volatile(partition, key)
         if slot is not None:
             self.cold_timetable.add(key, max(slot.at_ms, first_expiry_ms(record)))
-        if self.remains[partition].pop(key, None) is not None:
+        if self.reapable[partition].pop(key, None) is not None:
             self._count_dropped(partition)
 
     def count_row(self, partition: int, key: bytes, record: bytes) -> None:
@@ -139,11 +139,11 @@ class KeyCounts:
         self.conflicted[partition] += bool(now & HOLDS_SIBLINGS)
         if now & WILL_EXPIRE:
             self.cold_timetable.add(key, first_expiry_ms(record))
-        if now & IS_REMAINS:
+        if now & IS_REAPABLE:
             self._count_dropped(partition)
 
     def _count_dropped(self, partition: int) -> None:
-        self.remains_dropped[partition] += 1
+        self.reapable_dropped[partition] += 1
         self.unscanned.add(partition)
 
     def begin_scan(self, partition: int) -> None:
@@ -154,7 +154,7 @@ class KeyCounts:
         if has_left_some:
             self.unscanned.add(partition)
         elif partition not in self.unscanned:
-            self.remains_dropped[partition] = 0
+            self.reapable_dropped[partition] = 0
 
     def forget_values(self) -> None:
         """Begin to count values anew after FLUSHALL."""
@@ -167,8 +167,8 @@ class KeyCounts:
         self.volatile = [{} for _ in self.live]
         self.timetable = Timetable()
         self.cold_timetable.clear()
-        self.remains = [{} for _ in self.live]
-        self.remains_dropped = [0] * len(self.live)
+        self.reapable = [{} for _ in self.live]
+        self.reapable_dropped = [0] * len(self.live)
         self.unscanned.clear()
 
     def recount(self, partition: int, shard: Mapping[bytes, bytes], elsewhere: Iterable[bytes], *, is_whole: bool) -> None:
@@ -177,8 +177,8 @@ class KeyCounts:
         self.conflicted[partition] = sum(bool(traits(record) & HOLDS_SIBLINGS) for record in shard.values())
         for key in [key for key in self.volatile[partition] if not will_expire(shard.get(key, ABSENT))]:
             self._drop_volatile(partition, key)
-        self.remains[partition] = {key: since for key, since in self.remains[partition].items() if is_remains(shard.get(key, ABSENT))}
+        self.reapable[partition] = {key: since for key, since in self.reapable[partition].items() if is_reapable(shard.get(key, ABSENT))}
         # FLUSHALL has removed most remains of the tables. The others are counted when they are evicted again.
-        self.remains_dropped[partition] = 0
+        self.reapable_dropped[partition] = 0
         if not is_whole:
             self.unscanned.add(partition)

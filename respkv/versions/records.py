@@ -81,7 +81,7 @@ NEVER: Final = (bytes(8), b"\xff" * 8)
 HOLDS_VALUE: Final = 1
 HOLDS_SIBLINGS: Final = 2
 WILL_EXPIRE: Final = 4
-IS_REMAINS: Final = 8
+IS_REAPABLE: Final = 8
 
 TYPE_NAMES: Final = {STRING: "string", HASH: "hash", SET: "set", SORTED_SET: "zset", LIST: "list", STREAM: "stream"}
 _VALUE_HEADER: Final = bytes((VALUE, STRING))
@@ -325,7 +325,7 @@ def check_form(record: bytes) -> None:
 
 
 def traits(record: bytes) -> int:
-    """The sum of what holds for a record: `HOLDS_VALUE`, `HOLDS_SIBLINGS`, `WILL_EXPIRE` and `IS_REMAINS`."""
+    """The sum of what holds for a record: `HOLDS_VALUE`, `HOLDS_SIBLINGS`, `WILL_EXPIRE` and `IS_REAPABLE`."""
     if not record:
         return 0
     form = record[16]
@@ -333,16 +333,16 @@ def traits(record: bytes) -> int:
         return HOLDS_VALUE
     if form == COLLECTION:
         if not record[17]:
-            return IS_REMAINS
+            return IS_REAPABLE
         if 0 < read_u64_be(record, 58) < FOREVER:
             return HOLDS_VALUE | WILL_EXPIRE
-        return HOLDS_VALUE | IS_REMAINS if intervals_count(record) > INTERVALS_KEPT else HOLDS_VALUE
+        return HOLDS_VALUE | IS_REAPABLE if intervals_count(record) > INTERVALS_KEPT else HOLDS_VALUE
     if form == SIBLINGS:
-        found = reduce(or_, map(traits, siblings_in(record)), IS_REMAINS)
+        found = reduce(or_, map(traits, siblings_in(record)), IS_REAPABLE)
         return found | (HOLDS_SIBLINGS if siblings_count(record) > 1 else 0)
     check_form(record)
     if len(record) <= EXPIRED_BYTES:
-        return IS_REMAINS
+        return IS_REAPABLE
     return HOLDS_VALUE if expiry_of(record) is None else HOLDS_VALUE | WILL_EXPIRE
 
 
@@ -356,9 +356,9 @@ def will_expire(record: bytes) -> bool:
     return traits(record) & WILL_EXPIRE != 0
 
 
-def is_remains(record: bytes) -> bool:
+def is_reapable(record: bytes) -> bool:
     """Whether the record can be deleted or shortened once all replicas have it: a tombstone, an expired value, siblings."""
-    return traits(record) & IS_REMAINS != 0
+    return traits(record) & IS_REAPABLE != 0
 
 
 def newest_stamp_of(record: bytes) -> int:

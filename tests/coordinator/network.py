@@ -99,7 +99,7 @@ class Machine(Bench):
             load_queue=self.load_queue,
             replicas=self.coordinator.replicas,
             pause_s=lambda _size, _since: 0.0,
-            align=lambda _owner, _key, then: then(False),
+            sync_collection=lambda _owner, _key, then: then(False),
         )
         self.cut: set[str] = set()
         """Peers that this node has no link to."""

@@ -241,8 +241,8 @@ def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_s
     _, collection = keyspace.take()
     lab = Lab("abc")
     executor = lab.executor
-    aligning: list[Any] = []
-    executor.hold = lambda batch, _: aligning.append(batch)
+    syncing: list[Any] = []
+    executor.hold = lambda batch, _: syncing.append(batch)
     late, behind = (_Count(lambda *_: OK, [key], [key], is_write=False, is_blind=False, resp=2, quorum=None) for key in (large, other))
     late.write_by = lab.turn.now + 0.1
     executor.submit(late)
@@ -253,7 +253,7 @@ def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_s
     lab.coordinator.reads.on_records(node_id("b"), 1, msgspec.msgpack.encode([identity(collection), *[frames.SAME] * is_same_group]))
     lab.run("wait 200")
     lab.out.clear()
-    executor.load_and_ask(aligning.pop())
+    executor.load_and_ask(syncing.pop())
     lab.run("wait 0")
     assert late.reply.startswith(b"-TIMEOUT")
     assert [line.partition(" compare ")[2] for line in lab.out] == ["m"]

@@ -39,7 +39,7 @@ class Holder:
             load_queue=self.load_queue,
             replicas=lambda _partition: self.replicas,
             pause_s=lambda _size, _since: self.pause_s,
-            align=lambda _owner, _key, then: then(False),
+            sync_collection=lambda _owner, _key, then: then(False),
         )
         self.handoff.usable = frozenset((B, C))
 

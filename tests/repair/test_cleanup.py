@@ -15,7 +15,7 @@ def test_everything_is_sent_although_some_keys_vanish_meanwhile() -> None:
     world.connect().ask("HSET stays name value", "HSET vanishes name value")
     node = world.nodes[0]
     rows = [(key, node.store.get(key)) for key in (b"stays", b"vanishes")]
-    steps = node.leftovers._hand_over("b" * 40, rows)
+    steps = node.cleanup._hand_over("b" * 40, rows)
     asked = next(steps)
     node.store.forget(node.store.partition(b"vanishes"), b"vanishes")
     answer = {"b" * 40: [0, 1]}
@@ -31,11 +31,11 @@ def test_deleting_small_copies_leaves_time_for_clients() -> None:
     rows = [(b"key:%d" % number, b"") for number in range(100)]
 
     def pause_s() -> float:
-        steps = node.leftovers._drop("b" * 40, rows)
+        steps = node.cleanup._drop("b" * 40, rows)
         step = next(steps)
         while not isinstance(step, Rest):
             step = steps.send({"b" * 40: []} if isinstance(step, Ask) else None)
-        return step.until - node.leftovers._local.turn.now
+        return step.until - node.cleanup._local.turn.now
 
     pauses_s = [pause_s() for _ in range(5)]
     assert min(pauses_s) > len(rows) * ROW_COST_BYTES / node.settings.handoff_rate_min / 2

@@ -16,7 +16,7 @@ from respkv.datatypes.causal_context import Context
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.parts import List
 from respkv.errors import PeerProtocolError
-from respkv.repair.collection_sync import KEPT_S, AlignmentCalls, AlignmentFailedError, align
+from respkv.repair.collection_sync import KEPT_S, CollectionSyncServer, SyncFailedError, sync_collection
 from respkv.repair.local_node import LocalNode
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
@@ -56,7 +56,7 @@ class Replica:
             log_writes=self.log.extend,
             when_loaded=lambda keys, action: LocalNode.when_loaded(self.local, keys, action),
         )
-        self.answers = AlignmentCalls(cast("Any", self.local), may_set_aside=lambda: False)
+        self.answers = CollectionSyncServer(cast("Any", self.local), may_set_aside=lambda: False)
         self.calls = self.answers.table() | {"keep": self.keep}
 
     def keep(self, call: Call) -> None:
@@ -68,9 +68,9 @@ class Replica:
     def contents(self) -> object:
         return contents(self.store.get_whole(KEY))
 
-    def align_with(self, other: Replica) -> bool:
+    def sync_with(self, other: Replica) -> bool:
         """Run an alignment. The other node answers at once."""
-        steps: Generator[Any, Any, bool] = align(self.local, "b", KEY)
+        steps: Generator[Any, Any, bool] = sync_collection(self.local, "b", KEY)
         found: Any = None
         while True:
             try:
@@ -96,7 +96,7 @@ def test_both_have_what_either_had(start: int, monkeypatch: pytest.MonkeyPatch) 
         history.play()
         for left, right in (history.copies[:2], history.copies[1::-1], [history.copies[0], b""], [b"", history.copies[0]]):
             first, second = Replica(left), Replica(right)
-            assert first.align_with(second)
+            assert first.sync_with(second)
             assert first.contents() == second.contents() == contents(merge(left, right)), f"seed {seed}"
 
 
@@ -118,14 +118,14 @@ def test_one_element_of_a_large_collection_costs_a_few_kilobytes() -> None:
     part.put(b"new", b"value")
     part.remove(b"element:%012d" % 7777)
     first, second = Replica(older), Replica(collection.pack())
-    assert first.align_with(second)
+    assert first.sync_with(second)
     assert first.contents() == second.contents()
     assert second.bytes_answered < 10_000
 
 
 def test_a_replica_without_the_collection_gets_it_in_pieces() -> None:
     first, second = Replica(b""), Replica(large(kind=LIST).pack())
-    assert first.align_with(second)
+    assert first.sync_with(second)
     assert first.contents() == second.contents()
 
 
@@ -134,7 +134,7 @@ def test_no_answer_has_more_than_one_long_element() -> None:
     for number in range(20):
         collection.part(HASH, pack_stamp((1 << 50) + number) + b"an actor").put(b"%d" % number, bytes(200_000))
     first, second = Replica(b""), Replica(collection.pack())
-    assert first.align_with(second)
+    assert first.sync_with(second)
     assert first.contents() == second.contents()
     assert second.longest_answer_bytes < 201_000
 
@@ -145,7 +145,7 @@ def test_an_expiry_reaches_a_replica_that_has_missed_the_settling() -> None:
     older = collection.pack()
     collection.settle(frozenset())
     for first, second in ((Replica(older), Replica(collection.pack())), (Replica(collection.pack()), Replica(b""))):
-        assert first.align_with(second)
+        assert first.sync_with(second)
         assert first.contents() == second.contents() == contents(collection.pack())
 
 
@@ -158,7 +158,7 @@ def test_an_expired_string_does_not_come_back_from_the_log(begins: bool) -> None
     hash_.clear(pack_stamp(8 << 16) + b"b" * 8)
     hash_.part(HASH, pack_stamp(9 << 16) + b"b" * 8).put(b"name", b"new")
     owner = Replica(hash_.pack())
-    assert expired.align_with(owner) if begins else owner.align_with(expired)
+    assert expired.sync_with(owner) if begins else owner.sync_with(expired)
     restarted = Replica(string)
     restarted.store.merge_pairs(expired.log)
     assert restarted.contents() == expired.contents() == owner.contents()
@@ -170,15 +170,15 @@ def test_a_node_that_has_given_its_copy_away_keeps_nothing() -> None:
     collection.raise_floor(pack_stamp(1) + b"an actor")
     first = Replica(b"")
     first.local.replica.holds = [False] * 16
-    first.align_with(Replica(collection.pack()))
+    first.sync_with(Replica(collection.pack()))
     assert first.store.get(KEY) == b""
 
 
 def test_a_node_that_lacks_data_takes_no_part() -> None:
     first, second = Replica(b""), Replica(large(count=1000).pack())
     second.local.replica.rebuilding = True
-    with pytest.raises(AlignmentFailedError):
-        first.align_with(second)
+    with pytest.raises(SyncFailedError):
+        first.sync_with(second)
 
 
 @pytest.mark.parametrize(("kind", "length"), [(-HASH, 16), (0, 16), (HASH, 15), (HASH, 32)])
@@ -189,7 +189,7 @@ def test_a_malformed_list_of_removals_is_refused(kind: int, length: int) -> None
     seen = msgspec.msgpack.encode((records.identity(record), [(kind, b"name", bytes(length))], [HASH]))
     second.calls["large"] = lambda call: call.answer(seen)
     with pytest.raises(PeerProtocolError):
-        first.align_with(second)
+        first.sync_with(second)
 
 
 def test_a_copy_is_released_when_nobody_asks_for_it_any_more() -> None:
@@ -214,5 +214,5 @@ def test_old_elements_stay_if_only_one_replica_knows_that_the_expiry_was_removed
     # Without the expiry, the elements that were written before this change would seem to come from a leader that did not know of any.
     collection.set_expiry(pack_stamp(1 << 53) + b"an actor", 1 << 41)
     second = Replica(collection.pack())
-    assert first.align_with(second)
+    assert first.sync_with(second)
     assert first.contents() == second.contents() == contents(collection.pack())

@@ -439,7 +439,7 @@ def test_copies_of_an_overruled_change_of_n_are_deleted(*, restarts: bool) -> No
     assert [node.coordinator.quorum.n for _, node in scene.world.nodes()] == [3] * 5
     scene.wait_until(lambda: scene.differences() + scene.strays() == [])
     assert scene.ask(4, *(f"DEL {key}" for key in KEYS)) == [1] * len(KEYS)
-    scene.wait_until(lambda: not any(any(node.store.key_counts.remains) for _, node in scene.world.nodes()))
+    scene.wait_until(lambda: not any(any(node.store.key_counts.reapable) for _, node in scene.world.nodes()))
 
 
 def test_stand_in_copy_without_room_for_a_hint_is_not_logged_again() -> None:

@@ -254,11 +254,11 @@ def test_a_stand_in_without_the_collection_is_not_aligned_with() -> None:
         process.kill()
     scene.run(5.0)
     executor = scene.node(first.index).executor
-    aligned: list[object] = []
-    executor.hold = lambda _, unequal: aligned.append(unequal)
+    synced: list[object] = []
+    executor.hold = lambda _, unequal: synced.append(unequal)
     assert scene.ask(first.index, "HGET large f5", "HSET large new 1", "HLEN large") == [b"5", 1, 601]
     assert scene.ask(first.index, "HDEL large new", "HLEN large") == [1, 600]
-    assert aligned == []
+    assert synced == []
     for process in others:
         process.start()
     scene.wait_for_rest()

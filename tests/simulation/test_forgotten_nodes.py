@@ -7,7 +7,7 @@ from typing import cast
 
 import pytest
 
-from respkv.cluster.published import LEFTOVERS
+from respkv.cluster.published import CLEANUP
 from respkv.datatypes import sections
 from respkv.simulation.copies import held_record
 from tests.simulation.scene import Scene, both_ways
@@ -86,7 +86,7 @@ def test_old_copies_are_not_read_while_they_are_handed_over() -> None:
     assert scene.ask(0, *(f"SADD {key} new" for key in keys[::2]), *(f"SCARD {key}" for key in keys[::2])) == [1] * len(keys)
     scene.process(1).kill()
     scene.run(1.0)
-    assert scene.node(OLD).membership.application_value(scene.process(OLD).me, LEFTOVERS) != f"{scene.node(OLD).cluster.ring.epoch}.0"
+    assert scene.node(OLD).membership.application_value(scene.process(OLD).me, CLEANUP) != f"{scene.node(OLD).cluster.ring.epoch}.0"
     for index in (0, OLD):
         assert 1 not in scene.ask(index, *(f"SISMEMBER {key} old" for key in keys))
         scene.ask(index, *(f"SADD {key} new" for key in keys))

@@ -318,9 +318,9 @@ def test_a_repair_that_ends_does_not_fail_the_commands_that_wait_for_the_same_co
 
     def take(after_s):
         yield Pause(0.0)
-        node.alignments.repair(peer, b"long")
+        node.collection_syncs.repair(peer, b"long")
         yield Pause(node.coordinator.turn.now + after_s)
-        results.append((yield from node.alignments.align(peer, b"long", gives=False)))
+        results.append((yield from node.collection_syncs.sync_collection(peer, b"long", gives=False)))
         return b""
 
     for number in range(20):

@@ -22,9 +22,11 @@ REAPED_S = 25.0
 """Enough for the grace period, the rest and a few passes."""
 
 
-def remains(scene: Scene) -> int:
+def reapable(scene: Scene) -> int:
     """Return how many remains all nodes have."""
-    return sum(sum(map(len, node.store.key_counts.remains)) + sum(node.store.key_counts.remains_dropped) for _, node in scene.world.nodes())
+    return sum(
+        sum(map(len, node.store.key_counts.reapable)) + sum(node.store.key_counts.reapable_dropped) for _, node in scene.world.nodes()
+    )
 
 
 def is_gone(scene: Scene, key: str) -> bool:
@@ -46,16 +48,16 @@ def test_deleted_and_expired_keys_leave_memory_and_tables() -> None:
     for number in range(0, 60, 2):
         assert scene.ask(number % 5, f"DEL k{number}") == [1]
     scene.run(3.0)
-    assert remains(scene) == 3 * 90
+    assert reapable(scene) == 3 * 90
     assert scene.ask(0, "DBSIZE") == [30]
-    scene.wait_until(lambda: not remains(scene))
+    scene.wait_until(lambda: not reapable(scene))
     freeze(scene)
     assert scene.ask(1, "DBSIZE") == [30]
     assert all(is_gone(scene, f"e{number}") for number in range(60))
     assert all(is_gone(scene, f"k{number}") != bool(number % 2) for number in range(60))
     assert scene.differences() == []
     nodes = [node for _, node in scene.world.nodes()]
-    assert sum(node.reaping.reaped_total for node in nodes) == 3 * 90
+    assert sum(node.reaper.reaped_total for node in nodes) == 3 * 90
     # Hash trees see no difference meanwhile.
     assert not any(node.store.trees.corrected_total or node.anti_entropy.figures.keys_repaired for node in nodes)
 
@@ -67,7 +69,7 @@ def test_tombstones_are_reaped_as_fast_as_clients_can_make_them() -> None:
         keys = [f"k{number}" for number in range(start, start + 10_000)]
         assert scene.ask(0, "MSET " + " v ".join(keys) + " v", "DEL " + " ".join(keys)) == [b"OK", 10_000]
     scene.run(18.0)
-    assert remains(scene) == 0
+    assert reapable(scene) == 0
 
 
 def test_deleted_and_expired_collections_leave_memory_and_tables() -> None:
@@ -76,7 +78,7 @@ def test_deleted_and_expired_collections_leave_memory_and_tables() -> None:
         assert scene.ask(number % 5, f"HSET k{number} f v", f"SADD e{number} a b", f"PEXPIRE e{number} 500") == [1, 2, 1]
         assert scene.ask(number % 5, f"INCR c{number}", f"DEL k{number} c{number}") == [1, 2]
     scene.run(3.0)
-    scene.wait_until(lambda: not remains(scene))
+    scene.wait_until(lambda: not reapable(scene))
     freeze(scene)
     assert all(is_gone(scene, f"{name}{number}") for name in "kec" for number in range(30))
     assert not any(node.store.elements.bytes or node.store.trees.corrected_total for _, node in scene.world.nodes())
@@ -92,11 +94,11 @@ def test_contexts_forget_old_leaders() -> None:
             process.start()
         scene.run(3.0)
         scene.wait_for_rest()
-    assert remains(scene) == 3 * len(writes)
-    scene.wait_until(lambda: not remains(scene))
+    assert reapable(scene) == 3 * len(writes)
+    scene.wait_until(lambda: not reapable(scene))
     # All of their increments became a plain string.
     assert records.value_of(held_record(scene.process(0), b"{k}c"), 0) == b"4"
-    assert sum(node.reaping.settled_total for _, node in scene.world.nodes()) == 3 * len(writes)
+    assert sum(node.reaper.settled_total for _, node in scene.world.nodes()) == 3 * len(writes)
     assert scene.differences() == []
     assert scene.ask(1, *writes) == [5, 10, b"15", 5]
     scene.process(2).kill()
@@ -116,8 +118,8 @@ def test_tombstones_stay_while_a_node_is_away() -> None:
     scene.run(3.0)
     assert scene.ask(0, "DEL k") == [1]
     scene.run(60.0)
-    assert remains(scene) == 2
-    assert scene.node(0).reaping.unrest == "a node is away"
+    assert reapable(scene) == 2
+    assert scene.node(0).reaper.unrest == "a node is away"
     scene.process(2).start()
     scene.wait_for_rest()
     scene.wait_until(lambda: is_gone(scene, "k"))
@@ -140,12 +142,12 @@ def test_tombstone_stays_while_a_stand_in_has_a_hint_or_a_copy(*, is_hint: bool)
     else:
         store.merge(store.partition(name), name, records.string(b"old", stamp=1, actor=bytes(8)))
     scene.run(REAPED_S)
-    assert remains(scene) == 3
+    assert reapable(scene) == 3
     if is_hint:
         hints.drop(owner, [name])
     else:
         store.forget(store.partition(name), name)
-    scene.wait_until(lambda: not remains(scene))
+    scene.wait_until(lambda: not reapable(scene))
 
 
 def test_tombstone_stays_until_all_replicas_have_it() -> None:
@@ -155,7 +157,7 @@ def test_tombstone_stays_until_all_replicas_have_it() -> None:
     store = scene.node(2).store
     store.forget(store.partition(b"k"), b"k")
     scene.run(REAPED_S)
-    assert remains(scene) == 2
+    assert reapable(scene) == 2
     scene.ask(0, "RESPKV REPAIR")
     scene.wait_until(lambda: is_gone(scene, "k"))
 
@@ -163,7 +165,7 @@ def test_tombstone_stays_until_all_replicas_have_it() -> None:
 def test_tombstone_that_returns_after_a_crash_is_reaped_again() -> None:
     scene = Scene(nodes=3, directives={**GRACE, "anti-entropy-interval": "5", "appendfsync": "no"})
     scene.ask(0, "SET k v", "DEL k")
-    while not scene.node(1).reaping.reaped_total:
+    while not scene.node(1).reaper.reaped_total:
         scene.run(0.05)
     # The tombstone is on its disk, and its deletion is not.
     process = scene.process(1)
@@ -224,7 +226,7 @@ def test_remains_that_are_only_in_the_tables_are_found() -> None:
     for number in range(100):
         scene.ask(0, f"SET m{number} {'v' * 40}")
     scene.run(2.0)
-    assert all(sum(node.store.key_counts.remains_dropped) for _, node in scene.world.nodes())
+    assert all(sum(node.store.key_counts.reapable_dropped) for _, node in scene.world.nodes())
     scene.run(60.0)
     freeze(scene)
     assert all(is_gone(scene, f"k{number}") != bool(number % 2) for number in range(100))
@@ -245,8 +247,8 @@ def test_resolved_siblings_become_plain_records() -> None:
     held = {held_record(process, b"k") for process in scene.world.processes}
     assert held == {vectors.settled(resolved)}
     assert held.pop()[16] == records.VALUE
-    assert remains(scene) == 0
-    assert [node.reaping.settled_total for _, node in scene.world.nodes()] == [1, 1, 1]
+    assert reapable(scene) == 0
+    assert [node.reaper.settled_total for _, node in scene.world.nodes()] == [1, 1, 1]
 
 
 def test_short_pauses_do_not_stop_reaping() -> None:
@@ -255,7 +257,7 @@ def test_short_pauses_do_not_stop_reaping() -> None:
     scene.ask(0, *(f"SET {key} v PX 100" for key in keys))
     for _ in range(10):
         scene.process(2).stop(4.0)
-        scene.wait_until(lambda: scene.node(0).reaping.unrest == "a node is away", within_s=4.0, step_s=0.1)
+        scene.wait_until(lambda: scene.node(0).reaper.unrest == "a node is away", within_s=4.0, step_s=0.1)
         scene.run(5.0)
     assert all(is_gone(scene, key) for key in keys)
 
@@ -267,12 +269,12 @@ def test_time_in_which_a_node_is_away_does_not_count_as_grace() -> None:
     scene.process(2).stop(60.0)
     scene.run(60.0)
     scene.run(18.0)
-    assert [node.reaping.figures()["reaping_waits"] for _, node in scene.world.nodes()] == [
+    assert [node.reaper.figures()["reaping_waits"] for _, node in scene.world.nodes()] == [
         "all nodes have to be up for tombstone-grace"
     ] * 3
-    assert not any(node.reaping.figures()["reaping_under_way"] for _, node in scene.world.nodes())
+    assert not any(node.reaper.figures()["reaping_under_way"] for _, node in scene.world.nodes())
     scene.wait_until(lambda: is_gone(scene, "k"), within_s=20.0)
-    assert [node.reaping.figures()["reaping_waits"] for _, node in scene.world.nodes()] == [""] * 3
+    assert [node.reaper.figures()["reaping_waits"] for _, node in scene.world.nodes()] == [""] * 3
 
 
 def hold_hint(scene: Scene, index: int, key: str) -> None:
@@ -291,19 +293,19 @@ def test_hint_keeps_only_the_tombstone_of_its_own_key() -> None:
     hold_hint(scene, 3, key)
     scene.run(REAPED_S)
     assert is_gone(scene, "other")
-    assert remains(scene) == 3
-    assert scene.node(0).reaping.figures()["reaping_waits"] == "hints are held"
+    assert reapable(scene) == 3
+    assert scene.node(0).reaper.figures()["reaping_waits"] == "hints are held"
 
 
 def test_hint_that_arises_during_the_rest_keeps_the_tombstone() -> None:
     scene = Scene(nodes=4, directives=GRACE)
     key = scene.key_of(primary=0, without=3)
     scene.ask(0, f"SET {key} v", f"DEL {key}")
-    scene.wait_until(lambda: scene.node(0).reaping.figures()["reaping_under_way"])
+    scene.wait_until(lambda: scene.node(0).reaper.figures()["reaping_under_way"])
     scene.run(1.0)
     hold_hint(scene, 3, key)
     scene.run(REAPED_S)
-    assert remains(scene) == 3
+    assert reapable(scene) == 3
 
 
 def test_info_names_replicas_that_differ() -> None:
@@ -327,7 +329,7 @@ def test_reaping_keeps_up_with_clients_that_find_the_node_slow(maxmemory: str) -
         for tenth in range(10):
             scene.send(0, *(f"SET k{second}.{tenth}.{number} v PX 100" for number in range(per_s // 10)))
             scene.run(0.1)
-        counts.append(remains(scene))
+        counts.append(reapable(scene))
     assert scene.node(0).background.foreground.is_strained
     # The grace period, the pause between two passes, and the rest.
     assert max(counts) < per_s * (2 + 5 + 6 + 3)
@@ -338,4 +340,4 @@ def test_long_keys_are_reaped() -> None:
     for number in range(40):
         key = f"{{k}}{number}" + "k" * 200_000
         assert scene.ask(0, f"SET {key} v", f"DEL {key}") == [b"OK", 1]
-    scene.wait_until(lambda: not remains(scene))
+    scene.wait_until(lambda: not reapable(scene))

@@ -115,7 +115,7 @@ def test_stores_with_the_same_records_are_equal(steps: list[tuple[str, int, int]
         assert store.key_counts.live[replicas.partition] == records.holds_value(record)
         assert store.key_counts.conflicted[replicas.partition] == (records.siblings_count(record) > 1)
         assert not records.will_expire(record) or KEY in store.key_counts.volatile[replicas.partition]
-        assert not records.is_remains(record) or KEY in store.key_counts.remains[replicas.partition]
+        assert not records.is_reapable(record) or KEY in store.key_counts.reapable[replicas.partition]
 
 
 @settings(max_examples=300, deadline=None)

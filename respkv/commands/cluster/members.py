@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from respkv.cluster.members import MemberState, MemberView
-from respkv.cluster.published import DONE, HINTS, LEFTOVERS, MOVES, MOVES_SINCE, TLS_PORT
+from respkv.cluster.published import CLEANUP, DONE, HINTS, MOVES, MOVES_SINCE, TLS_PORT
 from respkv.commands.cluster.reports import Change
 from respkv.engine.context import Context, Request
 from respkv.errors import ClientError
@@ -108,7 +108,7 @@ def standings(context: Context) -> dict[NodeId, str]:
 def has_leftovers(context: Context, node: NodeId) -> bool:
     """Return whether a live node still hands over hints, or copies of partitions that it does not hold any more."""
     value_of = context.membership.application_value
-    has_any = value_of(node, LEFTOVERS) != f"{context.cluster.ring.epoch}.0" or bool(value_of(node, HINTS))
+    has_any = value_of(node, CLEANUP) != f"{context.cluster.ring.epoch}.0" or bool(value_of(node, HINTS))
     return node in context.live.usable() and has_any
 
 

@@ -69,7 +69,7 @@ class Eviction:
             partition = self._partition = (self._partition + 1) % store.ring_size
             shard, newest = (
                 store.records(partition),
-                islice(reversed(store.key_counts.remains[partition].items()), TOMBSTONES_PER_PARTITION),
+                islice(reversed(store.key_counts.reapable[partition].items()), TOMBSTONES_PER_PARTITION),
             )
             dirty = store.dirty[partition]
             young = [key for key, since_ms in newest if since_ms > ripe_ms and key not in dirty and not holds_value(shard[key])]

@@ -234,7 +234,7 @@ class Expiry:
         left_out_ms = self._key_counts.cold_timetable.complete_before_ms
         if left_out_ms == NEVER_MS:
             return NEVER_MS
-        rows = self._store.keys_count() + sum(self._key_counts.remains_dropped) + COST_OF_A_SCAN * self._store.ring_size
+        rows = self._store.keys_count() + sum(self._key_counts.reapable_dropped) + COST_OF_A_SCAN * self._store.ring_size
         return left_out_ms - SWEEP_LEAD_MS - int(1000 * CYCLE_S * rows / ROWS_PER_CYCLE)
 
     def _sweep(self) -> Steps:

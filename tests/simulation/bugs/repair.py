@@ -9,7 +9,7 @@ import msgspec
 from respkv.repair import exchange
 from respkv.repair.differences import differing
 from respkv.repair.exchange import Exchange
-from respkv.repair.reaper import Reaping
+from respkv.repair.reaper import Reaper
 from respkv.repair.rebuild import Rebuild
 from respkv.simulation.disk import Disk
 from respkv.storage.log_format import LOG_KEYS_DROPPED
@@ -52,16 +52,16 @@ def exchange_gives_only() -> list[Patch]:
 def tombstone_reaped_by_age() -> list[Patch]:
     """A tombstone is removed after a second, even if some replicas lack it."""
 
-    def hasty(self: Reaping) -> None:
+    def hasty(self: Reaper) -> None:
         store, clock, turn = self._local.store, self._local.coordinator.clock, self._local.turn
         self._look_at = turn.now + 0.5
-        for partition, keys in enumerate(store.key_counts.remains):
+        for partition, keys in enumerate(store.key_counts.reapable):
             old = [key for key in keys if (clock.last - newest_stamp_of(store.get(key))) >> 16 > 1000]
             for key in old:
                 store.forget(partition, key)
                 turn.log.append((LOG_KEYS_DROPPED, msgspec.msgpack.encode([key])))
 
-    return [(Reaping, "tick", hasty)]
+    return [(Reaper, "tick", hasty)]
 
 
 @bug(

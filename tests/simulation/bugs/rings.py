@@ -17,9 +17,9 @@ from respkv.node.peers import frame_handlers
 from respkv.placement.ring import Placement, Ring
 from respkv.repair import cleanup, downtime, partition_transfer
 from respkv.repair.anti_entropy import AntiEntropy
-from respkv.repair.cleanup import Leftovers
+from respkv.repair.cleanup import Cleanup
 from respkv.repair.moving import Moving
-from respkv.repair.reaper import Reaping
+from respkv.repair.reaper import Reaper
 from respkv.repair.ring_changes import RingChanges
 from respkv.simulation import process
 from respkv.simulation.process import id_of
@@ -53,14 +53,14 @@ def former_replicas_unaware() -> list[Patch]:
 
 
 @bug("leftovers lost", rare="moves", faults=("kill", "stop"), directives=SLOPPY, **CALM)
-def leftovers_lost() -> list[Patch]:
+def cleanup_loses_copies() -> list[Patch]:
     """A node deletes the copies of partitions that it has left, without asking whether anybody lacks them."""
 
-    def taken(self: Leftovers, holder: str, rows: Any) -> Generator[None, None, bool]:
+    def taken(self: Cleanup, holder: str, rows: Any) -> Generator[None, None, bool]:
         yield from ()
         return True
 
-    return [(Leftovers, "_hand_over", taken)]
+    return [(Cleanup, "_hand_over", taken)]
 
 
 @bug("reused names get old data", rare="forgetting", faults=(), directives={"anti-entropy-interval": "3"})
@@ -85,13 +85,13 @@ def forgotten_node_is_read() -> list[Patch]:
 @bug("reaped while moving", rare="moves", faults=("stop",), directives={**STRICT, "tombstone-grace": "1"}, reaps=True, **CALM)
 def reaped_while_moving() -> list[Patch]:
     """Tombstones are deleted while new replicas still copy older versions."""
-    find_unrest = Reaping._find_unrest
+    find_unrest = Reaper._find_unrest
 
-    def careless(self: Reaping) -> str:
+    def careless(self: Reaper) -> str:
         unrest = find_unrest(self)
         return "" if unrest == "partitions are moving" else unrest
 
-    return [(Reaping, "_find_unrest", careless)]
+    return [(Reaper, "_find_unrest", careless)]
 
 
 @bug("votes forgotten", rare="moves", faults=("kill",), directives=STRICT, **CALM)
@@ -245,12 +245,12 @@ def absent_newcomer_counts() -> list[Patch]:
 @bug("old copies taken back")
 def old_copies_taken_back() -> list[Patch]:
     """Copies on a former replica delay neither the deletion of tombstones nor the next change."""
-    agrees = Reaping._agrees
+    agrees = Reaper._agrees
 
-    def careless(self: Reaping, candidate: Any) -> bool:
+    def careless(self: Reaper, candidate: Any) -> bool:
         return not self._local.replica.holds[self._local.store.partition(candidate.key)] or agrees(self, candidate)
 
-    return [(Reaping, "_agrees", careless), (RingChanges, "_must_wait", lambda self, ring: False)]
+    return [(Reaper, "_agrees", careless), (RingChanges, "_must_wait", lambda self, ring: False)]
 
 
 @bug("reaped stamp not copied")
