@@ -59,7 +59,7 @@ class LiveNodes:
 
     def lacks_data(self, node: NodeId) -> bool:
         """Return whether another node is being rebuilt, or must be rebuilt and may not know it yet."""
-        return bool(self._membership.application_value(node, published.REBUILDING)) or bool(mark_of(self._cluster.value, node))
+        return bool(self._membership.application_value(node, published.REBUILDING)) or bool(mark_of(self._cluster.config, node))
 
     def may_have_old_copies(self, node: NodeId) -> bool:
         """Return whether a member may hold copies from before it was removed from the ring. It may not know of that removal yet."""

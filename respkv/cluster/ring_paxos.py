@@ -73,7 +73,7 @@ class RingChangedError(ClientError):
     """Another ring was chosen meanwhile."""
 
 
-class Choosing:
+class RingPaxos:
     """The votes of this node, and the rings that it proposes."""
 
     def __init__(self, cluster: ClusterState, *, rng: random.Random) -> None:

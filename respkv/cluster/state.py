@@ -20,7 +20,7 @@ from respkv.cluster.saved_file import SavedFile
 from respkv.config import shared_config
 from respkv.config.changes import Staged
 from respkv.config.settings import Settings
-from respkv.config.shared_config import ClusterValue
+from respkv.config.shared_config import SharedConfig
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.placement.ring import Member, Ring, decode_ring
@@ -31,7 +31,7 @@ from respkv.transport.steps import Ask, Call, Result, Steps, Until
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock, highest_credible
 
-VALUE_FILE = "cluster-value"
+SHARED_CONFIG_FILE = "cluster-value"
 RING_FILE = "ring"
 """Empty if this node has left its cluster. Then the next start sets its data aside."""
 NODE_FILE = "node-id"
@@ -56,7 +56,7 @@ class ClusterState:
         turn: Turn,
         clock: HybridClock,
         ring: Ring,
-        value: ClusterValue,
+        config: SharedConfig,
         save: Callable[[str, bytes], None],
         live_peers: Callable[[], list[NodeId]],
         on_change: Callable[[], None],
@@ -79,15 +79,15 @@ class ClusterState:
         self.directory_format = max(directory_format, ring.format)
         """The format that a release must read to open this node's directory."""
         self._save = save
-        self.value = value
+        self.config = config
         # This node's next timestamps are later, even if its wall clock was set back.
-        clock.absorb(max(value.stamp, value.flush_floor - 1))
-        self.value_mark = shared_config.fingerprint(value)
+        clock.absorb(max(config.stamp, config.flush_floor - 1))
+        self.config_hash = shared_config.fingerprint(config)
         self.live_peers = live_peers
         self._on_change, self._on_removed, self._start_again = on_change, on_removed, start_again
-        self._value_file, self._ring_file = SavedFile(VALUE_FILE, save), SavedFile(RING_FILE, save)
+        self._config_file, self._ring_file = SavedFile(SHARED_CONFIG_FILE, save), SavedFile(RING_FILE, save)
         self.votes_file = SavedFile(VOTES_FILE, save)
-        self._files = {file.name: file for file in (self._value_file, self._ring_file, self.votes_file)}
+        self._files = {file.name: file for file in (self._config_file, self._ring_file, self.votes_file)}
         self._sent_at: dict[tuple[int, NodeId], float] = {}
         """When the value or the ring was last sent to a peer, by the kind of section."""
         self.was_removed = False
@@ -121,17 +121,17 @@ class ClusterState:
 
     # --- the shared value
 
-    def adopt(self, value: ClusterValue) -> bool:
+    def adopt(self, config: SharedConfig) -> bool:
         """Merge a value into the present one, and return whether that changed it."""
-        merged = shared_config.merge(self.value, value)
-        if merged == self.value:
+        merged = shared_config.merge(self.config, config)
+        if merged == self.config:
             return False
-        self.value = merged
-        self.value_mark = shared_config.fingerprint(merged)
+        self.config = merged
+        self.config_hash = shared_config.fingerprint(merged)
         # The floor of FLUSHALL is ahead of the clock. Writes after it must not lie below it.
         self.clock.absorb(max(merged.stamp, merged.flush_floor - 1))
         self.settings.update(shared_config.shared_settings(merged))
-        self._value_file.write(shared_config.encode(merged))
+        self._config_file.write(shared_config.encode(merged))
         self._on_change()
         return True
 
@@ -146,31 +146,31 @@ class ClusterState:
             self._sent_at[kind, peer] = self.turn.now
         return is_due
 
-    def on_other_value(self, peer: NodeId) -> None:
+    def on_other_config(self, peer: NodeId) -> None:
         """Send the shared value to a peer whose frames carry another mark."""
-        if self._may_send(frames.CLUSTER_VALUE, peer):
-            self.turn.post(peer, frames.CLUSTER_VALUE, 0, shared_config.encode(self.value))
+        if self._may_send(frames.SHARED_CONFIG, peer):
+            self.turn.post(peer, frames.SHARED_CONFIG, 0, shared_config.encode(self.config))
 
-    def on_value(self, peer: NodeId, sequence: int, body: bytes) -> None:
-        before = self.value
+    def on_config(self, peer: NodeId, sequence: int, body: bytes) -> None:
+        before = self.config
         if self.adopt(self._read(body)) and before.settings:
-            for name, _, text in shared_config.differences(before, self.value):
+            for name, _, text in shared_config.differences(before, self.config):
                 self.turn.events.append(("notice", f"{name} is now {text}, as set by the cluster (learnt from {peer[:8]})"))
 
-    def serve_value(self, call: Call) -> None:
+    def serve_config(self, call: Call) -> None:
         """Serve the call "value": merge a value, and answer once it is saved."""
         self.adopt(self._read(call.argument))
-        self._value_file.when_saved(lambda: call.answer(OK))
+        self._config_file.when_saved(lambda: call.answer(OK))
 
-    def _read(self, body: bytes) -> ClusterValue:
-        value = shared_config.decode(body)
-        marks = [stamp for stamps in value.rebuilds.values() for stamp in stamps]
-        marks += [stamp for versions in (value.libraries, value.users) for stamp, _ in versions.values()]
-        if max(value.stamp, value.flush_floor, *marks) > highest_credible(self.turn.wall_ms):
+    def _read(self, body: bytes) -> SharedConfig:
+        config = shared_config.decode(body)
+        marks = [stamp for stamps in config.rebuilds.values() for stamp in stamps]
+        marks += [stamp for versions in (config.libraries, config.users) for stamp, _ in versions.values()]
+        if max(config.stamp, config.flush_floor, *marks) > highest_credible(self.turn.wall_ms):
             raise PeerProtocolError("cluster value of the far future")
-        return value
+        return config
 
-    def spread(self, change: Callable[[ClusterValue], ClusterValue], *, needs_cluster: bool = True) -> Steps:
+    def spread(self, change: Callable[[SharedConfig], SharedConfig], *, needs_cluster: bool = True) -> Steps:
         """Change the value and send it to all live nodes. Return OK, or an error that names the nodes that did not confirm it.
 
         A node without a cluster waits until it has one: the value of the cluster would replace what it changes.
@@ -179,11 +179,11 @@ class ClusterState:
             deadline = self.turn.now + self.settings.request_timeout / 1000
             if not (yield Until(lambda: self.is_founded, deadline)):
                 raise ClientError("this node belongs to no cluster yet; nothing was done")
-        self.adopt(change(self.value))
+        self.adopt(change(self.config))
         saved: Result[None] = Result(timeout_s=SAVE_S)
-        self._value_file.when_saved(lambda: saved.set(None))
+        self._config_file.when_saved(lambda: saved.set(None))
         peers = self.live_others()
-        answers = (yield Ask(peers, "value", shared_config.encode(self.value))) if peers else {}
+        answers = (yield Ask(peers, "value", shared_config.encode(self.config))) if peers else {}
         if not (yield saved):
             return b"-TIMEOUT the change is in force, but not yet saved on this node's disk\r\n"
         missing = sorted(node[:8] for node, answer in answers.items() if answer != OK and node in self.live_peers())
@@ -195,9 +195,9 @@ class ClusterState:
         """Carry out a checked CONFIG SET."""
         if staged.cluster:
             reply = yield from self.spread(
-                lambda value: shared_config.successor(value, staged.cluster, stamp=self.clock.next(), actor=self.actor)
+                lambda config: shared_config.successor(config, staged.cluster, stamp=self.clock.next(), actor=self.actor)
             )
-            if reply == OK and self.value.transition:
+            if reply == OK and self.config.transition:
                 reply = yield from self.settle()
             if reply != OK:
                 return reply
@@ -208,23 +208,23 @@ class ClusterState:
 
     def settle(self) -> Steps:
         """End a change of quorums, because all live nodes have the new value."""
-        return (yield from self.spread(lambda value: shared_config.settled(value, stamp=self.clock.next(), actor=self.actor)))
+        return (yield from self.spread(lambda config: shared_config.settled(config, stamp=self.clock.next(), actor=self.actor)))
 
     def flush_all(self) -> Steps:
         """Raise the timestamp below which all records count as deleted, on all live nodes."""
         floor = self.clock.next() + (FLUSH_LEAD_MS << 16)
-        return (yield from self.spread(lambda value: shared_config.flushed(value, floor, stamp=self.clock.next(), actor=self.actor)))
+        return (yield from self.spread(lambda config: shared_config.flushed(config, floor, stamp=self.clock.next(), actor=self.actor)))
 
     def is_saved(self) -> bool:
-        return self._value_file.is_saved
+        return self._config_file.is_saved
 
     def mark(self, node: NodeId) -> Steps:
         """Record that a node must be rebuilt."""
-        return (yield from self.spread(lambda value: shared_config.with_mark(value, node, self.clock.next())))
+        return (yield from self.spread(lambda config: shared_config.with_mark(config, node, self.clock.next())))
 
     def report_rebuilt(self, stamp: int) -> Steps:
         """Record that this node was rebuilt as the mark with this timestamp demanded."""
-        return (yield from self.spread(lambda value: shared_config.without_mark(value, self.me, stamp)))
+        return (yield from self.spread(lambda config: shared_config.without_mark(config, self.me, stamp)))
 
     def change_libraries(self, changed: Mapping[str, bytes]) -> Steps:
         """Change libraries of functions, given the SHA1 of their texts. Those without one are deleted.
@@ -232,11 +232,11 @@ class ClusterState:
         `redis-cli --cluster add-node` sends them to a node before it joins. They are merged with those of the cluster.
         """
         stamp = self.clock.next()
-        return (yield from self.spread(lambda value: shared_config.with_libraries(value, changed, stamp), needs_cluster=False))
+        return (yield from self.spread(lambda config: shared_config.with_libraries(config, changed, stamp), needs_cluster=False))
 
     def change_users(self, changed: Mapping[str, bytes]) -> Steps:
         """Change users, given their rules. Those without any are deleted."""
-        return (yield from self.spread(lambda value: shared_config.with_users(value, changed, self.clock.next())))
+        return (yield from self.spread(lambda config: shared_config.with_users(config, changed, self.clock.next())))
 
     # --- the ring
 
@@ -245,13 +245,13 @@ class ClusterState:
         """What identifies the cluster to other nodes, or NO_CLUSTER."""
         return self.ring.cluster
 
-    def found(self, ring: Ring, value: ClusterValue) -> None:
+    def found(self, ring: Ring, config: SharedConfig) -> None:
         """Begin a cluster, unless this node is about to belong to one."""
         if self.first_ring is None:
             if len(ring.members) == 1:
                 # A node that has lost its ring may still have data of a newer format.
                 ring = msgspec.structs.replace(ring, format=self.directory_format)
-            self._save_first(ring, lambda: self._begin(ring, value))
+            self._save_first(ring, lambda: self._begin(ring, config))
 
     def _save_first(self, ring: Ring, use: Callable[[], None]) -> None:
         """Save the first ring, and then use it. Otherwise a crash could leave acknowledged keys in a directory without a cluster."""
@@ -280,12 +280,12 @@ class ClusterState:
             self._save_ring(self.ring, directory_format=number)
         self._ring_file.when_saved(then)
 
-    def _begin(self, ring: Ring, value: ClusterValue) -> None:
-        self.adopt(value)
+    def _begin(self, ring: Ring, config: SharedConfig) -> None:
+        self.adopt(config)
         self._use_ring(ring, "and founds a cluster")
         for node in ring.places:
             if node != self.me:
-                self.on_other_value(node)
+                self.on_other_config(node)
                 self.on_other_epoch(node, 0)
 
     def on_other_epoch(self, peer: NodeId, epoch: int) -> None:

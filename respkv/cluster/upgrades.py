@@ -24,7 +24,7 @@ from respkv import __version__, formats
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.members import MemberState, MemberView
-from respkv.cluster.ring_paxos import Choosing, RingChangedError
+from respkv.cluster.ring_paxos import RingChangedError, RingPaxos
 from respkv.cluster.state import SAVE_S, ClusterState
 from respkv.config.founders import host_and_port
 from respkv.errors import ClientError, OverloadedError
@@ -82,7 +82,7 @@ class Upgrades:
     def __init__(
         self,
         cluster: ClusterState,
-        choosing: Choosing,
+        ring_paxos: RingPaxos,
         membership: Membership,
         *,
         start: Callable[[Steps, Callable[[bytes], None]], None],
@@ -90,7 +90,7 @@ class Upgrades:
     ) -> None:
         """`start` runs steps in the background. `newest` is the newest format that this node reads."""
         self._cluster = cluster
-        self._choosing = choosing
+        self._ring_paxos = ring_paxos
         self._membership = membership
         self._start = start
         self.newest = newest
@@ -181,7 +181,7 @@ class Upgrades:
         answers = yield Ask(list(ring.places), CALL, _encode((ring.epoch, number)), SAVE_S)
         failed = {node: answer for node, answer in answers.items() if answer != OK}
         if not failed:
-            return (yield from self._choosing.choose(ring.with_format(number)))
+            return (yield from self._ring_paxos.choose(ring.with_format(number)))
         members = [member for member in self._membership.members(self._cluster.turn.now) if member.address.node in failed]
         problem = f"these nodes did not confirm that they read it: {_some(sorted(map(_name, members)))}"
         raise (RingChangedError if set(failed.values()) == {_OTHER_RING} else ClientError)(problem)
@@ -212,6 +212,6 @@ class Upgrades:
         """End the marks with a ring that changes nothing. If a voter has accepted the newer format, that is chosen instead."""
         self._is_busy = True
         try:
-            return (yield from self._choosing.choose(ring.with_format(ring.format)))
+            return (yield from self._ring_paxos.choose(ring.with_format(ring.format)))
         finally:
             self._is_busy = False

@@ -33,7 +33,7 @@ _STAMP_MAX = 2**64 - 1
 _DEFAULTS = {directive.name: Settings().show(directive.name) for directive in SHARED}
 
 
-class ClusterValue(msgspec.Struct, frozen=True, array_like=True):
+class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
     """One version of the shared value."""
 
     stamp: int
@@ -55,32 +55,32 @@ class ClusterValue(msgspec.Struct, frozen=True, array_like=True):
 
 _Versions = dict[str, tuple[int, bytes]]
 _encoder = msgspec.msgpack.Encoder(order="deterministic")
-_decoder = msgspec.msgpack.Decoder(ClusterValue)
+_decoder = msgspec.msgpack.Decoder(SharedConfig)
 
 
-def founding_value(settings: Settings, users: Mapping[str, bytes]) -> ClusterValue:
+def founding_config(settings: Settings, users: Mapping[str, bytes]) -> SharedConfig:
     """Return the value of a new cluster. It is older than any value that CONFIG SET makes. `users` are the rules of each user.
 
     Raises `ConfigurationError` if it is so long that `decode` would refuse it.
     """
     shared = {directive.name: settings.show(directive.name) for directive in SHARED}
-    value = ClusterValue(0, bytes(ACTOR_BYTES), shared, users={name: (0, rules) for name, rules in users.items()})
+    value = SharedConfig(0, bytes(ACTOR_BYTES), shared, users={name: (0, rules) for name, rules in users.items()})
     if (size := len(encode(value))) > ENCODED_BYTES_MAX:
         raise ConfigurationError(f"the users and the directives that all nodes share take {size} bytes, and may take {ENCODED_BYTES_MAX}")
     return value
 
 
-def value_before_joining() -> ClusterValue:
+def config_before_joining() -> SharedConfig:
     """Return the value of a node that belongs to no cluster. Every other value replaces it."""
-    return ClusterValue(0, bytes(ACTOR_BYTES), {})
+    return SharedConfig(0, bytes(ACTOR_BYTES), {})
 
 
-def encode(value: ClusterValue) -> bytes:
+def encode(config: SharedConfig) -> bytes:
     """Return the value as bytes. Equal values give equal bytes."""
-    return _encoder.encode(value)
+    return _encoder.encode(config)
 
 
-def decode(data: bytes) -> ClusterValue:
+def decode(data: bytes) -> SharedConfig:
     """Read a value from another node or from a file. Raises `PeerProtocolError` if it is invalid."""
     if len(data) > ENCODED_BYTES_MAX:
         raise PeerProtocolError(f"cluster value of {len(data)} bytes")
@@ -94,15 +94,15 @@ def decode(data: bytes) -> ClusterValue:
     return value
 
 
-def fingerprint(value: ClusterValue) -> int:
+def fingerprint(config: SharedConfig) -> int:
     """Return 64 bits for the header of each frame. Nodes with different fingerprints exchange their values.
 
     The stamp is not enough: after concurrent changes two values can have the same stamp and different flush floors.
     """
-    return xxhash.xxh64_intdigest(encode(value))
+    return xxhash.xxh64_intdigest(encode(config))
 
 
-def merge(left: ClusterValue, right: ClusterValue) -> ClusterValue:
+def merge(left: SharedConfig, right: SharedConfig) -> SharedConfig:
     """Return the greater value, with the higher flush floor, the later marks, and the later version of each library and user."""
     greater = max(left, right, key=_rank)
     floor = max(left.flush_floor, right.flush_floor)
@@ -119,121 +119,121 @@ def _latest(left: _Versions, right: _Versions) -> _Versions:
     return left | {name: max(version, left.get(name, version)) for name, version in right.items()}
 
 
-def with_mark(value: ClusterValue, node: NodeId, stamp: int) -> ClusterValue:
-    return merge(value, msgspec.structs.replace(value, rebuilds={node: (stamp, 0)}))
+def with_mark(config: SharedConfig, node: NodeId, stamp: int) -> SharedConfig:
+    return merge(config, msgspec.structs.replace(config, rebuilds={node: (stamp, 0)}))
 
 
-def without_mark(value: ClusterValue, node: NodeId, stamp: int) -> ClusterValue:
+def without_mark(config: SharedConfig, node: NodeId, stamp: int) -> SharedConfig:
     """Record that a node was rebuilt, which removes its marks up to this stamp."""
-    return merge(value, msgspec.structs.replace(value, rebuilds={node: (0, stamp)}))
+    return merge(config, msgspec.structs.replace(config, rebuilds={node: (0, stamp)}))
 
 
-def with_libraries(value: ClusterValue, changed: Mapping[str, bytes], stamp: int) -> ClusterValue:
+def with_libraries(config: SharedConfig, changed: Mapping[str, bytes], stamp: int) -> SharedConfig:
     """Change or delete libraries. Raises `OverloadedError` if there are too many."""
     changes = {name: (stamp, sha1) for name, sha1 in changed.items()}
-    return _bounded(merge(value, msgspec.structs.replace(value, libraries=changes)))
+    return _bounded(merge(config, msgspec.structs.replace(config, libraries=changes)))
 
 
-def with_users(value: ClusterValue, changed: Mapping[str, bytes], stamp: int) -> ClusterValue:
+def with_users(config: SharedConfig, changed: Mapping[str, bytes], stamp: int) -> SharedConfig:
     """Change the rules of users, or delete users. Raises `OverloadedError` if there are too many."""
     changes = {name: (stamp, rules) for name, rules in changed.items()}
-    return _bounded(merge(value, msgspec.structs.replace(value, users=changes)))
+    return _bounded(merge(config, msgspec.structs.replace(config, users=changes)))
 
 
-def with_other_users(value: ClusterValue, users: Mapping[str, bytes]) -> ClusterValue:
+def with_other_users(config: SharedConfig, users: Mapping[str, bytes]) -> SharedConfig:
     """Replace all users by those of the configuration. Raises `ConfigurationError` if there are too many."""
-    stamp = max([stamp for stamp, _ in value.users.values()], default=0) + 1
+    stamp = max([stamp for stamp, _ in config.users.values()], default=0) + 1
     try:
-        return with_users(value, {**dict.fromkeys(value.users, b""), **users}, stamp)
+        return with_users(config, {**dict.fromkeys(config.users, b""), **users}, stamp)
     except OverloadedError as error:
         raise ConfigurationError(f"restore-users: {error}") from None
 
 
-def _bounded(value: ClusterValue) -> ClusterValue:
-    if len(encode(value)) > ENCODED_BYTES_MAX // 2:
+def _bounded(config: SharedConfig) -> SharedConfig:
+    if len(encode(config)) > ENCODED_BYTES_MAX // 2:
         raise OverloadedError("there are too many libraries or users, including those that were deleted")
-    return value
+    return config
 
 
-def libraries_in(value: ClusterValue) -> dict[str, bytes]:
+def libraries_in(config: SharedConfig) -> dict[str, bytes]:
     """Return the SHA1 of the text of each library that exists."""
-    return {name: sha1 for name, (_, sha1) in sorted(value.libraries.items()) if sha1}
+    return {name: sha1 for name, (_, sha1) in sorted(config.libraries.items()) if sha1}
 
 
-def users_in(value: ClusterValue) -> dict[str, bytes]:
+def users_in(config: SharedConfig) -> dict[str, bytes]:
     """Return the rules of each user that exists."""
-    return {name: rules for name, (_, rules) in value.users.items() if rules}
+    return {name: rules for name, (_, rules) in config.users.items() if rules}
 
 
-def mark_of(value: ClusterValue, node: NodeId) -> int:
-    marked, rebuilt = value.rebuilds.get(node, (0, 0))
+def mark_of(config: SharedConfig, node: NodeId) -> int:
+    marked, rebuilt = config.rebuilds.get(node, (0, 0))
     return marked if marked > rebuilt else 0
 
 
-def marked_nodes(value: ClusterValue) -> frozenset[NodeId]:
+def marked_nodes(config: SharedConfig) -> frozenset[NodeId]:
     """Return the nodes that must be rebuilt. Others ignore their data and do not wait for them."""
-    return frozenset(node for node in value.rebuilds if mark_of(value, node))
+    return frozenset(node for node in config.rebuilds if mark_of(config, node))
 
 
-def successor(value: ClusterValue, changed: Mapping[str, str], *, stamp: int, actor: bytes) -> ClusterValue:
+def successor(config: SharedConfig, changed: Mapping[str, str], *, stamp: int, actor: bytes) -> SharedConfig:
     """Return the value after CONFIG SET. Raises `OverloadedError` if earlier changes must be finished first.
 
     A change of the quorum begins a transition, which `settled` ends.
     """
-    assert stamp > value.stamp
-    settings = {**value.settings, **changed}
-    transition = value.transition
-    rule_before = _rule(value.settings)
+    assert stamp > config.stamp
+    settings = {**config.settings, **changed}
+    transition = config.transition
+    rule_before = _rule(config.settings)
     if _rule(settings) != rule_before and rule_before not in transition:
         if len(transition) >= RULES_MAX:
             raise OverloadedError(f"{RULES_MAX} earlier changes of the quorum are not yet confirmed by all live nodes")
         transition = (*transition, rule_before)
-    return msgspec.structs.replace(value, stamp=stamp, actor=actor, settings=settings, transition=transition)
+    return msgspec.structs.replace(config, stamp=stamp, actor=actor, settings=settings, transition=transition)
 
 
-def settled(value: ClusterValue, *, stamp: int, actor: bytes) -> ClusterValue:
+def settled(config: SharedConfig, *, stamp: int, actor: bytes) -> SharedConfig:
     """Return the value after all live nodes have confirmed the new quorum."""
-    assert stamp > value.stamp
-    return msgspec.structs.replace(value, stamp=stamp, actor=actor, transition=())
+    assert stamp > config.stamp
+    return msgspec.structs.replace(config, stamp=stamp, actor=actor, transition=())
 
 
-def flushed(value: ClusterValue, floor: int, *, stamp: int, actor: bytes) -> ClusterValue:
+def flushed(config: SharedConfig, floor: int, *, stamp: int, actor: bytes) -> SharedConfig:
     """Return the value after FLUSHALL, which deletes all records with a stamp below `floor`."""
-    assert stamp > value.stamp
-    return msgspec.structs.replace(value, stamp=stamp, actor=actor, flush_floor=max(floor, value.flush_floor))
+    assert stamp > config.stamp
+    return msgspec.structs.replace(config, stamp=stamp, actor=actor, flush_floor=max(floor, config.flush_floor))
 
 
-def shared_settings(value: ClusterValue) -> dict[str, str]:
+def shared_settings(config: SharedConfig) -> dict[str, str]:
     """Return all shared directives that this release knows, for `Settings.update`."""
-    return {name: value.settings.get(name, default) for name, default in _DEFAULTS.items()}
+    return {name: config.settings.get(name, default) for name, default in _DEFAULTS.items()}
 
 
-def differences(before: ClusterValue, after: ClusterValue) -> list[tuple[str, str, str]]:
+def differences(before: SharedConfig, after: SharedConfig) -> list[tuple[str, str, str]]:
     """Return the directives that differ between two values: name, text before, text after."""
     old, new = shared_settings(before), shared_settings(after)
     return [(name, old[name], text) for name, text in new.items() if old[name] != text]
 
 
-def quorums_among(value: ClusterValue, n: int) -> Quorums:
+def quorums_among(config: SharedConfig, n: int) -> Quorums:
     """Return the quorums among `n` replicas; during a transition the largest of each number."""
     if not n:
         # The node belongs to no cluster, so nothing can succeed.
         return Quorums(0, 1, 1, 0, 0)
-    quorums = _resolve(value.settings, n)
-    for rule in value.transition:
+    quorums = _resolve(config.settings, n)
+    for rule in config.transition:
         quorums = quorums.larger(_resolve(rule, n))
     return quorums.cut()
 
 
-def effective_sloppy(value: ClusterValue) -> bool:
+def effective_sloppy(config: SharedConfig) -> bool:
     """Return whether stand-ins count. During a transition they must be allowed by both the old and the new quorum."""
-    return all(_get(rule, "sloppy-quorum") == "yes" for rule in (value.settings, *value.transition))
+    return all(_get(rule, "sloppy-quorum") == "yes" for rule in (config.settings, *config.transition))
 
 
-def _rank(value: ClusterValue) -> tuple[int, bytes, bytes]:
+def _rank(config: SharedConfig) -> tuple[int, bytes, bytes]:
     # Nodes with different configuration files have founding values of the same stamp. The bytes decide between those.
     # Flush floor, marks, libraries and users are left out, because merging changes them.
-    return value.stamp, value.actor, _encoder.encode((value.settings, value.transition))
+    return config.stamp, config.actor, _encoder.encode((config.settings, config.transition))
 
 
 def _rule(settings: Mapping[str, str]) -> dict[str, str]:
@@ -248,22 +248,24 @@ def _resolve(settings: Mapping[str, str], n: int) -> Quorums:
     return Quorums(n, *(resolve_quorum(_get(settings, name), n) for name in QUORUMS))
 
 
-def _problem(value: ClusterValue) -> str:
-    if not 0 <= value.stamp <= _STAMP_MAX or not 0 <= value.flush_floor <= _STAMP_MAX:
+def _problem(config: SharedConfig) -> str:
+    if not 0 <= config.stamp <= _STAMP_MAX or not 0 <= config.flush_floor <= _STAMP_MAX:
         return "stamp out of range"
-    if len(value.actor) != ACTOR_BYTES:
+    if len(config.actor) != ACTOR_BYTES:
         return "actor of the wrong length"
-    if len(value.transition) > RULES_MAX:
+    if len(config.transition) > RULES_MAX:
         return "too many rules in transition"
-    if any(len(node) != NODE_ID_DIGITS or not all(0 <= stamp <= _STAMP_MAX for stamp in stamps) for node, stamps in value.rebuilds.items()):
+    if any(
+        len(node) != NODE_ID_DIGITS or not all(0 <= stamp <= _STAMP_MAX for stamp in stamps) for node, stamps in config.rebuilds.items()
+    ):
         return "invalid mark for rebuilding"
-    if not all(0 <= stamp <= _STAMP_MAX and len(sha1) in {0, SHA1_DIGITS} for stamp, sha1 in value.libraries.values()):
+    if not all(0 <= stamp <= _STAMP_MAX and len(sha1) in {0, SHA1_DIGITS} for stamp, sha1 in config.libraries.values()):
         return "invalid library"
-    if not all(0 <= stamp <= _STAMP_MAX for stamp, _ in value.users.values()):
+    if not all(0 <= stamp <= _STAMP_MAX for stamp, _ in config.users.values()):
         return "invalid user"
     # A former quorum does not tell for how many replicas it was meant.
-    former = [{"replication-factor": str(REPLICAS_MAX), **rule} for rule in value.transition]
-    return next(filter(None, map(_settings_problem, (value.settings, *former))), "")
+    former = [{"replication-factor": str(REPLICAS_MAX), **rule} for rule in config.transition]
+    return next(filter(None, map(_settings_problem, (config.settings, *former))), "")
 
 
 def _settings_problem(settings: Mapping[str, str]) -> str:

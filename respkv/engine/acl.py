@@ -78,7 +78,7 @@ def note_refusal(context: Context, reason: str, name: bytes, *, user: bytes, cli
 
 def follow_users(context: Context) -> None:
     """Use the users that the cluster has now, and disconnect clients whose user is gone or lost a subscription."""
-    users, value = context.users, context.cluster.value
+    users, value = context.users, context.cluster.config
     if not users.use(users_in(value) if value.settings else users.configured, requirepass=context.settings.requirepass):
         return
     for client in [client for client in context.clients.values() if client.authenticated and not client.closing]:

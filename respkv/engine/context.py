@@ -10,7 +10,7 @@ from typing import Any
 
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
-from respkv.cluster.ring_paxos import Choosing
+from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
 from respkv.config.quorums import Quorums
@@ -48,7 +48,7 @@ class Context:
     """All directives, as CONFIG GET shows them."""
     cluster: ClusterState
     """The ring and the settings that all nodes share."""
-    choosing: Choosing
+    ring_paxos: RingPaxos
     upgrades: Upgrades
     """The format in use, and the switch to a newer one."""
     membership: Membership

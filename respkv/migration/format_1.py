@@ -27,7 +27,7 @@ from respkv.config import legacy, shared_config
 from respkv.config.directives import SHARED
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
-from respkv.config.shared_config import ClusterValue
+from respkv.config.shared_config import SharedConfig
 from respkv.ids import ACTOR_BYTES, CLUSTER_BYTES, NodeId
 from respkv.placement.ring import RING_SIZE_MAX, RING_SIZE_MIN, Member, ReplicaSet, Ring
 
@@ -93,14 +93,14 @@ def decode(content: bytes, kind: type[T]) -> T | None:
         return None
 
 
-def convert_value(old: OldValue, configured: Settings, *, given: Collection[str]) -> ClusterValue:
+def convert_value(old: OldValue, configured: Settings, *, given: Collection[str]) -> SharedConfig:
     """Return the value that was in force. `given` names the directives of the configuration.
 
     Directives that each node had for itself, such as `proto-max-bulk-len`, get this node's values.
     """
-    from_file = shared_config.founding_value(configured, {})
+    from_file = shared_config.founding_config(configured, {})
     saved = {name: text for name, text in legacy.translate(old.settings).items() if name in _SHARED_NAMES}
-    value = ClusterValue(old.stamp, old.actor, from_file.settings | saved, old.flush_floor, old.transition, old.rebuilds)
+    value = SharedConfig(old.stamp, old.actor, from_file.settings | saved, old.flush_floor, old.transition, old.rebuilds)
     # Until the first CONFIG SET or FLUSHALL, the configuration competed with the saved value.
     defaults = {name: text for name, text in _CHANGED_DEFAULTS.items() if name not in given and name in saved}
     return shared_config.merge(value, msgspec.structs.replace(from_file, settings=from_file.settings | defaults))

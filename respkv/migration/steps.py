@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from respkv.cluster.state import NODE_FILE, RING_FILE, VALUE_FILE
+from respkv.cluster.state import NODE_FILE, RING_FILE, SHARED_CONFIG_FILE
 from respkv.config import shared_config
 from respkv.config.settings import Settings
 from respkv.errors import DamageError, PeerProtocolError, StorageError
@@ -49,7 +49,7 @@ def migrate(directory: DataDirectory, settings: Settings, *, given: Collection[s
     """Call this at each start, before the small files are used. `given` names the directives of the configuration."""
     files = directory.small_files
     ring = format_1.decode(files.get(RING_FILE, b""), OldRing)
-    value = format_1.decode(files[VALUE_FILE], OldValue) if VALUE_FILE in files else NO_VALUE
+    value = format_1.decode(files[SHARED_CONFIG_FILE], OldValue) if SHARED_CONFIG_FILE in files else NO_VALUE
     if value is not None and (ring is not None or value is not NO_VALUE):
         log("notice", f"migrating {directory.path} from format 1 to format 2")
         try:
@@ -79,7 +79,7 @@ def _convert(directory: DataDirectory, ring: OldRing | None, old: OldValue, *, s
         directory.keep(RING_FILE, converted.encoded)
     if old is not NO_VALUE:
         directory.forget(format_1.RESIZED_FILE)
-        directory.keep(VALUE_FILE, shared_config.encode(value))
+        directory.keep(SHARED_CONFIG_FILE, shared_config.encode(value))
 
 
 def _doubt_ring_if_marked(directory: DataDirectory) -> None:
@@ -88,10 +88,12 @@ def _doubt_ring_if_marked(directory: DataDirectory) -> None:
     A node that was away learns of its mark after the migration, and then starts again.
     """
     files = directory.small_files
-    if not files.get(RING_FILE) or VALUE_FILE not in files:
+    if not files.get(RING_FILE) or SHARED_CONFIG_FILE not in files:
         return
     ring = decode_ring(files[RING_FILE])
-    if format_1.is_converted(ring) and shared_config.mark_of(shared_config.decode(files[VALUE_FILE]), files.get(NODE_FILE, b"").decode()):
+    if format_1.is_converted(ring) and shared_config.mark_of(
+        shared_config.decode(files[SHARED_CONFIG_FILE]), files.get(NODE_FILE, b"").decode()
+    ):
         doubtful = msgspec.structs.replace(ring, epoch=format_1.DOUBTFUL_EPOCH)
         directory.keep(RING_FILE, doubtful.marked(format_of_file(files[RING_FILE])))
 

@@ -162,7 +162,7 @@ class Node(Parts):
         self.admission.close_malformed(out)
         if turn.sections or out.control:
             links = self.live.links
-            header = frames.pack_header(self.clock.last, self.cluster.ring.epoch, self.cluster.value_mark)
+            header = frames.pack_header(self.clock.last, self.cluster.ring.epoch, self.cluster.config_hash)
             self.framing.frame(out, header, links)
             out.control = [
                 (peer, header + frames.pack_section(frames.GOSSIP, 0, payload)) for peer, payload in out.control if peer in links

@@ -15,7 +15,7 @@ from typing import Any
 
 from respkv import formats
 from respkv.cluster.published import DISK
-from respkv.cluster.state import NODE_FILE, RING_FILE, VALUE_FILE, VOTES_FILE
+from respkv.cluster.state import NODE_FILE, RING_FILE, SHARED_CONFIG_FILE, VOTES_FILE
 from respkv.config import shared_config
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
@@ -33,7 +33,7 @@ from respkv.storage.small_files import COMPLETE_NAME, DAMAGE_KNOWN_NAME, FORMAT_
 
 FILES_ABOUT_DATA = (COMPLETE_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE)
 """Small files that are wrong without the data beside them."""
-FILES_ABOUT_CLUSTER = (VALUE_FILE, VOTES_FILE, SCRIPTS_FILE, SET_ASIDE_FILE)
+FILES_ABOUT_CLUSTER = (SHARED_CONFIG_FILE, VOTES_FILE, SCRIPTS_FILE, SET_ASIDE_FILE)
 """Small files that are wrong in another cluster."""
 
 
@@ -72,11 +72,11 @@ class Startup:
             # An empty node lacks nothing.
             self.new_files |= {NODE_FILE: self.me.encode(), COMPLETE_NAME: b"1"}
         self._users = users or {}
-        self._value = self._founding_value = self._find_value(files, given)
+        self._config = self._founding_config = self._find_config(files, given)
         self._ring = self._find_ring(files, unfounded_ring(Member(self.me, address.zone), ring_size=settings.ring_size))
         if not self._ring.epoch:
-            self._value = shared_config.value_before_joining()
-        self._mark = shared_config.mark_of(self._value, self.me)
+            self._config = shared_config.config_before_joining()
+        self._mark = shared_config.mark_of(self._config, self.me)
         self._set_aside_mark = int(files.get(SET_ASIDE_FILE, b"0"))
         self.set_aside_reason = ""
         """Why the data in this directory may not be used any more, or empty."""
@@ -111,30 +111,30 @@ class Startup:
             self._events.append(("notice", f"ring-size stays {ring.size}, with which the cluster was founded"))
         return ring
 
-    def _find_value(self, files: Mapping[str, bytes], given: Collection[str]) -> shared_config.ClusterValue:
+    def _find_config(self, files: Mapping[str, bytes], given: Collection[str]) -> shared_config.SharedConfig:
         """Cluster-wide settings and users on the disk take precedence over the configuration."""
         settings = self._settings
-        founding = value = shared_config.founding_value(settings, {} if VALUE_FILE in files else self._users)
-        if VALUE_FILE in files:
-            value = shared_config.merge(founding, shared_config.decode(files[VALUE_FILE]))
-            for name, in_file, in_force in shared_config.differences(founding, value):
+        founding = config = shared_config.founding_config(settings, {} if SHARED_CONFIG_FILE in files else self._users)
+        if SHARED_CONFIG_FILE in files:
+            config = shared_config.merge(founding, shared_config.decode(files[SHARED_CONFIG_FILE]))
+            for name, in_file, in_force in shared_config.differences(founding, config):
                 if name in given:
                     self._events.append(("notice", f"{name} is {in_force}, as CONFIG SET made it, not {in_file} as the file says"))
             if settings.restore_users:
-                value = shared_config.with_other_users(value, self._users)
-                self.new_files[VALUE_FILE] = shared_config.encode(value)
-            elif self._users and self._users != shared_config.users_in(value):
+                config = shared_config.with_other_users(config, self._users)
+                self.new_files[SHARED_CONFIG_FILE] = shared_config.encode(config)
+            elif self._users and self._users != shared_config.users_in(config):
                 self._events.append(
                     ("notice", "the users are those of the cluster, not those of the configuration; ACL LOAD replaces them")
                 )
-            settings.update(shared_config.shared_settings(value))
-        return value
+            settings.update(shared_config.shared_settings(config))
+        return config
 
     def restore(self, log: Iterable[LogRecord], rows: Iterable[Row], *, now: float) -> Restoration:
         """Rebuild the node's memory. Raises DamageError if the log or the tables cannot be understood."""
         restoration = Restoration(
             ring_size=self._ring.size,
-            flush_floor=self._value.flush_floor,
+            flush_floor=self._config.flush_floor,
             hints_bytes_max=self._settings.max_hints_size,
             memory_bytes_max=self._settings.maxmemory,
             now=now,
@@ -170,8 +170,8 @@ class Startup:
             actor=new_actor(rng),
             settings=settings,
             ring=ring,
-            value=self._value,
-            founding_value=self._founding_value,
+            config=self._config,
+            founding_config=self._founding_config,
             listed=listed,
             saved_addresses=files.get(ADDRESSES_FILE),
             store=restoration.store,
@@ -190,8 +190,8 @@ class Startup:
         node.context.turn.log += owed
         node.context.turn.events += self._events
         node.rebuild.set_aside = self._set_aside_mark
-        node.choosing.restore(files.get(VOTES_FILE, b""))
-        node.membership.publish(DISK, node.choosing.votes.disk)
+        node.ring_paxos.restore(files.get(VOTES_FILE, b""))
+        node.membership.publish(DISK, node.ring_paxos.votes.disk)
         is_complete = COMPLETE_NAME in files and not damages
         if not is_complete and (self._mark or not settings.accept_data_loss):
             is_damaged = bool(damages) or DAMAGE_KNOWN_NAME in files

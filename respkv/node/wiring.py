@@ -11,14 +11,14 @@ from respkv import formats
 from respkv.cluster import published, ring_paxos, upgrades
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
-from respkv.cluster.ring_paxos import Choosing
+from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
 from respkv.commands.legacy.fields import publish_ring_hash
 from respkv.commands.server.basic import SYNCED
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
-from respkv.config.shared_config import ClusterValue, libraries_in
+from respkv.config.shared_config import SharedConfig, libraries_in
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
@@ -110,8 +110,8 @@ class Parts:
         actor: bytes,
         settings: Settings,
         ring: Ring,
-        value: ClusterValue,
-        founding_value: ClusterValue,
+        config: SharedConfig,
+        founding_config: SharedConfig,
         listed: Sequence[MemberAddress],
         saved_addresses: bytes | None,
         store: Store,
@@ -136,7 +136,7 @@ class Parts:
         self._out = turns.Departures()
         self.statistics = NodeStatistics()
         self.load_queue = LoadQueue(store)
-        self._build_cluster(address, actor=actor, ring=ring, value=value, rng=rng, directory_format=directory_format)
+        self._build_cluster(address, actor=actor, ring=ring, config=config, rng=rng, directory_format=directory_format)
         self._is_returning = self.cluster.is_founded
         """Whether it was a member before this start, so that others may lead its partitions."""
         self.coordinator = Coordinator(
@@ -155,14 +155,14 @@ class Parts:
             serve=lambda call: self.call_server.serve(call),  # noqa: PLW0108 - it is built later
             internal_error=partial(report_bug, self.statistics, turn),
         )
-        self.upgrades = Upgrades(self.cluster, self.choosing, self.membership, start=self._start, newest=newest_format)
+        self.upgrades = Upgrades(self.cluster, self.ring_paxos, self.membership, start=self._start, newest=newest_format)
         self.replica = Replica(store=store, turn=turn, hints=hints, load_queue=self.load_queue)
         self.persistence = Persistence(coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics)
         self.freeze_soon = self.persistence.freeze_soon
         self._build_background(rng)
         self._build_executor()
         self._build_repair(rng)
-        self._build_joining(address, listed=listed, saved=saved_addresses, value=founding_value)
+        self._build_joining(address, listed=listed, saved=saved_addresses, config=founding_config)
         self._build_context(rng=rng, facts=facts if facts is not None else {})
         self._build_service()
         self._build_upkeep()
@@ -171,7 +171,7 @@ class Parts:
         self._apply_changes()
 
     def _build_cluster(
-        self, address: MemberAddress, *, actor: bytes, ring: Ring, value: ClusterValue, rng: random.Random, directory_format: int
+        self, address: MemberAddress, *, actor: bytes, ring: Ring, config: SharedConfig, rng: random.Random, directory_format: int
     ) -> None:
         turn = self._turn
         self.membership = Membership(
@@ -184,7 +184,7 @@ class Parts:
             turn=self._turn,
             clock=self.clock,
             ring=ring,
-            value=value,
+            config=config,
             save=self._save,
             live_peers=lambda: sorted(self.membership.up()),
             on_change=self._apply_changes,
@@ -192,7 +192,7 @@ class Parts:
             start_again=self._start_again,
             directory_format=directory_format,
         )
-        self.choosing = Choosing(self.cluster, rng=random.Random(rng.random()))
+        self.ring_paxos = RingPaxos(self.cluster, rng=random.Random(rng.random()))
         self.live = LiveNodes(membership=self.membership, cluster=self.cluster, hints=self.hints)
 
     def _build_background(self, rng: random.Random) -> None:
@@ -278,15 +278,15 @@ class Parts:
         self.rebuild = Rebuild(local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=self._start_again)
         self.moving = Moving(local, self.anti_entropy)
         self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
-        self.ring_changes = RingChanges(local, self.choosing)
+        self.ring_changes = RingChanges(local, self.ring_paxos)
         self.downtime = Downtime(local, rebuild=self.rebuild, save_file=self._save)
 
-    def _build_joining(self, me: MemberAddress, *, listed: Sequence[MemberAddress], saved: bytes | None, value: ClusterValue) -> None:
+    def _build_joining(self, me: MemberAddress, *, listed: Sequence[MemberAddress], saved: bytes | None, config: SharedConfig) -> None:
         cluster, live = self.cluster, self.live
         self.addresses = Addresses(
             me, saved=saved, listed=listed, cluster=cluster, live=live, membership=self.membership, save_file=self._save
         )
-        self.founding = Founding(me, cluster, listed=self.addresses.founders, value=value, has_keys=self._has_keys)
+        self.founding = Founding(me, cluster, listed=self.addresses.founders, config=config, has_keys=self._has_keys)
         self.joining = Joining(
             me,
             addresses=self.addresses,
@@ -294,7 +294,7 @@ class Parts:
             cluster=cluster,
             live=live,
             operations=self.operations,
-            choosing=self.choosing,
+            ring_paxos=self.ring_paxos,
             has_keys=self._has_keys,
             dismiss_clients=lambda is_on: self.admission.dismiss(is_on=is_on),
             newest_format=self.upgrades.newest,
@@ -305,7 +305,7 @@ class Parts:
             me=self.me,
             settings=self.settings,
             cluster=self.cluster,
-            choosing=self.choosing,
+            ring_paxos=self.ring_paxos,
             upgrades=self.upgrades,
             membership=self.membership,
             live=self.live,
@@ -439,7 +439,7 @@ class Parts:
         return {
             forwarding.CALL: self.forwarding.serve,
             handover.CALL: self.handover.serve,
-            "value": self.cluster.serve_value,
+            "value": self.cluster.serve_config,
             SUBSCRIPTIONS_CALL: self.subscriptions.serve,
             hint_survey.CALL: self.topology.survey.answer,
             "sync": lambda call: self._turn.when_durable(lambda: call.answer(SYNCED)),
@@ -451,7 +451,7 @@ class Parts:
             **self.collection_sync_server.table(),
             **self.collection_syncs.table(),
             joining.CALL: self.joining.serve,
-            ring_paxos.CALL: self.choosing.serve,
+            ring_paxos.CALL: self.ring_paxos.serve,
             upgrades.CALL: self.upgrades.serve,
             "rows": TransferServer(local, may_set_aside=lambda: self.rebuild.may_set_aside).serve,
             **self.cleanup.table(),
@@ -500,13 +500,13 @@ class Parts:
         membership.publish(published.RING_EPOCH, cluster.ring.epoch)
         publish_ring_hash(membership, cluster.ring)
         membership.publish(published.TLS_PORT, settings.tls_port if settings.port else 0)
-        membership.publish(published.VALUE_MARK, f"{cluster.value_mark:016x}")
-        libraries = libraries_in(cluster.value)
+        membership.publish(published.CONFIG_HASH, f"{cluster.config_hash:016x}")
+        libraries = libraries_in(cluster.config)
         if self.scripts.use_libraries(libraries):
             self._fetch_scripts([*libraries.values()], lambda: None)
         follow_users(self.context)
-        floor = cluster.value.flush_floor.to_bytes(8)
-        if cluster.value.flush_floor and floor > self.store.floor:
+        floor = cluster.config.flush_floor.to_bytes(8)
+        if cluster.config.flush_floor and floor > self.store.floor:
             self.flush.raise_floor(floor)
             self.tracking.forget_all()
             self._out.purge_below = floor

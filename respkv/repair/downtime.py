@@ -110,7 +110,7 @@ class Downtime:
             self._mark_next()
 
     def _mark_next(self) -> None:
-        limit, marked = self._local.cluster.settings.max_downtime, marked_nodes(self._local.cluster.value)
+        limit, marked = self._local.cluster.settings.max_downtime, marked_nodes(self._local.cluster.config)
         for member, seconds in sorted(self._away_s.items()):
             if limit and seconds > limit and member not in marked and not self._rebuild.objection(member):
                 self._is_marking = True
@@ -138,7 +138,7 @@ class Downtime:
         if member not in self._local.cluster.members:
             msg = "a mark for a node that is no member"
             raise PeerProtocolError(msg)
-        if member in marked_nodes(self._local.cluster.value):
+        if member in marked_nodes(self._local.cluster.config):
             # A second mark would set aside what was copied because of the first, and delete what was set aside then.
             reason = "it is marked already"
         elif min(self._local.live.usable()) != self._local.me or not self._local.live.has_majority():

@@ -164,7 +164,7 @@ class Reaper:
 
     def members(self) -> list[NodeId]:
         """Return the members that have to agree: all except those that are away and will be rebuilt."""
-        gone = marked_nodes(self._local.cluster.value) - self._local.live.usable()
+        gone = marked_nodes(self._local.cluster.config) - self._local.live.usable()
         return [node for node in self._local.cluster.ring.places if node not in gone]
 
     def _find_unrest(self) -> str:

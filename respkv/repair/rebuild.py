@@ -76,7 +76,7 @@ class Rebuild:
         return self.is_held or self._mark() > self.set_aside
 
     def _mark(self) -> int:
-        return mark_of(self._local.cluster.value, self._local.me)
+        return mark_of(self._local.cluster.config, self._local.me)
 
     def begin(self, reason: str, *, is_damaged: bool = False) -> None:
         """Begin to rebuild. This node does not count until it is complete."""
@@ -123,7 +123,7 @@ class Rebuild:
 
     def _judge(self) -> None:
         """End the hold if a majority has the same value as this node, which has no mark for it."""
-        if self._agrees_with_majority(published.VALUE_MARK) or not self._local.cluster.settings.max_downtime:
+        if self._agrees_with_majority(published.CONFIG_HASH) or not self._local.cluster.settings.max_downtime:
             self.is_held = False
             self._on_change()
             self._local.turn.events.append(("notice", "this node need not be rebuilt, so it counts again"))
@@ -158,7 +158,7 @@ class Rebuild:
         table, quorum = self._local.table, self._local.coordinator.quorum
         members = self._local.cluster.members
         # Nodes that lack data may have acknowledged writes that only this member still has.
-        whole = {node for node in members - marked_nodes(self._local.cluster.value) - {member} if not lacks_data(node)}
+        whole = {node for node in members - marked_nodes(self._local.cluster.config) - {member} if not lacks_data(node)}
         if among is not None:
             whole &= among
         needed = quorum.n - quorum.w + 1

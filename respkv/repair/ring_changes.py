@@ -21,7 +21,7 @@ from collections.abc import Mapping
 import msgspec
 
 from respkv.cluster.published import CLEANUP, DISK, MOVES, REFUSES, RING_EPOCH
-from respkv.cluster.ring_paxos import Choosing
+from respkv.cluster.ring_paxos import RingPaxos
 from respkv.ids import NodeId
 from respkv.placement.claim import Candidate, Plan
 from respkv.placement.ring import BOTH, COPY, Member, ReplicaSet, Ring
@@ -48,9 +48,9 @@ def plan_of(ring: Ring, replica_count: int) -> Plan:
 class RingChanges:
     """Starts the stages."""
 
-    def __init__(self, local: LocalNode, choosing: Choosing) -> None:
+    def __init__(self, local: LocalNode, ring_paxos: RingPaxos) -> None:
         self._local = local
-        self._choosing = choosing
+        self._ring_paxos = ring_paxos
         self._look_at = 0.0
         self._is_choosing = False
         self._epoch = -1
@@ -78,7 +78,7 @@ class RingChanges:
             self._look_at = now + TURN_TO_DECIDE_S
             # A newcomer that decides may never have heard where the lost member was.
             displaced = self._without_displaced(ring, after_s=2 * ABSENCE_MAX_S)
-            steps = self._choosing.choose(displaced) if displaced else None
+            steps = self._ring_paxos.choose(displaced) if displaced else None
         if steps:
             self._is_choosing = True
             local.operations.start(steps, on_done=self._ended)
@@ -89,17 +89,17 @@ class RingChanges:
 
     def _next(self, ring: Ring) -> Steps | None:
         """Return the steps to the next ring, or None if the present one is right for now."""
-        if unfinished := self._choosing.unfinished():
-            return self._choosing.choose(unfinished)
+        if unfinished := self._ring_paxos.unfinished():
+            return self._ring_paxos.choose(unfinished)
         if disks := self._new_disks(ring):
             return self._name(disks, ring)
         if displaced := self._without_displaced(ring, after_s=ABSENCE_MAX_S):
-            return self._choosing.choose(displaced)
+            return self._ring_paxos.choose(displaced)
         if ring.stage:
             stage = self._next_stage(ring)
-            return None if stage is None else self._choosing.choose(ring.at_stage(stage))
+            return None if stage is None else self._ring_paxos.choose(ring.at_stage(stage))
         if elsewhere := self._in_other_zones(ring):
-            return self._choosing.choose(ring.with_members(elsewhere, is_due=False))
+            return self._ring_paxos.choose(ring.with_members(elsewhere, is_due=False))
         if self._local.turn.now - self._since < GATHER_S:
             return None
         is_due = ring.is_due or self.replica_count(ring) != ring.replica_count
@@ -152,7 +152,7 @@ class RingChanges:
         yield Rest(self._local.turn.now)
         following = ring.moving_to(sets)
         yield Rest(self._local.turn.now)
-        return (yield from self._choosing.choose(following))
+        return (yield from self._ring_paxos.choose(following))
 
     def _new_disks(self, ring: Ring) -> dict[NodeId, str]:
         """Return the new directories of nodes that have lost theirs. Their votes count again once the ring names these."""
@@ -168,7 +168,7 @@ class RingChanges:
         """Have a ring chosen that names new directories. If the other voters are no majority, all other members have to agree."""
         is_majority = 2 * len(ring.voters - disks.keys()) > len(ring.voters)
         named = ring.with_members(ring.with_disks(disks).members, is_due=False)
-        return self._choosing.choose(named, lost=frozenset() if is_majority else frozenset(disks))
+        return self._ring_paxos.choose(named, lost=frozenset() if is_majority else frozenset(disks))
 
     def _in_other_zones(self, ring: Ring) -> list[Member]:
         """Return the members with their present zones, or nothing if the ring has these already.

@@ -123,7 +123,7 @@ class World:
                     return f"n{process.index} holds n{other.index} for {node.membership.state_of(other.me).value}"
                 if other is not process and node.live.lacks_data(other.me):
                     return f"n{process.index} has not heard that n{other.index} is complete"
-            if node.rebuild.lacks_data or marked_nodes(node.cluster.value):
+            if node.rebuild.lacks_data or marked_nodes(node.cluster.config):
                 return f"n{process.index} rebuilds, or knows of one that is to"
             if node.clock_watch.wall.ignored_step_ms is not None or node.clock_watch.is_off:
                 return f"n{process.index} does not believe its wall clock yet"

@@ -33,7 +33,7 @@ FALLBACK_READ: Final = 14  # as READ, for a node that may not be a replica
 COMPARE: Final = 16  # [key, identity, ...]: answered by RECORDS, with SAME for keys whose identity is equal
 FALLBACK_COMPARE: Final = 17  # as COMPARE, for a node that may not be a replica
 TOO_LONG: Final = 15  # [length of each record, ...]: ask again for fewer at a time (see `parts`). []: the queue is full
-CLUSTER_VALUE: Final = 12
+SHARED_CONFIG: Final = 12
 RING: Final = 13
 MESSAGES: Final = 18  # [[kind of channel, channel, text], ...]: for the subscribers of the other node. Not answered
 OUTDATED: Final = 20  # the sender of a request has an older ring. It sends the request again once it has the present one
@@ -50,8 +50,8 @@ HEADER_BYTES: Final = _HEADER.size
 Section = tuple[int, int, bytes]
 
 
-def pack_header(clock: int, epoch: int, value_stamp: int) -> bytes:
-    return _HEADER.pack(clock, epoch, value_stamp)
+def pack_header(clock: int, epoch: int, config_hash: int) -> bytes:
+    return _HEADER.pack(clock, epoch, config_hash)
 
 
 def pack_section(kind: int, sequence: int, body: bytes) -> bytes:

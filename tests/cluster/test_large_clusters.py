@@ -13,7 +13,7 @@ import msgspec
 from respkv.cluster.state import ClusterState
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
-from respkv.config.shared_config import founding_value
+from respkv.config.shared_config import founding_config
 from respkv.coordinator.routes import RouteTable, View
 from respkv.placement.ring import Member, Ring
 from respkv.transport import frames
@@ -42,7 +42,7 @@ class RingWorld(World):
             turn=Turn(),
             clock=HybridClock(),
             ring=self.ring,
-            value=founding_value(settings, {}),
+            config=founding_config(settings, {}),
             save=lambda *_: None,
             live_peers=lambda: [address.node for address in self.addresses],
             on_change=lambda: process.machine.publish("ring_epoch", cluster.ring.epoch),

@@ -9,10 +9,10 @@ from typing import cast
 import msgspec
 import pytest
 
-from respkv.cluster.ring_paxos import Choosing, Question, RingChangedError
+from respkv.cluster.ring_paxos import Question, RingChangedError, RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.config.settings import Settings
-from respkv.config.shared_config import founding_value
+from respkv.config.shared_config import founding_config
 from respkv.placement.ring import Member, Ring, first_ring
 from respkv.resp.writer import OK
 from respkv.transport.steps import Ask, Call, Pause
@@ -35,15 +35,15 @@ class Voter:
             turn=Turn(),
             clock=HybridClock(),
             ring=RING,
-            value=founding_value(Settings(), {}),
+            config=founding_config(Settings(), {}),
             save=self._save,
             live_peers=list,
             on_change=lambda: None,
             on_removed=lambda: None,
             start_again=lambda: None,
         )
-        self.choosing = Choosing(self.cluster, rng=random.Random(f"{me} {life}"))
-        self.choosing.restore(votes)
+        self.ring_paxos = RingPaxos(self.cluster, rng=random.Random(f"{me} {life}"))
+        self.ring_paxos.restore(votes)
 
     def _save(self, name: str, content: bytes) -> None:
         if name == self.cluster.votes_file.name:
@@ -51,7 +51,7 @@ class Voter:
 
     def answer(self, question: bytes) -> bytes:
         answers: list[bytes] = []
-        self.choosing.serve(Call(A, "ring-vote", question, answers.append, came_at=0.0))
+        self.ring_paxos.serve(Call(A, "ring-vote", question, answers.append, came_at=0.0))
         while not self.cluster.votes_file.is_saved:
             self.cluster.votes_file.saved()
         return answers[0]
@@ -70,7 +70,7 @@ class Voter:
         If only some of them are `accepting`, the proposer dies before it has their answers. Or it goes on, but some answers are lost.
         """
         self.cluster.live_peers = lambda: [voter.cluster.me for voter in voters]
-        steps = self.choosing.choose(wanted, lost=lost)
+        steps = self.ring_paxos.choose(wanted, lost=lost)
         answers: dict[str, object] | None = None
         while True:
             try:

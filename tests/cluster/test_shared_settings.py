@@ -11,21 +11,21 @@ def test_the_stricter_quorum_applies_until_all_nodes_know_the_new_one() -> None:
     node = world.nodes[1]
     # The node that handled CONFIG SET died after the first half of the change.
     changed = {"write-quorum": "1", "read-quorum": "all"}
-    begun = shared_config.successor(node.cluster.value, changed, stamp=node.clock.next(), actor=bytes(8))
+    begun = shared_config.successor(node.cluster.config, changed, stamp=node.clock.next(), actor=bytes(8))
     node.cluster.adopt(begun)
     world.run(1.0)
-    assert all(each.cluster.value == begun for each in world.nodes)
+    assert all(each.cluster.config == begun for each in world.nodes)
     assert {(each.coordinator.quorum.r, each.coordinator.quorum.w) for each in world.nodes} == {(3, 2)}
     world.run(10.0)
-    assert all(each.cluster.value.transition == () for each in world.nodes)
-    assert len({each.cluster.value_mark for each in world.nodes}) == 1
+    assert all(each.cluster.config.transition == () for each in world.nodes)
+    assert len({each.cluster.config_hash for each in world.nodes}) == 1
     assert {(each.coordinator.quorum.r, each.coordinator.quorum.w) for each in world.nodes} == {(3, 1)}
 
 
 def test_config_set_completes_the_change_before_it_answers() -> None:
     world = World(3)
     assert world.connect(0).ask("CONFIG SET write-quorum 1 read-quorum all") == b"+OK\r\n"
-    assert all(each.cluster.value.transition == () for each in world.nodes)
+    assert all(each.cluster.config.transition == () for each in world.nodes)
     assert {(each.coordinator.quorum.r, each.coordinator.quorum.w) for each in world.nodes} == {(3, 1)}
 
 

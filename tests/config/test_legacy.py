@@ -57,7 +57,7 @@ def test_an_ignored_directive_keeps_its_value_on_this_node_only():
     settings = loaded("turn-bytes-max 1mb", "--gossip-fanout", "5")
     assert (settings.show("turn-bytes-max"), settings.show("gossip-fanout")) == ("1048576", "5")
     assert staged(settings, "gossip-fanout", "7") == Staged(cluster={}, node={"gossip-fanout": "7"})
-    assert shared_config.founding_value(settings, {}) == shared_config.founding_value(Settings(), {})
+    assert shared_config.founding_config(settings, {}) == shared_config.founding_config(Settings(), {})
 
 
 @pytest.mark.parametrize("name", legacy.BY_NAME)

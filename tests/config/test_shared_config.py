@@ -15,14 +15,14 @@ from respkv.config.settings import Settings
 from respkv.config.shared_config import (
     ENCODED_BYTES_MAX,
     RULES_MAX,
-    ClusterValue,
+    SharedConfig,
     decode,
     differences,
     effective_sloppy,
     encode,
     fingerprint,
     flushed,
-    founding_value,
+    founding_config,
     merge,
     quorums_among,
     settled,
@@ -33,7 +33,7 @@ from respkv.errors import OverloadedError, PeerProtocolError
 from tests.config.strategies import with_argument
 
 ACTORS = [bytes([number] * 8) for number in (1, 2)]
-FOUNDING = founding_value(Settings(), {})
+FOUNDING = founding_config(Settings(), {})
 RULES = st.fixed_dictionaries(
     {},
     optional={
@@ -45,7 +45,7 @@ RULES = st.fixed_dictionaries(
 
 
 @st.composite
-def values(draw: st.DrawFn) -> ClusterValue:
+def values(draw: st.DrawFn) -> SharedConfig:
     """Random values with few stamps and actors, so that ties occur."""
     settings = Settings()
     for directive, text in draw(st.lists(with_argument(SHARED), max_size=3)):
@@ -53,7 +53,7 @@ def values(draw: st.DrawFn) -> ClusterValue:
         trial.assign(directive, [text])
         if not any(combination_problems(trial)):
             settings = trial
-    value = founding_value(settings, {})
+    value = founding_config(settings, {})
     versions = st.dictionaries(st.sampled_from("ab"), st.tuples(st.integers(0, 3), st.sampled_from([b"", b"on", b"off"])))
     return msgspec.structs.replace(
         value,
@@ -65,20 +65,20 @@ def values(draw: st.DrawFn) -> ClusterValue:
     )
 
 
-def changed(value: ClusterValue, **directives: str) -> ClusterValue:
+def changed(config: SharedConfig, **directives: str) -> SharedConfig:
     names = {name.replace("_", "-"): text for name, text in directives.items()}
-    return successor(value, names, stamp=value.stamp + 1, actor=ACTORS[0])
+    return successor(config, names, stamp=config.stamp + 1, actor=ACTORS[0])
 
 
 @given(values(), values(), values())
-def test_merging_is_a_join(left: ClusterValue, middle: ClusterValue, right: ClusterValue) -> None:
+def test_merging_is_a_join(left: SharedConfig, middle: SharedConfig, right: SharedConfig) -> None:
     assert merge(left, left) == left
     assert merge(left, right) == merge(right, left)
     assert merge(merge(left, middle), right) == merge(left, merge(middle, right))
 
 
 @given(values(), values())
-def test_merging_takes_the_later_value_and_the_higher_floor(left: ClusterValue, right: ClusterValue) -> None:
+def test_merging_takes_the_later_value_and_the_higher_floor(left: SharedConfig, right: SharedConfig) -> None:
     merged = merge(left, right)
     assert merged.flush_floor == max(left.flush_floor, right.flush_floor)
     assert (merged.stamp, merged.actor) == max((left.stamp, left.actor), (right.stamp, right.actor))
@@ -87,7 +87,7 @@ def test_merging_takes_the_later_value_and_the_higher_floor(left: ClusterValue, 
 
 
 @given(values(), values())
-def test_equal_values_and_no_others_have_equal_bytes_and_fingerprints(left: ClusterValue, right: ClusterValue) -> None:
+def test_equal_values_and_no_others_have_equal_bytes_and_fingerprints(left: SharedConfig, right: SharedConfig) -> None:
     assert decode(encode(left)) == left
     backwards = msgspec.structs.replace(left, settings=dict(reversed(left.settings.items())))
     assert encode(backwards) == encode(left)
@@ -116,7 +116,7 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
     ],
 )
 def test_invalid_values_are_refused(damage: dict[str, object], reason: str) -> None:
-    value = ClusterValue(**{**msgspec.structs.asdict(FOUNDING), **damage})
+    value = SharedConfig(**{**msgspec.structs.asdict(FOUNDING), **damage})
     with pytest.raises(PeerProtocolError, match=reason):
         decode(encode(value))
 
@@ -131,7 +131,7 @@ def test_config_set_beats_the_configuration_files() -> None:
     other_file = Settings()
     other_file.update({"write-quorum": "all"})
     set_once = changed(FOUNDING, read_quorum="one", request_timeout="500")
-    assert merge(founding_value(other_file, {}), set_once) == set_once
+    assert merge(founding_config(other_file, {}), set_once) == set_once
     assert differences(FOUNDING, set_once) == [("read-quorum", "quorum", "one"), ("request-timeout", "1000", "500")]
 
 
@@ -188,7 +188,7 @@ def test_the_longest_prefixes_fit_into_the_value() -> None:
         with pytest.raises(InvalidArgumentError, match="a prefix m"):
             settings.update({"conflict-resolution-prefix": f"{prefix} lww"})
     settings.update({"conflict-resolution-prefix": " ".join([f"{'x' * PREFIX_BYTES_MAX} siblings"] * 500)})
-    value = founding_value(settings, {})
+    value = founding_config(settings, {})
     assert decode(encode(value)) == value
 
 
@@ -196,6 +196,6 @@ def test_a_former_quorum_above_the_default_replication_factor_can_be_read():
     """Peers refused the value, and so did the next start of the node that had saved it."""
     settings = Settings()
     settings.update({"replication-factor": "5", "write-quorum": "4"})
-    value = successor(founding_value(settings, {}), {"write-quorum": "3"}, stamp=1 << 60, actor=b"an actor")
+    value = successor(founding_config(settings, {}), {"write-quorum": "3"}, stamp=1 << 60, actor=b"an actor")
     assert value.transition
     assert decode(encode(value)) == value

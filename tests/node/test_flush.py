@@ -23,7 +23,7 @@ def next_floor(world: World) -> int:
 
 
 def flush(node: Node, floor: int) -> None:
-    node.cluster.adopt(shared_config.flushed(node.cluster.value, floor, stamp=node.clock.next(), actor=bytes(8)))
+    node.cluster.adopt(shared_config.flushed(node.cluster.config, floor, stamp=node.clock.next(), actor=bytes(8)))
 
 
 def test_no_turn_visits_all_records() -> None:

@@ -205,7 +205,7 @@ MALFORMED_RECORDS = {
 def frame_of(world: World, kind: int, body: bytes, *, sequence: int) -> turns.Arrival:
     """Return the arrival at the first node of one section of the second."""
     node = world.nodes[0]
-    header = frames.pack_header(node.clock.last, node.cluster.ring.epoch, node.cluster.value_mark)
+    header = frames.pack_header(node.clock.last, node.cluster.ring.epoch, node.cluster.config_hash)
     return turns.PEER_FRAME, world.addresses[1].node, header + frames.pack_section(kind, sequence, body)
 
 
@@ -266,8 +266,8 @@ def test_cluster_value_of_the_far_future_is_not_adopted() -> None:
     world = World(3)
     node = world.processes[0].node
     for changed in ({"stamp": 1 << 63}, {"flush_floor": 1 << 63}):
-        value = msgspec.structs.replace(node.cluster.value, **changed)
-        assert feed(world, frames.CLUSTER_VALUE, shared_config.encode(value))
+        value = msgspec.structs.replace(node.cluster.config, **changed)
+        assert feed(world, frames.SHARED_CONFIG, shared_config.encode(value))
     assert node.clock.last >> 16 <= world.wall_ms
 
 

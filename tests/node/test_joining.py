@@ -11,7 +11,7 @@ import pytest
 
 from respkv.cluster.published import DISK
 from respkv.cluster.ring_paxos import Votes
-from respkv.cluster.state import NODE_FILE, RING_FILE, VALUE_FILE, VOTES_FILE
+from respkv.cluster.state import NODE_FILE, RING_FILE, SHARED_CONFIG_FILE, VOTES_FILE
 from respkv.config import shared_config
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
@@ -84,8 +84,8 @@ def start_after_leaving(addresses: bytes) -> tuple[Startup, Node]:
     """Start a node that has left its cluster. `addresses` is where it was told to go."""
     settings = Settings()
     settings.update({"read-quorum": "1"})
-    value = shared_config.flushed(shared_config.founding_value(settings, {}), 5 << 60, stamp=5 << 60, actor=b"an actor")
-    about = {VALUE_FILE: shared_config.encode(value), VOTES_FILE: b"old votes", COMPLETE_NAME: b"1"}
+    value = shared_config.flushed(shared_config.founding_config(settings, {}), 5 << 60, stamp=5 << 60, actor=b"an actor")
+    about = {SHARED_CONFIG_FILE: shared_config.encode(value), VOTES_FILE: b"old votes", COMPLETE_NAME: b"1"}
     files = {RING_FILE: b"", ADDRESSES_FILE: addresses, **about}
     startup = Startup(dataclasses.replace(ME, zone="z1"), settings=settings, files=files, users=USERS)
     assert startup.set_aside_reason == "it belongs to no cluster any more"
@@ -100,10 +100,10 @@ def test_a_node_that_was_told_of_another_cluster_keeps_nothing_of_its_own() -> N
     assert [seed.port for seed in node.addresses.to_dial()] == [7009]
     assert node.joining.next_due() < math.inf
     # Its own users count until it knows those of the cluster, which must not get them.
-    assert (node.context.users.is_open, node.cluster.value.users) == (False, {})
+    assert (node.context.users.is_open, node.cluster.config.users) == (False, {})
     assert (node.cluster.ring.epoch, node.cluster.ring.members, node.cluster.is_founded) == (0, (Member(ME.node, "z1"),), False)
-    theirs = shared_config.founding_value(Settings(), {})
-    assert shared_config.merge(node.cluster.value, theirs) == theirs
+    theirs = shared_config.founding_config(Settings(), {})
+    assert shared_config.merge(node.cluster.config, theirs) == theirs
 
 
 def test_a_node_without_a_cluster_does_not_return_to_its_former_one() -> None:
@@ -122,9 +122,9 @@ def test_a_node_that_has_left_its_cluster_takes_a_new_id() -> None:
 
 def test_a_marked_node_sets_aside_its_data_once_although_its_address_has_changed() -> None:
     settings, kept = Settings(), FORMER.node
-    value = shared_config.with_mark(shared_config.founding_value(settings, {}), kept, 5)
+    value = shared_config.with_mark(shared_config.founding_config(settings, {}), kept, 5)
     ring = first_ring([Member(kept)], ring_size=16)
-    files = {NODE_FILE: kept.encode(), VALUE_FILE: shared_config.encode(value), RING_FILE: ring.encoded}
+    files = {NODE_FILE: kept.encode(), SHARED_CONFIG_FILE: shared_config.encode(value), RING_FILE: ring.encoded}
     startup = Startup(ME, settings=settings, files=files)
     assert startup.set_aside_reason
     assert not Startup(ME, settings=settings, files=files | startup.new_files).set_aside_reason

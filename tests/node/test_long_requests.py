@@ -156,7 +156,7 @@ def test_hint_stays_if_its_owner_has_not_stored_the_write() -> None:
     world = World(3)
     node, owner = world.nodes[0], world.nodes[1].me
     pairs = [b"k", string(b"v", stamp=1 << 40, actor=b"a" * 8)]
-    header = frames.pack_header(node.clock.last, node.cluster.ring.epoch, node.cluster.value_mark)
+    header = frames.pack_header(node.clock.last, node.cluster.ring.epoch, node.cluster.config_hash)
     node.store.merge_pairs(pairs)
     node.hints.add(owner, pairs, world.now)
     for stamp, rows in ((frames.NOT_STORED, {b"k"}), (5, set())):

@@ -135,7 +135,7 @@ def flood(world: World, count: int, *, size: int) -> None:
     """Send writes of a peer for keys that are not in memory."""
     process, peer = world.processes[0], world.addresses[1].node
     node = process.node
-    header = frames.pack_header(node.clock.last, node.cluster.ring.epoch, node.cluster.value_mark)
+    header = frames.pack_header(node.clock.last, node.cluster.ring.epoch, node.cluster.config_hash)
     for number in range(count):
         record = records.string(b"x" * size, stamp=node.clock.last, actor=bytes(8))
         body = msgspec.msgpack.encode([b"key%d" % number, record])

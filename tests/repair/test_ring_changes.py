@@ -267,8 +267,8 @@ def test_the_ring_names_the_new_directory_of_a_node_that_has_lost_its_own(count:
     world = World(count)
     assert world.connect().ask("RESPKV REBALANCE") == b"+OK\r\n"
     node = next(node for node in world.nodes if node.me in node.cluster.ring.voters)
-    assert world.run_until(lambda: node.choosing.votes.disk in {member.disk for member in node.cluster.ring.members})
-    node.choosing.votes = Votes("new")
+    assert world.run_until(lambda: node.ring_paxos.votes.disk in {member.disk for member in node.cluster.ring.members})
+    node.ring_paxos.votes = Votes("new")
     node.membership.publish(DISK, "new")
     assert world.run_until(lambda: all("new" in {member.disk for member in each.cluster.ring.members} for each in world.nodes))
 
@@ -282,8 +282,8 @@ def test_two_nodes_go_on_after_three_were_lost() -> None:
     world.run(8.0)
     client, left = world.connect(0), [world.nodes[0], world.nodes[3]]
     # The lost nodes were about to choose this ring.
-    votes, ring = left[1].choosing.votes, left[1].cluster.ring.with_members(left[1].cluster.ring.members)
-    left[1].choosing.votes = Votes(votes.disk, epoch=ring.epoch, promised=(1, "ab"), accepted=(1, "ab"), ring=ring.encoded)
+    votes, ring = left[1].ring_paxos.votes, left[1].cluster.ring.with_members(left[1].cluster.ring.members)
+    left[1].ring_paxos.votes = Votes(votes.disk, epoch=ring.epoch, promised=(1, "ab"), accepted=(1, "ab"), ring=ring.encoded)
     assert client.ask(f"RESPKV LEAVE {lost[0]}").startswith(b"-NOQUORUM 3 of the 5 nodes that choose the ring have to answer")
     assert b"cannot be reached either" in client.ask(f"RESPKV RECOVER WITHOUT {lost[0]}")
     assert client.ask(f"RESPKV RECOVER WITHOUT {world.nodes[3].me}").startswith(b"-ERR")

@@ -83,6 +83,6 @@ def test_selectors_are_limited(content: bytes, monkeypatch: pytest.MonkeyPatch) 
 def test_more_users_than_a_cluster_can_store_are_refused() -> None:
     many = {f"user{number}": b"on ~" + b"k" * 1000 for number in range(600)}
     with pytest.raises(ConfigurationError, match="may take 524288"):
-        shared_config.founding_value(Settings(), many)
+        shared_config.founding_config(Settings(), many)
     with pytest.raises(ConfigurationError, match="restore-users: there are too many"):
-        shared_config.with_other_users(shared_config.founding_value(Settings(), {}), many)
+        shared_config.with_other_users(shared_config.founding_config(Settings(), {}), many)

@@ -38,7 +38,7 @@ def ask_all(scene: Scene, *lines: str) -> list[list[object]]:
 
 def marked(scene: Scene) -> set[NodeId]:
     """Return the nodes that any live node knows to be marked."""
-    return {each for _, node in scene.world.nodes() for each in marked_nodes(node.cluster.value)}
+    return {each for _, node in scene.world.nodes() for each in marked_nodes(node.cluster.config)}
 
 
 def incarnations(scene: Scene) -> list[int]:
@@ -58,7 +58,7 @@ def test_node_that_was_away_for_too_long_is_rebuilt_and_brings_nothing_back() ->
     others = scene.world.processes[:4]
     assert any(held_record(process, key.encode()) for process in others)
     scene.wait_until(lambda: not any(held_record(process, key.encode()) for process in others))
-    assert all(marked_nodes(node.cluster.value) == {scene.process(4).me} for _, node in scene.world.nodes())
+    assert all(marked_nodes(node.cluster.config) == {scene.process(4).me} for _, node in scene.world.nodes())
     assert not any(node.hints.rows for _, node in scene.world.nodes())
     scene.process(4).start()
     settle(scene)
@@ -120,7 +120,7 @@ def test_minority_marks_nobody() -> None:
     scene = Scene(nodes=5, directives=FIVE)
     scene.cut(*both_ways(0, 2, 3, 4), *both_ways(1, 2, 3, 4))
     scene.run(TOO_LONG_S)
-    assert not any(marked_nodes(scene.node(index).cluster.value) for index in (0, 1))
+    assert not any(marked_nodes(scene.node(index).cluster.config) for index in (0, 1))
     # The majority marks at most one of the two, because they share partitions.
     assert len(marked(scene)) <= 1
     assert marked(scene) <= {scene.process(0).me, scene.process(1).me}

@@ -124,7 +124,7 @@ def test_no_node_uses_format_3_unless_all_directories_are_marked(seed):
 def test_a_node_that_misses_the_new_ring_learns_it_later():
     scene = Scene(**SLOW_DISKS)
     reader = scene.send(0, "RESPKV FORMAT 3")
-    scene.wait_until(lambda: scene.node(0).choosing.votes.epoch == 2, step_s=STEP_S)
+    scene.wait_until(lambda: scene.node(0).ring_paxos.votes.epoch == 2, step_s=STEP_S)
     scene.cut(*both_ways(2, 0, 1), breaks=True)
     scene.run(30.0)
     assert reader.replies == [b"OK"]

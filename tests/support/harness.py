@@ -17,7 +17,7 @@ from xxhash import xxh64_intdigest
 
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
-from respkv.config.shared_config import founding_value
+from respkv.config.shared_config import founding_config
 from respkv.node import turns
 from respkv.node.membership.addresses import encode_addresses
 from respkv.node.node import Node
@@ -65,8 +65,8 @@ class Process:
             actor=rng.randbytes(8),
             settings=self.settings,
             ring=ring or world.ring,
-            value=founding_value(self.settings, {}),
-            founding_value=founding_value(self.settings, {}),
+            config=founding_config(self.settings, {}),
+            founding_config=founding_config(self.settings, {}),
             listed=[],
             saved_addresses=encode_addresses(other for other in world.addresses if other is not address),
             store=Store(ring_size=world.ring.size),
@@ -179,7 +179,7 @@ class World:
         address = address_at(port=port)
         named = {name.replace("_", "-"): text for name, text in directives.items()}
         process = Process(self, address, named, ring=unfounded_ring(Member(address.node), ring_size=self.ring.size))
-        process.node.choosing.restore(b"")
+        process.node.ring_paxos.restore(b"")
         process.node.rebuild.begin("this node is new")
         for other in self.processes:
             other.arrivals.append((turns.PEER_OPENED, address.node))

@@ -257,7 +257,7 @@ def _stop(index: int) -> Callable[[World], None]:
 def _send(world: World, peer: Process, sections: list[tuple[int, int, object]]) -> None:
     """Give the first node a frame of (kind, sequence, message) that its peer has not sent."""
     assert peer.node is not None
-    header = frames.pack_header(peer.node.clock.last, peer.node.cluster.ring.epoch, peer.node.cluster.value_mark)
+    header = frames.pack_header(peer.node.clock.last, peer.node.cluster.ring.epoch, peer.node.cluster.config_hash)
     packed = [frames.pack_section(kind, sequence, msgspec.msgpack.encode(message)) for kind, sequence, message in sections]
     world.processes[0].deliver((turns.PEER_FRAME, peer.me, header + b"".join(packed)))
 

@@ -192,7 +192,7 @@ def _found_cluster(start: Start) -> dict[str, bytes]:
     users = read_users(start)
     Startup(_ADDRESS, settings=start.settings, files={}, given=start.given, users=users)
     with no_refusal():
-        shared_config.decode(shared_config.encode(shared_config.founding_value(start.settings, users)))
+        shared_config.decode(shared_config.encode(shared_config.founding_config(start.settings, users)))
     return users
 
 

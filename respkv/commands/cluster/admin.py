@@ -316,7 +316,7 @@ def respkv_status(request: Request) -> bytes:
                 zone=zones[node],
                 rebuilding=bool(published.get(REBUILDING)),
                 refuses_writes=str(published.get(REFUSES) or "").removeprefix(STOPPING),
-                must_rebuild=bool(mark_of(context.cluster.value, node)),
+                must_rebuild=bool(mark_of(context.cluster.config, node)),
                 behind=node in behind,
                 standing=standing[node],
                 resize=legacy.resize_of(context, node),

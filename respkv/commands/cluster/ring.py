@@ -62,7 +62,7 @@ def respkv_cancel(request: Request) -> Steps:
     ring = context.cluster.ring
     if not ring.stage and not ring.is_due:
         raise ClientError("no partitions are moving")
-    return context.choosing.choose(ring.unmoved())
+    return context.ring_paxos.choose(ring.unmoved())
 
 
 @command("RESPKV|FORGET id", flags=_ADMIN)
@@ -78,7 +78,7 @@ def respkv_forget(request: Request) -> Steps:
 
     if has_leftovers(context, node) and node not in context.cluster.ring.active:
         raise ClientError(f"{node[:8]} still hands over its last keys; try again in a moment")
-    return context.choosing.change(without)
+    return context.ring_paxos.change(without)
 
 
 @command("RESPKV|FOUND", flags=_ADMIN)
@@ -104,7 +104,7 @@ def respkv_recover(request: Request) -> Steps:
         raise ClientError(f"{', '.join(away)} cannot be reached either: start it, or name it, too, if it is lost for ever")
     if options:
         return _show_plan(context, context.cluster.ring.without(lost), lost=lost)
-    return context.choosing.change(lambda ring: ring.without(lost), lost=lost)
+    return context.ring_paxos.change(lambda ring: ring.without(lost), lost=lost)
 
 
 @command("RESPKV|FORMAT [format:integer]", flags=_ADMIN)
@@ -173,7 +173,7 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
         case _:
             raise SyntaxProblemError
     # If another operator is faster, this one has to look again.
-    return context.choosing.choose(changed(ring))
+    return context.ring_paxos.choose(changed(ring))
 
 
 def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = frozenset()) -> Steps:

@@ -48,7 +48,7 @@ def info_fields(context: Context, section: str) -> dict[str, Any]:
         return {
             "hinted_handoff": yes_or_no(context.settings.hinted_handoff),
             "resize": ",".join(f"{name}={value}" for name, value in resize.items()),
-            "changing": int(bool(context.cluster.value.transition or resize)),
+            "changing": int(bool(context.cluster.config.transition or resize)),
         }
     if section == "repair":
         behind = str(context.membership.application_value(context.me, BEHIND) or "")

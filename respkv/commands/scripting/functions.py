@@ -47,7 +47,7 @@ container("FUNCTION", group="scripting", since="7.0.0")
 
 def _libraries(request: Request) -> Generator[Step, Any, dict[str, Library]]:
     """Return all libraries. If this node lacks the text of one, ask the others."""
-    scripts, hashes = scripts_of(request), libraries_in(request.context.cluster.value)
+    scripts, hashes = scripts_of(request), libraries_in(request.context.cluster.config)
     yield from scripts.texts.fetch([*hashes.values()])
     lost = [name for name, sha1 in hashes.items() if not scripts.texts.knows(sha1)]
     if lost:
@@ -97,7 +97,7 @@ def function_load(request: Request) -> Steps:
 def function_delete(request: Request) -> Steps:
     """Deletes a library and its functions."""
     name = request.args[2].decode("utf-8", "replace")
-    if name not in libraries_in(request.context.cluster.value) and name not in scripts_of(request).changed_elsewhere:
+    if name not in libraries_in(request.context.cluster.config) and name not in scripts_of(request).changed_elsewhere:
         raise ClientError("Library not found")
     return (yield from _spread(request, {name: b""}))
 
@@ -106,7 +106,7 @@ def function_delete(request: Request) -> Steps:
 def function_flush(request: Request) -> Steps:
     """Deletes all libraries and functions."""
     parse_mode(request.args[2:], (b"SYNC", b"ASYNC"), "FUNCTION FLUSH only supports SYNC|ASYNC option")
-    names = libraries_in(request.context.cluster.value)
+    names = libraries_in(request.context.cluster.config)
     return (yield from _spread(request, dict.fromkeys(names, b"")))
 
 

@@ -197,7 +197,7 @@ def acl_load(request: Request) -> Steps:
     except ClientError as error:
         text = "WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
         raise ClientError(f"{error} {text}") from None
-    former: dict[str, User | None] = dict.fromkeys(users_in(context.cluster.value))
+    former: dict[str, User | None] = dict.fromkeys(users_in(context.cluster.config))
     return (yield from _change(request, {**former, DEFAULT.decode(): DEFAULT_USER, **users}))
 
 

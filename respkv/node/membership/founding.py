@@ -24,7 +24,7 @@ from respkv import formats
 from respkv.cluster.messages import Host, Port, Zone
 from respkv.cluster.state import ClusterState
 from respkv.config.founders import MemberAddress, host_and_port, is_loopback, is_wildcard
-from respkv.config.shared_config import ClusterValue
+from respkv.config.shared_config import SharedConfig
 from respkv.errors import ClientError, RespkvError
 from respkv.ids import NodeId
 from respkv.placement.ring import Member, first_ring
@@ -66,14 +66,14 @@ class Founding:
         cluster: ClusterState,
         *,
         listed: Sequence[MemberAddress],
-        value: ClusterValue,
+        config: SharedConfig,
         has_keys: Callable[[], bool],
     ) -> None:
-        """It may found one with the `listed` nodes, and the settings in `value`."""
+        """It may found one with the `listed` nodes, and the settings in `config`."""
         self._me = me
         self._cluster = cluster
         self._listed = listed
-        self._value = value
+        self._config = config
         self._has_keys = has_keys
         self.not_before = cluster.turn.now + (LISTEN_S if is_loopback(me.host) else LISTEN_FAR_S)
         self._heard_until = -math.inf
@@ -124,4 +124,4 @@ class Founding:
 
     def _found(self, members: Sequence[Member]) -> None:
         cluster = self._cluster
-        cluster.found(first_ring(members, ring_size=cluster.ring.size, replica_count=cluster.settings.replication_factor), self._value)
+        cluster.found(first_ring(members, ring_size=cluster.ring.size, replica_count=cluster.settings.replication_factor), self._config)

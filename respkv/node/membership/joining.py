@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 import msgspec
 
 from respkv.cluster.live_nodes import LiveNodes
-from respkv.cluster.ring_paxos import Choosing
+from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.coordinator.operations import Operations
@@ -61,7 +61,7 @@ class Joining:
         cluster: ClusterState,
         live: LiveNodes,
         operations: Operations,
-        choosing: Choosing,
+        ring_paxos: RingPaxos,
         has_keys: Callable[[], bool],
         dismiss_clients: Callable[[bool], None],
         newest_format: int,
@@ -75,7 +75,7 @@ class Joining:
         self._newest_format = newest_format
         self._has_keys = has_keys
         self._dismiss_clients = dismiss_clients
-        self._newcomers = Newcomers(cluster, choosing, operations, on_no_quorum=self._warn_if_ring_is_stuck)
+        self._newcomers = Newcomers(cluster, ring_paxos, operations, on_no_quorum=self._warn_if_ring_is_stuck)
         self._ask_at = 0.0
         self._began_at = self._member_at = cluster.turn.now
         """When this node started, and when the ring last named it."""

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from respkv.cluster.ring_paxos import Choosing
+from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.coordinator.operations import Operations
 from respkv.placement.ring import Member, Ring
@@ -29,9 +29,9 @@ APPLICATION_S = 2.0
 class Newcomers:
     """The nodes that want to join this node's cluster."""
 
-    def __init__(self, cluster: ClusterState, choosing: Choosing, operations: Operations, *, on_no_quorum: Callable[[], None]) -> None:
+    def __init__(self, cluster: ClusterState, ring_paxos: RingPaxos, operations: Operations, *, on_no_quorum: Callable[[], None]) -> None:
         self._cluster = cluster
-        self._choosing = choosing
+        self._ring_paxos = ring_paxos
         self._operations = operations
         self._on_no_quorum = on_no_quorum
         self._asked_at: dict[Member, float] = {}
@@ -65,7 +65,7 @@ class Newcomers:
             return ring.with_members([*ring.members, *added], is_due=bool(added))
 
         if waiting:
-            yield from self._choosing.change(grown)
+            yield from self._ring_paxos.change(grown)
         if names := sorted(member.node[:8] for member in waiting if member.node in cluster.ring.places):
             cluster.turn.events.append(("notice", f"{', '.join(names)} joins the cluster"))
         return OK

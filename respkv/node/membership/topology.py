@@ -150,7 +150,7 @@ class Topology:
         have confirmed that they hold no data.
         """
         # Every node publishes its value's mark. Before it is known, it is not known either whether the peer is being rebuilt.
-        if any(self._membership.application_value(node, published.VALUE_MARK) is None for node in self._live.usable()):
+        if any(self._membership.application_value(node, published.CONFIG_HASH) is None for node in self._live.usable()):
             return False
         # Clients wait for this, and the next regular update may be a second away.
         self.redraw()
@@ -168,20 +168,20 @@ class Topology:
         While the change is open, the stricter of both rules applies. One node ends it once all live nodes have the new value.
         """
         cluster, membership = self._cluster, self._membership
-        mark = cluster.value_mark
-        if not cluster.value.transition or mark != self._transition_mark:
+        mark = cluster.config_hash
+        if not cluster.config.transition or mark != self._transition_mark:
             self._transition_mark, self._transition_since = mark, now
             return
         live = self._live.usable()
         if now - self._transition_since < TRANSITION_PATIENCE_S or min(live) != cluster.me:
             return
-        if all(membership.application_value(node, published.VALUE_MARK) == f"{mark:016x}" for node in live if node != cluster.me):
+        if all(membership.application_value(node, published.CONFIG_HASH) == f"{mark:016x}" for node in live if node != cluster.me):
             self._transition_since = now
             self._operations.start(cluster.settle())
 
     def _distrusted(self) -> frozenset[NodeId]:
         """Return the nodes that must be rebuilt and still use their outdated data."""
-        marked = marked_nodes(self._cluster.value) - {self._cluster.me}
+        marked = marked_nodes(self._cluster.config) - {self._cluster.me}
         return frozenset(node for node in marked if not self._membership.application_value(node, published.REBUILDING))
 
     def _view(self, usable: frozenset[NodeId]) -> View:
@@ -195,12 +195,12 @@ class Topology:
             me=me,
             usable=usable,
             rebuilding=frozenset(rebuilding),
-            forgotten=self._forgotten(usable) | (marked_nodes(self._cluster.value) - usable),
+            forgotten=self._forgotten(usable) | (marked_nodes(self._cluster.config) - usable),
             hint_holders={owner: holders - outdated for owner, holders in self.survey.holders.items()},
             suspects=suspects,
             refusing=frozenset(node for node in usable if membership.application_value(node, published.REFUSES)),
             stale=suspects.union(self._live.hints_outstanding()),
-            sloppy=effective_sloppy(self._cluster.value),
+            sloppy=effective_sloppy(self._cluster.config),
         )
 
     def _set_aside(self, usable: frozenset[NodeId]) -> frozenset[NodeId]:
@@ -209,7 +209,7 @@ class Topology:
         They will be rebuilt, or have left the ring. Or this node has left it, and cannot wait for anybody.
         """
         cluster = self._cluster
-        awaited = cluster.ring.active - marked_nodes(cluster.value) if cluster.me in cluster.ring.active else frozenset()
+        awaited = cluster.ring.active - marked_nodes(cluster.config) if cluster.me in cluster.ring.active else frozenset()
         return frozenset(cluster.members | self._hints.rows.keys()) - awaited - usable
 
     def _forgotten(self, usable: frozenset[NodeId]) -> frozenset[NodeId]:
@@ -239,14 +239,14 @@ class Topology:
         distrusted = self._distrusted()
         # A hint delivers the whole copy of its key, including what is old.
         closed = frozenset(cluster.members) if cluster.has_old_copies else view.forgotten
-        rule = cluster.value.settings, cluster.value.transition
+        rule = cluster.config.settings, cluster.config.transition
         drawn = (view, rule, cluster.ring.epoch, cluster.ring.cluster, self._is_held, set_aside, distrusted, closed)
         if drawn == self._drawn:
             return
         former = coordinator.table if self._drawn else None
         self._drawn = drawn
         if rule != self._rule:
-            self._rule, self._quorums = rule, cache(partial(quorums_among, cluster.value))
+            self._rule, self._quorums = rule, cache(partial(quorums_among, cluster.config))
         table = RouteTable(cluster.ring, view=view, quorums=self._quorums, former=former)
         # Requests that this turn has begun belong to the old routes, so they are sent first.
         while self._executor.seal():

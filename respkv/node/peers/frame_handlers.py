@@ -83,7 +83,7 @@ class Peers:
             frames.REPAIR: replica.repair,
             frames.REFUSED: self._on_refused,
             frames.OUTDATED: _wait_for_ring,
-            frames.CLUSTER_VALUE: cluster.on_value,
+            frames.SHARED_CONFIG: cluster.on_config,
             frames.RING: cluster.on_ring,
             frames.MESSAGES: messages.receive,
             frames.CHANGED: tracking.receive,
@@ -92,7 +92,7 @@ class Peers:
     def receive(self, peer: NodeId, frame: bytes) -> None:
         """Handle a frame. After a PeerProtocolError the link has to be closed."""
         turn = self._turn
-        stamp, epoch, value_mark = frames.unpack_header(frame)
+        stamp, epoch, config_hash = frames.unpack_header(frame)
         if stamp > self._clock.last:
             if stamp > highest_credible(turn.wall_ms):
                 raise PeerProtocolError(f"its clock is {milliseconds(stamp) - turn.wall_ms} ms ahead")
@@ -103,8 +103,8 @@ class Peers:
         self._came_at[peer] = now
         self._membership.heard(peer, now)
         cluster = self._cluster
-        if value_mark != cluster.value_mark:
-            cluster.on_other_value(peer)
+        if config_hash != cluster.config_hash:
+            cluster.on_other_config(peer)
         present = cluster.ring.epoch
         if epoch != present:
             cluster.on_other_epoch(peer, epoch)

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from respkv.cluster.live_nodes import LiveNodes
-from respkv.cluster.ring_paxos import Choosing, Votes
+from respkv.cluster.ring_paxos import RingPaxos, Votes
 from respkv.config.shared_config import quorums_among
 from respkv.node.membership import founding, topology
 from respkv.node.membership.topology import Topology
@@ -97,25 +97,25 @@ def reaped_while_moving() -> list[Patch]:
 @bug("votes forgotten", rare="moves", faults=("kill",), directives=STRICT, **CALM)
 def votes_forgotten() -> list[Patch]:
     """A node that restarts has forgotten its votes, and votes again."""
-    restore = Choosing.restore
+    restore = RingPaxos.restore
 
-    def forgetful(self: Choosing, content: bytes) -> None:
+    def forgetful(self: RingPaxos, content: bytes) -> None:
         disk = msgspec.msgpack.decode(content, type=Votes).disk if content else self.votes.disk
         restore(self, msgspec.msgpack.encode(Votes(disk)))
 
-    return [(Choosing, "restore", forgetful)]
+    return [(RingPaxos, "restore", forgetful)]
 
 
 @bug("accepted ring ignored", rare="moves", faults=("cut", "kill"), directives=STRICT, **CALM)
 def accepted_ring_ignored() -> list[Patch]:
     """A proposer proposes its own ring although a voter has accepted another one."""
-    ask = Choosing._ask
+    ask = RingPaxos._ask
 
-    def deaf(self: Choosing, *arguments: Any) -> Generator[Any, Any, dict[str, Votes]]:
+    def deaf(self: RingPaxos, *arguments: Any) -> Generator[Any, Any, dict[str, Votes]]:
         found = yield from ask(self, *arguments)
         return {node: msgspec.structs.replace(votes, ring=b"") for node, votes in found.items()}
 
-    return [(Choosing, "_ask", deaf), (Choosing, "unfinished", lambda self: None)]
+    return [(RingPaxos, "_ask", deaf), (RingPaxos, "unfinished", lambda self: None)]
 
 
 @bug("id kept without disk", faults=("wipe", "kill"), directives=STRICT, **CALM)
@@ -127,9 +127,9 @@ def id_kept_without_disk() -> list[Patch]:
 @bug("ring announced unsaved", rare="moves", faults=("power",), directives=STRICT, **CALM)
 def ring_announced_unsaved() -> list[Patch]:
     """A vote is answered before it is on the disk."""
-    serve = Choosing.serve
+    serve = RingPaxos.serve
 
-    def hasty(self: Choosing, call: Any) -> None:
+    def hasty(self: RingPaxos, call: Any) -> None:
         file = self._cluster.votes_file
         when_saved, file.when_saved = file.when_saved, lambda action: action()  # type: ignore[method-assign]
         try:
@@ -137,7 +137,7 @@ def ring_announced_unsaved() -> list[Patch]:
         finally:
             file.when_saved = when_saved  # type: ignore[method-assign]
 
-    return [(Choosing, "serve", hasty)]
+    return [(RingPaxos, "serve", hasty)]
 
 
 @bug("lone node founds")
@@ -149,26 +149,26 @@ def lone_node_founds() -> list[Patch]:
 @bug("lowest ballot wins")
 def lowest_ballot_wins() -> list[Patch]:
     """Of the rings that voters have accepted, a proposer takes the oldest."""
-    ask = Choosing._ask
+    ask = RingPaxos._ask
 
-    def reversing(self: Choosing, *arguments: Any) -> Generator[Any, Any, dict[str, Votes]]:
+    def reversing(self: RingPaxos, *arguments: Any) -> Generator[Any, Any, dict[str, Votes]]:
         found = yield from ask(self, *arguments)
         order = sorted({votes.accepted for votes in found.values() if votes.ring}, reverse=True)
         ranks = {ballot: (rank, "") for rank, ballot in enumerate(order, 1)}
         return {node: msgspec.structs.replace(votes, accepted=ranks.get(votes.accepted, (0, ""))) for node, votes in found.items()}
 
-    return [(Choosing, "_ask", reversing)]
+    return [(RingPaxos, "_ask", reversing)]
 
 
 @bug("majority of the next ring")
 def majority_of_the_next_ring() -> list[Patch]:
     """Nodes that are to leave need not agree."""
-    choose = Choosing.choose
+    choose = RingPaxos.choose
 
-    def among_staying(self: Choosing, wanted: Ring, **_: Any) -> Any:
+    def among_staying(self: RingPaxos, wanted: Ring, **_: Any) -> Any:
         return choose(self, wanted, lost=frozenset(member.node for member in wanted.members if not member.weight))
 
-    return [(Choosing, "choose", among_staying)]
+    return [(RingPaxos, "choose", among_staying)]
 
 
 @bug("both of two vote")
