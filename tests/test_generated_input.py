@@ -53,7 +53,7 @@ def test_conversations_have_each_kind_of_section_and_each_call() -> None:
     process = cluster.stopped_world().processes[0]
     process.start()
     assert process.node.peers._handlers.keys() - {kind for kind, _ in found} == set()
-    assert process.node.call_server._handlers.keys() - {name.decode() for kind, name in found if kind == frames.REQUEST} == set()
+    assert process.node.rpc_server._handlers.keys() - {name.decode() for kind, name in found if kind == frames.REQUEST} == set()
 
 
 def test_the_tool_replays_an_input(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:

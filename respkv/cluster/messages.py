@@ -104,7 +104,7 @@ class Deltas(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):
 Message = Digest | Reply | Deltas
 
 _ENCODER = msgspec.msgpack.Encoder()
-_read: Callable[[bytes], Message] = codec.reader(cast("Any", Message))
+_read: Callable[[bytes], Message] = codec.decoder(cast("Any", Message))
 
 
 def encode(message: Message) -> bytes:

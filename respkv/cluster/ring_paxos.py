@@ -27,7 +27,7 @@ from respkv.ids import NodeId
 from respkv.placement.ring import RECOVERY_LEAP, Ring, decode_ring
 from respkv.resp.writer import OK
 from respkv.transport import codec
-from respkv.transport.steps import Ask, Call, Pause, Steps
+from respkv.transport.steps import Pause, Rpc, RpcRequest, Steps
 
 CALL = "ring-vote"
 ATTEMPTS_MAX = 10
@@ -65,8 +65,8 @@ class Question(msgspec.Struct, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_question = codec.reader(Question)
-_decode_votes = codec.reader(Votes)
+_decode_question = codec.decoder(Question)
+_decode_votes = codec.decoder(Votes)
 
 
 class RingChangedError(ClientError):
@@ -95,12 +95,12 @@ class RingPaxos:
 
     # --- Voting.
 
-    def serve(self, call: Call) -> None:
+    def serve(self, request: RpcRequest) -> None:
         """The call "ring-vote": answer with the votes of this node, after it has followed the question if it can."""
-        question = _decode_question(call.argument)
+        question = _decode_question(request.argument)
         votes, cluster = self.votes, self._cluster
         if question.epoch != cluster.ring.epoch + 1 or not cluster.is_founded:
-            call.answer(b"-ERR this node knows another ring, or none\r\n")
+            request.answer(b"-ERR this node knows another ring, or none\r\n")
             return
         if votes.epoch != question.epoch:
             votes = Votes(votes.disk, question.epoch)
@@ -113,7 +113,7 @@ class RingPaxos:
         if votes != self.votes:
             self.votes = votes
             cluster.votes_file.write(_encode(votes))
-        cluster.votes_file.when_saved(lambda: call.answer(_encode(votes)))
+        cluster.votes_file.when_saved(lambda: request.answer(_encode(votes)))
 
     # --- Proposing.
 
@@ -165,13 +165,13 @@ class RingPaxos:
             raise QuorumTimeoutError("too few nodes have answered; the change may still be carried out")
         raise NoQuorumError(f"{needed} of the {len(voters)} nodes that choose the ring have to answer, and fewer do; nothing was changed")
 
-    def _ask(self, voters: Sequence[NodeId], question: Question) -> Generator[Ask, Any, dict[NodeId, Votes]]:
+    def _ask(self, voters: Sequence[NodeId], question: Question) -> Generator[Rpc, Any, dict[NodeId, Votes]]:
         """Ask some voters. Returns the votes of those whose directory the ring knows."""
         disks = {member.node: member.disk for member in self._cluster.ring.members}
         # Operators wait for the two rounds of an attempt, and get an error after about twice the timeout of other commands.
         turn, usual_s = self._cluster.turn, self._cluster.settings.request_timeout / 2000
         asked_at = turn.now
-        answers = yield Ask(voters, CALL, _encode(question), min(usual_s * self._patience, ANSWER_S_MAX), _decode_votes)
+        answers = yield Rpc(voters, CALL, _encode(question), min(usual_s * self._patience, ANSWER_S_MAX), _decode_votes)
         if None in answers.values():
             self._patience = min(2 * self._patience, PATIENCE_MAX)
         elif turn.now - asked_at < usual_s / 2:

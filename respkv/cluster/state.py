@@ -27,7 +27,7 @@ from respkv.placement.ring import Member, Ring, decode_ring
 from respkv.resp.writer import OK
 from respkv.storage.small_files import FORMAT_NAME, encode_format
 from respkv.transport import frames
-from respkv.transport.steps import Ask, Call, Result, Steps, Until
+from respkv.transport.steps import Result, Rpc, RpcRequest, Steps, Until
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock, highest_credible
 
@@ -157,10 +157,10 @@ class ClusterState:
             for name, _, text in shared_config.differences(before, self.config):
                 self.turn.events.append(("notice", f"{name} is now {text}, as set by the cluster (learnt from {peer[:8]})"))
 
-    def serve_config(self, call: Call) -> None:
+    def serve_config(self, request: RpcRequest) -> None:
         """Serve the call "value": merge a value, and answer once it is saved."""
-        self.adopt(self._read(call.argument))
-        self._config_file.when_saved(lambda: call.answer(OK))
+        self.adopt(self._read(request.argument))
+        self._config_file.when_saved(lambda: request.answer(OK))
 
     def _read(self, body: bytes) -> SharedConfig:
         config = shared_config.decode(body)
@@ -183,7 +183,7 @@ class ClusterState:
         saved: Result[None] = Result(timeout_s=SAVE_S)
         self._config_file.when_saved(lambda: saved.set(None))
         peers = self.live_others()
-        answers = (yield Ask(peers, "value", shared_config.encode(self.config))) if peers else {}
+        answers = (yield Rpc(peers, "value", shared_config.encode(self.config))) if peers else {}
         if not (yield saved):
             return b"-TIMEOUT the change is in force, but not yet saved on this node's disk\r\n"
         missing = sorted(node[:8] for node, answer in answers.items() if answer != OK and node in self.live_peers())

@@ -32,7 +32,7 @@ from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
 from respkv.transport import codec
 from respkv.transport.backoff import Delay
-from respkv.transport.steps import Ask, Call, Pause, Steps, Until
+from respkv.transport.steps import Pause, Rpc, RpcRequest, Steps, Until
 
 CALL = "format"
 ATTEMPTS_MAX = 4
@@ -47,7 +47,7 @@ NAMED_MAX = 10
 
 _OTHER_RING = b"-ERR this node knows another ring\r\n"
 _encode = msgspec.msgpack.Encoder().encode
-_decode = codec.reader(tuple[int, int])
+_decode = codec.decoder(tuple[int, int])
 
 
 class Release(NamedTuple):
@@ -178,7 +178,7 @@ class Upgrades:
             return OK
         if obstacle := self.obstacle(number):
             raise ClientError(obstacle)
-        answers = yield Ask(list(ring.places), CALL, _encode((ring.epoch, number)), SAVE_S)
+        answers = yield Rpc(list(ring.places), CALL, _encode((ring.epoch, number)), SAVE_S)
         failed = {node: answer for node, answer in answers.items() if answer != OK}
         if not failed:
             return (yield from self._ring_paxos.choose(ring.with_format(number)))
@@ -186,16 +186,16 @@ class Upgrades:
         problem = f"these nodes did not confirm that they read it: {_some(sorted(map(_name, members)))}"
         raise (RingChangedError if set(failed.values()) == {_OTHER_RING} else ClientError)(problem)
 
-    def serve(self, call: Call) -> None:
+    def serve(self, request: RpcRequest) -> None:
         """Serve the call "format": mark the directory for the ring after the present one, and answer once that is saved."""
-        (epoch, number), cluster = _decode(call.argument), self._cluster
+        (epoch, number), cluster = _decode(request.argument), self._cluster
         if number > self.newest:
             raise ClientError(f"this node reads formats up to {self.newest}")
         if epoch != cluster.ring.epoch or not cluster.is_founded or cluster.is_leaving:
-            call.answer(_OTHER_RING)
+            request.answer(_OTHER_RING)
             return
         self._give_up_at = cluster.turn.now + UNUSED_MARK_S
-        cluster.mark_directory(number, then=lambda: call.answer(OK))
+        cluster.mark_directory(number, then=lambda: request.answer(OK))
 
     # --- Marks that stay unused.
 

@@ -57,7 +57,7 @@ from respkv.resp.writer import NULL_2, OK, ONE, ZERO, bulk, bulks
 from respkv.transport import codec
 from respkv.versions.records import LIST, SET, STREAM, is_well_formed
 
-_decode_transaction: Final = codec.reader(tuple[list[tuple[bytes, bytes, bool]], list[list[bytes]]])
+_decode_transaction: Final = codec.decoder(tuple[list[tuple[bytes, bytes, bool]], list[list[bytes]]])
 
 
 def _find(words: list[bytes]) -> Command | None:

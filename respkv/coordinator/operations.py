@@ -14,10 +14,10 @@ from typing import Any
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.coordinator import Coordinator
-from respkv.coordinator.rpc import Calls
+from respkv.coordinator.rpc import RpcClient
 from respkv.errors import ClientError
 from respkv.resp.writer import INTERNAL_ERROR
-from respkv.transport.steps import Ask, Call, Lead, Pause, Read, Rest, Result, Step, Steps, Until, Write
+from respkv.transport.steps import Lead, Pause, Read, Rest, Result, Rpc, RpcRequest, Step, Steps, Until, Write
 
 REST_PATIENCE_S = 0.01
 """A rest ends after this time even if there was no idle turn. So a node that is never idle still does background work."""
@@ -128,10 +128,10 @@ class Operation:
                 cold = self._to_load([key for key, _ in pairs])
                 size = sum(len(record) for _, record in pairs) if cold else 0
                 load_queue.when_loaded(cold, lambda: self._write(gathering, pairs), size)
-            case Ask(nodes):
+            case Rpc(nodes):
                 gathering.value = dict.fromkeys(nodes)
                 gathering.left = len(gathering.value)
-                runner.calls.make(step, gathering.receive)
+                runner.rpc.make(step, gathering.receive)
             case Lead(commands, resp, keep):
                 gathering.value, gathering.left, gathering.keep = [b""] * len(commands), len(commands), keep
                 for index, words in enumerate(commands):
@@ -183,10 +183,12 @@ class Operation:
 class Operations:
     """The operations of a node."""
 
-    def __init__(self, coordinator: Coordinator, *, serve: Callable[[Call], None], internal_error: Callable[[Exception], object]) -> None:
+    def __init__(
+        self, coordinator: Coordinator, *, serve: Callable[[RpcRequest], None], internal_error: Callable[[Exception], object]
+    ) -> None:
         """`serve` carries out a call that was made of this node."""
         self.coordinator = coordinator
-        self.calls = Calls(
+        self.rpc = RpcClient(
             me=coordinator.me, turn=coordinator.turn, accounts=coordinator.accounts, deadlines=coordinator.deadlines, serve=serve
         )
         self.internal_error = internal_error
@@ -228,7 +230,7 @@ class Operations:
     def expire(self, *, is_idle: bool) -> None:
         """Give up whatever is late, and resume operations whose condition is true. `is_idle` tells that nothing arrived in this turn."""
         now = self.coordinator.turn.now
-        self.calls.expire()
+        self.rpc.expire()
         if self._conditions:
             waiting, self._conditions = self._conditions, []
             for gathering, condition, deadline in waiting:
@@ -252,7 +254,7 @@ class Operations:
 
     def next_due(self) -> float:
         """Return when `expire` has to be called again."""
-        due = self.calls.next_due()
+        due = self.rpc.next_due()
         if self._conditions:
             now = self.coordinator.turn.now
             due = min(due, *(now if condition() else deadline for _, condition, deadline in self._conditions))

@@ -27,7 +27,7 @@ from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES, SECTION_BYTES_
 from respkv.transport.turn import Turn
 from respkv.versions.records import ABSENT, COLLECTION, HEADER_BYTES, STRING, VALUE, context_end, is_visible, newest_stamp_of
 
-_decode_lengths = codec.reader(list[int])
+_decode_lengths = codec.decoder(list[int])
 
 
 class Reads:

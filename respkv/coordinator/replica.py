@@ -32,7 +32,7 @@ from respkv.versions.records import are_well_formed, identity, newest_stamp_of
 
 QUEUE_FULL: Final = "too many requests wait for the disk"
 NOT_HELD: Final = "not a replica of this partition"
-decode_keys: Final = codec.reader(list[bytes])
+decode_keys: Final = codec.decoder(list[bytes])
 """Decode [key, ...]. Like all decoders here, it raises PeerProtocolError for anything else."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 

@@ -17,7 +17,7 @@ from respkv.coordinator.request_stats import Accounts
 from respkv.errors import OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.transport import codec, frames
-from respkv.transport.steps import Ask, Call
+from respkv.transport.steps import Rpc, RpcRequest
 from respkv.transport.turn import Turn
 
 OnAnswer = Callable[[NodeId, Any], None]
@@ -26,7 +26,7 @@ TIMED_OUT: Final = b"-TIMEOUT the key's leader did not answer in time; the comma
 TOO_LATE: Final = b"-TIMEOUT the command was on its way for too long; the key's primary did nothing\r\n"
 _TOO_LONG = OverloadedError("the command is too long to be sent to another node (peer-queue-limit); nothing was done").reply()
 _TOO_LONG_RESULT = OverloadedError("the command was carried out, but its reply is too long to be sent (peer-queue-limit)").reply()
-_decode_request = codec.reader(tuple[bytes, bytes])
+_decode_request = codec.decoder(tuple[bytes, bytes])
 
 
 @dataclass(slots=True, eq=False)
@@ -43,10 +43,10 @@ class _Pending:
     """For commands: how many replies are still to come. An answer has some of them."""
 
 
-class Calls:
+class RpcClient:
     """The calls that this node makes and serves."""
 
-    def __init__(self, *, me: NodeId, turn: Turn, accounts: Accounts, deadlines: Deadlines, serve: Callable[[Call], None]) -> None:
+    def __init__(self, *, me: NodeId, turn: Turn, accounts: Accounts, deadlines: Deadlines, serve: Callable[[RpcRequest], None]) -> None:
         """`serve` carries out a call that was made of this node."""
         self._me = me
         self._turn = turn
@@ -58,7 +58,7 @@ class Calls:
         self._due = math.inf
         """No call is late before. It may be too early: calls that were answered do not move it."""
 
-    def make(self, step: Ask, on_answer: OnAnswer, *, replies_count: int = 0, wait_s: float = 0.0) -> None:
+    def make(self, step: Rpc, on_answer: OnAnswer, *, replies_count: int = 0, wait_s: float = 0.0) -> None:
         """Call the nodes of a step. `on_answer` is called with each node and its answer.
 
         For commands, it gets lists of replies until there are `replies_count` of them. Their leader may let them wait for `wait_s`. The
@@ -70,7 +70,7 @@ class Calls:
         for node in dict.fromkeys(step.nodes):
             body = argument if isinstance(argument, bytes) else argument[node]
             if node == self._me:
-                self._serve(Call(node, name, body, lambda answer: on_answer(self._me, _read(step.decode, answer)), came_at=turn.now))
+                self._serve(RpcRequest(node, name, body, lambda answer: on_answer(self._me, _read(step.decode, answer)), came_at=turn.now))
             elif turn.fits(node, body):
                 sequence = turn.next_sequence()
                 self._pending[sequence] = _Pending(node, on_answer, step.decode, sent_at=sent_at, due=due, left=replies_count)
@@ -86,7 +86,7 @@ class Calls:
         def reply(answer: bytes) -> None:
             turn.post(peer, frames.RESULT, sequence, answer if turn.fits(peer, answer) else _TOO_LONG_RESULT)
 
-        call = Call(peer, name.decode("ascii", "replace"), argument, reply, came_at=turn.now, sequence=sequence)
+        call = RpcRequest(peer, name.decode("ascii", "replace"), argument, reply, came_at=turn.now, sequence=sequence)
         call.sent_after = self._accounts.last_answered.get(peer, -math.inf)
         self._serve(call)
 

@@ -32,7 +32,7 @@ from respkv.leader.internal_names import RELEASE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, Sender
 from respkv.resp.replies import are_replies
 from respkv.transport import codec
-from respkv.transport.steps import Ask, Call, Result
+from respkv.transport.steps import Result, Rpc, RpcRequest
 from respkv.versions.records import is_well_formed
 
 CALL: Final = "commands"
@@ -49,9 +49,9 @@ NOT_KNOWN: Final = b"-ERR this node does not know the command that was passed on
 Passed = tuple[list[bytes], list[list[bytes]], int, Quorums | None, bytes | None, int, bytes | None]
 """A command on its way to the leader of its keys: words, joined calls (see `Job.joined`), version of the protocol, quorum, what the client
 has read of a key that keeps siblings, how many nodes have passed it on, and the `Executor.version_to_forward` of the last one."""
-_decode_commands: Final = codec.reader(tuple[int, list[Passed]])
+_decode_commands: Final = codec.decoder(tuple[int, list[Passed]])
 """The epoch of the sender's ring, and commands."""
-_decode_answers: Final = codec.reader(list[tuple[int, bool, bytes]])
+_decode_answers: Final = codec.decoder(list[tuple[int, bool, bytes]])
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -73,7 +73,7 @@ class Forwarding:
         """When the first of them began to wait. There can be 100,000, and each new one asks."""
         self._table: RouteTable | None = None
         """The routes when `_held` was looked through last."""
-        self._answers: defaultdict[Call, list[tuple[int, bool, bytes]]] = defaultdict(list)
+        self._answers: defaultdict[RpcRequest, list[tuple[int, bool, bytes]]] = defaultdict(list)
         """The replies of this turn to the commands in each call of another node."""
         self.divert: Callable[[Job, NodeId], bool] | None = None
         """While this node starts or stops: gets each command with its leader, and returns whether it takes it (see `node.membership.handover`)."""
@@ -120,7 +120,7 @@ class Forwarding:
 
     def is_idle(self) -> bool:
         """Return whether no command is on its way to another node, and no reply on its way back."""
-        return not (self._held or self._opened or self._waits or self._answers or self._operations.calls.awaits_replies())
+        return not (self._held or self._opened or self._waits or self._answers or self._operations.rpc.awaits_replies())
 
     def run(self, job: Job) -> None:
         """Do the same as `start`, but reply with the error if the command cannot run."""
@@ -177,8 +177,8 @@ class Forwarding:
         held_since = min([job.held_since for job in jobs if job.held_since], default=now)
         timeout_s = min(PASSED_ON_TIMEOUTS * unit_s, held_since + ANSWER_TIMEOUTS * unit_s - now)
         waiting: list[Job | None] = [*jobs]
-        step = Ask([leader], CALL, body, timeout_s, _decode_answers)
-        self._operations.calls.make(step, partial(self._answered, waiting), replies_count=len(jobs), wait_s=wait_s)
+        step = Rpc([leader], CALL, body, timeout_s, _decode_answers)
+        self._operations.rpc.make(step, partial(self._answered, waiting), replies_count=len(jobs), wait_s=wait_s)
 
     def _answered(self, waiting: list[Job | None], leader: NodeId, answer: Any) -> None:
         """Take replies: some of them, an error for all that are left, or None if the leader did not answer in time."""
@@ -233,29 +233,29 @@ class Forwarding:
 
     # --- commands of other nodes
 
-    def serve(self, call: Call) -> None:
+    def serve(self, request: RpcRequest) -> None:
         """The call "commands": run them for the clients of another node, which keeps the statistics."""
-        write_by = call.came_at + PASSED_ON_TIMEOUTS * self._coordinator.request_timeout_s
-        epoch, commands = _decode_commands(call.argument)
-        sender = Sender(call.source, epoch=epoch, told_after=call.sent_after)
+        write_by = request.came_at + PASSED_ON_TIMEOUTS * self._coordinator.request_timeout_s
+        epoch, commands = _decode_commands(request.argument)
+        sender = Sender(request.source, epoch=epoch, told_after=request.sent_after)
         for place, passed in enumerate(commands):
             words, joined, _, _, seen, _, version_to_forward = passed
             command = _find(words)
             if command is None or command.run is None or (seen and not is_well_formed(seen)) or not _can_join(command, joined):
-                self.reply(call, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
+                self.reply(request, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
                 continue
-            job = _PassedJob(self, command, passed, call=call, place=place)
+            job = _PassedJob(self, command, passed, request=request, place=place)
             if not job.keys:
-                self.reply(call, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
+                self.reply(request, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
                 continue
             job.write_by = write_by
             if version_to_forward is not None:
                 job.sender, job.sender_version = sender, version_to_forward
             self.run(job)
 
-    def reply(self, call: Call, place: int, reply: bytes, *, has_replaced: bool) -> None:
+    def reply(self, request: RpcRequest, place: int, reply: bytes, *, has_replaced: bool) -> None:
         """Answer a command of another node."""
-        self._answers[call].append((place, has_replaced, reply))
+        self._answers[request].append((place, has_replaced, reply))
 
     def flush(self) -> None:
         """Send the replies of this turn to other nodes."""
@@ -310,14 +310,14 @@ class _PassedJob(CommandJob):
 
     __slots__ = ("call", "forwarding", "place")
 
-    def __init__(self, forwarding: Forwarding, command: Command, passed: Passed, *, call: Call, place: int) -> None:
+    def __init__(self, forwarding: Forwarding, command: Command, passed: Passed, *, request: RpcRequest, place: int) -> None:
         words, joined, resp, quorum, seen, hops_count, _ = passed
         super().__init__(command, words, command.keys.of(words), resp=resp, quorum=quorum)
         self.joined = joined
         self.seen = seen
         self.hops_count = hops_count
         self.forwarding = forwarding
-        self.call = call
+        self.call = request
         self.place = place
 
     def finish(self) -> None:

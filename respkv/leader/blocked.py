@@ -67,7 +67,7 @@ class Wait(msgspec.Struct, array_like=True, frozen=True):
         return [WAIT, msgspec.msgpack.encode(self)]
 
 
-decode_wait: Final = codec.reader(Wait)
+decode_wait: Final = codec.decoder(Wait)
 
 
 class _Waiting:

@@ -26,7 +26,7 @@ from respkv.storage.garbage import Garbage
 from respkv.storage.open_collections import Elements
 from respkv.transport import codec, frames
 from respkv.transport.bounds import SECTION_BYTES_MAX
-from respkv.transport.steps import Ask, Call, Result, Steps
+from respkv.transport.steps import Result, Rpc, RpcRequest, Steps
 from respkv.transport.turn import Turn
 
 SCRIPTS_FILE: Final = "scripts"
@@ -57,7 +57,7 @@ LOG_LINE_BYTES_MAX: Final = 4096
 """What scripts log waits in memory until the turn ends, or for a second if they run beside the node. The rest is dropped."""
 LEVELS: Final = ("debug", "verbose", "notice", "warning")
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = codec.reader(list[bytes])
+_decode: Final = codec.decoder(list[bytes])
 
 
 class _Text:
@@ -189,7 +189,7 @@ class Texts:
     def fetch(self, wanted: list[bytes]) -> Steps:
         """Ask the other nodes for the texts with these SHA1s, if this one lacks them."""
         lacking = [sha1 for sha1 in dict.fromkeys(wanted) if not self.knows(sha1)]
-        answers = (yield Ask(self._peers(), FETCH, _encode(lacking), decode=_decode)) if lacking else {}
+        answers = (yield Rpc(self._peers(), FETCH, _encode(lacking), decode=_decode)) if lacking else {}
         for texts in answers.values():
             if isinstance(texts, list):
                 self._take_in(texts)
@@ -206,7 +206,7 @@ class Texts:
         """Keep texts here and on all live nodes. They are on the disk before anything that is saved later, such as a list of libraries."""
         self._take_in(sources)
         self._write()
-        yield Ask(self._peers(), SHARE, _encode(sources))
+        yield Rpc(self._peers(), SHARE, _encode(sources))
         return OK
 
     def hand_on(self) -> Steps:
@@ -214,29 +214,29 @@ class Texts:
         sources = [text.source for text in (self._older | self._recent).values()]
         for part in frames.parts([len(source) for source in sources], bytes_max=SECTION_BYTES_MAX):
             if part:
-                yield Ask(self._peers(), SHARE, _encode(sources[part.start : part.stop]))
+                yield Rpc(self._peers(), SHARE, _encode(sources[part.start : part.stop]))
         return OK
 
     def forget_everywhere(self) -> Steps:
         """Forget all scripts here and on all live nodes."""
         self._forget()
-        yield Ask(self._peers(), FORGET)
+        yield Rpc(self._peers(), FORGET)
         return OK
 
-    def calls(self) -> dict[str, Callable[[Call], None]]:
+    def calls(self) -> dict[str, Callable[[RpcRequest], None]]:
         return {FETCH: self._serve_fetch, SHARE: self._serve_share, FORGET: self._serve_forget}
 
-    def _serve_fetch(self, call: Call) -> None:
-        call.answer(_encode([text.source for sha1 in dict.fromkeys(_decode(call.argument)) if (text := self._get(sha1))]))
+    def _serve_fetch(self, request: RpcRequest) -> None:
+        request.answer(_encode([text.source for sha1 in dict.fromkeys(_decode(request.argument)) if (text := self._get(sha1))]))
 
-    def _serve_share(self, call: Call) -> None:
-        self._take_in(_decode(call.argument))
+    def _serve_share(self, request: RpcRequest) -> None:
+        self._take_in(_decode(request.argument))
         self._write()
-        call.answer(OK)
+        request.answer(OK)
 
-    def _serve_forget(self, call: Call) -> None:
+    def _serve_forget(self, request: RpcRequest) -> None:
         self._forget()
-        call.answer(OK)
+        request.answer(OK)
 
     # --- the file
 
@@ -362,21 +362,21 @@ class Scripts:
         if self._machine is not None:
             self._machine.close()
 
-    def calls(self) -> dict[str, Callable[[Call], None]]:
+    def calls(self) -> dict[str, Callable[[RpcRequest], None]]:
         """Return the handlers of calls that other nodes make."""
         return {**self.texts.calls(), KILL: self._serve_kill, RUNNING: self._serve_running}
 
-    def _serve_kill(self, call: Call) -> None:
+    def _serve_kill(self, request: RpcRequest) -> None:
         running = [run for run in self.running if not run.is_killed]
-        found = [run for run in running if run.is_function == (call.argument == ONE)]
+        found = [run for run in running if run.is_function == (request.argument == ONE)]
         for run in found:
             run.kill()
-        call.answer(ONE if found else OTHERS if running else ZERO)
+        request.answer(ONE if found else OTHERS if running else ZERO)
 
-    def _serve_running(self, call: Call) -> None:
+    def _serve_running(self, request: RpcRequest) -> None:
         """Tell for each running function for how many milliseconds it has run, and its command."""
         found = [run for run in self.running if run.is_function and not run.is_killed]
-        call.answer(_encode([(int(1000 * (self._turn.now - run.started)), run.shown_words()) for run in found]))
+        request.answer(_encode([(int(1000 * (self._turn.now - run.started)), run.shown_words()) for run in found]))
 
     # --- functions
 

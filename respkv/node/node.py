@@ -131,7 +131,7 @@ class Node(Parts):
         self.operations.expire(is_idle=is_idle)
         self.forwarding.tick()
         if membership.next_due <= now:
-            for peer in self.operations.calls.late_peers():
+            for peer in self.operations.rpc.late_peers():
                 membership.late_answer(peer, now)
             self._out.control += membership.tick(now, self._turn.wall_ms)
             self._out.link_closes += membership.mute_links(now)
@@ -145,7 +145,7 @@ class Node(Parts):
             if has_started and self._is_returning and self.stopping.code is None:
                 self.handover.take_over()
             self.schedule.begin_delayed(has_started=has_started, now=now)
-            self.call_server.begin_delayed(has_started=has_started, now=now)
+            self.rpc_server.begin_delayed(has_started=has_started, now=now)
         for machine in self.machines:
             if machine.next_due() <= now:
                 machine.tick()

@@ -49,7 +49,7 @@ from respkv.node.membership.handover import Handover
 from respkv.node.membership.joining import Joining
 from respkv.node.membership.topology import Topology
 from respkv.node.peers.frame_handlers import Framing, Peers
-from respkv.node.peers.rpc_server import CallServer
+from respkv.node.peers.rpc_server import RpcServer
 from respkv.node.peers.scans import Scans
 from respkv.node.stopping import Stopping
 from respkv.node.upkeep.cron import Cron
@@ -67,7 +67,7 @@ from respkv.repair.background import Background, Foreground
 from respkv.repair.cleanup import Cleanup
 from respkv.repair.collection_sync import CollectionSyncs, CollectionSyncServer
 from respkv.repair.downtime import Downtime
-from respkv.repair.exchange import ExchangeCalls
+from respkv.repair.exchange import ExchangeServer
 from respkv.repair.handoff import Handoff
 from respkv.repair.local_node import LocalNode
 from respkv.repair.moving import Moving
@@ -81,7 +81,7 @@ from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.small_files import COMPLETE_NAME
 from respkv.storage.store import Store
-from respkv.transport.steps import Call, Steps
+from respkv.transport.steps import RpcRequest, Steps
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 
@@ -152,7 +152,7 @@ class Parts:
         self.coordinator.deadlines.far_peers = self.membership.far_peers
         self.operations = Operations(
             self.coordinator,
-            serve=lambda call: self.call_server.serve(call),  # noqa: PLW0108 - it is built later
+            serve=lambda call: self.rpc_server.serve(call),  # noqa: PLW0108 - it is built later
             internal_error=partial(report_bug, self.statistics, turn),
         )
         self.upgrades = Upgrades(self.cluster, self.ring_paxos, self.membership, start=self._start, newest=newest_format)
@@ -228,7 +228,7 @@ class Parts:
     def _build_executor(self) -> None:
         """Build what runs the commands of the keys that this node leads, and what it publishes to."""
         self.clients: dict[int, Session] = {}
-        self.subscriptions = Subscriptions(live=self.live, calls=self.operations.calls, on_new_link=lambda: self.tracking.forget_all())  # noqa: PLW0108
+        self.subscriptions = Subscriptions(live=self.live, rpc=self.operations.rpc, on_new_link=lambda: self.tracking.forget_all())  # noqa: PLW0108
         self.messages = Messages(self.subscriptions, turn=self._turn)
         self.notifications = Notifications(self.messages, show_line=lambda line: show_line(self.context, line))
         self.tracking = Tracking(self.subscriptions, clients=self.clients, settings=self.settings, turn=self._turn)
@@ -356,7 +356,7 @@ class Parts:
         self.stopping = Stopping(
             self.local, self.handover, executor=self.executor, admission=self.admission, forwarding=self.forwarding, handoff=self.handoff
         )
-        self.call_server = CallServer(self.operations, self.accounting, statistics=self.statistics, handlers=self._calls())
+        self.rpc_server = RpcServer(self.operations, self.accounting, statistics=self.statistics, handlers=self._calls())
         self.peers = Peers(
             cluster=self.cluster,
             handoff=self.handoff,
@@ -365,7 +365,7 @@ class Parts:
             replica=self.replica,
             messages=self.messages,
             tracking=self.tracking,
-            late_calls=self.call_server.late_calls,
+            late_calls=self.rpc_server.late_calls,
             topology=self.topology,
         )
         self.framing = Framing(self._turn, is_returning=self._is_returning)
@@ -430,10 +430,10 @@ class Parts:
         self._look_at = 0.0
         """When to look at them next. Before that, turns only handle what arrives."""
 
-    def _calls(self) -> dict[str, Callable[[Call], None]]:
+    def _calls(self) -> dict[str, Callable[[RpcRequest], None]]:
         """Return the handlers of the calls that nodes make of each other."""
         local, anti_entropy = self.local, self.anti_entropy
-        exchange_calls = ExchangeCalls(
+        exchange_server = ExchangeServer(
             local, is_busy_for=anti_entropy.is_busy_for, on_complete=anti_entropy.completed_with, figures=anti_entropy.figures
         )
         return {
@@ -447,7 +447,7 @@ class Parts:
             "repair": anti_entropy.repair,
             "repair-progress": anti_entropy.tell_progress,
             **Scans(local, rng=self.context.rng).table(),
-            **exchange_calls.table(),
+            **exchange_server.table(),
             **self.collection_sync_server.table(),
             **self.collection_syncs.table(),
             joining.CALL: self.joining.serve,

@@ -24,7 +24,7 @@ from respkv.transport.turn import Turn
 BACKLOG_BYTES_MAX: Final = 32 << 20
 """While more bytes wait for a node, it gets no messages. The rest of its queue is kept free for data."""
 SHARED_BYTES_MIN: Final = 1024
-_decode: Final = codec.reader(list[tuple[Literal[0, 2], bytes, bytes]])
+_decode: Final = codec.decoder(list[tuple[Literal[0, 2], bytes, bytes]])
 _WORDS: Final = {CHANNEL: bulk(b"message"), SHARD_CHANNEL: bulk(b"smessage")}
 _PATTERN_WORD: Final = bulk(b"pmessage")
 Message = tuple[int, bytes, bytes]

@@ -17,11 +17,11 @@ from typing import Any, Final, Literal, Protocol
 import msgspec
 
 from respkv.cluster.live_nodes import LiveNodes
-from respkv.coordinator.rpc import Calls
+from respkv.coordinator.rpc import RpcClient
 from respkv.ids import NodeId
 from respkv.resp.glob import matches
 from respkv.transport import codec, frames
-from respkv.transport.steps import Ask, Call
+from respkv.transport.steps import Rpc, RpcRequest
 
 CHANNEL: Final = 0
 PATTERN: Final = 1
@@ -37,7 +37,7 @@ Topic = tuple[int, bytes]
 """The kind, and the name of the channel or the pattern."""
 Count = tuple[int, bytes, int]
 """A topic, and how many subscribers it has."""
-_decode: Final = codec.reader(tuple[bool, list[tuple[Literal[0, 1, 2, 3], bytes, int]]])
+_decode: Final = codec.decoder(tuple[bool, list[tuple[Literal[0, 1, 2, 3], bytes, int]]])
 
 
 class Subscriber(Protocol):
@@ -116,11 +116,11 @@ class HeldReplies:
 class Subscriptions:
     """The subscribers of all nodes."""
 
-    def __init__(self, *, live: LiveNodes, calls: Calls, on_new_link: Callable[[], None]) -> None:
+    def __init__(self, *, live: LiveNodes, rpc: RpcClient, on_new_link: Callable[[], None]) -> None:
         """`on_new_link` is called when another node has opened a link to this one. Some of what it sent before may be lost."""
         self._on_new_link = on_new_link
         self._live = live
-        self._calls = calls
+        self._rpc = rpc
         self.here: tuple[dict[bytes, dict[Any, None]], ...] = ({}, {}, {}, {})
         """For each kind: the clients of this node by channel or pattern."""
         self.elsewhere: dict[NodeId, tuple[dict[bytes, int], ...]] = {}
@@ -221,19 +221,19 @@ class Subscriptions:
         announcement.sent(len(parts) * len(peers))
         for part in parts:
             body = msgspec.msgpack.encode((is_all and not part.start, counts[part.start : part.stop]))
-            self._calls.make(Ask(peers, CALL, body), announcement.answered)
+            self._rpc.make(Rpc(peers, CALL, body), announcement.answered)
 
-    def serve(self, call: Call) -> None:
+    def serve(self, request: RpcRequest) -> None:
         """Note which subscriptions another node has told."""
-        is_all, counts = _decode(call.argument)
-        if is_all or call.source not in self.elsewhere:
-            self.elsewhere[call.source] = ({}, {}, {}, {})
+        is_all, counts = _decode(request.argument)
+        if is_all or request.source not in self.elsewhere:
+            self.elsewhere[request.source] = ({}, {}, {}, {})
             self._on_new_link()
-        told = self.elsewhere[call.source]
+        told = self.elsewhere[request.source]
         for kind, name, count in counts:
             if count:
                 told[kind][name] = count
             else:
                 told[kind].pop(name, None)
         self._update_is_tracked()
-        call.answer(b"")
+        request.answer(b"")

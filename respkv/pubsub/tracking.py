@@ -26,7 +26,7 @@ from respkv.transport.turn import Turn
 
 CHANNEL: Final = b"__redis__:invalidate"
 """The channel whose subscribers in RESP2 get the invalidations of other connections (REDIRECT)."""
-_decode_keys: Final = codec.reader(list[bytes])
+_decode_keys: Final = codec.decoder(list[bytes])
 _decode_log: Final = msgspec.msgpack.Decoder().decode
 
 

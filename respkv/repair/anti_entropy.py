@@ -28,7 +28,7 @@ from respkv.repair.background import Backoff
 from respkv.repair.exchange import Exchange, Figures
 from respkv.repair.local_node import LocalNode
 from respkv.transport import codec
-from respkv.transport.steps import Call, Steps
+from respkv.transport.steps import RpcRequest, Steps
 
 LOOK_S = 0.2
 RETURN_S = 0.5
@@ -74,7 +74,7 @@ class RepairRequest(msgspec.Struct, array_like=True):
     node: str | None = None
 
 
-_decode_request = codec.reader(RepairRequest)
+_decode_request = codec.decoder(RepairRequest)
 
 
 @dataclass(slots=True)
@@ -351,7 +351,7 @@ class AntiEntropy:
 
     # --- requests of operators
 
-    def repair(self, call: Call) -> None:
+    def repair(self, call: RpcRequest) -> None:
         """Answer the call "repair": queue exchanges with the other replicas, and return the progress."""
         request = _decode_request(call.argument)
         if self._progress.pairs_done >= self._progress.pairs:
@@ -364,11 +364,11 @@ class AntiEntropy:
         self._look_at = self._local.turn.now
         self.tell_progress(call)
 
-    def tell_progress(self, call: Call) -> None:
+    def tell_progress(self, request: RpcRequest) -> None:
         progress = msgspec.structs.replace(self._progress)
         if self._exchange is not None and self._is_requested:
             _add_up(progress, self._exchange.figures)
-        call.answer(_encode(progress))
+        request.answer(_encode(progress))
 
     def _end_request(self, peer: NodeId, failure: str) -> None:
         self._progress.pairs_done += 1

@@ -24,7 +24,7 @@ from respkv.coordinator.operations import REST_PATIENCE_S
 from respkv.ids import NodeId
 from respkv.metrics import LatencyHistogram
 from respkv.transport.backoff import Delay
-from respkv.transport.steps import Ask, Rest
+from respkv.transport.steps import Rest, Rpc
 from respkv.transport.turn import Turn
 
 PIECE_BYTES: Final = 256 * 1024
@@ -263,13 +263,13 @@ class Backoff(Delay):
 
     def ask(
         self, nodes: Sequence[NodeId], name: str, argument: bytes, decode: Callable[[bytes], Any] = bytes
-    ) -> Generator[Ask, Any, Mapping[NodeId, Any]]:
+    ) -> Generator[Rpc, Any, Mapping[NodeId, Any]]:
         """Make a call with the present timeout, and double it if a node did not answer in time.
 
         A link that breaks earlier also leaves a node without an answer (None), but does not show that the node is slow.
         """
         deadline = self._turn.now + self.next_s
-        answers: Mapping[NodeId, Any] = yield Ask(nodes, name, argument, self.next_s, decode)
+        answers: Mapping[NodeId, Any] = yield Rpc(nodes, name, argument, self.next_s, decode)
         if None in answers.values() and self._turn.now >= deadline:
             self.failed()
         return answers

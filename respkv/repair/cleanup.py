@@ -34,7 +34,7 @@ from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.partition_transfer import keep
 from respkv.repair.rows import Rows
 from respkv.transport import codec
-from respkv.transport.steps import Call, Pause, Step, Steps
+from respkv.transport.steps import Pause, RpcRequest, Step, Steps
 from respkv.versions.records import NO_EXPIRY, VERSION_BYTES, identity, is_collection, is_identity, is_plain, newest_stamp_of
 from respkv.versions.vectors import take_apart
 
@@ -46,8 +46,8 @@ ROWS_PER_CALL = 50
 """Reading, comparing and deleting them takes about half a millisecond each."""
 KEPT = b"+OK\r\n"
 _encode = msgspec.msgpack.Encoder().encode
-_decode_listing = codec.reader(Listing)
-_decode_indices = codec.reader(list[int])
+_decode_listing = codec.decoder(Listing)
+_decode_indices = codec.decoder(list[int])
 
 
 def may_be_reaped(record: bytes, *, held: bytes, below: bytes) -> bool:
@@ -217,16 +217,16 @@ class Cleanup:
 
     # --- The part of the other node.
 
-    def table(self) -> dict[str, Callable[[Call], None]]:
+    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
         return {"lacking": self._serve_lacking, "keep": self._serve_keep}
 
-    def _serve_lacking(self, call: Call) -> None:
+    def _serve_lacking(self, request: RpcRequest) -> None:
         """The call "lacking": return the indices of the listed versions that this node should be sent."""
-        listing, local = _decode_listing(call.argument), self._local
+        listing, local = _decode_listing(request.argument), self._local
         if not all(local.replica.holds[local.store.partition(key)] for key in listing.keys):
-            call.answer(b"-ERR this node does not hold these keys\r\n")
+            request.answer(b"-ERR this node does not hold these keys\r\n")
         else:
-            local.load_queue.when_loaded(listing.keys, lambda: call.answer(_encode(self._lacking(listing))))
+            local.load_queue.when_loaded(listing.keys, lambda: request.answer(_encode(self._lacking(listing))))
 
     def _lacking(self, listing: Listing) -> list[int]:
         store = self._local.store
@@ -240,23 +240,23 @@ class Cleanup:
                 found.append(places[each.key])
         return found
 
-    def _serve_keep(self, call: Call) -> None:
+    def _serve_keep(self, request: RpcRequest) -> None:
         """The call "keep": take records of partitions that this node holds."""
         local = self._local
-        pairs = decode_pairs(call.argument, wall_ms=local.turn.wall_ms)
+        pairs = decode_pairs(request.argument, wall_ms=local.turn.wall_ms)
         replica, partition = local.replica, local.store.partition
-        if call.source in replica.distrusted or replica.writes_disabled or not all(replica.holds[partition(key)] for key in pairs[::2]):
-            call.answer(b"-ERR this node cannot keep these records\r\n")
-        elif local.cluster.ring.is_outsider(call.source):
-            local.load_queue.when_loaded(pairs[::2], lambda: self._keep_unreaped(call, pairs))
+        if request.source in replica.distrusted or replica.writes_disabled or not all(replica.holds[partition(key)] for key in pairs[::2]):
+            request.answer(b"-ERR this node cannot keep these records\r\n")
+        elif local.cluster.ring.is_outsider(request.source):
+            local.load_queue.when_loaded(pairs[::2], lambda: self._keep_unreaped(request, pairs))
         else:
-            keep(local.coordinator, pairs, lambda: call.answer(KEPT))
+            keep(local.coordinator, pairs, lambda: request.answer(KEPT))
 
-    def _keep_unreaped(self, call: Call, pairs: list[bytes]) -> None:
+    def _keep_unreaped(self, request: RpcRequest, pairs: list[bytes]) -> None:
         store = self._local.store
         rows = zip(pairs[::2], pairs[1::2], strict=True)
         kept = [word for row in rows if not may_be_reaped(row[1], held=store.get(row[0]), below=store.reaped_below) for word in row]
         if kept:
-            keep(self._local.coordinator, kept, lambda: call.answer(KEPT))
+            keep(self._local.coordinator, kept, lambda: request.answer(KEPT))
         else:
-            call.answer(KEPT)
+            request.answer(KEPT)

@@ -38,7 +38,7 @@ from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
 from respkv.transport import codec
 from respkv.transport.bounds import transfer_s
-from respkv.transport.steps import Ask, Call, Rest, Steps
+from respkv.transport.steps import Rest, Rpc, RpcRequest, Steps
 from respkv.versions.records import VERSION_BYTES, is_identity
 
 ANSWER_S: Final = 5.0
@@ -85,11 +85,11 @@ class Division(msgspec.Struct, array_like=True):
     cells: dict[bytes, bytes | list[list[bytes]]]
 
 
-_decode_begin = codec.reader(tuple[bytes, bool])
-_decode_seen = codec.reader(Seen)
-_decode_divisions = codec.reader(list[Division])
-_decode_ranges = codec.reader(tuple[bytes, list[Range]])
-_decode_end = codec.reader(tuple[bytes, bytes])
+_decode_begin = codec.decoder(tuple[bytes, bool])
+_decode_seen = codec.decoder(Seen)
+_decode_divisions = codec.decoder(list[Division])
+_decode_ranges = codec.decoder(tuple[bytes, list[Range]])
+_decode_end = codec.decoder(tuple[bytes, bytes])
 
 
 class SyncFailedError(Exception):
@@ -150,12 +150,12 @@ def sync_collection(
 
 def _ask(  # noqa: PLR0917
     local: LocalNode, peer: NodeId, until: float, name: str, argument: bytes, decode: Callable[[bytes], Any] = bytes
-) -> Generator[Ask, Any, Any]:
+) -> Generator[Rpc, Any, Any]:
     # A single element may be as long as a record.
     timeout_s = min(ANSWER_S + transfer_s(local.turn.record_bytes_max), until - local.turn.now)
     if timeout_s <= 0:
         raise SyncFailedError("it takes too long")
-    answers = yield Ask([peer], name, argument, timeout_s, decode)
+    answers = yield Rpc([peer], name, argument, timeout_s, decode)
     answer = answers[peer]
     if answer is None or is_error(answer):
         raise SyncFailedError("no answer" if answer is None else answer[1:].decode("utf-8", "replace").strip())
@@ -255,21 +255,21 @@ class CollectionSyncs:
         is_replica = local.replica.holds[partition]
         if is_replica and (yield from self.sync_collection(peer, key, gives=True)):
             return OK
-        answer = (yield Ask([peer], TAKE, key, TAKE_S))[peer] if peer in local.live.links else None
+        answer = (yield Rpc([peer], TAKE, key, TAKE_S))[peer] if peer in local.live.links else None
         if answer == UNKNOWN_CALL and not is_replica and (yield from self.sync_collection(peer, key, gives=True)):
             return OK
         return answer or b""
 
-    def table(self) -> dict[str, Callable[[Call], None]]:
+    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
         return {TAKE: self._serve_take}
 
-    def _serve_take(self, call: Call) -> None:
-        key = call.argument
-        if key in self._taking or not self._may_take(call.source, key):
-            call.answer(b"-ERR this node cannot take this collection now\r\n")
+    def _serve_take(self, request: RpcRequest) -> None:
+        key = request.argument
+        if key in self._taking or not self._may_take(request.source, key):
+            request.answer(b"-ERR this node cannot take this collection now\r\n")
         else:
             self._taking.add(key)
-            self._local.operations.start(self._take(call.source, key), on_done=partial(self._taken, call))
+            self._local.operations.start(self._take(request.source, key), on_done=partial(self._taken, request))
 
     def _may_take(self, source: NodeId, key: bytes) -> bool:
         local, replica = self._local, self._local.replica
@@ -280,9 +280,9 @@ class CollectionSyncs:
         is_taken = yield from self.sync_collection(source, key, gives=False)
         return OK if is_taken and self._may_take(source, key) else b"-ERR this node could not take everything\r\n"
 
-    def _taken(self, call: Call, answer: bytes) -> None:
-        self._taking.discard(call.argument)
-        self._local.turn.when_logged(partial(call.answer, answer))
+    def _taken(self, request: RpcRequest, answer: bytes) -> None:
+        self._taking.discard(request.argument)
+        self._local.turn.when_logged(partial(request.answer, answer))
 
 
 class CollectionSyncServer:
@@ -298,7 +298,7 @@ class CollectionSyncServer:
         """The copies that a node may use for several comparisons at once. The first one that ends must not release them."""
         self._look_at = 0.0
 
-    def table(self) -> dict[str, Callable[[Call], None]]:
+    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
         return {"large": self._begin, "large-ranges": self._divide, "large-equal": self._end}
 
     def next_due(self) -> float:
@@ -311,35 +311,35 @@ class CollectionSyncServer:
         self._snapshots = {place: kept for place, kept in self._snapshots.items() if kept[1] + KEPT_S > now}
         self._shared.intersection_update(self._snapshots)
 
-    def _begin(self, call: Call) -> None:
+    def _begin(self, request: RpcRequest) -> None:
         local = self._local
-        key, may_lack_data = _decode_begin(call.argument)
-        if self._may_set_aside() or call.source in local.replica.distrusted or (local.replica.rebuilding and not may_lack_data):
-            call.answer(b"-ERR it lacks data\r\n")
+        key, may_lack_data = _decode_begin(request.argument)
+        if self._may_set_aside() or request.source in local.replica.distrusted or (local.replica.rebuilding and not may_lack_data):
+            request.answer(b"-ERR it lacks data\r\n")
         else:
-            local.load_queue.when_loaded([key], partial(self._keep, call, key))
+            local.load_queue.when_loaded([key], partial(self._keep, request, key))
 
-    def _keep(self, call: Call, key: bytes) -> None:
+    def _keep(self, request: RpcRequest, key: bytes) -> None:
         local = self._local
         snapshot = _snapshot(local, key)
-        if (call.source, key) in self._snapshots:
-            self._shared.add((call.source, key))
-        self._snapshots[call.source, key] = snapshot, local.turn.now
-        local.operations.start(self._prepare(snapshot), on_done=call.answer)
+        if (request.source, key) in self._snapshots:
+            self._shared.add((request.source, key))
+        self._snapshots[request.source, key] = snapshot, local.turn.now
+        local.operations.start(self._prepare(snapshot), on_done=request.answer)
 
     def _prepare(self, snapshot: Snapshot) -> Steps:
         for _ in snapshot.prepare():
             yield Rest(self._local.turn.now)
         return _encode(Seen(snapshot.identity, snapshot.gone, snapshot.kinds()))
 
-    def _divide(self, call: Call) -> None:
-        key, ranges = _decode_ranges(call.argument)
-        kept = self._snapshots.get((call.source, key))
+    def _divide(self, request: RpcRequest) -> None:
+        key, ranges = _decode_ranges(request.argument)
+        kept = self._snapshots.get((request.source, key))
         if kept is None:
-            call.answer(b"-ERR it has forgotten what was compared\r\n")
+            request.answer(b"-ERR it has forgotten what was compared\r\n")
             return
-        self._snapshots[call.source, key] = kept[0], self._local.turn.now
-        self._local.operations.start(self._divisions(kept[0], ranges), on_done=call.answer)
+        self._snapshots[request.source, key] = kept[0], self._local.turn.now
+        self._local.operations.start(self._divisions(kept[0], ranges), on_done=request.answer)
 
     def _divisions(self, snapshot: Snapshot, ranges: list[Range]) -> Steps:
         divisions: list[Division] = []
@@ -353,13 +353,13 @@ class CollectionSyncServer:
             yield Rest(self._local.turn.now)
         return _encode(divisions)
 
-    def _end(self, call: Call) -> None:
-        key, identity = _decode_end(call.argument)
+    def _end(self, request: RpcRequest) -> None:
+        key, identity = _decode_end(request.argument)
         _check_identity(identity, wall_ms=self._local.turn.wall_ms)
-        if (call.source, key) not in self._snapshots:
-            call.answer(b"-ERR it has forgotten what was compared\r\n")
+        if (request.source, key) not in self._snapshots:
+            request.answer(b"-ERR it has forgotten what was compared\r\n")
             return
-        if (call.source, key) not in self._shared:
-            del self._snapshots[call.source, key]
+        if (request.source, key) not in self._shared:
+            del self._snapshots[request.source, key]
         self._local.load_queue.when_loaded([key], partial(_raise_floor, self._local, key, open_record(identity + _NOTHING)))
-        call.answer(OK)
+        request.answer(OK)

@@ -24,7 +24,7 @@ from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode
 from respkv.repair.rebuild import Rebuild
 from respkv.transport import codec
-from respkv.transport.steps import Ask, Call, Steps
+from respkv.transport.steps import Rpc, RpcRequest, Steps
 
 SEEN_FILE = "seen"
 LOOK_S = 1.0
@@ -47,7 +47,7 @@ class Seen(msgspec.Struct, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = codec.reader(Seen)
+_decode = codec.decoder(Seen)
 
 
 def _decode_ok(answer: bytes) -> bytes:
@@ -129,12 +129,12 @@ class Downtime:
             raise ClientError(f"{msg}; nothing was done")
         decider = min(self._local.live.usable())
         timeout_s = 2 * self._local.operations.coordinator.request_timeout_s
-        answers = yield Ask([decider], "mark", member.encode(), timeout_s, _decode_ok)
+        answers = yield Rpc([decider], "mark", member.encode(), timeout_s, _decode_ok)
         return answers[decider] or b"-TIMEOUT node %b did not answer in time, and may still mark the node\r\n" % decider[:8].encode()
 
-    def serve_mark(self, call: Call) -> None:
+    def serve_mark(self, request: RpcRequest) -> None:
         """The call "mark". Raises ClientError if acknowledged writes could be lost."""
-        member = call.argument.decode("ascii", "replace")
+        member = request.argument.decode("ascii", "replace")
         if member not in self._local.cluster.members:
             msg = "a mark for a node that is no member"
             raise PeerProtocolError(msg)
@@ -151,4 +151,4 @@ class Downtime:
         if reason:
             msg = f"{reason}; nothing was done"
             raise ClientError(msg)
-        self._local.operations.start(self._local.cluster.mark(member), on_done=call.answer)
+        self._local.operations.start(self._local.cluster.mark(member), on_done=request.answer)

@@ -42,7 +42,7 @@ from respkv.repair.differences import (
 )
 from respkv.repair.local_node import Leaf, LocalNode, is_sendable
 from respkv.transport import codec
-from respkv.transport.steps import Call, Rest, Steps
+from respkv.transport.steps import Rest, RpcRequest, Steps
 from respkv.versions.records import is_plain
 
 BUSY = b"-BUSY it compares itself with another node\r\n"
@@ -65,15 +65,15 @@ KEYS_PER_LISTING_MAX = 1000
 LISTING_S = 2.0
 """Leaves that take longer to read are sent in several answers."""
 _encode = msgspec.msgpack.Encoder().encode
-_decode_roots = codec.reader(bytes)
-_decode_leaf_hashes = codec.reader(list[bytes])
-_decode_listings = codec.reader(list[Listing])
-_decode_reply = codec.reader(OfferReply)
-_decode_roots_request = codec.reader(RootsRequest)
-_decode_partitions = codec.reader(list[int])
-_decode_leaves = codec.reader(list[tuple[int, int]])
-_decode_offers = codec.reader(list[Offer])
-_decode_is_whole = codec.reader(bool)
+_decode_roots = codec.decoder(bytes)
+_decode_leaf_hashes = codec.decoder(list[bytes])
+_decode_listings = codec.decoder(list[Listing])
+_decode_reply = codec.decoder(OfferReply)
+_decode_roots_request = codec.decoder(RootsRequest)
+_decode_partitions = codec.decoder(list[int])
+_decode_leaves = codec.decoder(list[tuple[int, int]])
+_decode_offers = codec.decoder(list[Offer])
+_decode_is_whole = codec.decoder(bool)
 
 
 class ExchangeFailedError(Exception):
@@ -323,7 +323,7 @@ class Exchange:
         return left
 
 
-class ExchangeCalls:
+class ExchangeServer:
     """Answers one other node at a time."""
 
     def __init__(
@@ -349,7 +349,7 @@ class ExchangeCalls:
         self._look: int | None = None
         """The trees have to take in all changes up to this look before the roots are sent. Later ones would never end."""
 
-    def table(self) -> dict[str, Callable[[Call], None]]:
+    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
         return {
             "tree-roots": self._roots,
             "tree-leaves": self._leaves,
@@ -373,7 +373,7 @@ class ExchangeCalls:
         local = self._local
         return local.replica.rebuilding or source in local.replica.distrusted or local.cluster.ring.is_outsider(source)
 
-    def _roots(self, call: Call) -> None:
+    def _roots(self, call: RpcRequest) -> None:
         request, local = _decode_roots_request(call.argument), self._local
         if self._is_unable(call.source) or local.store.trees.spoilt:
             call.answer(b"-ERR it lacks data, or its hash trees are being rebuilt\r\n")
@@ -397,25 +397,25 @@ class ExchangeCalls:
         roots = local.packed_roots(local.shared_with(source, request.partition))
         return _encode(b"" if digest(roots) == request.digest else roots)
 
-    def _leaves(self, call: Call) -> None:
+    def _leaves(self, request: RpcRequest) -> None:
         local = self._local
         self._asked_at = local.turn.now
-        partitions = _decode_partitions(call.argument)
+        partitions = _decode_partitions(request.argument)
         count = local.store.ring_size
         if len(partitions) > PARTITIONS_PER_CALL or not all(0 <= partition < count for partition in partitions):
-            call.answer(b"-ERR there are no such partitions\r\n")
+            request.answer(b"-ERR there are no such partitions\r\n")
             return
-        call.answer(_encode([pack_hashes(local.store.trees.leaves(partition)) for partition in partitions]))
+        request.answer(_encode([pack_hashes(local.store.trees.leaves(partition)) for partition in partitions]))
 
-    def _keys(self, call: Call) -> None:
+    def _keys(self, request: RpcRequest) -> None:
         store = self._local.store
         self._asked_at = self._local.turn.now
-        leaves = _decode_leaves(call.argument)
+        leaves = _decode_leaves(request.argument)
         partitions, count = store.ring_size, 1 << store.trees.leaf_bits
         if not leaves or not all(0 <= partition < partitions and 0 <= leaf < count for partition, leaf in leaves):
-            call.answer(b"-ERR there are no such leaves\r\n")
+            request.answer(b"-ERR there are no such leaves\r\n")
             return
-        self._local.operations.start(self._listings(leaves[:LEAVES_PER_CALL]), on_done=call.answer)
+        self._local.operations.start(self._listings(leaves[:LEAVES_PER_CALL]), on_done=request.answer)
 
     def _listings(self, leaves: list[Leaf]) -> Steps:
         local = self._local
@@ -434,23 +434,23 @@ class ExchangeCalls:
                 break
         return _encode(listings)
 
-    def _offers(self, call: Call) -> None:
+    def _offers(self, request: RpcRequest) -> None:
         local = self._local
         self._asked_at = local.turn.now
-        offers = _decode_offers(call.argument)
+        offers = _decode_offers(request.argument)
         check_pairs([word for offer in offers if offer.record for word in (offer.key, offer.record)], wall_ms=local.turn.wall_ms)
-        if self._is_unable(call.source) or (local.replica.writes_disabled and any(offer.record for offer in offers)):
-            call.answer(b"-ERR it lacks data or disk space\r\n")
+        if self._is_unable(request.source) or (local.replica.writes_disabled and any(offer.record for offer in offers)):
+            request.answer(b"-ERR it lacks data or disk space\r\n")
             return
-        self._local.operations.start(self._take_offers(call, offers))
+        self._local.operations.start(self._take_offers(request, offers))
 
-    def _take_offers(self, call: Call, offers: list[Offer]) -> Steps:
+    def _take_offers(self, request: RpcRequest, offers: list[Offer]) -> Steps:
         local = self._local
         yield from local.background.step()
-        local.load_queue.when_loaded([offer.key for offer in offers], partial(self._merge_offers, call, offers))
+        local.load_queue.when_loaded([offer.key for offer in offers], partial(self._merge_offers, request, offers))
         return b""
 
-    def _merge_offers(self, call: Call, offers: list[Offer]) -> None:
+    def _merge_offers(self, request: RpcRequest, offers: list[Offer]) -> None:
         """Merge the records that were offered, and answer with those that the other node lacks."""
         local = self._local
         store, holds, figures = local.store, local.replica.holds, self._figures
@@ -475,20 +475,20 @@ class ExchangeCalls:
             after_hash = record_hash(key, after)
             if after_hash != before:
                 taken += (key, record)
-            if after and after_hash != record_hash(key, record) and is_sendable(local.turn, call.source, key, after):
+            if after and after_hash != record_hash(key, record) and is_sendable(local.turn, request.source, key, after):
                 lacking += (key, after)
                 size += len(key) + len(after)
         local.log_writes(taken)
         figures.keys_repaired += len(taken) >> 1
         figures.keys_given += len(lacking) >> 1
         answer = _encode(OfferReply(lacking, done, len(taken) >> 1, large))
-        local.turn.when_logged(lambda: call.answer(answer))
+        local.turn.when_logged(lambda: request.answer(answer))
 
-    def _done(self, call: Call) -> None:
-        is_whole = _decode_is_whole(call.argument)
+    def _done(self, request: RpcRequest) -> None:
+        is_whole = _decode_is_whole(request.argument)
         # If another node has begun an exchange meanwhile, `_epoch` is that of the other one.
-        if self._peer == call.source:
+        if self._peer == request.source:
             self._peer = None
             if is_whole:
-                self._on_complete(call.source, self._epoch)
-        call.answer(b"+OK\r\n")
+                self._on_complete(request.source, self._epoch)
+        request.answer(b"+OK\r\n")

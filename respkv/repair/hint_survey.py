@@ -20,7 +20,7 @@ from respkv.coordinator.rpc import is_error
 from respkv.ids import NodeId
 from respkv.storage.hints import HintBook
 from respkv.transport import codec
-from respkv.transport.steps import Ask, Call, Steps
+from respkv.transport.steps import Rpc, RpcRequest, Steps
 from respkv.transport.turn import Turn
 
 ROUND_INTERVAL_S = 0.5
@@ -36,7 +36,7 @@ class HintsHeld(msgspec.Struct, array_like=True):
     """The members that it cannot reach."""
 
 
-_decode = codec.reader(HintsHeld)
+_decode = codec.decoder(HintsHeld)
 
 
 class HintSurvey:
@@ -77,7 +77,7 @@ class HintSurvey:
 
     def _ask(self) -> Steps:
         others = self._usable - {self._me}
-        answers = yield Ask(sorted(others), CALL, decode=_decode)
+        answers = yield Rpc(sorted(others), CALL, decode=_decode)
         self._is_asking = False
         if self._due < math.inf:
             # A node has returned since this round began.
@@ -95,5 +95,5 @@ class HintSurvey:
         self._on_change()
         return b""
 
-    def answer(self, call: Call) -> None:
-        call.answer(msgspec.msgpack.encode(HintsHeld(list(self._hints.rows), sorted(self._members - self._usable))))
+    def answer(self, request: RpcRequest) -> None:
+        request.answer(msgspec.msgpack.encode(HintsHeld(list(self._hints.rows), sorted(self._members - self._usable))))

@@ -32,7 +32,7 @@ from respkv.repair.tombstones import check_reaped_stamp, raise_reaped_stamp
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.storage.log_format import LOG_WRITES
 from respkv.transport import codec
-from respkv.transport.steps import Call, Pause, Result, Steps, Until
+from respkv.transport.steps import Pause, Result, RpcRequest, Steps, Until
 from respkv.versions.records import is_identity
 
 PIECE_ROWS = 150
@@ -73,8 +73,8 @@ class Piece(msgspec.Struct, array_like=True):
     """Large collections, which `collection_sync` copies."""
 
 
-_decode_wanted = codec.reader(Wanted)
-_decode_piece = codec.reader(Piece)
+_decode_wanted = codec.decoder(Wanted)
+_decode_piece = codec.decoder(Piece)
 
 
 def sources_needed(quorum: Quorums) -> int:
@@ -220,18 +220,18 @@ class TransferServer:
         self._local = local
         self._may_set_aside = may_set_aside
 
-    def serve(self, call: Call) -> None:
+    def serve(self, request: RpcRequest) -> None:
         """Return rows of the partitions that the caller wants."""
-        wanted, local = _decode_wanted(call.argument), self._local
+        wanted, local = _decode_wanted(request.argument), self._local
         ring, table = local.cluster.ring, local.table
         if not all(0 <= partition < ring.size for partition in wanted.partitions) or not 0 <= wanted.first_hash <= HASH_MAX:
             raise PeerProtocolError("an impossible position to copy from")
         if (wanted.epoch, wanted.cluster) != (ring.epoch, ring.cluster):
-            call.answer(b"-ERR this node has another ring\r\n")
+            request.answer(b"-ERR this node has another ring\r\n")
         elif not all(local.me in table.primaries(partition) for partition in wanted.partitions):
-            call.answer(b"-ERR this node does not hold these partitions\r\n")
+            request.answer(b"-ERR this node does not hold these partitions\r\n")
         else:
-            local.operations.start(self._collect(call.source, wanted), on_done=call.answer)
+            local.operations.start(self._collect(request.source, wanted), on_done=request.answer)
 
     def _collect(self, source: NodeId, wanted: Wanted) -> Steps:
         """Collect one answer from as many partitions as fit into it."""

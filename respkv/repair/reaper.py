@@ -28,7 +28,7 @@ from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.reap_messages import KEYS_PER_BATCH, Candidate, Look, Reap
 from respkv.repair.tombstones import KEEP, REAP, SETTLE
 from respkv.transport import codec
-from respkv.transport.steps import Ask, Call, Pause, Rest, Step, Steps, Until
+from respkv.transport.steps import Pause, Rest, Rpc, RpcRequest, Step, Steps, Until
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import is_collection, is_reapable
 from respkv.versions.vectors import settled
@@ -56,8 +56,8 @@ RESTS: Final = b"rests"
 """The result of a look after which the batch goes on."""
 HINTS_ARE_HELD: Final = "hints are held"
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode_look: Final = codec.reader(Look)
-_decode_reap: Final = codec.reader(Reap)
+_decode_look: Final = codec.decoder(Look)
+_decode_reap: Final = codec.decoder(Reap)
 
 
 @dataclass(slots=True)
@@ -346,7 +346,7 @@ class Reaper:
     def _find_agreement(self, batch: _Batch) -> Generator[Step, Any, bool]:
         """Ask all members, and keep the candidates on which they agree. Returns whether any are left."""
         candidates = batch.candidates
-        answers = yield Ask(batch.members, "reap-look", _encode(Look(batch.epoch, candidates)), timeout_s=ANSWER_S)
+        answers = yield Rpc(batch.members, "reap-look", _encode(Look(batch.epoch, candidates)), timeout_s=ANSWER_S)
         agreements = list(answers.values())
         for node, answer in answers.items():
             if answer is None or is_error(answer) or len(answer) != len(candidates) + ACTOR_BYTES:
@@ -374,27 +374,27 @@ class Reaper:
         agreed = [each for each in batch.candidates if record_hash(each.key, records[each.key]) == each.hash]
         if agreed:
             below = max(tombstones.stamp_above(records[each.key]) for each in agreed)
-            yield Ask(batch.members, "reap", _encode(Reap(batch.epoch, below, agreed, batch.living or [])), timeout_s=ANSWER_S)
+            yield Rpc(batch.members, "reap", _encode(Reap(batch.epoch, below, agreed, batch.living or [])), timeout_s=ANSWER_S)
         return b""
 
     # --- the part of all members
 
-    def table(self) -> dict[str, Callable[[Call], None]]:
+    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
         return {"reap-look": self._serve_look, "reap": self._serve_reap}
 
-    def _serve_look(self, call: Call) -> None:
+    def _serve_look(self, request: RpcRequest) -> None:
         """The call "reap-look": return one byte for each key, 1 if it may be deleted, and this node's actor.
 
         It answers when its log is durable.
         """
-        look = _decode_look(call.argument)
+        look = _decode_look(request.argument)
         if look.epoch != self._local.cluster.ring.epoch or self._local.replica.rebuilding or self._local.replica.writes_disabled:
-            call.answer(b"-ERR this node has another ring, or lacks data or disk space\r\n")
+            request.answer(b"-ERR this node has another ring, or lacks data or disk space\r\n")
             return
 
         def answer() -> None:
             agreements = bytes(map(self._agrees, look.batch)) + self._local.coordinator.actor
-            self._local.turn.when_durable(lambda: call.answer(agreements))
+            self._local.turn.when_durable(lambda: request.answer(agreements))
 
         self._local.load_queue.when_loaded([each.key for each in look.batch], answer)
 
@@ -407,17 +407,17 @@ class Reaper:
             return not record
         return record_hash(key, record) == candidate.hash and tombstones.plan(record, wall_ms=local.turn.wall_ms) == candidate.plan
 
-    def _serve_reap(self, call: Call) -> None:
+    def _serve_reap(self, request: RpcRequest) -> None:
         """The call "reap": delete or shorten the records that have not changed."""
-        reap = _decode_reap(call.argument)
+        reap = _decode_reap(request.argument)
         tombstones.check_reaped_stamp(reap.below, clock=self._local.coordinator.clock)
         if reap.epoch != self._local.cluster.ring.epoch:
-            call.answer(b"-ERR this node has another ring\r\n")
+            request.answer(b"-ERR this node has another ring\r\n")
             return
 
         def carry_out() -> None:
             self._carry_out(reap)
-            call.answer(b"+OK\r\n")
+            request.answer(b"+OK\r\n")
 
         self._local.load_queue.when_loaded([each.key for each in reap.batch], carry_out)
 

@@ -37,7 +37,7 @@ from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
 from respkv.transport import codec
-from respkv.transport.steps import Ask, Call, Step, Steps, Write
+from respkv.transport.steps import Rpc, RpcRequest, Step, Steps, Write
 from respkv.versions.clock import LOGIC_BITS
 from respkv.versions.records import ABSENT, NO_EXPIRY, is_collection, is_visible, stamp_at
 
@@ -58,8 +58,8 @@ class Seen(msgspec.Struct, array_like=True):
     """For each key an identity with what it has seen, or None if it holds a hint or is about to fold the key."""
 
 
-_decode_seen = codec.reader(Seen)
-_decode_floors = codec.reader(list[tuple[bytes, bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]])
+_decode_seen = codec.decoder(Seen)
+_decode_floors = codec.decoder(list[tuple[bytes, bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]])
 
 
 class Shortening:
@@ -127,7 +127,7 @@ class Shortening:
         """Ask the members about some keys, and shorten them. Returns whether the cluster is still calm."""
         local, keys = self._local, list(places)
         stamp = local.coordinator.clock.next()
-        answers = yield Ask(self._members(), "shorten-look", _encode(keys), ANSWER_S, partial(self._decode, len(keys)))
+        answers = yield Rpc(self._members(), "shorten-look", _encode(keys), ANSWER_S, partial(self._decode, len(keys)))
         if any(answer is None or is_error(answer) for answer in answers.values()):
             return False
         yield from local.when_loaded(keys, lambda: None)
@@ -196,31 +196,31 @@ class Shortening:
                 seen.floor = collection.context.floor
                 floors.append((key, identity_of(seen, NO_EXPIRY, 0), floor))
         if floors:
-            local.operations.calls.make(Ask(self._members(), "shorten-floor", _encode(floors), ANSWER_S), lambda *_: None)
+            local.operations.rpc.make(Rpc(self._members(), "shorten-floor", _encode(floors), ANSWER_S), lambda *_: None)
 
     # --- the part of all members
 
-    def table(self) -> dict[str, Callable[[Call], None]]:
+    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
         return {"shorten-look": self._serve_look, "shorten-floor": self._serve_floor}
 
-    def _serve_look(self, call: Call) -> None:
-        local, keys = self._local, decode_keys(call.argument)
+    def _serve_look(self, request: RpcRequest) -> None:
+        local, keys = self._local, decode_keys(request.argument)
 
         def answer() -> None:
-            taken = frozenset() if call.source == local.me else self._surveyed
+            taken = frozenset() if request.source == local.me else self._surveyed
             contexts = [None if key in taken or local.hints.is_held(key) else _context_only(local.store.get(key)) for key in keys]
-            call.answer(_encode(Seen(local.coordinator.actor, contexts)))
+            request.answer(_encode(Seen(local.coordinator.actor, contexts)))
 
         if local.replica.rebuilding:
-            call.answer(b"-ERR this node lacks data\r\n")
+            request.answer(b"-ERR this node lacks data\r\n")
         else:
             local.load_queue.when_loaded(keys, answer)
 
-    def _serve_floor(self, call: Call) -> None:
-        local, floors = self._local, _decode_floors(call.argument)
+    def _serve_floor(self, request: RpcRequest) -> None:
+        local, floors = self._local, _decode_floors(request.argument)
         check_records([seen for _, seen, _ in floors], wall_ms=local.turn.wall_ms)
         local.load_queue.when_loaded([key for key, _, _ in floors], partial(self._take_floors, floors))
-        call.answer(OK)
+        request.answer(OK)
 
     def _take_floors(self, floors: list[tuple[bytes, bytes, bytes]]) -> None:
         local, store = self._local, self._local.store

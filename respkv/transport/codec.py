@@ -12,7 +12,7 @@ from respkv.errors import PeerProtocolError
 Shape = TypeVar("Shape")
 
 
-def reader(shape: type[Shape]) -> Callable[[bytes], Shape]:
+def decoder(shape: type[Shape]) -> Callable[[bytes], Shape]:
     """Return a function that decodes messages of this type. It raises PeerProtocolError for all others."""
     decode: Callable[[bytes], Shape] = msgspec.msgpack.Decoder(shape).decode
 

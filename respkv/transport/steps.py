@@ -41,7 +41,7 @@ class Write:
 
 
 @dataclass(slots=True)
-class Ask:
+class Rpc:
     """Call other nodes, or this one. Result: {node: answer}. The answer is None if it did not come in time."""
 
     nodes: Sequence[NodeId]
@@ -120,13 +120,13 @@ class Result(Generic[T]):
             self.resume()
 
 
-Step = Read | Write | Ask | Lead | Until | Pause | Rest | Result[Any]
+Step = Read | Write | Rpc | Lead | Until | Pause | Rest | Result[Any]
 
 
 Steps = Generator[Step, Any, bytes]
 
 
-class Call:
+class RpcRequest:
     """A call from another node. `answer` sends the result."""
 
     __slots__ = ("answer", "argument", "came_at", "name", "sent_after", "sequence", "source")

@@ -15,7 +15,7 @@ from respkv.config.settings import Settings
 from respkv.config.shared_config import founding_config
 from respkv.placement.ring import Member, Ring, first_ring
 from respkv.resp.writer import OK
-from respkv.transport.steps import Ask, Call, Pause
+from respkv.transport.steps import Pause, Rpc, RpcRequest
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 
@@ -51,7 +51,7 @@ class Voter:
 
     def answer(self, question: bytes) -> bytes:
         answers: list[bytes] = []
-        self.ring_paxos.serve(Call(A, "ring-vote", question, answers.append, came_at=0.0))
+        self.ring_paxos.serve(RpcRequest(A, "ring-vote", question, answers.append, came_at=0.0))
         while not self.cluster.votes_file.is_saved:
             self.cluster.votes_file.saved()
         return answers[0]
@@ -82,7 +82,7 @@ class Voter:
             if isinstance(step, Pause):
                 answers = None
                 continue
-            assert isinstance(step, Ask)
+            assert isinstance(step, Rpc)
             question = step.argument
             assert isinstance(question, bytes)
             is_last_round = bool(msgspec.msgpack.decode(question, type=Question).ring)

@@ -14,7 +14,7 @@ from respkv.coordinator.operations import REST_PATIENCE_S, Operations
 from respkv.errors import NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport import frames
-from respkv.transport.steps import Ask, Call, Read, Rest, Result, Steps, Until, Write
+from respkv.transport.steps import Read, Rest, Result, Rpc, RpcRequest, Steps, Until, Write
 from respkv.versions import records
 from tests.coordinator.lab import ACTOR, Lab, node_id, version, wire_key
 
@@ -26,7 +26,7 @@ class Bench:
 
     def __init__(self, letters: str = "abcde", **options: str) -> None:
         self.lab = Lab(letters, **options)
-        self.served: list[Call] = []
+        self.served: list[RpcRequest] = []
         self.errors: list[Exception] = []
         self.operations = Operations(self.lab.coordinator, serve=self.served.append, internal_error=self.errors.append)
         self.replies: list[bytes] = []
@@ -115,7 +115,7 @@ def test_a_late_write_raises_and_its_late_acknowledgements_are_ignored() -> None
             yield Write([(K, string(b"w")), (wire_key("k2"), string(b"x"))])
         except QuorumTimeoutError as error:
             seen.append(error)
-        found = yield Ask([node_id("b")], "what", b"")
+        found = yield Rpc([node_id("b")], "what", b"")
         return b"+" + (found[node_id("b")] or b"nothing")
 
     bench.start(patient)
@@ -161,7 +161,7 @@ def test_a_call_ends_with_an_answer_a_broken_link_or_a_timeout() -> None:
     nodes = [node_id(letter) for letter in "abcd"]
 
     def ask() -> Steps:
-        answers = yield Ask(nodes, "count", b"?", timeout_s=2.0)
+        answers = yield Rpc(nodes, "count", b"?", timeout_s=2.0)
         return b" ".join(answers[node] or b"none" for node in nodes)
 
     bench.operations.start(ask(), on_done=bench.replies.append)
@@ -169,24 +169,24 @@ def test_a_call_ends_with_an_answer_a_broken_link_or_a_timeout() -> None:
     sent = bench.sent()
     assert [(peer, body) for peer, _, body in sent] == [(peer, [b"count", b"?"]) for peer in "bcd"]
     numbers = {peer: number for peer, number, _ in sent}
-    bench.operations.calls.on_result(node_id("b"), numbers["b"], b"2")
+    bench.operations.rpc.on_result(node_id("b"), numbers["b"], b"2")
     # Only the node that was called can answer.
-    bench.operations.calls.on_result(node_id("b"), numbers["c"], b"9")
+    bench.operations.rpc.on_result(node_id("b"), numbers["c"], b"9")
     bench.served[0].answer(b"1")
-    bench.operations.calls.on_peer_closed(node_id("c"))
+    bench.operations.rpc.on_peer_closed(node_id("c"))
     assert bench.replies == []
     assert bench.operations.next_due() == 2.0
     bench.run("wait 2001")
     assert bench.replies == [b"1 2 none none"]
     assert bench.operations.next_due() == math.inf
-    bench.operations.calls.on_result(node_id("d"), numbers["d"], b"4")
+    bench.operations.rpc.on_result(node_id("d"), numbers["d"], b"4")
 
 
 def test_each_node_can_get_its_own_argument() -> None:
     bench = Bench()
 
     def ask() -> Steps:
-        yield Ask([node_id("b"), node_id("c")], "count", {node_id("b"): b"x", node_id("c"): b"y"})
+        yield Rpc([node_id("b"), node_id("c")], "count", {node_id("b"): b"x", node_id("c"): b"y"})
         return b""
 
     bench.operations.start(ask(), on_done=bench.replies.append)
@@ -198,7 +198,7 @@ def test_a_call_to_nobody_ends_at_once() -> None:
     bench = Bench()
 
     def ask() -> Steps:
-        answers = yield Ask([], "count", b"")
+        answers = yield Rpc([], "count", b"")
         return b"%d" % len(answers)
 
     bench.start(ask)
@@ -209,7 +209,7 @@ def test_calls_time_out_in_the_order_of_their_deadlines() -> None:
     bench = Bench()
 
     def ask(timeout_s: float) -> Steps:
-        answers = yield Ask([node_id("b")], "count", b"", timeout_s=timeout_s)
+        answers = yield Rpc([node_id("b")], "count", b"", timeout_s=timeout_s)
         return b"%d" % (answers[node_id("b")] is None)
 
     for timeout_s in (5.0, 1.0, 3.0):
@@ -264,7 +264,7 @@ def test_an_operation_resumes_as_soon_as_a_callback_sets_its_result() -> None:
 
 def test_calls_of_other_nodes_are_served() -> None:
     bench = Bench()
-    bench.operations.calls.on_request(node_id("c"), 9, msgspec.msgpack.encode([b"count", b"argument"]))
+    bench.operations.rpc.on_request(node_id("c"), 9, msgspec.msgpack.encode([b"count", b"argument"]))
     (call,) = bench.served
     assert (call.source, call.name, call.argument) == (node_id("c"), "count", b"argument")
     call.answer(b"7")
@@ -276,7 +276,7 @@ def test_calls_of_other_nodes_are_served() -> None:
 def test_a_malformed_call_breaks_the_protocol(body: bytes) -> None:
     bench = Bench()
     with pytest.raises(PeerProtocolError):
-        bench.operations.calls.on_request(node_id("c"), 9, body)
+        bench.operations.rpc.on_request(node_id("c"), 9, body)
 
 
 def test_cold_keys_are_loaded_before_they_are_read_or_written() -> None:

@@ -15,7 +15,7 @@ from respkv.metrics import NodeStatistics
 from respkv.node import turns
 from respkv.node.peers.late_calls import LateCalls
 from respkv.transport import frames
-from respkv.transport.steps import Call
+from respkv.transport.steps import RpcRequest
 from tests.coordinator.lab import Lab, node_id
 from tests.support.harness import Connection, World
 
@@ -274,12 +274,12 @@ class Bench:
         self.questions: list[int] = []
         """The sequences of the questions that were not answered."""
 
-    def _serve(self, call: Call) -> None:
-        raise AssertionError(call)
+    def _serve(self, request: RpcRequest) -> None:
+        raise AssertionError(request)
 
     def call(self, sequence: int, name: str = "commands") -> None:
         """Receive a call from node b."""
-        call = Call(
+        call = RpcRequest(
             node_id("b"), name, b"", lambda answer: self.answers.append((sequence, answer)), came_at=self.lab.turn.now, sequence=sequence
         )
         if not self.late.keeps(call):
@@ -298,7 +298,7 @@ class Bench:
 
     def answer(self, *awaited: int) -> None:
         """Node b answers the oldest question: it waits for these calls."""
-        self.operations.calls.on_result(node_id("b"), self.questions.pop(0), msgspec.msgpack.encode(awaited))
+        self.operations.rpc.on_result(node_id("b"), self.questions.pop(0), msgspec.msgpack.encode(awaited))
         self.collect()
 
     def wait(self, seconds: float) -> None:
@@ -330,7 +330,7 @@ def test_only_commands_after_a_silence_wait_and_all_run_in_order(bench: Bench) -
 def test_without_an_answer_the_calls_time_out(bench: Bench) -> None:
     bench.doubt()
     bench.call(1)
-    bench.operations.calls.on_peer_closed(node_id("b"))
+    bench.operations.rpc.on_peer_closed(node_id("b"))
     bench.wait(bench.lab.coordinator.request_timeout_s)
     assert (bench.done, bench.answers) == ([], [(1, TOO_LATE)])
     assert bench.statistics.late_calls_total == 1

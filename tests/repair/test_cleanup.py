@@ -6,7 +6,7 @@ import msgspec
 
 from respkv.cluster.published import PACE
 from respkv.repair.background import ROW_COST_BYTES
-from respkv.transport.steps import Ask, Rest
+from respkv.transport.steps import Rest, Rpc
 from tests.support.harness import World
 
 
@@ -19,8 +19,8 @@ def test_everything_is_sent_although_some_keys_vanish_meanwhile() -> None:
     asked = next(steps)
     node.store.forget(node.store.partition(b"vanishes"), b"vanishes")
     answer = {"b" * 40: [0, 1]}
-    while not isinstance(asked, Ask) or asked.name != "keep":
-        asked = steps.send(answer if isinstance(asked, Ask) else True)
+    while not isinstance(asked, Rpc) or asked.name != "keep":
+        asked = steps.send(answer if isinstance(asked, Rpc) else True)
     assert isinstance(asked.argument, bytes)
     assert msgspec.msgpack.decode(asked.argument)[0] == b"stays"
 
@@ -34,7 +34,7 @@ def test_deleting_small_copies_leaves_time_for_clients() -> None:
         steps = node.cleanup._drop("b" * 40, rows)
         step = next(steps)
         while not isinstance(step, Rest):
-            step = steps.send({"b" * 40: []} if isinstance(step, Ask) else None)
+            step = steps.send({"b" * 40: []} if isinstance(step, Rpc) else None)
         return step.until - node.cleanup._local.turn.now
 
     pauses_s = [pause_s() for _ in range(5)]

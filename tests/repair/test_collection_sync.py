@@ -20,7 +20,7 @@ from respkv.repair.collection_sync import KEPT_S, CollectionSyncServer, SyncFail
 from respkv.repair.local_node import LocalNode
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
-from respkv.transport.steps import Ask, Call
+from respkv.transport.steps import Rpc, RpcRequest
 from respkv.versions import records
 from respkv.versions.records import HASH, LIST, pack_stamp
 from tests.datatypes.test_merging import History, contents
@@ -59,11 +59,11 @@ class Replica:
         self.answers = CollectionSyncServer(cast("Any", self.local), may_set_aside=lambda: False)
         self.calls = self.answers.table() | {"keep": self.keep}
 
-    def keep(self, call: Call) -> None:
-        pairs = msgspec.msgpack.decode(call.argument, type=list[bytes])
+    def keep(self, request: RpcRequest) -> None:
+        pairs = msgspec.msgpack.decode(request.argument, type=list[bytes])
         self.store.merge_pairs(pairs)
         self.log += pairs
-        call.answer(b"+OK\r\n")
+        request.answer(b"+OK\r\n")
 
     def contents(self) -> object:
         return contents(self.store.get_whole(KEY))
@@ -78,10 +78,10 @@ class Replica:
             except StopIteration as end:
                 return bool(end.value)
             found = None
-            if isinstance(step, Ask):
+            if isinstance(step, Rpc):
                 answers: list[bytes] = []
                 assert isinstance(step.argument, bytes)
-                other.calls[step.name](Call("a", step.name, step.argument, answers.append, came_at=0.0))
+                other.calls[step.name](RpcRequest("a", step.name, step.argument, answers.append, came_at=0.0))
                 (answer,) = answers
                 other.bytes_answered += len(answer) + len(step.argument)
                 other.longest_answer_bytes = max(other.longest_answer_bytes, len(answer))
@@ -194,13 +194,13 @@ def test_a_malformed_list_of_removals_is_refused(kind: int, length: int) -> None
 
 def test_a_copy_is_released_when_nobody_asks_for_it_any_more() -> None:
     replica, found = Replica(large(count=1000).pack()), list[bytes]()
-    replica.calls["large"](Call("a", "large", msgspec.msgpack.encode((KEY, False)), found.append, came_at=0.0))
+    replica.calls["large"](RpcRequest("a", "large", msgspec.msgpack.encode((KEY, False)), found.append, came_at=0.0))
     for now in (1.0, KEPT_S + 1.0):
         assert replica.answers.next_due() < math.inf
         replica.local.turn.now = now
         replica.answers.tick()
     assert replica.answers.next_due() == math.inf
-    replica.calls["large-ranges"](Call("a", "large-ranges", msgspec.msgpack.encode((KEY, [])), found.append, came_at=0.0))
+    replica.calls["large-ranges"](RpcRequest("a", "large-ranges", msgspec.msgpack.encode((KEY, [])), found.append, came_at=0.0))
     assert found[1].startswith(b"-ERR it has forgotten")
 
 

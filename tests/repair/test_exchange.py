@@ -6,7 +6,7 @@ import msgspec
 
 from respkv.repair.differences import RootsRequest
 from respkv.repair.exchange import SILENCE_S
-from respkv.transport.steps import Call
+from respkv.transport.steps import RpcRequest
 from tests.support.harness import World
 
 
@@ -17,7 +17,7 @@ def test_only_the_latest_exchange_counts_as_a_comparison_in_the_present_epoch() 
     answers: list[bytes] = []
 
     def ask(source: str, name: str, argument: object) -> None:
-        node.call_server.serve(Call(source, name, msgspec.msgpack.encode(argument), answers.append, came_at=world.now))
+        node.rpc_server.serve(RpcRequest(source, name, msgspec.msgpack.encode(argument), answers.append, came_at=world.now))
 
     request = RootsRequest(node.cluster.ring.epoch, 0)
     ask(slow.me, "tree-roots", request)

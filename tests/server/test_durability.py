@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from respkv.transport.steps import Ask, Steps
+from respkv.transport.steps import Rpc, Steps
 from tests.support.harness import World
 
 
@@ -35,7 +35,7 @@ def test_a_node_that_is_told_nothing_new_in_a_comparison_answers(world: World) -
     answers: list[bytes] = []
 
     def ask() -> Steps:
-        told = yield Ask([asked.me], "tree-meet", msgspec.msgpack.encode([]))
+        told = yield Rpc([asked.me], "tree-meet", msgspec.msgpack.encode([]))
         return bytes(told[asked.me] or b"")
 
     began = world.now

@@ -43,7 +43,7 @@ from respkv.resp.numbers import parse_integer
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, bulk, encode
 from respkv.transport import codec
-from respkv.transport.steps import Ask, Read, Steps
+from respkv.transport.steps import Read, Rpc, Steps
 from respkv.versions import records
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import NO_FLOOR
@@ -69,7 +69,7 @@ class KeyState(msgspec.Struct, array_like=True):
     """How many elements a collection has, or how long its string is."""
 
 
-_decode_key_state = codec.reader(KeyState)
+_decode_key_state = codec.decoder(KeyState)
 
 
 @command("RESPKV|KEY key", flags="readonly")
@@ -90,7 +90,7 @@ def respkv_key(request: Request) -> Steps:
         state.record = records.without_expired_value(state.record, now_ms)
         return state
 
-    answers: dict[NodeId, Any] = yield Ask(reachable, "key", key, decode=read)
+    answers: dict[NodeId, Any] = yield Rpc(reachable, "key", key, decode=read)
     held = {node: answer for node, answer in answers.items() if isinstance(answer, KeyState)}
     newest = reduce(merge, (state.record for state in held.values()), b"")
     seen = Seen()
@@ -347,7 +347,7 @@ def respkv_latency(request: Request) -> bytes:
 # --- repair
 
 
-_decode_progress = codec.reader(Progress)
+_decode_progress = codec.decoder(Progress)
 
 
 @command("RESPKV|REPAIR [STATUS | [PARTITION partition:integer] [NODE id]]", flags=_ADMIN)
@@ -360,11 +360,11 @@ def respkv_repair(request: Request) -> Steps:
     usable = context.live.usable() & context.cluster.members
     unreached: set[NodeId] = set()
     if [word.upper() for word in words] == [b"STATUS"]:
-        answers = yield Ask(sorted(usable), "repair-progress", decode=_decode_progress)
+        answers = yield Rpc(sorted(usable), "repair-progress", decode=_decode_progress)
     else:
         wanted = _parse_repair(context, words)
         unreached = _replicas_to_compare(context, wanted) - usable
-        answers = yield Ask(sorted(usable), "repair", msgspec.msgpack.encode(wanted), decode=_decode_progress)
+        answers = yield Rpc(sorted(usable), "repair", msgspec.msgpack.encode(wanted), decode=_decode_progress)
     total = Progress()
     for node, progress in answers.items():
         if isinstance(progress, Progress):

@@ -27,7 +27,7 @@ ROUNDS_MAX = 10
 COUNT_DIGITS_MAX = 18
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_counts = codec.reader(PartitionCount)
+_decode_counts = codec.decoder(PartitionCount)
 
 
 class Counted(NamedTuple):

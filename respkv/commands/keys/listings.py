@@ -92,8 +92,8 @@ class Listing(Piece, array_like=True):
     """The type that clients see of each key, or 0 if they see none."""
 
 
-_decode_pieces = codec.reader(list[Piece])
-_decode_listings = codec.reader(list[Listing])
+_decode_pieces = codec.decoder(list[Piece])
+_decode_listings = codec.decoder(list[Listing])
 
 
 def read_pieces(positions: Mapping[int, int], answer: bytes) -> list[Piece]:

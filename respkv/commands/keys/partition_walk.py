@@ -24,7 +24,7 @@ from respkv.engine.context import Context, Request
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.errors import NoQuorumError, QuorumTimeoutError
 from respkv.ids import NodeId
-from respkv.transport.steps import Ask, Pause, Step
+from respkv.transport.steps import Pause, Rpc, Step
 from respkv.versions.records import TYPE_NAMES
 
 WINDOW_MAX = 256
@@ -164,7 +164,7 @@ class Walk:
 
     def call(self, name: str, arguments: Mapping[NodeId, bytes], decode: Callable[[bytes], Any]) -> Generator[Step, Any, dict[NodeId, Any]]:
         """Ask nodes. Nodes that fail are missing in the result, and the next calls avoid them."""
-        answers: dict[NodeId, Any] = yield Ask(list(arguments), name, arguments, decode=decode)
+        answers: dict[NodeId, Any] = yield Rpc(list(arguments), name, arguments, decode=decode)
         good = {node: answer for node, answer in answers.items() if answer is not None and not is_error(answer)}
         failed = answers.keys() - good.keys()
         self._failures = self._failures + 1 if failed else 0

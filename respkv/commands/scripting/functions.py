@@ -26,12 +26,12 @@ from respkv.resp.writer import OK, bulk, encode, status_set
 from respkv.scripting.machine import Function, Library, sha1_of
 from respkv.scripting.shebang import FLAGS, library_name
 from respkv.transport import codec
-from respkv.transport.steps import Ask, Step, Steps
+from respkv.transport.steps import Rpc, Step, Steps
 
 _FLAGS: Final = "noscript write denyoom"
 LIBRARY: Final = b"\xf5"
 """The byte before each library in what FUNCTION DUMP returns."""
-_decode_running: Final = codec.reader(list[tuple[int, list[bytes]]])
+_decode_running: Final = codec.decoder(list[tuple[int, list[bytes]]])
 
 
 @script_command("FCALL_RO function numkeys:integer [key ...] [arg ...]", since="7.0.0")
@@ -150,7 +150,7 @@ def function_stats(request: Request) -> Steps:
     """Returns the number of libraries and functions, and the function that has run for longest."""
     libraries = (yield from _libraries(request)).values()
     engine = {"libraries_count": len(libraries), "functions_count": sum(len(library.functions) for library in libraries)}
-    answers = yield Ask(sorted({request.context.me, *request.context.live.usable()}), RUNNING, decode=_decode_running)
+    answers = yield Rpc(sorted({request.context.me, *request.context.live.usable()}), RUNNING, decode=_decode_running)
     found = [run for answer in answers.values() if isinstance(answer, list) for run in answer]
     running: dict[str, object] | None = None
     if found:

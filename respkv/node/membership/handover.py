@@ -33,7 +33,7 @@ from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.takeovers import DISPUTE_MAX_S
 from respkv.node.membership.topology import Topology
 from respkv.transport import codec
-from respkv.transport.steps import Ask, Call, Pause, Step, Steps, Until
+from respkv.transport.steps import Pause, Rpc, RpcRequest, Step, Steps, Until
 
 CALL: Final = "unfinished"
 STEP_S: Final = 0.002
@@ -53,7 +53,7 @@ class Unfinished(msgspec.Struct, array_like=True):
     """Whether it is stopping, and has not answered all its clients yet."""
 
 
-_decode: Final = codec.reader(Unfinished)
+_decode: Final = codec.decoder(Unfinished)
 
 
 class Handover:
@@ -241,11 +241,11 @@ class Handover:
         Links keep the order. So afterwards this node has all that a peer sent before its answer, and the peer all that this node sent.
         """
         timeout_s = min(until - self._turn.now, self._coordinator.request_timeout_s / 2)
-        answers = yield Ask(self._peers(), CALL, timeout_s=timeout_s, decode=_decode)
+        answers = yield Rpc(self._peers(), CALL, timeout_s=timeout_s, decode=_decode)
         return [None if is_error(answer) else answer for answer in answers.values()]
 
-    def serve(self, call: Call) -> None:
-        call.answer(msgspec.msgpack.encode(self._unfinished(call.source)))
+    def serve(self, request: RpcRequest) -> None:
+        request.answer(msgspec.msgpack.encode(self._unfinished(request.source)))
 
     def _led_by(self, node: NodeId) -> set[int]:
         return {partition for partition, leader in enumerate(self._coordinator.table.first_live) if leader == node}

@@ -29,7 +29,7 @@ from respkv.node.membership.newcomers import Newcomers
 from respkv.placement.ring import Member
 from respkv.resp.writer import OK
 from respkv.transport import codec
-from respkv.transport.steps import Ask, Call, Steps
+from respkv.transport.steps import Rpc, RpcRequest, Steps
 
 CALL = "join"
 ASK_S = 0.5
@@ -41,7 +41,7 @@ DISMISSAL_S = 2.0
 """How long a node keeps its clients after it was removed from the ring. `redis-cli --cluster del-node` still has to reset it."""
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = codec.reader(Application)
+_decode = codec.decoder(Application)
 
 
 def _decode_answer(answer: bytes) -> Application | None:
@@ -109,7 +109,7 @@ class Joining:
         # Strangers only have to hear of the cluster.
         strangers = set(nodes) - cluster.members if cluster.is_founded and not cluster.was_removed else set()
         wish, news = _encode(own), _encode(msgspec.structs.replace(own, is_member=False))
-        answers = yield Ask(nodes, CALL, {node: news if node in strangers else wish for node in nodes}, ANSWER_S, _decode_answer)
+        answers = yield Rpc(nodes, CALL, {node: news if node in strangers else wish for node in nodes}, ANSWER_S, _decode_answer)
         self._try_to_found({node: answer for node, answer in answers.items() if isinstance(answer, Application)})
         return b""
 
@@ -131,8 +131,8 @@ class Joining:
 
     # --- Answering.
 
-    def serve(self, call: Call) -> None:
-        wanted, cluster = _decode(call.argument), self._cluster
+    def serve(self, request: RpcRequest) -> None:
+        wanted, cluster = _decode(request.argument), self._cluster
         if is_wildcard(self._me.host):
             # The members that join later could not connect to this node.
             problem = f"others cannot join {self._me.host}: set cluster-announce-ip"
@@ -141,20 +141,20 @@ class Joining:
         if wanted.newest_format < cluster.ring.format:
             # Its link is from before the switch. The handshake refuses the next one.
             raise ClientError(f"this cluster uses format {cluster.ring.format}")
-        address = MemberAddress(node=call.source, host=wanted.host, port=wanted.port, cluster_port=wanted.cluster_port, zone=wanted.zone)
+        address = MemberAddress(node=request.source, host=wanted.host, port=wanted.port, cluster_port=wanted.cluster_port, zone=wanted.zone)
         if self._addresses.add_guest(address):
             # Its link to this node is open, so it can answer from now on.
             self.ask_soon()
         if not cluster.is_founded:
             if wanted.has_cluster:
                 self._founding.hear_of_cluster()
-            call.answer(_encode(self._application()))
+            request.answer(_encode(self._application()))
             return
         if wanted.is_member:
-            self._newcomers.apply(Member(call.source, wanted.zone), newest_format=wanted.newest_format)
+            self._newcomers.apply(Member(request.source, wanted.zone), newest_format=wanted.newest_format)
         # Send the ring whatever epoch the caller has: -1 is older than all.
-        cluster.on_other_epoch(call.source, -1)
-        call.answer(OK)
+        cluster.on_other_epoch(request.source, -1)
+        request.answer(OK)
 
     # --- Leaving.
 

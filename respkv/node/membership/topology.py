@@ -103,7 +103,7 @@ class Topology:
         if was_open:
             self.redraw()
             self._coordinator.on_peer_closed(peer)
-            self._operations.calls.on_peer_closed(peer)
+            self._operations.rpc.on_peer_closed(peer)
             self._handoff.on_peer_closed(peer)
 
     def look(self) -> None:

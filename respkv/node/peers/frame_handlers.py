@@ -29,7 +29,7 @@ from respkv.transport.bounds import SECTION_BYTES_MAX, bytes_in
 from respkv.transport.turn import Turn
 from respkv.versions.clock import highest_credible, milliseconds
 
-_decode_numbers: Final = codec.reader(list[int])
+_decode_numbers: Final = codec.decoder(list[int])
 FRAME_HELD_S: Final = 0.002
 FIRST_LINK_S: Final = 5.0
 """Peers send requests to a node that is back before it has a link to answer on. For so long after its start, it keeps those answers."""
@@ -56,7 +56,7 @@ class Peers:
         late_calls: LateCalls,
         topology: Topology,
     ) -> None:
-        calls, coordinator = operations.calls, operations.coordinator
+        calls, coordinator = operations.rpc, operations.coordinator
         self._turn = coordinator.turn
         self._clock = coordinator.clock
         self._membership = membership

@@ -21,11 +21,11 @@ from respkv.engine.forwarding import CALL as COMMANDS
 from respkv.ids import NodeId
 from respkv.metrics import NodeStatistics
 from respkv.transport import codec
-from respkv.transport.steps import Ask, Call, Steps
+from respkv.transport.steps import Rpc, RpcRequest, Steps
 
 QUESTION_S = 0.1
 """How long to wait for the answer to the first question, before the caller is asked again. Then twice as long each time."""
-_decode_sequences = codec.reader(set[int])
+_decode_sequences = codec.decoder(set[int])
 
 
 class _Doubt:
@@ -36,7 +36,7 @@ class _Doubt:
     def __init__(self) -> None:
         self.since = 0.0
         """When the last silence ended."""
-        self.calls: list[Call] = []
+        self.calls: list[RpcRequest] = []
         """Those that wait here."""
 
 
@@ -45,7 +45,7 @@ class LateCalls:
 
     __slots__ = ("_carry_out", "_doubts", "_operations", "_statistics", "_turn")
 
-    def __init__(self, operations: Operations, statistics: NodeStatistics, *, carry_out: Callable[[Call], None]) -> None:
+    def __init__(self, operations: Operations, statistics: NodeStatistics, *, carry_out: Callable[[RpcRequest], None]) -> None:
         self._operations = operations
         self._turn = operations.coordinator.turn
         self._statistics = statistics
@@ -56,14 +56,14 @@ class LateCalls:
         """Expect late calls from a peer, because it was silent until now."""
         self._doubts.setdefault(peer, _Doubt()).since = self._turn.now
 
-    def keeps(self, call: Call) -> bool:
+    def keeps(self, request: RpcRequest) -> bool:
         """Return whether a call has to wait here, because it or an earlier one may be late."""
-        doubt = self._doubts.get(call.source)
-        if doubt is None or call.name != COMMANDS:
+        doubt = self._doubts.get(request.source)
+        if doubt is None or request.name != COMMANDS:
             return False
-        doubt.calls.append(call)
+        doubt.calls.append(request)
         if len(doubt.calls) == 1:
-            self._operations.start(self._inquire(call.source, doubt))
+            self._operations.start(self._inquire(request.source, doubt))
         return True
 
     def _inquire(self, peer: NodeId, doubt: _Doubt) -> Steps:
@@ -72,7 +72,7 @@ class LateCalls:
         while doubt.calls:
             asked_at = turn.now
             # Just after its start, a node may receive calls before it can send to their caller. A question that is sent then is lost.
-            answers = yield Ask([peer], "waits", timeout_s=question_s, decode=_decode_sequences)
+            answers = yield Rpc([peer], "waits", timeout_s=question_s, decode=_decode_sequences)
             question_s *= 2
             answer = answers[peer]
             awaited: set[int] | None = answer if isinstance(answer, set) and doubt.since <= asked_at else None
@@ -89,6 +89,6 @@ class LateCalls:
                     self._carry_out(call)
         return b""
 
-    def answer_waits(self, call: Call) -> None:
+    def answer_waits(self, request: RpcRequest) -> None:
         """Serve the call "waits": tell a peer for which of its answers this node still waits."""
-        call.answer(msgspec.msgpack.encode(self._operations.calls.awaited(call.source)))
+        request.answer(msgspec.msgpack.encode(self._operations.rpc.awaited(request.source)))

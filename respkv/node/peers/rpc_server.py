@@ -13,37 +13,42 @@ from respkv.node.clients.command_stats import Accounting
 from respkv.node.clients.dispatch import DISK_OVERLOADED
 from respkv.node.peers.late_calls import LateCalls
 from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL
-from respkv.transport.steps import Call
+from respkv.transport.steps import RpcRequest
 
 AT_ONCE = frozenset(("value", "waits", SUBSCRIPTIONS_CALL))
 """Calls that do not wait for earlier requests, even if those need the disk."""
 
 
-class CallServer:
+class RpcServer:
     """Finds the handler of each call, and decides when it runs."""
 
     __slots__ = ("_accounting", "_coordinator", "_delayed", "_handlers", "_is_starting", "late_calls")
 
     def __init__(
-        self, operations: Operations, accounting: Accounting, *, statistics: NodeStatistics, handlers: dict[str, Callable[[Call], None]]
+        self,
+        operations: Operations,
+        accounting: Accounting,
+        *,
+        statistics: NodeStatistics,
+        handlers: dict[str, Callable[[RpcRequest], None]],
     ) -> None:
         """`handlers` serve the calls, by name."""
         self._coordinator = operations.coordinator
         self._accounting = accounting
         self._is_starting = True
-        self._delayed: deque[Call] = deque()
+        self._delayed: deque[RpcRequest] = deque()
         """Commands that wait because this node is starting."""
         self.late_calls = LateCalls(operations, statistics, carry_out=self._carry_out)
         self._handlers = handlers
         self._handlers["waits"] = self.late_calls.answer_waits
 
-    def serve(self, call: Call) -> None:
-        if call.name not in self._handlers:
-            call.answer(b"-ERR unknown call\r\n")
-        elif call.name in AT_ONCE:
-            self._handle(call)
-        elif not self.late_calls.keeps(call):
-            self._carry_out(call)
+    def serve(self, request: RpcRequest) -> None:
+        if request.name not in self._handlers:
+            request.answer(b"-ERR unknown call\r\n")
+        elif request.name in AT_ONCE:
+            self._handle(request)
+        elif not self.late_calls.keeps(request):
+            self._carry_out(request)
 
     def begin_delayed(self, *, has_started: bool, now: float) -> None:
         """Run the commands that have waited for `request-timeout` while this node starts, or all once it has started."""
@@ -52,26 +57,26 @@ class CallServer:
         while self._delayed and (has_started or self._delayed[0].came_at <= came_by):
             self._begin(self._delayed.popleft())
 
-    def _carry_out(self, call: Call) -> None:
-        if self._is_starting and call.name == COMMANDS:
-            self._delayed.append(call)
+    def _carry_out(self, request: RpcRequest) -> None:
+        if self._is_starting and request.name == COMMANDS:
+            self._delayed.append(request)
         else:
-            self._begin(call)
+            self._begin(request)
 
-    def _begin(self, call: Call) -> None:
+    def _begin(self, request: RpcRequest) -> None:
         load_queue = self._coordinator.load_queue
         if load_queue.is_full:
-            call.answer(OverloadedError(DISK_OVERLOADED).reply())
+            request.answer(OverloadedError(DISK_OVERLOADED).reply())
         else:
-            load_queue.behind_all(lambda: self._handle(call))
+            load_queue.behind_all(lambda: self._handle(request))
 
-    def _handle(self, call: Call) -> None:
+    def _handle(self, request: RpcRequest) -> None:
         try:
-            self._handlers[call.name](call)
+            self._handlers[request.name](request)
         except ClientError as error:
-            call.answer(error.reply())
+            request.answer(error.reply())
         except PeerProtocolError as error:
-            self._coordinator.turn.events.append(("warning", f"malformed call {call.name} from {call.source[:8]}: {error}"))
-            call.answer(b"-ERR malformed call\r\n")
+            self._coordinator.turn.events.append(("warning", f"malformed call {request.name} from {request.source[:8]}: {error}"))
+            request.answer(b"-ERR malformed call\r\n")
         except Exception as error:
-            call.answer(self._accounting.internal_error(error))
+            request.answer(self._accounting.internal_error(error))

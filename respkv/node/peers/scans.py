@@ -30,15 +30,15 @@ from respkv.repair.rows import Rows
 from respkv.resp.glob import matches
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.transport import codec
-from respkv.transport.steps import Call, Pause, Step, Steps
+from respkv.transport.steps import Pause, RpcRequest, Step, Steps
 from respkv.versions.records import STRING, identity, is_collection, is_visible, kind_of
 
 CHANGES_PER_COUNT = 1000
 """How many changes the hash trees take in for a count that is not thorough. It takes about a millisecond."""
-_decode_count_request = codec.reader(CountRequest)
-_decode_list_request = codec.reader(ListRequest)
-_decode_request = codec.reader(ScanRequest)
-_decode_partitions = codec.reader(list[int])
+_decode_count_request = codec.decoder(CountRequest)
+_decode_list_request = codec.decoder(ListRequest)
+_decode_request = codec.decoder(ScanRequest)
+_decode_partitions = codec.decoder(list[int])
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -57,7 +57,7 @@ class Scans:
         self._local = local
         self._rng = rng
 
-    def table(self) -> dict[str, Callable[[Call], None]]:
+    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
         return {
             "census": self._key_counts,
             "list": self._list,
@@ -67,7 +67,7 @@ class Scans:
             "random": self._random,
         }
 
-    def _key_counts(self, call: Call) -> None:
+    def _key_counts(self, call: RpcRequest) -> None:
         """Return the numbers of keys and the roots of some partitions, for `commands.keys.key_counts`."""
         request = _decode_count_request(call.argument)
         self._check_role(request.role, request.partitions)
@@ -85,7 +85,7 @@ class Scans:
         roots = [trees.roots[number] if is_current and number not in trees.spoilt else None for number in request.partitions]
         return _encode(PartitionCount([live[number] for number in request.partitions], roots))
 
-    def _list(self, call: Call) -> None:
+    def _list(self, call: RpcRequest) -> None:
         """Return the keys of some partitions with their identities, for `commands.keys.partition_walk`."""
         request = _decode_list_request(call.argument)
         _check_search(request)
@@ -118,14 +118,14 @@ class Scans:
             bytes_left -= sum(map(len, keys))
         return found
 
-    def _count(self, call: Call) -> None:
+    def _count(self, request: RpcRequest) -> None:
         """Return the number of live keys in some partitions."""
-        partitions = _decode_partitions(call.argument)
+        partitions = _decode_partitions(request.argument)
         self._check_held(partitions)
         live = self._local.store.key_counts.live
-        call.answer(b"%d" % sum(live[partition] for partition in partitions))
+        request.answer(b"%d" % sum(live[partition] for partition in partitions))
 
-    def _scan(self, call: Call) -> None:
+    def _scan(self, call: RpcRequest) -> None:
         """Return the keys of some partitions that exist here."""
         request = _decode_request(call.argument)
         _check_search(request)
@@ -136,11 +136,11 @@ class Scans:
         found = yield from self._find_rows(request)
         return _encode([msgspec.structs.replace(piece, keys=self._visible(rows, request.kind)) for piece, rows in found])
 
-    def _random(self, call: Call) -> None:
+    def _random(self, request: RpcRequest) -> None:
         """Return a list with a random key of some partitions. It is empty if none was found."""
-        partitions = _decode_partitions(call.argument)
+        partitions = _decode_partitions(request.argument)
         self._check_held(partitions)
-        self._local.operations.start(self._find_random_key(partitions), on_done=call.answer)
+        self._local.operations.start(self._find_random_key(partitions), on_done=request.answer)
 
     def _find_random_key(self, partitions: Sequence[int]) -> Steps:
         live, rng = self._local.store.key_counts.live, self._rng
@@ -158,9 +158,9 @@ class Scans:
         wall_ms = self._local.turn.wall_ms
         return [key for key, record in rows if is_visible(record, wall_ms) and (not kind or kind_of(record) == kind)]
 
-    def _key(self, call: Call) -> None:
+    def _key(self, request: RpcRequest) -> None:
         """Return the record and the hints of a key, for RESPKV KEY."""
-        key = call.argument
+        key = request.argument
 
         def answer() -> None:
             owners = [owner for owner, rows in self._local.hints.rows.items() if key in rows]
@@ -170,7 +170,7 @@ class Scans:
             if is_collection(record):
                 collection = store.open(store.partition(key), key)
                 size = collection.count() if kind_of(record) != STRING else len(collection.string() or b"")
-            call.answer(_encode(KeyState(record, owners, size)))
+            request.answer(_encode(KeyState(record, owners, size)))
 
         self._local.load_queue.when_loaded([key], answer)
 
