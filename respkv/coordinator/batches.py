@@ -25,17 +25,17 @@ from respkv.versions.records import identity
 _encode: Final = msgspec.msgpack.Encoder().encode
 LONG_VALUE_BYTES: Final = 16 << 10
 """Longer values count for `Accounts.long_bytes` while they are read."""
-Cell = list[Any]
+ReplySlot = list[Any]
 """[None], then [encoded reply]."""
 
 
 READS: Final = "reads"
 BLIND_WRITES: Final = "writes without reading"
 ONE_COMMAND: Final = "one command"
-"""What uses a key while its commands are not answered (see `Waiter.busy`). Further commands wait after ONE_COMMAND, whatever they are."""
+"""What uses a key while its commands are not answered (see `ReplyQueue.busy`). Further commands wait after ONE_COMMAND, whatever they are."""
 
 
-class Waiter:
+class ReplyQueue:
     """A client connection, as the coordinator sees it."""
 
     __slots__ = ("busy", "last", "nil", "pending")
@@ -45,7 +45,7 @@ class Waiter:
         self.nil = nil
         self.last: Any = None
         """For RESPKV LAST and WAIT: the batch or batches of the last read or write, or the node that it was passed on to."""
-        self.pending: deque[Cell] = deque()
+        self.pending: deque[ReplySlot] = deque()
         self.busy: dict[bytes, str] = {}
         """What uses each key of the pending commands: READS, BLIND_WRITES, ONE_COMMAND, or the id of the leader that runs them in order."""
 
@@ -53,7 +53,7 @@ class Waiter:
         """Send the replies that are known now, in the order of the commands."""
         raise NotImplementedError
 
-    def postpone(self, key: bytes, cell: Cell, size: int) -> bool:
+    def postpone(self, key: bytes, reply_slot: ReplySlot, size: int) -> bool:
         """Take back a GET of a long value, to call `Coordinator.get_long` later. Returns False if that is not possible."""
         return False
 
@@ -78,7 +78,7 @@ class Writing(Protocol):
         """Note that one of them will not get it."""
 
 
-class _Nobody(Waiter):
+class _Nobody(ReplyQueue):
     """Takes the place of a reader who has got an error or waits for a repair."""
 
     def drain(self) -> None:
@@ -114,7 +114,6 @@ class WriteBatch(Parcel):
     """Writes of one turn to one set of replicas. Its records are deleted once all replicas have acknowledged."""
 
     __slots__ = (
-        "cell",
         "conns",
         "count",
         "dependents",
@@ -124,6 +123,7 @@ class WriteBatch(Parcel):
         "operation_places",
         "operations",
         "original",
+        "reply_slot",
         "route",
         "size",
         "stamp",
@@ -135,9 +135,9 @@ class WriteBatch(Parcel):
         super().__init__([])
         self.route = route
         self.tally = WriteTally(route, quorum)
-        self.cell: Cell = [None]
+        self.reply_slot: ReplySlot = [None]
         """The reply to all plain SETs."""
-        self.conns: list[Waiter] = []
+        self.conns: list[ReplyQueue] = []
         """The connections that wait for it."""
         self.operations: list[Writing] = []
         """Operations that are told whether the batch gets its quorum."""
@@ -168,7 +168,7 @@ class WriteBatch(Parcel):
 
     def answer(self, error: ClientError | None = None) -> None:
         """Tell the clients and operations that their records are written, or why not."""
-        self.cell[0] = OK if error is None else error.reply()
+        self.reply_slot[0] = OK if error is None else error.reply()
         for conn in self.conns:
             conn.drain()
         for operation in self.operations:
@@ -215,7 +215,6 @@ class ReadBatch(ReadTally):
         "asked_at",
         "best",
         "body",
-        "cells",
         "compares",
         "conns",
         "count",
@@ -226,6 +225,7 @@ class ReadBatch(ReadTally):
         "open",
         "queue_was_full",
         "repair",
+        "reply_slots",
         "sequence",
         "stamp",
     )
@@ -244,7 +244,7 @@ class ReadBatch(ReadTally):
         self.keys: list[bytes] = []
         self.best: list[bytes] = []
         """The newest record of each key so far."""
-        self.cells: list[Any] = []
+        self.reply_slots: list[Any] = []
         """For each key a cell, or the index that an operation gave it."""
         self.conns: list[Any] = []
         """For each key the connection (Waiter) or the operation (Reading) that waits."""
@@ -262,10 +262,10 @@ class ReadBatch(ReadTally):
         self.repair: Repair | None = None
         """The keys whose readers wait until enough replicas have the newest record."""
 
-    def add(self, key: bytes, record: bytes, cell: Any, conn: Any) -> None:
+    def add(self, key: bytes, record: bytes, reply_slot: Any, conn: Any) -> None:
         self.keys.append(key)
         self.best.append(record)
-        self.cells.append(cell)
+        self.reply_slots.append(reply_slot)
         self.conns.append(conn)
 
     def request(self) -> bytes:
@@ -283,8 +283,8 @@ class ReadBatch(ReadTally):
     def readers(self) -> list[list[int]]:
         """Return the indices of each reader's keys. Each GET counts as a reader."""
         readers: dict[tuple[int, int], list[int]] = {}
-        for index, (cell, conn) in enumerate(zip(self.cells, self.conns, strict=True)):
-            readers.setdefault((id(conn), -1 if isinstance(cell, int) else index), []).append(index)
+        for index, (reply_slot, conn) in enumerate(zip(self.reply_slots, self.conns, strict=True)):
+            readers.setdefault((id(conn), -1 if isinstance(reply_slot, int) else index), []).append(index)
         return list(readers.values())
 
     def postpone(self, lengths: list[int]) -> list[list[int]]:
@@ -294,8 +294,8 @@ class ReadBatch(ReadTally):
         """
         left = [
             index
-            for index, (key, cell, conn, length) in enumerate(zip(self.keys, self.cells, self.conns, lengths, strict=True))
-            if self.local or isinstance(cell, int) or length <= LONG_VALUE_BYTES or not conn.postpone(key, cell, length)
+            for index, (key, reply_slot, conn, length) in enumerate(zip(self.keys, self.reply_slots, self.conns, lengths, strict=True))
+            if self.local or isinstance(reply_slot, int) or length <= LONG_VALUE_BYTES or not conn.postpone(key, reply_slot, length)
         ]
         parts = frames.parts([lengths[index] for index in left], bytes_max=ANSWER_BYTES_MAX)
         return [left[part.start : part.stop] for part in parts if part]
@@ -349,9 +349,9 @@ class Repair:
         """Nodes that have answered or were sent something. Nothing more is sent to them."""
 
 
-def fail_reader(cell: Any, conn: Any, error: ClientError) -> None:
-    if isinstance(cell, int):
+def fail_reader(reply_slot: Any, conn: Any, error: ClientError) -> None:
+    if isinstance(reply_slot, int):
         conn.failed(error)
     else:
-        cell[0] = error.reply()
+        reply_slot[0] = error.reply()
         conn.drain()

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
 from respkv.coordinator.actor import LocalActor
-from respkv.coordinator.batches import Batch, Cell, ReadBatch, Waiter, WriteBatch
+from respkv.coordinator.batches import Batch, ReadBatch, ReplyQueue, ReplySlot, WriteBatch
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.reads import Reads
@@ -124,8 +124,8 @@ class Coordinator:
         route = self.table.routes[partition]
         return not (route.local_read or route.local_write) or self.load_queue.is_clear(key, partition)
 
-    def get_long(self, conn: Waiter, key: bytes, cell: Cell, size: int) -> None:
-        self.load_queue.when_loaded([] if self.is_ready(key) else [key], lambda: self.reads.get_long(conn, key, cell, size))
+    def get_long(self, conn: ReplyQueue, key: bytes, reply_slot: ReplySlot, size: int) -> None:
+        self.load_queue.when_loaded([] if self.is_ready(key) else [key], lambda: self.reads.get_long(conn, key, reply_slot, size))
 
     def take_in(self, pairs: list[bytes], logged: tuple[int, bytes], then: Callable[[], None]) -> bool:
         """Merge [key, record, ...] into this node's own copies, and log `logged` in the same turn. Then call `then`.

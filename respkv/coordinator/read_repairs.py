@@ -95,8 +95,8 @@ class ReadRepairs:
         due = batch.asked_at + self._deadlines.request_timeout_s
         repair = Repair(batch, needed=needed, sequence=turn.next_sequence(), due=due, slow_at=slow_at)
         for index in held:
-            repair.readers.append((batch.keys[index], batch.best[index], batch.cells[index], batch.conns[index]))
-            batch.cells[index], batch.conns[index] = [None], NOBODY
+            repair.readers.append((batch.keys[index], batch.best[index], batch.reply_slots[index], batch.conns[index]))
+            batch.reply_slots[index], batch.conns[index] = [None], NOBODY
         repair.indices = frozenset(held)
         repair.holders_count = sum(map(repair.indices.isdisjoint, stale))
         self._repairs[repair.sequence] = batch.repair = repair
@@ -175,7 +175,7 @@ class ReadRepairs:
         self._repairs.pop(repair.sequence, None)
         accounts = self._accounts
         waiting, repair.readers = repair.readers, []
-        readers = [(key, cell, conn) for key, _, cell, conn in waiting]
+        readers = [(key, reply_slot, conn) for key, _, reply_slot, conn in waiting]
         accounts.end(len(readers))
         if repair.holders_count < repair.needed and not self.table.sloppy:
             accounts.statistics.blocking_repair_timeouts_total += len(readers)
@@ -183,16 +183,16 @@ class ReadRepairs:
                 f"the newest version must be on {repair.needed} replicas, but only {repair.holders_count} stored it in time"
             )
             accounts.report_reads(repair.asked_at, readers, error.reply())
-            for _, cell, conn in readers:
-                fail_reader(cell, conn, error)
+            for _, reply_slot, conn in readers:
+                fail_reader(reply_slot, conn, error)
             return
         if accounts.end_reads(repair.asked_at, len(readers)):
             accounts.report_reads(repair.asked_at, readers)
-        for key, record, cell, conn in waiting:
-            if cell.__class__ is int:
-                conn.receive(cell, record)
+        for key, record, reply_slot, conn in waiting:
+            if reply_slot.__class__ is int:
+                conn.receive(reply_slot, record)
             else:
-                accounts.answer(key, record, cell, conn)
+                accounts.answer(key, record, reply_slot, conn)
                 conn.drain()
 
     def _extend(self, repair: Repair) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.batches import LONG_VALUE_BYTES, NOBODY, READS, Cell, ReadBatch, Reading, Waiter, fail_reader
+from respkv.coordinator.batches import LONG_VALUE_BYTES, NOBODY, READS, ReadBatch, Reading, ReplyQueue, ReplySlot, fail_reader
 from respkv.coordinator.comparisons import Inequality, completed
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
@@ -59,7 +59,7 @@ class Reads:
 
     # --- What clients ask for.
 
-    def get_plain(self, conn: Waiter, key: bytes) -> bytes | None:
+    def get_plain(self, conn: ReplyQueue, key: bytes) -> bytes | None:
         """Carry out a GET at the default quorum. Returns the reply, or None if it follows in one of the connection's cells."""
         partition = key_slot(key) >> self._shift
         route: Route = self.routes[partition]
@@ -86,25 +86,25 @@ class Reads:
         batch: ReadBatch | None = route.reading
         if batch is None:
             batch = self._open(route, None)
-        cell: Cell = [None]
+        reply_slot: ReplySlot = [None]
         if len(record) > LONG_VALUE_BYTES:
             self._expect(batch, len(record))
-        batch.add(key, record, cell, conn)
-        conn.pending.append(cell)
+        batch.add(key, record, reply_slot, conn)
+        conn.pending.append(reply_slot)
         conn.busy[key] = READS
         conn.last = batch
         return None
 
-    def get_long(self, conn: Waiter, key: bytes, cell: Cell, size: int) -> None:
+    def get_long(self, conn: ReplyQueue, key: bytes, reply_slot: ReplySlot, size: int) -> None:
         """Read a long value for a GET that was postponed. It gets a batch of its own, so that the answer is not too long again."""
         route = self.routes[key_slot(key) >> self._shift]
         try:
             batch = self._open_alone(route, route.quorum)
         except NoQuorumError as error:
-            fail_reader(cell, conn, error)
+            fail_reader(reply_slot, conn, error)
             return
         self._expect(batch, size)
-        batch.add(key, self._store.get(key) if route.local_read else ABSENT, cell, conn)
+        batch.add(key, self._store.get(key) if route.local_read else ABSENT, reply_slot, conn)
 
     def read(self, operation: Reading, keys: list[bytes], quorum: Quorums | None) -> list[ReadBatch]:
         """Read records for an operation, which receives each with its index. Returns the batches. Keys are in memory if that matters."""
@@ -139,7 +139,7 @@ class Reads:
         batch = self._comparing.get((route, chosen)) or self._open_comparison(route, chosen)
         batch.keys += keys
         batch.best += self._store.get_many(partitions, keys) if route.local_read else [ABSENT] * len(keys)
-        batch.cells += range(len(keys))
+        batch.reply_slots += range(len(keys))
         batch.conns += [operation] * len(keys)
 
     def compared_keys(self) -> set[bytes]:
@@ -214,19 +214,19 @@ class Reads:
 
     def _ask_again(self, withdrawn: ReadBatch) -> None:
         parts: dict[Route, ReadBatch] = {}
-        for key, cell, conn in zip(withdrawn.keys, withdrawn.cells, withdrawn.conns, strict=True):
+        for key, reply_slot, conn in zip(withdrawn.keys, withdrawn.reply_slots, withdrawn.conns, strict=True):
             route = self.routes[key_slot(key) >> self._shift]
             if route not in parts:
                 quorum = route.quorum_after(withdrawn.route, withdrawn.quorum)
                 try:
                     parts[route] = self._open_again(withdrawn, route, quorum)
                 except NoQuorumError as error:
-                    fail_reader(cell, conn, error)
+                    fail_reader(reply_slot, conn, error)
                     continue
             record = self._store.get(key) if route.local_read else ABSENT
             if len(record) > LONG_VALUE_BYTES:
                 self._expect(parts[route], len(record))
-            parts[route].add(key, record, cell, conn)
+            parts[route].add(key, record, reply_slot, conn)
 
     # --- Sending.
 
@@ -360,18 +360,18 @@ class Reads:
             count = len(batch.keys)
             self._accounts.end(count)
             if self._accounts.end_reads(batch.asked_at, count - held):
-                self._accounts.report_reads(batch.asked_at, zip(batch.keys, batch.cells, batch.conns, strict=True))
-        last: Waiter | None = None
+                self._accounts.report_reads(batch.asked_at, zip(batch.keys, batch.reply_slots, batch.conns, strict=True))
+        last: ReplyQueue | None = None
         for index, record in enumerate(batch.best):
-            cell, conn = batch.cells[index], batch.conns[index]
-            if isinstance(cell, int):
-                conn.receive(cell, record)
+            reply_slot, conn = batch.reply_slots[index], batch.conns[index]
+            if isinstance(reply_slot, int):
+                conn.receive(reply_slot, record)
                 continue
             if record and record[16] == VALUE:
-                cell[0] = bulk(record[HEADER_BYTES:])
+                reply_slot[0] = bulk(record[HEADER_BYTES:])
             elif conn is not NOBODY:
                 # For a counter, this asks its leader. Done for nobody, that question would begin another repair, and so on.
-                self._accounts.answer(batch.keys[index], record, cell, conn)
+                self._accounts.answer(batch.keys[index], record, reply_slot, conn)
             if conn is not last:
                 if last is not None:
                     last.drain()
@@ -385,12 +385,12 @@ class Reads:
     def _let_go(self, batch: ReadBatch) -> None:
         self._accounts.long_bytes -= batch.long_bytes
         batch.long_bytes = 0
-        batch.cells, batch.conns = [], []
+        batch.reply_slots, batch.conns = [], []
         # Late answers say which records are the same as this node's own.
         batch.answers = batch.answers[:1] if batch.compares and batch.local and batch.waiting else []
 
     def _forget(self, batch: ReadBatch) -> None:
-        """Forget a batch that needs no further answers. Its clients keep it (`Waiter.last`), but it must not keep their long values."""
+        """Forget a batch that needs no further answers. Its clients keep it (`ReplyQueue.last`), but it must not keep their long values."""
         self._in_flight.pop(batch.sequence, None)
         if batch.best:
             batch.count, batch.stamp = len(batch.keys), newest_stamp_of(batch.best[-1])
@@ -459,12 +459,12 @@ class Reads:
 
     def _fail_readers(self, batch: ReadBatch, indices: list[int], error: ClientError) -> None:
         self._accounts.statistics.read_timeouts_total += 1
-        readers = [(batch.keys[index], batch.cells[index], batch.conns[index]) for index in indices]
+        readers = [(batch.keys[index], batch.reply_slots[index], batch.conns[index]) for index in indices]
         self._accounts.report_reads(batch.asked_at, readers, error.reply())
         for index in indices:
-            batch.cells[index], batch.conns[index] = [None], NOBODY
-        for _, cell, conn in readers:
-            fail_reader(cell, conn, error)
+            batch.reply_slots[index], batch.conns[index] = [None], NOBODY
+        for _, reply_slot, conn in readers:
+            fail_reader(reply_slot, conn, error)
 
     # --- Reads that have to be asked in parts.
 
@@ -489,7 +489,7 @@ class Reads:
         for part in parts:
             share = self._open_again(batch, batch.route, batch.quorum)
             for index in part:
-                share.add(batch.keys[index], local[index], batch.cells[index], batch.conns[index])
+                share.add(batch.keys[index], local[index], batch.reply_slots[index], batch.conns[index])
 
     def _take_back(self, batch: ReadBatch) -> None:
         """Forget a batch whose keys will be asked for in other ones."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.batches import NOBODY, Cell, Waiter, WriteBatch
+from respkv.coordinator.batches import NOBODY, ReplyQueue, ReplySlot, WriteBatch
 from respkv.errors import WrongTypeError
 from respkv.ids import NodeId
 from respkv.metrics import LatencyHistogram
@@ -57,7 +57,7 @@ class Ended:
     """Plain GETs or SETs that failed, or were slow, together."""
 
     name: str
-    lines: list[tuple[Waiter | None, list[bytes]]]
+    lines: list[tuple[ReplyQueue | None, list[bytes]]]
     """Some of the commands, each with its connection if that is known."""
     count: int
     microseconds: int
@@ -84,19 +84,19 @@ class Accounts:
         self.on_ended: Callable[[Ended], None] = lambda _: None
         """Called with plain GETs and SETs that were slow or failed, and with errors that only other commands got."""
 
-    def answer(self, key: bytes, record: bytes, cell: Cell, conn: Waiter) -> None:
+    def answer(self, key: bytes, record: bytes, reply_slot: ReplySlot, conn: ReplyQueue) -> None:
         """Answer a plain GET. Only the leader of a key knows the value of a string that was incremented."""
         if is_collection_of(record, STRING) and is_visible(record, self._turn.wall_ms):
 
             def on_reply(reply: bytes) -> None:
-                cell[0] = conn.nil if reply == NULL_2 else reply
+                reply_slot[0] = conn.nil if reply == NULL_2 else reply
                 conn.drain()
 
             self.lead([b"GET", key], None, on_reply, 2)
         else:
-            cell[0] = self.reply(record, conn)
+            reply_slot[0] = self.reply(record, conn)
 
-    def reply(self, record: bytes, conn: Waiter) -> bytes:
+    def reply(self, record: bytes, conn: ReplyQueue) -> bytes:
         """Return the reply to a plain GET, and count it if the key does not exist."""
         if is_collection(record) and is_visible(record, self._turn.wall_ms):
             return WrongTypeError().reply()
@@ -128,8 +128,8 @@ class Accounts:
 
     def report_reads(self, asked_at: float, readers: Iterable[tuple[bytes, Any, Any]], error: bytes = b"") -> None:
         """Report the plain GETs among readers that were slow or failed. Each reader is (key, cell, connection)."""
-        gets: list[tuple[Waiter | None, list[bytes]]] = [
-            (conn, [b"GET", key]) for key, cell, conn in readers if cell.__class__ is not int and conn is not NOBODY
+        gets: list[tuple[ReplyQueue | None, list[bytes]]] = [
+            (conn, [b"GET", key]) for key, reply_slot, conn in readers if reply_slot.__class__ is not int and conn is not NOBODY
         ]
         if gets or error:
             microseconds = int((self._turn.now - asked_at) * 1_000_000)

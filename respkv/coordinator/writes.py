@@ -15,7 +15,7 @@ import msgspec
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.actor import LocalActor
-from respkv.coordinator.batches import BLIND_WRITES, Share, Waiter, WriteBatch, Writing
+from respkv.coordinator.batches import BLIND_WRITES, ReplyQueue, Share, WriteBatch, Writing
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import Fallbacks, TakeIn
 from respkv.coordinator.request_stats import Accounts
@@ -92,7 +92,7 @@ class Writes:
 
     # --- What clients ask for.
 
-    def set_plain(self, conn: Waiter, key: bytes, value: bytes) -> bytes | None:
+    def set_plain(self, conn: ReplyQueue, key: bytes, value: bytes) -> bytes | None:
         """Carry out a SET without options at the default quorum. Returns the reply, or None if it follows in one of the connection's cells.
 
         The caller has checked that the key is in memory if that matters (`Coordinator.is_ready`).
@@ -117,7 +117,7 @@ class Writes:
         if batch.instant:
             return OK
         conn.busy[key] = BLIND_WRITES
-        conn.pending.append(batch.cell)
+        conn.pending.append(batch.reply_slot)
         conns = batch.conns
         if not conns or conns[-1] is not conn:
             conns.append(conn)

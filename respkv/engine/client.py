@@ -8,7 +8,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.batches import Waiter
+from respkv.coordinator.batches import ReplyQueue
 from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.spec import Command, Queued
 from respkv.engine.users import DEFAULT_USER, User
@@ -25,7 +25,7 @@ MEASURED_MAX: Final = 16
 """How many waiting commands are measured, to estimate the size of all. ACL LOG describes the client for each command that it refuses."""
 
 
-class Client(Waiter):
+class Client(ReplyQueue):
     """A client connection: what commands show and change of it."""
 
     is_admitted = False

@@ -33,7 +33,7 @@ from typing import Any
 import msgspec
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.batches import Waiter
+from respkv.coordinator.batches import ReplyQueue
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import RouteTable, View
@@ -120,7 +120,7 @@ def walked_ring(members: list[str], owners: list[int], *, n: int, next_n: int = 
     return Ring(epoch, NO_CLUSTER, tuple(map(Member, members)), tuple(walk[:n] for walk in walks), stage, moves)
 
 
-class Connection(Waiter):
+class Connection(ReplyQueue):
     """A client as the coordinator sees it."""
 
     def __init__(self, name: str, lab: Lab) -> None:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import msgspec
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.batches import Waiter
+from respkv.coordinator.batches import ReplyQueue
 from respkv.coordinator.routes import RouteTable, View
 from respkv.errors import ClientError
 from respkv.repair.handoff import Handoff
@@ -54,7 +54,7 @@ class Get:
         """It writes nothing."""
 
 
-class Connection(Waiter):
+class Connection(ReplyQueue):
     """A client of one machine, which sends without waiting."""
 
     def __init__(self, machine: Machine, number: int) -> None:

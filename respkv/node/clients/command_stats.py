@@ -47,8 +47,8 @@ class Accounting:
             COMMANDS[ended.name].statistics.failed += ended.count
             self._count_error(ended.error, ended.count)
         if 0 < context.settings.slowlog_log_slower_than <= ended.microseconds:
-            for waiter, arguments in ended.lines[:ENDED_SHOWN_MAX]:
-                note_slow_command(context, arguments, waiter if isinstance(waiter, Client) else None, ended.microseconds)
+            for reply_queue, arguments in ended.lines[:ENDED_SHOWN_MAX]:
+                note_slow_command(context, arguments, reply_queue if isinstance(reply_queue, Client) else None, ended.microseconds)
         self._record_latency("quorum-timeout" if ended.error else "command", ended.microseconds)
 
     def ended(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, Cell
+from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, ReplySlot
 from respkv.engine.context import Context, Request
 from respkv.engine.forwarding import CommandJob, Forwarding
 from respkv.engine.monitor import show
@@ -75,14 +75,14 @@ class Dispatcher:
         policy = coordinator.local_actor.policy
         return not (policy.is_used and policy.keeps_siblings(key))
 
-    def start(self, command: Command, request: Request, keys: list[bytes], session: Session) -> bytes | Cell | None:
+    def start(self, command: Command, request: Request, keys: list[bytes], session: Session) -> bytes | ReplySlot | None:
         """Run a command. Returns its reply, or a cell that will receive it, or None for no reply. Raises ClientError."""
         try:
             return self._start(command, request, keys, session)
         except ClientError as error:
             raise as_cluster_down(self.context, session, command, error) from None
 
-    def _start(self, command: Command, request: Request, keys: list[bytes], session: Session) -> bytes | Cell | None:
+    def _start(self, command: Command, request: Request, keys: list[bytes], session: Session) -> bytes | ReplySlot | None:
         if self.overloaded and keys and not session.is_admitted:
             raise OverloadedError(self.overloaded)
         if self.context.monitors and "skip_monitor" in command.flags:
@@ -92,7 +92,7 @@ class Dispatcher:
         if self.is_led(command, request.args, keys) and not (command.blocks and request.may_wait):
             # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is written by itself.
             if len(keys) == 1 or (self._are_together(keys) and not command.is_blind(request.args)):
-                return self.lead(command, request.args, keys, session, quorum=request.quorum).waiting.cell
+                return self.lead(command, request.args, keys, session, quorum=request.quorum).waiting.reply_slot
             return self._run(command, request, self._split(command, request, keys), session)
         result = command.handler(request)
         if result is None or isinstance(result, bytes):
@@ -118,7 +118,7 @@ class Dispatcher:
         return self._are_together(keys) or command.name in SPLIT
 
     def users_of(self, command: Command, arguments: list[bytes], keys: list[bytes]) -> dict[bytes, str]:
-        """Return who uses each key of a command, as in `Waiter.busy`."""
+        """Return who uses each key of a command, as in `ReplyQueue.busy`."""
         if self.is_led(command, arguments, keys):
             return {key: self.executor.leader_of(key) for key in keys}
         write = BLIND_WRITES if command.is_blind(arguments) else ONE_COMMAND
@@ -147,7 +147,7 @@ class Dispatcher:
             shares.setdefault(share, [words[0]]).extend(words[place : place + step])
         return joined((yield Lead(list(shares.values()))))
 
-    def _write(self, command: Command, request: Request, step: Write, session: Session) -> Cell:
+    def _write(self, command: Command, request: Request, step: Write, session: Session) -> ReplySlot:
         """Run a command that only writes, while all keys are in memory."""
         writer = _Writer(self, command, request.args, session)
         batches = self.coordinator.writes.write(writer, step.pairs, request.quorum)
@@ -156,12 +156,12 @@ class Dispatcher:
         writer.left = sum([not batch.instant for batch in batches])
         if not writer.left:
             writer.end(OK)
-        return writer.cell
+        return writer.reply_slot
 
-    def _run(self, command: Command, request: Request, steps: Steps, session: Session) -> Cell:
+    def _run(self, command: Command, request: Request, steps: Steps, session: Session) -> ReplySlot:
         waiting = _Waiting(self, command, request.args, session)
         self.context.operations.start(steps, on_done=waiting.end, quorum=request.quorum, client=request.client)
-        return waiting.cell
+        return waiting.reply_slot
 
 
 SPLIT: Final = frozenset(("DEL", "UNLINK", "MSET"))
@@ -176,7 +176,7 @@ def _writing(step: Write) -> Steps:
 class _Waiting:
     """A command whose client waits for the reply."""
 
-    __slots__ = ("_command", "_dispatcher", "_silent", "_started", "_words", "cell", "session")
+    __slots__ = ("_command", "_dispatcher", "_silent", "_started", "_words", "reply_slot", "session")
 
     def __init__(self, dispatcher: Dispatcher, command: Command, words: list[bytes], session: Session) -> None:
         self._dispatcher = dispatcher
@@ -185,7 +185,7 @@ class _Waiting:
         self._silent = session.silent
         self._started = dispatcher.context.turn.now
         self.session = session
-        self.cell: Cell = [None]
+        self.reply_slot: ReplySlot = [None]
 
     def end(self, reply: bytes) -> None:
         """Reply to the client."""
@@ -210,7 +210,7 @@ class _Waiting:
         dispatcher.accounting.ended(
             command, self._words, reply, joined=joined, client=self.session.subject, microseconds=int(took_s * 1_000_000)
         )
-        self.cell[0] = b"" if self._silent else self.session.weigh(reply)
+        self.reply_slot[0] = b"" if self._silent else self.session.weigh(reply)
         self.session.drain()
 
 

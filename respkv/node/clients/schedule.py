@@ -139,12 +139,12 @@ class Schedule:
     def read_postponed(self, session: Session, postponed: dict[int, tuple[bytes, int]]) -> None:
         """Read the long values of postponed GETs while there is room, in the order of their replies."""
         coordinator, long_bytes_max = self._coordinator, self.long_bytes_max()
-        for cell in [cell for cell in session.pending if id(cell) in postponed]:
+        for reply_slot in [reply_slot for reply_slot in session.pending if id(reply_slot) in postponed]:
             if coordinator.accounts.long_bytes > long_bytes_max:
                 self.long_readers[session] = None
                 return
-            key, size = postponed.pop(id(cell))
-            coordinator.get_long(session, key, cell, size)
+            key, size = postponed.pop(id(reply_slot))
+            coordinator.get_long(session, key, reply_slot, size)
 
     def resume_long_readers(self) -> None:
         """Let the sessions go on that wait to read long values, while there is room."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
-from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, Cell
+from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, ReplySlot
 from respkv.engine.acl import check
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
@@ -198,7 +198,7 @@ class Session(Client):
             return False
         job = self._joinable
         if job is not None:
-            if self.pending and self.pending[-1] is job.waiting.cell and job.join(arguments):
+            if self.pending and self.pending[-1] is job.waiting.reply_slot and job.join(arguments):
                 self._joined_count += 1
                 return True
             self._joinable = None
@@ -221,7 +221,7 @@ class Session(Client):
                 if command.keys.count_at and arguments[2] != b"1":
                     return False
                 job = dispatcher.lead(command, arguments, [key], self, quorum=None)
-                self.pending.append(job.waiting.cell)
+                self.pending.append(job.waiting.reply_slot)
                 self.busy[key] = ONE_COMMAND if command.keys.count_at else user or dispatcher.executor.leader_of(key)
                 self._joinable = job if command.joins and self.reader is not None else None
         except ClientError as error:
@@ -237,7 +237,7 @@ class Session(Client):
         return True
 
     def _is_taken(self, key: bytes, user: str, *, is_write: bool) -> bool:
-        """Return whether a command of this user (see `Waiter.busy`) has to wait for pending ones that use the same key.
+        """Return whether a command of this user (see `ReplyQueue.busy`) has to wait for pending ones that use the same key.
 
         A leader keeps the order of its commands, except for scripts, which leave it if they take long. A GET waits for SETs even if this
         node has the new value: another replica may still have a version that wins over it.
@@ -270,7 +270,7 @@ class Session(Client):
 
     def _pending_bytes(self) -> int:
         """Return the length of the replies that wait behind one that has not arrived."""
-        return sum([len(cell[0]) for cell in self.pending if cell[0]])
+        return sum([len(reply_slot[0]) for reply_slot in self.pending if reply_slot[0]])
 
     def weigh(self, reply: bytes) -> bytes:
         """Count a reply or a message, and return what to keep of it: nothing if the client has to be closed because of its replies."""
@@ -292,11 +292,11 @@ class Session(Client):
         if (self.backlog or self._postponed) and not is_held:
             self._schedule.resumable[self] = None
 
-    def postpone(self, key: bytes, cell: Cell, size: int) -> bool:
+    def postpone(self, key: bytes, reply_slot: ReplySlot, size: int) -> bool:
         """Let a GET of a long value wait until there is room. Returns False if it may not wait."""
         if self.is_admitted:
             return False
-        self._postponed[id(cell)] = key, size
+        self._postponed[id(reply_slot)] = key, size
         self._schedule.long_readers[self] = None
         return True
 
@@ -412,12 +412,12 @@ class Session(Client):
         if result is not None:
             self.reply(result)
 
-    def _wait_for(self, command: Command, cell: list[Any], users: dict[bytes, str]) -> None:
-        """Keep the place of a reply that `cell` will receive."""
-        if cell[0] is not None:
-            self._add_reply(cell[0])
+    def _wait_for(self, command: Command, reply_slot: list[Any], users: dict[bytes, str]) -> None:
+        """Keep the place of a reply that `reply_slot` will receive."""
+        if reply_slot[0] is not None:
+            self._add_reply(reply_slot[0])
             return
-        self.pending.append(cell)
+        self.pending.append(reply_slot)
         if not users or command.blocks:
             self._barrier = True
         for key, user in users.items():
