@@ -23,7 +23,7 @@ from respkv.resp.writer import bulk
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.transport import codec, frames
-from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES, SECTION_BYTES_MAX
+from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES, MESSAGE_BYTES_MAX
 from respkv.transport.turn import Turn
 from respkv.versions.records import ABSENT, COLLECTION, HEADER_BYTES, STRING, VALUE, context_end, is_visible, newest_stamp_of
 
@@ -253,8 +253,8 @@ class Reads:
         self._accounts.begin(len(batch.keys))
         self._deadlines.watch(batch)
         spread, body = route.spread_count, batch.request()
-        if len(body) > SECTION_BYTES_MAX:
-            parts = frames.parts([len(key) for key in batch.keys], bytes_max=SECTION_BYTES_MAX)
+        if len(body) > MESSAGE_BYTES_MAX:
+            parts = frames.parts([len(key) for key in batch.keys], bytes_max=MESSAGE_BYTES_MAX)
             if len(parts) > 1:
                 self._divide(batch, parts)
                 return
@@ -284,7 +284,7 @@ class Reads:
             kind = frames.COMPARE if peer in batch.route.primary_set else frames.FALLBACK_COMPARE
         else:
             kind = frames.READ if peer in batch.route.primary_set else frames.FALLBACK_READ
-        self._turn.add(peer, frames.pack_section(kind, batch.sequence, body))
+        self._turn.add(peer, frames.pack_message(kind, batch.sequence, body))
 
     def _ask_missing(self, batch: ReadBatch, body: bytes = b"") -> None:
         """Ask as many further nodes as the quorum needs beside the answers that are on their way."""

@@ -31,7 +31,7 @@ from respkv.storage.load_queue import LoadQueue
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.store import Store
 from respkv.transport import frames
-from respkv.transport.bounds import LONG_BYTES, SECTION_BYTES_MAX, bytes_in
+from respkv.transport.bounds import LONG_BYTES, MESSAGE_BYTES_MAX, bytes_in
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 from respkv.versions.records import stamp_of, stamped
@@ -138,7 +138,7 @@ class Writes:
             share.append(key)
             share.append(record)
             size += len(key) + len(record)
-            if index + 1 == len(pairs) or size > SECTION_BYTES_MAX or self.routes[partitions[index + 1]] is not route:
+            if index + 1 == len(pairs) or size > MESSAGE_BYTES_MAX or self.routes[partitions[index + 1]] is not route:
                 batch = self._add(route, quorum, share, size)
                 batches[id(batch)] = batch
                 if route.local_write:
@@ -163,7 +163,7 @@ class Writes:
 
     def add(self, pairs: list[bytes], shared: Route | None) -> None:
         """Send what commands have changed whose replies need nobody else. The store has it already. All have the `shared` route, if any."""
-        if shared is not None and (size := bytes_in(pairs)) <= SECTION_BYTES_MAX:
+        if shared is not None and (size := bytes_in(pairs)) <= MESSAGE_BYTES_MAX:
             self._add(shared, None, pairs, size)
             return
         for place in range(0, len(pairs), 2):
@@ -240,7 +240,7 @@ class Writes:
     def _grow(batch: WriteBatch, size: int) -> None:
         """Count a record that may be long. A batch that has become long takes no more: the next record opens another one."""
         batch.size += size
-        if batch.size > SECTION_BYTES_MAX:
+        if batch.size > MESSAGE_BYTES_MAX:
             if batch.route.writing is batch:
                 batch.route.writing = None
             else:
@@ -269,11 +269,11 @@ class Writes:
                 batch.waiting.add(me)
         batch.sequence = turn.next_sequence()
         batch.turn, batch.sent_at, batch.asked_at = turn.number, batch.sent_at or turn.now, turn.came_at()
-        section = frames.pack_section(frames.WRITE, batch.sequence, body)
+        message = frames.pack_message(frames.WRITE, batch.sequence, body)
         full = self._full_queues(route, body) if len(body) > LONG_BYTES else ()
         for peer in route.write_peers:
             if peer not in full:
-                turn.add(peer, section)
+                turn.add(peer, message)
         batch.waiting.update(route.write_peers)
         for peer, owners in route.fallback_peers:
             if peer not in full:

@@ -31,7 +31,7 @@ FOLDER: Final = b"\xff" * 7 + b"\xfe"
 """The actor of all folds (see `folding`). The one above it is that of floors."""
 
 
-class Context:
+class CausalContext:
     """The versions that a copy has seen."""
 
     __slots__ = ("floor", "intervals")
@@ -73,7 +73,7 @@ class Context:
         after, intervals[-1] = intervals[-1], stamp
         return after
 
-    def add(self, other: Context) -> None:
+    def add(self, other: CausalContext) -> None:
         """Add what another copy has seen."""
         raised = other.floor > self.floor
         if raised:
@@ -107,7 +107,7 @@ class Context:
         self.floor = max(self.floor, floor)
         self._cut()
 
-    def is_within(self, other: Context) -> bool:
+    def is_within(self, other: CausalContext) -> bool:
         """Return whether another copy has seen all of this."""
         if self.floor > other.floor:
             return False
@@ -120,7 +120,7 @@ class Context:
                     return False
         return True
 
-    def is_news_for(self, other: Context) -> bool:
+    def is_news_for(self, other: CausalContext) -> bool:
         """Return whether another copy has seen nothing of this. Then merging need not look at what only that copy has."""
         if self.floor != NO_FLOOR:
             return False
@@ -134,7 +134,7 @@ class Context:
                 return False
         return True
 
-    def precedes_fold_in(self, other: Context) -> bool:
+    def precedes_fold_in(self, other: CausalContext) -> bool:
         """Return whether this may have writes of a folded actor that the other copy lacks, although it has the fold."""
         folds = other.intervals.get(FOLDER)
         if folds is not None:
@@ -144,9 +144,9 @@ class Context:
                     return True
         return False
 
-    def beyond(self, other: Context, actors: set[bytes]) -> Context:
+    def beyond(self, other: CausalContext, actors: set[bytes]) -> CausalContext:
         """Return what this copy has seen of some actors and another one has not, without a floor."""
-        found = Context()
+        found = CausalContext()
         for actor in actors | self.intervals.keys() | other.intervals.keys():
             left = _without([0, self.covered_stamp(actor), *self.intervals.get(actor, [])], other.intervals.get(actor, []))
             left = _without(left, [0, other.covered_stamp(actor)])
@@ -154,17 +154,17 @@ class Context:
                 found.intervals[actor] = _joined(left)
         return found
 
-    def between(self, after: int, last: int) -> Context:
+    def between(self, after: int, last: int) -> CausalContext:
         """Return the part of the intervals above one stamp, up to and including another one."""
-        found = Context()
+        found = CausalContext()
         for actor, intervals in self.intervals.items():
             kept = _without(intervals, [0, after, last, STAMP_MAX])
             if kept:
                 found.intervals[actor] = kept
         return found
 
-    def copy(self) -> Context:
-        copied = Context(self.floor)
+    def copy(self) -> CausalContext:
+        copied = CausalContext(self.floor)
         copied.intervals = {actor: list(intervals) for actor, intervals in self.intervals.items()}
         return copied
 
@@ -185,8 +185,8 @@ class Context:
         )
 
 
-def unpack_context(floor: bytes, packed: bytes) -> Context:
-    context = Context(floor)
+def unpack_context(floor: bytes, packed: bytes) -> CausalContext:
+    context = CausalContext(floor)
     if len(packed) == INTERVAL_BYTES:
         actor, after, last = _INTERVAL.unpack(packed)
         context.intervals[actor] = [after, last]
@@ -196,12 +196,12 @@ def unpack_context(floor: bytes, packed: bytes) -> Context:
     return context
 
 
-def context_of(record: bytes) -> Context:
+def context_of(record: bytes) -> CausalContext:
     """Return what a copy has seen, given its record, with or without elements."""
     if not record:
-        return Context()
+        return CausalContext()
     if record[16] != COLLECTION:
-        return Context(record[:VERSION_BYTES])
+        return CausalContext(record[:VERSION_BYTES])
     return unpack_context(record[18:34], record[COLLECTION_HEADER_BYTES : context_end(record)])
 
 

@@ -18,7 +18,7 @@ from typing import Final
 import msgspec
 
 from respkv.datatypes import sections
-from respkv.datatypes.causal_context import ONE_INTERVAL, Context, context_of
+from respkv.datatypes.causal_context import ONE_INTERVAL, CausalContext, context_of
 from respkv.datatypes.cells import Cell, anchor_of, entries_of, is_sum, joined, take_body, take_short_body, value_of, versions_in, without
 from respkv.datatypes.parts import COLLECTION_FORMS, ORDER, Changes, Part, delta_of, first_kind, new_part
 from respkv.datatypes.sections import Cells
@@ -48,7 +48,7 @@ from respkv.versions.records import (
     stamped,
 )
 
-Fields = tuple[Context, bytes, dict[tuple[int, bytes], list[bytes]], bytes, int, bool]
+Fields = tuple[CausalContext, bytes, dict[tuple[int, bytes], list[bytes]], bytes, int, bool]
 Mark = tuple[dict[int, Part], Cell | None, Fields, tuple[int, int, int]]
 """What a collection was: its parts, the string among them, the fields that `go_back` names, and the lengths of its lists."""
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -73,7 +73,7 @@ class Collection:
         "shed",
     )
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: CausalContext) -> None:
         self.context = context
         self.expiry = NO_EXPIRY
         """The version of its last change, the stamp of that change again, and its time in unix ms. A later SET removes it.
@@ -236,7 +236,7 @@ class Collection:
                 return
             if self.had_expired_before(other):
                 self._remove_parts(list(self.parts))
-                self.context, self.expiry, self.gone = Context(), NO_EXPIRY, {}
+                self.context, self.expiry, self.gone = CausalContext(), NO_EXPIRY, {}
             self.expiry = max(self.expiry, other.expiry)
         if other.context.is_within(self.context):
             self._drop_old_expiry()
@@ -365,7 +365,7 @@ class Collection:
     def flush(self, below: bytes) -> None:
         """Remove everything that was written before a stamp (8 bytes)."""
         if below:
-            self.merge(Collection(Context(flushed_floor(below))))
+            self.merge(Collection(CausalContext(flushed_floor(below))))
 
     def settle(self, living: frozenset[bytes]) -> None:
         """Forget which actors have written it. All replicas do this together, when no older copy and no request is left anywhere.
@@ -384,7 +384,7 @@ class Collection:
         if isinstance(string, bytes):
             # Then it can be stored as a plain string again.
             self.parts[STRING].replace(b"", floor + string[VERSION_BYTES:])
-        self.context = Context(floor)
+        self.context = CausalContext(floor)
         self.gone = {}
 
     # --- bytes
@@ -435,7 +435,7 @@ class Collection:
         return floor + bytes((VALUE_EXPIRING, STRING)) + self.expiry[VERSION_BYTES:] + b"\x01" + cell[VERSION_BYTES:]
 
 
-def identity_of(context: Context, expiry: bytes, kind: int) -> bytes:
+def identity_of(context: CausalContext, expiry: bytes, kind: int) -> bytes:
     packed = context.pack()
     count = ONE_INTERVAL if len(packed) == INTERVAL_BYTES else (len(packed) // INTERVAL_BYTES).to_bytes(2, "big")
     return b"%b%b%b%b%b%b" % (context.newest(), COLLECTION_FORMS[kind], context.floor, expiry, count, packed)
@@ -444,7 +444,7 @@ def identity_of(context: Context, expiry: bytes, kind: int) -> bytes:
 def open_record(record: bytes, *, is_divisible: bool = True) -> Collection:
     """Return the collection that a record of any form stands for. One that is not `is_divisible` is only read and merged into others."""
     if not record:
-        return Collection(Context())
+        return Collection(CausalContext())
     form = record[16]
     if form == COLLECTION:
         return _unpack(record, is_divisible=is_divisible)
@@ -453,7 +453,7 @@ def open_record(record: bytes, *, is_divisible: bool = True) -> Collection:
         kept = [sibling for sibling in siblings_in(record) if sibling[:VERSION_BYTES] == newest]
         record = kept[0] if kept else newest + bytes((TOMBSTONE, 0))
         form = record[16]
-    collection = Collection(Context(record[:VERSION_BYTES]))
+    collection = Collection(CausalContext(record[:VERSION_BYTES]))
     value = record[HEADER_BYTES:]
     if form == VALUE_EXPIRING:
         collection.expiry = record[:VERSION_BYTES] + record[HEADER_BYTES:EXPIRED_BYTES]

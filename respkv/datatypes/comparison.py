@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 from xxhash import xxh64_digest
 
-from respkv.datatypes.causal_context import STAMP_MAX, Context
+from respkv.datatypes.causal_context import STAMP_MAX, CausalContext
 from respkv.datatypes.cells import Cell, entries_of, is_sum, joined, replaced_by
 from respkv.datatypes.collection import Collection, identity_of
 from respkv.datatypes.parts import first_kind
@@ -189,7 +189,7 @@ def _entries(kind: int, name: bytes, cell: Cell) -> set[Entry]:
     }
 
 
-def _sort_out(extra: Iterable[Entry], seen: Context, news: list[Entry], removed: list[Entry]) -> None:
+def _sort_out(extra: Iterable[Entry], seen: CausalContext, news: list[Entry], removed: list[Entry]) -> None:
     """Sort out the entries that only one copy has: they are new to the other one, or it has removed them."""
     for entry in extra:
         if seen.has_seen(entry[0]):
@@ -213,7 +213,7 @@ def _with_whole_folds(entries: list[Entry]) -> list[Entry]:
 
 
 def _deltas(  # noqa: PLR0917
-    found: list[list[Entry]], context: Context, seen: Context, expiry: bytes, writers: set[bytes]
+    found: list[list[Entry]], context: CausalContext, seen: CausalContext, expiry: bytes, writers: set[bytes]
 ) -> Iterator[bytes]:
     """Yield what a copy with `context` has to tell one that has `seen` less."""
     news = context.beyond(seen, writers)
@@ -242,7 +242,10 @@ def _deltas(  # noqa: PLR0917
 
 
 def _pack(
-    context: Context, expiry: bytes, cells: dict[int, dict[bytes, tuple[list[bytes], list[bytes]]]], gone: set[tuple[int, bytes, bytes]]
+    context: CausalContext,
+    expiry: bytes,
+    cells: dict[int, dict[bytes, tuple[list[bytes], list[bytes]]]],
+    gone: set[tuple[int, bytes, bytes]],
 ) -> bytes:
     packed = {kind: {name: joined(values, totals) for name, (values, totals) in named.items()} for kind, named in cells.items()}
     # Every delta tells the expiry, because copies that had expired before are dropped. It cannot be later than what the delta has seen.

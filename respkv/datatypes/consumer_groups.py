@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final, NamedTuple
 
-from respkv.datatypes.causal_context import Context, unpack_context
+from respkv.datatypes.causal_context import CausalContext, unpack_context
 from respkv.datatypes.cells import entries_of, versions_in
 from respkv.datatypes.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID
 from respkv.datatypes.parts import GROUP, SEEN_AT, STATE, Part, Stream
@@ -40,7 +40,7 @@ class Position(NamedTuple):
 
     last_id: bytes
     read_count: int
-    seen: Context
+    seen: CausalContext
 
 
 class Consumer(NamedTuple):
@@ -127,7 +127,7 @@ class Group:
             position = self.position()
             self._move(position.last_id, position.read_count)
 
-    def _may_have_missed(self, known: Context) -> bool:
+    def _may_have_missed(self, known: CausalContext) -> bool:
         seen, cell = self._positions()[-1].seen, self.stream.cells[GROUP + self.name]
         if isinstance(cell, bytes) and seen.floor == known.floor:
             # What the writer of the position has added since then comes after it.
@@ -146,7 +146,7 @@ class Group:
     def put_late(self, entry_id: bytes) -> None:
         self.stream.put(self._name(LATE, entry_id), b"")
 
-    def late_ids(self, known: Context) -> list[bytes]:
+    def late_ids(self, known: CausalContext) -> list[bytes]:
         """Return all late entries, and change nothing. `known` is what this copy of the stream has seen."""
         noted = {name[-ID_BYTES:] for name, _ in self._cells(LATE) if name[-ID_BYTES:] in self.stream.cells}
         return sorted(noted.union(self._missed_ids() if self._may_have_missed(known) else ()))
@@ -256,7 +256,7 @@ def groups_of(stream: Stream) -> list[Group]:
     return [Group(stream, name[len(GROUP) :]) for name in stream.group_names()]
 
 
-def keep_late_entries(original: Part, known: Context, *, copy: Part) -> None:
+def keep_late_entries(original: Part, known: CausalContext, *, copy: Part) -> None:
     """Note the late entries of a stream in a copy of it. There they have new versions, which do not show that they are late."""
     if isinstance(original, Stream) and isinstance(copy, Stream):
         for group in groups_of(original):
@@ -290,6 +290,6 @@ def _unpack_pending(entry_id: bytes, value: bytes) -> Pending:
     return Pending(entry_id, value[_TIMES.size :], *_TIMES.unpack_from(value))
 
 
-def _without(seen: Context, actor: bytes) -> dict[bytes, list[int]]:
+def _without(seen: CausalContext, actor: bytes) -> dict[bytes, list[int]]:
     """Return the intervals of all other actors."""
     return {other: intervals for other, intervals in seen.intervals.items() if other != actor}

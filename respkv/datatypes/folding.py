@@ -23,7 +23,7 @@ import struct
 from math import isnan
 from typing import Final, NamedTuple
 
-from respkv.datatypes.causal_context import FOLDER, Context
+from respkv.datatypes.causal_context import FOLDER, CausalContext
 from respkv.datatypes.cells import TOTAL_HEADER_BYTES, Cell, anchor_of, counting, is_sum, joined, replaced_by, sum_of, value_of
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.parts import new_part, score_of
@@ -75,7 +75,7 @@ class Crowded:
         return places
 
 
-def _intervals_count(context: Context) -> int:
+def _intervals_count(context: CausalContext) -> int:
     count = 0
     for intervals in context.intervals.values():
         count += len(intervals) >> 1
@@ -100,7 +100,7 @@ class Survey(NamedTuple):
     """The actors of the members."""
     ripe: int
     """Totals above this stamp stay: an older write may be under way, or their actor may have begun after the survey."""
-    replicas: list[Context]
+    replicas: list[CausalContext]
     """What each replica has seen of the key."""
 
 
@@ -113,7 +113,7 @@ def fold(collection: Collection, places: list[Place], survey: Survey, *, after: 
     ends = [intervals[-1] for actor, intervals in context.intervals.items() if actor not in survey.living]
     if max([stamp_at(context.floor, 0), *ends]) >= stamp:
         return None
-    delta = Collection(Context())
+    delta = Collection(CausalContext())
     if collection.expiry[:VERSION_BYTES] < version:
         # No record is older than its expiry. A later one reaches the other copies by its own delta.
         delta.expiry = collection.expiry
@@ -127,7 +127,7 @@ def fold(collection: Collection, places: list[Place], survey: Survey, *, after: 
             delta.parts[kind] = new_part(kind)
         delta.parts[kind].replace(name, joined([], [total]))
         delta.gone[kind, name] = [entry[:VERSION_BYTES] for entry in dead[1:]]
-        # `Context.precedes_fold_in` relies on the interval of the anchor's actor.
+        # `CausalContext.precedes_fold_in` relies on the interval of the anchor's actor.
         for actor in {entry[8:16] for entry in dead} - {FOLDER}:
             seen = context.intervals.get(actor)
             delta.context.intervals[actor] = [seen[-1] if seen else context.covered_stamp(actor), stamp]

@@ -16,7 +16,7 @@ from __future__ import annotations
 import struct
 from typing import Any, Final, NamedTuple
 
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.cells import (
     NO_VERSION,
     TOTAL_HEADER_BYTES,
@@ -91,7 +91,7 @@ class Part:
         """What the leader has changed since the last delta."""
         self.version = b""
         """The version of the present change."""
-        self.context: Context
+        self.context: CausalContext
         """What this copy has seen. Set by a change."""
 
     def __len__(self) -> int:
@@ -123,7 +123,7 @@ class Part:
         """Free some of a large part that nobody needs any more. Returns whether there is more."""
         return self.cells.free(SECTIONS_FREED)
 
-    def drop_removed(self, theirs: Cells, seen: Context) -> None:
+    def drop_removed(self, theirs: Cells, seen: CausalContext) -> None:
         """Remove the entries that another copy has seen and does not have any more, given its cells."""
         changed: list[tuple[bytes, Cell | None]] = []
         for name, cell in self.cells.items():

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.datatypes.causal_context import ONE_INTERVAL, Context, unpack_context
+from respkv.datatypes.causal_context import ONE_INTERVAL, CausalContext, unpack_context
 from respkv.datatypes.cells import SCORE_TOTAL_BYTES, TOTAL_HEADER_BYTES, Cell, anchor_of, entries_of, is_sum, read_body, replaced_by
 from respkv.datatypes.consumer_groups import is_of_group
 from respkv.datatypes.packed import is_counter
@@ -57,7 +57,7 @@ def is_answer(record: bytes) -> bool:
     return is_well_formed(record)
 
 
-def _context_of(record: bytes) -> Context | None:
+def _context_of(record: bytes) -> CausalContext | None:
     """Return what the copy has seen, or None if the header is malformed."""
     packed = record[COLLECTION_HEADER_BYTES : context_end(record)]
     context = unpack_context(record[18:34], packed)
@@ -150,7 +150,7 @@ def _are_fields(value: bytes) -> bool:
     return len(words) > 0 == len(words) % 2 and bulks(words) == value
 
 
-def _are_entries(kind: int, cell: Any, context: Context) -> bool:
+def _are_entries(kind: int, cell: Any, context: CausalContext) -> bool:
     if len(cell) != 2 or not (cell[1] or len(cell[0]) > 1):
         return False
     values, totals = entries_of(cell)
@@ -166,7 +166,7 @@ def _are_entries(kind: int, cell: Any, context: Context) -> bool:
     return True
 
 
-def _is_value(kind: int, entry: bytes, context: Context) -> bool:
+def _is_value(kind: int, entry: bytes, context: CausalContext) -> bool:
     if len(entry) < VERSION_BYTES or not context.has_seen(entry[:VERSION_BYTES]):
         return False
     if kind == SORTED_SET:
@@ -174,7 +174,7 @@ def _is_value(kind: int, entry: bytes, context: Context) -> bool:
     return kind != SET or len(entry) == VERSION_BYTES
 
 
-def _is_total(kind: int, entry: bytes, context: Context) -> bool:
+def _is_total(kind: int, entry: bytes, context: CausalContext) -> bool:
     if len(entry) < TOTAL_HEADER_BYTES or not context.has_seen(entry[:VERSION_BYTES]):
         return False
     if is_sum(entry):

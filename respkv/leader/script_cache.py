@@ -25,7 +25,7 @@ from respkv.scripting.machine import Caller, Library, Machine, Script, sha1_of
 from respkv.storage.garbage import Garbage
 from respkv.storage.open_collections import Elements
 from respkv.transport import codec, frames
-from respkv.transport.bounds import SECTION_BYTES_MAX
+from respkv.transport.bounds import MESSAGE_BYTES_MAX
 from respkv.transport.steps import Result, Rpc, RpcRequest, Steps
 from respkv.transport.turn import Turn
 
@@ -212,7 +212,7 @@ class Texts:
     def hand_on(self) -> Steps:
         """Send all texts to the live nodes, because this one stops. It may be the only one that knows those of EVAL."""
         sources = [text.source for text in (self._older | self._recent).values()]
-        for part in frames.parts([len(source) for source in sources], bytes_max=SECTION_BYTES_MAX):
+        for part in frames.parts([len(source) for source in sources], bytes_max=MESSAGE_BYTES_MAX):
             if part:
                 yield Rpc(self._peers(), SHARE, _encode(sources[part.start : part.stop]))
         return OK

@@ -160,12 +160,12 @@ class Node(Parts):
             if session.is_over() and session.id not in self.admission.kept_open:
                 out.deferred_closes.append(session.id)
         self.admission.close_malformed(out)
-        if turn.sections or out.control:
+        if turn.messages or out.control:
             links = self.live.links
             header = frames.pack_header(self.clock.last, self.cluster.ring.epoch, self.cluster.config_hash)
             self.framing.frame(out, header, links)
             out.control = [
-                (peer, header + frames.pack_section(frames.GOSSIP, 0, payload)) for peer, payload in out.control if peer in links
+                (peer, header + frames.pack_message(frames.GOSSIP, 0, payload)) for peer, payload in out.control if peer in links
             ]
         else:
             self.framing.held_until = math.inf  # The link may have closed while a frame was held.

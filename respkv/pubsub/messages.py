@@ -18,7 +18,7 @@ from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL, Subscri
 from respkv.resp.glob import matches
 from respkv.resp.writer import bulk
 from respkv.transport import codec, frames
-from respkv.transport.bounds import SECTION_BYTES_MAX
+from respkv.transport.bounds import MESSAGE_BYTES_MAX
 from respkv.transport.turn import Turn
 
 BACKLOG_BYTES_MAX: Final = 32 << 20
@@ -76,7 +76,7 @@ class Messages:
 
     def _send(self, node: NodeId, messages: list[Message]) -> None:
         lengths = [len(channel) + len(text) for _, channel, text in messages]
-        for part in frames.parts(lengths, bytes_max=SECTION_BYTES_MAX):
+        for part in frames.parts(lengths, bytes_max=MESSAGE_BYTES_MAX):
             if self._turn.backlog.get(node, 0) <= BACKLOG_BYTES_MAX and self._turn.make_room(node, sum(lengths[part.start : part.stop])):
                 self._turn.post(node, frames.MESSAGES, 0, msgspec.msgpack.encode(messages[part.start : part.stop]))
             else:

@@ -283,5 +283,5 @@ class Network:
 
 def echo_of(frame: bytes) -> bytes:
     """Return the sections of a frame that may arrive twice. Requests may not, because each one has an effect."""
-    kept = [frames.pack_section(kind, sequence, body) for kind, sequence, body in frames.sections(frame) if kind in ECHOED_KINDS]
+    kept = [frames.pack_message(kind, sequence, body) for kind, sequence, body in frames.messages(frame) if kind in ECHOED_KINDS]
     return frame[: frames.HEADER_BYTES] + b"".join(kept) if kept else b""

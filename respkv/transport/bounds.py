@@ -10,7 +10,7 @@ from typing import Final
 
 LONG_BYTES: Final = 256 * 1024
 """Sections longer than this are checked before they are queued."""
-SECTION_BYTES_MAX: Final = 32 << 20
+MESSAGE_BYTES_MAX: Final = 32 << 20
 """Sections of several records are split at this length. A single record may be longer."""
 ANSWER_BYTES_MAX: Final = 16 << 20
 """If an answer would be longer, the replica sends only the lengths of the records, and the coordinator asks for fewer at a time."""

@@ -16,7 +16,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from respkv.errors import PeerProtocolError
-from respkv.transport.bounds import SECTION_BYTES_MAX
+from respkv.transport.bounds import MESSAGE_BYTES_MAX
 
 WRITE: Final = 1  # [key, record, key, record, ...]
 WRITE_ACK: Final = 2  # [sequence, ...]: these writes are in the log
@@ -43,24 +43,24 @@ SAME: Final = b"="  # Instead of a record, in the answer to COMPARE.
 NOT_STORED: Final = 0  # Instead of a stamp in WRITE_ACK_NEWER: the record may be older than a forgotten tombstone.
 
 _HEADER: Final = struct.Struct(">QIQ")
-_SECTION: Final = struct.Struct(">BII")
-_SECTION_BYTES: Final = _SECTION.size
+_MESSAGE: Final = struct.Struct(">BII")
+_MESSAGE_BYTES: Final = _MESSAGE.size
 HEADER_BYTES: Final = _HEADER.size
 
-Section = tuple[int, int, bytes]
+Message = tuple[int, int, bytes]
 
 
 def pack_header(clock: int, epoch: int, config_hash: int) -> bytes:
     return _HEADER.pack(clock, epoch, config_hash)
 
 
-def pack_section(kind: int, sequence: int, body: bytes) -> bytes:
-    return _SECTION.pack(kind, len(body), sequence) + body
+def pack_message(kind: int, sequence: int, body: bytes) -> bytes:
+    return _MESSAGE.pack(kind, len(body), sequence) + body
 
 
 def joined(packed: list[bytes]) -> Iterator[bytes]:
-    """Join packed sections into frames of at most `SECTION_BYTES_MAX`, unless a single section is longer."""
-    for part in parts(list(map(len, packed)), bytes_max=SECTION_BYTES_MAX):
+    """Join packed sections into frames of at most `MESSAGE_BYTES_MAX`, unless a single section is longer."""
+    for part in parts(list(map(len, packed)), bytes_max=MESSAGE_BYTES_MAX):
         yield b"".join(packed[part.start : part.stop])
 
 
@@ -84,15 +84,15 @@ def unpack_header(frame: bytes) -> tuple[int, int, int]:
     return _HEADER.unpack_from(frame)
 
 
-def sections(frame: bytes) -> Iterator[Section]:
+def messages(frame: bytes) -> Iterator[Message]:
     """Yield (kind, sequence, body) for each section. Raises PeerProtocolError for a truncated one."""
     position, end = HEADER_BYTES, len(frame)
-    unpack = _SECTION.unpack_from
+    unpack = _MESSAGE.unpack_from
     while position < end:
-        if position + _SECTION_BYTES > end:
+        if position + _MESSAGE_BYTES > end:
             raise PeerProtocolError("truncated section header")
         kind, length, sequence = unpack(frame, position)
-        position += _SECTION_BYTES
+        position += _MESSAGE_BYTES
         if position + length > end:
             raise PeerProtocolError("truncated section")
         yield kind, sequence, frame[position : position + length]

@@ -9,7 +9,7 @@ from typing import Final
 from respkv.config.settings import Settings
 from respkv.ids import NodeId
 from respkv.transport import bounds
-from respkv.transport.frames import pack_section
+from respkv.transport.frames import pack_message
 
 SEQUENCE_MODULUS: Final = 1 << 32
 
@@ -25,11 +25,11 @@ class Turn:
         "late_s",
         "log",
         "long_bytes_max",
+        "messages",
         "now",
         "number",
         "queued",
         "record_bytes_max",
-        "sections",
         "sequence",
         "sync_each_turn",
         "urgent",
@@ -44,12 +44,12 @@ class Turn:
         self.wall_ms = 0
         self.number = 0
         self.log: list[tuple[int, bytes]] = []
-        self.sections: defaultdict[NodeId, list[bytes]] = defaultdict(list)
+        self.messages: defaultdict[NodeId, list[bytes]] = defaultdict(list)
         """The packed sections of this turn's frame to each peer."""
         self.backlog: dict[NodeId, int] = {}
         """Unsent bytes of links that have many. The links report them."""
         self.queued: dict[NodeId, int] = {}
-        """Bytes of the long sections among `sections`."""
+        """Bytes of the long sections among `messages`."""
         self.frame_bytes_max = self.long_bytes_max = self.record_bytes_max = 0
         """The last one is the maximum length of a record that can always be sent in the end."""
         self.urgent: set[NodeId] = set()
@@ -74,26 +74,26 @@ class Turn:
     def post(self, peer: NodeId, kind: int, sequence: int, body: bytes) -> None:
         """Add a section to this turn's frame to a peer, and send the frame without waiting for the answer to the last one."""
         self.urgent.add(peer)
-        self.sections[peer].append(pack_section(kind, sequence, body))
+        self.messages[peer].append(pack_message(kind, sequence, body))
 
-    def add(self, peer: NodeId, section: bytes) -> None:
+    def add(self, peer: NodeId, message: bytes) -> None:
         """Add a packed section to the next frame to a peer."""
-        self.sections[peer].append(section)
+        self.messages[peer].append(message)
 
     def drop(self, peer: NodeId) -> None:
         """Forget what was to be sent to a peer, because the link is closed."""
-        self.sections.pop(peer, None)
+        self.messages.pop(peer, None)
         self.queued.pop(peer, None)
         self.backlog.pop(peer, None)
 
     def framed(self, *, held: list[NodeId]) -> None:
         """Forget what this turn's frames carry. What is for the peers in `held` waits for the next turn."""
         self.urgent.clear()
-        waiting = [(peer, self.sections[peer], self.queued.get(peer, 0)) for peer in held]
-        self.sections.clear()
+        waiting = [(peer, self.messages[peer], self.queued.get(peer, 0)) for peer in held]
+        self.messages.clear()
         self.queued.clear()
-        for peer, sections, size in waiting:
-            self.sections[peer], self.queued[peer] = sections, size
+        for peer, messages, size in waiting:
+            self.messages[peer], self.queued[peer] = messages, size
 
     def apply_settings(self, settings: Settings) -> None:
         self.sync_each_turn = settings.appendfsync == "always"

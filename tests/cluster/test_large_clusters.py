@@ -73,14 +73,14 @@ class RingWorld(World):
 
     def _flush(self, process: Process) -> None:
         """Send what the turn of a node has for others."""
-        sections = self.clusters[process.index].turn.sections
+        sections = self.clusters[process.index].turn.messages
         posted = [(node, b"".join(parts)) for node, parts in sections.items()]
         sections.clear()
         self.rings_sent += len(posted)
         self._send_frames(process, posted)
 
     def _send_all(self, process: Process, messages: list[tuple[str, bytes]]) -> None:
-        self._send_frames(process, [(node, frames.pack_section(frames.GOSSIP, 0, payload)) for node, payload in messages])
+        self._send_frames(process, [(node, frames.pack_message(frames.GOSSIP, 0, payload)) for node, payload in messages])
 
     def _send_frames(self, process: Process, messages: list[tuple[str, bytes]]) -> None:
         header = frames.pack_header(0, self.clusters[process.index].ring.epoch, 0)
@@ -91,7 +91,7 @@ class RingWorld(World):
         cluster.turn.now = self.now
         _, epoch, _ = frames.unpack_header(payload)
         cluster.on_other_epoch(peer, epoch)
-        for kind, _, body in frames.sections(payload):
+        for kind, _, body in frames.messages(payload):
             if kind == frames.RING:
                 cluster.on_ring(peer, 0, body)
             else:

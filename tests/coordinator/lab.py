@@ -410,13 +410,13 @@ class Lab(Bench):
                 owner, pairs = msgspec.msgpack.decode(body, type=tuple[str, list[bytes]])
                 self.out.append(f"log hints {owner[0]} {show_pairs(pairs)}".rstrip())
         sent: dict[str, str] = {}
-        for peer, sections in self.turn.sections.items():
+        for peer, sections in self.turn.messages.items():
             for section in sections:
-                for found in frames.sections(bytes(frames.HEADER_BYTES) + section):
+                for found in frames.messages(bytes(frames.HEADER_BYTES) + section):
                     text = self._section(*found)
                     sent[text] = sent.get(text, "") + peer[0]
         self.out += [f"-> {peers} {text}" for text, peers in sent.items()]
-        self.turn.sections.clear()
+        self.turn.messages.clear()
         for token, wanted in self.load_queue.requests:
             self.out.append(f"load {token} {' '.join(key_name(key) for _, key in wanted)}")
         self.load_queue.requests = []

@@ -128,7 +128,7 @@ class Machine(Bench):
         """A frame of a peer."""
         self.clock.absorb(frames.unpack_header(frame)[0])
         coordinator, replica = self.coordinator, self.replica
-        for kind, sequence, body in frames.sections(frame):
+        for kind, sequence, body in frames.messages(frame):
             match kind:
                 case frames.WRITE:
                     replica.write(peer, sequence, body)
@@ -161,10 +161,10 @@ class Machine(Bench):
         self.replica.flush_acks()
         self.turn.number += 1
         header = frames.pack_header(self.clock.last, 1, 0)
-        for peer, sections in self.turn.sections.items():
+        for peer, sections in self.turn.messages.items():
             if peer not in self.cut:
                 self.network.links[self.name, peer].append(header + b"".join(sections))
-        self.turn.sections.clear()
+        self.turn.messages.clear()
         self.turn.log.clear()
 
 

@@ -43,12 +43,12 @@ class Bench:
     def sent(self) -> list[tuple[str, int, list[bytes]]]:
         """Return (peer, sequence, [name, argument]) of the calls that were sent in this turn."""
         found = []
-        for peer, sections in self.lab.turn.sections.items():
+        for peer, sections in self.lab.turn.messages.items():
             for section in sections:
-                for kind, sequence, body in frames.sections(bytes(frames.HEADER_BYTES) + section):
+                for kind, sequence, body in frames.messages(bytes(frames.HEADER_BYTES) + section):
                     assert kind == frames.REQUEST
                     found.append((peer[0], sequence, msgspec.msgpack.decode(body, type=list[bytes])))
-        self.lab.turn.sections.clear()
+        self.lab.turn.messages.clear()
         return found
 
 
@@ -268,8 +268,8 @@ def test_calls_of_other_nodes_are_served() -> None:
     (call,) = bench.served
     assert (call.source, call.name, call.argument) == (node_id("c"), "count", b"argument")
     call.answer(b"7")
-    (section,) = bench.lab.turn.sections[node_id("c")]
-    assert list(frames.sections(bytes(frames.HEADER_BYTES) + section)) == [(frames.RESULT, 9, b"7")]
+    (section,) = bench.lab.turn.messages[node_id("c")]
+    assert list(frames.messages(bytes(frames.HEADER_BYTES) + section)) == [(frames.RESULT, 9, b"7")]
 
 
 @pytest.mark.parametrize("body", [b"", b"\xc1", b"\x92\xa1x", msgspec.msgpack.encode([b"one"]), msgspec.msgpack.encode([1, 2])])

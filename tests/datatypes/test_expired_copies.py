@@ -10,7 +10,7 @@ import random
 
 import pytest
 
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.packed import merged
 from respkv.versions.records import (
@@ -41,7 +41,7 @@ def members(record: bytes) -> set[bytes]:
 
 def a_set(*, at_ms: int, expire_at_ms: int | None = None) -> Collection:
     """Return a set with one element, which is named after its time."""
-    collection = Collection(Context())
+    collection = Collection(CausalContext())
     collection.part(SET, version(at_ms)).put(b"%d" % at_ms, b"")
     if expire_at_ms is not None:
         collection.set_expiry(version(at_ms + 1), expire_at_ms)

@@ -9,7 +9,7 @@ from itertools import combinations, permutations
 import pytest
 
 from respkv.datatypes import comparison, sections
-from respkv.datatypes.causal_context import STAMP_MAX, Context, context_of
+from respkv.datatypes.causal_context import STAMP_MAX, CausalContext, context_of
 from respkv.datatypes.collection import Collection, merge, open_record, without_flushed
 from respkv.datatypes.comparison import Comparison, Snapshot
 from respkv.datatypes.folding import TOTALS_MAX, Crowded, Survey, floor_for, fold
@@ -47,13 +47,13 @@ def numbers(record: bytes) -> dict[tuple[int, bytes], float]:
 
 
 def counted(kind: int = HASH, *, lives: int) -> Collection:
-    collection = Collection(Context())
+    collection = Collection(CausalContext())
     for life in range(1, lives + 1):
         increment(collection, kind, stamped(10 * life, actor(life)))
     return collection
 
 
-def folded(collection: Collection, kind: int = HASH, *, stamp: int, living: int = 0, replica: Context | None = None) -> bytes:
+def folded(collection: Collection, kind: int = HASH, *, stamp: int, living: int = 0, replica: CausalContext | None = None) -> bytes:
     survey = Survey(stamp, frozenset([actor(living)]), STAMP_MAX, [replica or collection.context])
     delta = fold(collection, [(kind, NAME)], survey, after=stamp - 1)
     return b"" if delta is None else delta.pack()
@@ -264,7 +264,7 @@ def test_a_sum_that_still_has_names_is_noted_at_the_next_change() -> None:
 def test_a_fold_does_not_change_the_last_digit_of_a_score() -> None:
     made_count = 0
     for seed in range(200):
-        rng, leader = random.Random(seed), Collection(Context())
+        rng, leader = random.Random(seed), Collection(CausalContext())
         for life in range(1, 8):
             increment(leader, SORTED_SET, stamped(10 * life, actor(life)), amount=rng.random())
         delta = folded(leader, SORTED_SET, stamp=90, living=7)

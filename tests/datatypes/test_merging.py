@@ -13,7 +13,7 @@ from itertools import combinations
 import pytest
 
 from respkv.datatypes import sections
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.consumer_groups import Consumer, Group
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, new_id
@@ -175,7 +175,7 @@ class History:
 
 
 def test_reads_return_a_string_that_was_written_over_a_collection() -> None:
-    collection = Collection(Context())
+    collection = Collection(CausalContext())
     collection.part(SET, records.pack_stamp(5) + b"an actor").put(b"a", b"")
     older, string = collection.identity(), records.string(b"v", stamp=9, actor=b"an actor")
     assert merge(older, string) == merge(string, older) == string
@@ -196,7 +196,7 @@ def test_an_element_at_the_end_of_a_list_does_not_make_the_places_of_later_ones_
 
 def test_a_late_delta_is_news() -> None:
     """Otherwise merging it would look at all elements, which takes seconds if there are a million."""
-    leader = Collection(Context())
+    leader = Collection(CausalContext())
     deltas: list[bytes] = []
     for stamp in (5, 6, 7):
         leader.part(SET, records.pack_stamp(stamp) + b"an actor").put(b"%d" % stamp, b"")
@@ -257,7 +257,7 @@ def test_settled_copy_wins_over_one_that_was_not_settled() -> None:
 
 def test_an_older_total_of_the_same_actor_does_not_count_again() -> None:
     # A replica that has missed the change between them holds both until it is repaired, and may lead the key with R=1.
-    leader, deltas = Collection(Context()), list[bytes]()
+    leader, deltas = Collection(CausalContext()), list[bytes]()
     for number in range(1, 4):
         leader.part(STRING, records.pack_stamp(number << 40) + b"actor--1").add(b"", b"10", b"%d" % (10 * number))
         deltas += leader.take_deltas()
@@ -269,7 +269,7 @@ def test_an_older_total_of_the_same_actor_does_not_count_again() -> None:
 
 def test_values_that_are_replaced_before_the_next_delta_take_no_memory() -> None:
     """A script may change one element millions of times."""
-    collection, value = Collection(Context()), bytes(100_000)
+    collection, value = Collection(CausalContext()), bytes(100_000)
     tracemalloc.start()
     try:
         for stamp in range(1, 100):

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from respkv.datatypes import validity
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.cells import read_body, take_body
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.consumer_groups import groups_of
@@ -25,7 +25,7 @@ __all__ = ["small_sections"]
 
 def use(record: bytes) -> None:
     """Do with a record what a node does."""
-    copy = Collection(Context())
+    copy = Collection(CausalContext())
     copy.merge(open_record(record))
     for part in copy.parts.values():
         if isinstance(part, SortedSet):
@@ -68,7 +68,7 @@ def test_delta_that_ends_before_it_begins_is_refused() -> None:
 
 def test_both_ways_to_merge_agree_on_every_list_of_overwritten_versions_that_is_accepted() -> None:
     """Damaging single bytes never gave a second list, or a list behind another removal."""
-    leader = Collection(Context())
+    leader = Collection(CausalContext())
     versions = [pack_stamp((1 << 40) + number) + b"actor--1" for number in range(4)]
     deltas: list[bytes] = []
     for first in (0, 2):

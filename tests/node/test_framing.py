@@ -33,8 +33,8 @@ class Sender:
 
     def reads(self) -> bytes:
         """Add a read to the next frame, and return its section."""
-        section = frames.pack_section(frames.READ, 1, b"key")
-        self.turn.sections[PEER].append(section)
+        section = frames.pack_message(frames.READ, 1, b"key")
+        self.turn.messages[PEER].append(section)
         return section
 
 
@@ -69,7 +69,7 @@ def test_urgent_section_is_sent_with_those_that_were_held() -> None:
     held = sender.reads()
     assert sender.sends(1.0001)[0] == []
     sender.turn.post(PEER, frames.WRITE_ACK, 7, b"body")
-    assert sender.sends(1.0002) == ([held + frames.pack_section(frames.WRITE_ACK, 7, b"body")], math.inf)
+    assert sender.sends(1.0002) == ([held + frames.pack_message(frames.WRITE_ACK, 7, b"body")], math.inf)
 
 
 @pytest.mark.parametrize(("now", "is_kept"), [(0.1, True), (FIRST_LINK_S, False)])

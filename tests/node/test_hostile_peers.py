@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from respkv.config import shared_config
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection
 from respkv.engine.forwarding import NOT_KNOWN
 from respkv.leader.blocked import Wait
@@ -98,7 +98,7 @@ class FaultyWorld(World):
 
     @staticmethod
     def _damage(frame: bytes, rng: random.Random) -> bytes:
-        header, parts = frame[: frames.HEADER_BYTES], list(frames.sections(frame))
+        header, parts = frame[: frames.HEADER_BYTES], list(frames.messages(frame))
         if rng.randrange(10) == 0:
             return damaged(frame, rng)
         if rng.randrange(2):
@@ -107,7 +107,7 @@ class FaultyWorld(World):
             if rng.randrange(10) == 0:
                 kind = rng.randrange(20)
             parts[place] = kind, sequence, damaged(body, rng)
-        return header + b"".join(frames.pack_section(kind, sequence, body) for kind, sequence, body in parts)
+        return header + b"".join(frames.pack_message(kind, sequence, body) for kind, sequence, body in parts)
 
 
 COMMANDS = [
@@ -176,13 +176,13 @@ class ListeningWorld(World):
         super().__init__(count)
 
     def deliver(self, source: str, target: str, frame: bytes) -> None:
-        self.results += [body for kind, sequence, body in frames.sections(frame) if (kind, sequence) == (frames.RESULT, ASKED)]
+        self.results += [body for kind, sequence, body in frames.messages(frame) if (kind, sequence) == (frames.RESULT, ASKED)]
         super().deliver(source, target, frame)
 
 
 KEY = b"k"
 FAR = (1 << 63).to_bytes(8)
-SADD = Collection(Context())
+SADD = Collection(CausalContext())
 SADD.part(SET, bytes(7) + b"\x05an actor").put(b"member", b"")
 (DELTA,) = SADD.take_deltas()
 MALFORMED_RECORDS = {
@@ -206,7 +206,7 @@ def frame_of(world: World, kind: int, body: bytes, *, sequence: int) -> turns.Ar
     """Return the arrival at the first node of one section of the second."""
     node = world.nodes[0]
     header = frames.pack_header(node.clock.last, node.cluster.ring.epoch, node.cluster.config_hash)
-    return turns.PEER_FRAME, world.addresses[1].node, header + frames.pack_section(kind, sequence, body)
+    return turns.PEER_FRAME, world.addresses[1].node, header + frames.pack_message(kind, sequence, body)
 
 
 def feed(world: World, kind: int, body: bytes, *, sequence: int = 1) -> bool:

@@ -34,7 +34,7 @@ class FaultyWorld(World):
         super().__init__(5, conflict_resolution_prefix="cart: siblings")
 
     def deliver(self, source: str, target: str, frame: bytes) -> None:
-        sections = list(frames.sections(frame))
+        sections = list(frames.messages(frame))
         self.questions += sum(kind == frames.REQUEST and b"waits" in body for kind, _, body in sections)
         if (source, target) in self.hushed and all(kind == frames.GOSSIP for kind, _, _ in sections):
             return
@@ -155,7 +155,7 @@ def test_stopped_process_does_not_finish_commands_that_have_timed_out(world: Fau
     world.cut.discard((world.addresses[LEFT].node, world.addresses[PRIMARY].node))
     client.begin("INCR", key)
     world.run(0.01)
-    assert any(kind == frames.RECORDS for _, _, frame in world.held for kind, _, _ in frames.sections(frame))
+    assert any(kind == frames.RECORDS for _, _, frame in world.held for kind, _, _ in frames.messages(frame))
     world.stop(PRIMARY)
     world.run(4.0)
     assert right("INCR", key) == 2
@@ -288,8 +288,8 @@ class Bench:
 
     def collect(self) -> None:
         """Collect the questions that were sent."""
-        for section in self.lab.turn.sections.pop(node_id("b"), []):
-            for kind, question, body in frames.sections(bytes(frames.HEADER_BYTES) + section):
+        for section in self.lab.turn.messages.pop(node_id("b"), []):
+            for kind, question, body in frames.messages(bytes(frames.HEADER_BYTES) + section):
                 assert (kind, msgspec.msgpack.decode(body)) == (frames.REQUEST, [b"waits", b""])
                 self.questions.append(question)
 

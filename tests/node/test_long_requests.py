@@ -10,7 +10,7 @@ import pytest
 from respkv.node import turns
 from respkv.repair.handoff import REST_BEFORE_UNSENDABLE_S
 from respkv.transport import frames
-from respkv.transport.bounds import SECTION_BYTES_MAX
+from respkv.transport.bounds import MESSAGE_BYTES_MAX
 from respkv.versions.records import pack_stamp, string
 from tests.support.harness import World, packed
 
@@ -45,7 +45,7 @@ def test_long_answers_are_sent_in_parts() -> None:
     hold(world, 80)
     assert len(world.connect().ask(mget(80))) == 5 + 80 * (MB + 12)
     assert world.nodes[0].coordinator.statistics.reads_total == 80
-    assert world.longest <= SECTION_BYTES_MAX + 2 * MB
+    assert world.longest <= MESSAGE_BYTES_MAX + 2 * MB
 
 
 @pytest.mark.parametrize("is_replica", [False, True])
@@ -54,7 +54,7 @@ def test_long_reads_are_sent_in_parts(*, is_replica: bool) -> None:
     keys = [b"{t}%d" % number + b"k" * 60_000 for number in range(1200)]
     index = [node.replica.holds[node.store.partition(keys[0])] for node in world.nodes].index(is_replica)
     assert world.connect(index).ask([b"MGET", *keys]) == b"*1200\r\n" + b"$-1\r\n" * 1200
-    assert 20 * MB < world.longest <= SECTION_BYTES_MAX + MB
+    assert 20 * MB < world.longest <= MESSAGE_BYTES_MAX + MB
 
 
 @pytest.mark.parametrize("keys_are_long", [False, True])
@@ -80,7 +80,7 @@ def test_long_writes_are_sent_in_parts() -> None:
     assert client.ask(words) == b"+OK\r\n"
     world.run(1.0)
     assert [len(node.store.get(b"{t}89")) > MB for node in world.nodes] == [True] * 3
-    assert world.longest <= SECTION_BYTES_MAX + 2 * MB
+    assert world.longest <= MESSAGE_BYTES_MAX + 2 * MB
 
 
 @pytest.mark.parametrize("quorum", ["1", "2"])
@@ -95,7 +95,7 @@ def test_long_records_of_many_commands_are_sent_in_parts(quorum: str) -> None:
     assert [client.replies(12) for client in clients] == [b":1000000\r\n" * 12] * 8
     world.run(1.0)
     assert [node.store.get(b"{t}95")[18:20] for node in world.nodes] == [b"yx"] * 3
-    assert world.longest <= SECTION_BYTES_MAX + 2 * MB
+    assert world.longest <= MESSAGE_BYTES_MAX + 2 * MB
 
 
 def test_string_that_many_commands_of_a_turn_change_is_sent_once() -> None:
@@ -162,7 +162,7 @@ def test_hint_stays_if_its_owner_has_not_stored_the_write() -> None:
     for stamp, rows in ((frames.NOT_STORED, {b"k"}), (5, set())):
         node.handoff.expect(owner, 77, pairs)
         body = msgspec.msgpack.encode([0, stamp])
-        world.arrive(0, (turns.PEER_FRAME, owner, header + frames.pack_section(frames.WRITE_ACK_NEWER, 77, body)))
+        world.arrive(0, (turns.PEER_FRAME, owner, header + frames.pack_message(frames.WRITE_ACK_NEWER, 77, body)))
         assert set(node.hints.rows.get(owner, ())) == rows
 
 
@@ -187,10 +187,10 @@ def test_queue_of_a_broken_link_is_emptied() -> None:
     turn = node.context.turn
     for each in (peer, other):
         node.framing.unanswered[each] = world.now
-        turn.sections[each].append(frames.pack_section(frames.WRITE_ACK, 0, msgspec.msgpack.encode([])))
+        turn.messages[each].append(frames.pack_message(frames.WRITE_ACK, 0, msgspec.msgpack.encode([])))
     assert turn.make_room(peer, turn.long_bytes_max)
     world.arrive(0, (turns.PEER_CLOSED, peer, "reset"))
-    assert other in turn.sections
+    assert other in turn.messages
     assert turn.make_room(peer, turn.long_bytes_max)
 
 

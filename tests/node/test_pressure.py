@@ -139,7 +139,7 @@ def flood(world: World, count: int, *, size: int) -> None:
     for number in range(count):
         record = records.string(b"x" * size, stamp=node.clock.last, actor=bytes(8))
         body = msgspec.msgpack.encode([b"key%d" % number, record])
-        process.arrivals.append((turns.PEER_FRAME, peer, header + frames.pack_section(frames.WRITE, number + 1, body)))
+        process.arrivals.append((turns.PEER_FRAME, peer, header + frames.pack_message(frames.WRITE, number + 1, body)))
         if number % 100 == 0:
             process.turn()
     process.turn()

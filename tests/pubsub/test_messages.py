@@ -18,7 +18,7 @@ class Eavesdropping(World):
         super().__init__(count)
 
     def deliver(self, source: str, target: str, frame: bytes) -> None:
-        self.sections_to[target] += sum(kind == frames.MESSAGES for kind, _, _ in frames.sections(frame))
+        self.sections_to[target] += sum(kind == frames.MESSAGES for kind, _, _ in frames.messages(frame))
         super().deliver(source, target, frame)
 
 

@@ -64,13 +64,13 @@ class Holder:
 
     def sent(self) -> list[tuple[str, int, dict[bytes, bytes]]]:
         found = []
-        for owner, sections in self.turn.sections.items():
+        for owner, sections in self.turn.messages.items():
             for section in sections:
-                for kind, sequence, body in frames.sections(bytes(frames.HEADER_BYTES) + section):
+                for kind, sequence, body in frames.messages(bytes(frames.HEADER_BYTES) + section):
                     assert kind == frames.REPAIR
                     flat = msgspec.msgpack.decode(body, type=list[bytes])
                     found.append((owner, sequence, dict(zip(flat[::2], flat[1::2], strict=True))))
-        self.turn.sections.clear()
+        self.turn.messages.clear()
         return found
 
     def log(self) -> list[tuple[int, object]]:

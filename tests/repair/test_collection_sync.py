@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from respkv.datatypes import sections
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.parts import List
 from respkv.errors import PeerProtocolError
@@ -101,7 +101,7 @@ def test_both_have_what_either_had(start: int, monkeypatch: pytest.MonkeyPatch) 
 
 
 def large(*, kind: int = HASH, count: int = 20_000) -> Collection:
-    collection = Collection(Context())
+    collection = Collection(CausalContext())
     for number in range(count):
         part = collection.part(kind, pack_stamp((1 << 50) + number) + b"an actor")
         if isinstance(part, List):
@@ -130,7 +130,7 @@ def test_a_replica_without_the_collection_gets_it_in_pieces() -> None:
 
 
 def test_no_answer_has_more_than_one_long_element() -> None:
-    collection = Collection(Context())
+    collection = Collection(CausalContext())
     for number in range(20):
         collection.part(HASH, pack_stamp((1 << 50) + number) + b"an actor").put(b"%d" % number, bytes(200_000))
     first, second = Replica(b""), Replica(collection.pack())

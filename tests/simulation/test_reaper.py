@@ -194,7 +194,7 @@ def test_write_that_arrives_after_its_tombstone_was_deleted_is_ignored(*, is_reb
         scene.wait_for_rest()
     node = scene.node(1)
     header = frames.pack_header(node.clock.last, node.cluster.ring.epoch, node.cluster.config_hash)
-    section = frames.pack_section(frames.WRITE, 7, msgspec.msgpack.encode([b"k", late]))
+    section = frames.pack_message(frames.WRITE, 7, msgspec.msgpack.encode([b"k", late]))
     scene.process(1).deliver((turns.PEER_FRAME, scene.process(0).me, header + section))
     scene.run(1.0)
     assert is_gone(scene, "k")

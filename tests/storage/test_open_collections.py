@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, open_record
 from respkv.storage.open_collections import OPEN_BYTES
 from respkv.storage.store import ENTRY_OVERHEAD_BYTES, Store
@@ -13,7 +13,7 @@ STAMP = 1 << 50
 
 def collection(stamp: int, *names: bytes) -> bytes:
     """Return the delta of one SADD."""
-    made = Collection(Context())
+    made = Collection(CausalContext())
     part = made.part(SET, pack_stamp(stamp) + b"an actor")
     for name in names:
         part.put(name, b"")
@@ -95,7 +95,7 @@ def test_elements_before_flushall_do_not_return() -> None:
 
 
 def test_a_stand_in_does_not_pack_everything_that_it_has_seen_removed_after_each_removal() -> None:
-    leader, store = Collection(Context()), Store(ring_size=16)
+    leader, store = Collection(CausalContext()), Store(ring_size=16)
     names = [b"%d" % number for number in range(100)]
     for name in names:
         leader.part(SET, pack_stamp(STAMP) + b"an actor").put(name, b"")
@@ -112,7 +112,7 @@ def test_a_stand_in_does_not_pack_everything_that_it_has_seen_removed_after_each
 
 
 def test_a_large_collection_that_was_written_anew_is_freed_in_many_steps() -> None:
-    leader, store = Collection(Context()), Store(ring_size=16)
+    leader, store = Collection(CausalContext()), Store(ring_size=16)
     part = leader.part(SET, pack_stamp(STAMP) + b"an actor")
     for number in range(10_000):
         part.put(b"%d" % number, b"")

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from respkv.datatypes import sections
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, open_record
 from respkv.node.restore import Restoration
 from respkv.storage.log_format import LOG_WRITES
@@ -25,7 +25,7 @@ class Leader:
     def __init__(self, rng: random.Random) -> None:
         self.rng = rng
         self.stamp = 1 << 50
-        self.copies = {key: Collection(Context()) for key in KEYS}
+        self.copies = {key: Collection(CausalContext()) for key in KEYS}
 
     def change(self) -> list[bytes]:
         """Change one of the collections. Returns [key, delta, ...]."""

@@ -16,21 +16,21 @@ SECTIONS = st.lists(st.tuples(st.integers(0, 255), st.integers(0, 2**32 - 1), st
 NODES = st.lists(st.binary(min_size=20, max_size=20).map(bytes.hex), max_size=5)
 
 
-def read(frame: bytes) -> list[frames.Section]:
+def read(frame: bytes) -> list[frames.Message]:
     frames.unpack_header(frame)
-    return list(frames.sections(frame))
+    return list(frames.messages(frame))
 
 
 @given(st.integers(0, 2**64 - 1), st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1), SECTIONS)
-def test_a_frame_is_read_back(clock: int, epoch: int, mark: int, sections: list[tuple[int, int, bytes]]) -> None:
-    frame = frames.pack_header(clock, epoch, mark) + b"".join(frames.pack_section(*section) for section in sections)
+def test_a_frame_is_read_back(clock: int, epoch: int, mark: int, messages: list[tuple[int, int, bytes]]) -> None:
+    frame = frames.pack_header(clock, epoch, mark) + b"".join(frames.pack_message(*message) for message in messages)
     assert frames.unpack_header(frame) == (clock, epoch, mark)
-    assert list(frames.sections(frame)) == sections
+    assert list(frames.messages(frame)) == messages
 
 
 @given(SECTIONS.filter(bool), st.data())
-def test_a_frame_that_was_cut_is_refused(sections: list[tuple[int, int, bytes]], data: st.DataObject) -> None:
-    packed = [frames.pack_section(*section) for section in sections]
+def test_a_frame_that_was_cut_is_refused(messages: list[tuple[int, int, bytes]], data: st.DataObject) -> None:
+    packed = [frames.pack_message(*message) for message in messages]
     whole = frames.pack_header(1, 2, 3) + b"".join(packed)
     ends = {frames.HEADER_BYTES + sum(map(len, packed[:count])) for count in range(len(packed) + 1)}
     end = data.draw(st.integers(0, len(whole)).filter(lambda place: place not in ends))
@@ -49,7 +49,7 @@ def test_any_bytes_are_sections_or_refused(data: bytes) -> None:
 
 def test_a_section_of_four_gigabytes_that_is_not_there_is_refused() -> None:
     with pytest.raises(PeerProtocolError, match="truncated section"):
-        list(frames.sections(frames.pack_header(1, 1, 1) + struct.pack(">BII", frames.WRITE, 2**32 - 1, 1)))
+        list(frames.messages(frames.pack_header(1, 1, 1) + struct.pack(">BII", frames.WRITE, 2**32 - 1, 1)))
 
 
 @given(NODES, st.binary(max_size=50))

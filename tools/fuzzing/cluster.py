@@ -63,13 +63,13 @@ def read_link(data: bytes) -> None:
     for start in range(0, len(stream), size):
         for frame in reader.feed(stream[start : start + size]):
             frames.unpack_header(frame)
-            assert sum(len(body) for _, _, body in frames.sections(frame)) < len(frame)
+            assert sum(len(body) for _, _, body in frames.messages(frame)) < len(frame)
 
 
 def link_seeds() -> list[bytes]:
     dialler = _dialler()
     challenge = _listener().feed(dialler.hello())
-    frame = frames.pack_header(1, 1, 1) + frames.pack_section(frames.READ, 1, b"\x90") * 2
+    frame = frames.pack_header(1, 1, 1) + frames.pack_message(frames.READ, 1, b"\x90") * 2
     (whole,), (control,), (rest,) = packets.cut(frame), packets.cut(frame, control=True), packets.cut(frame[8:])
     begun = packets.cut(frame[:8])[0][:4] + b"\x01" + frame[:8]
     streams = [challenge, dialler.hello() + dialler.answer(challenge) + whole, whole + begun + control + rest]
@@ -258,7 +258,7 @@ def _send(world: World, peer: Process, sections: list[tuple[int, int, object]]) 
     """Give the first node a frame of (kind, sequence, message) that its peer has not sent."""
     assert peer.node is not None
     header = frames.pack_header(peer.node.clock.last, peer.node.cluster.ring.epoch, peer.node.cluster.config_hash)
-    packed = [frames.pack_section(kind, sequence, msgspec.msgpack.encode(message)) for kind, sequence, message in sections]
+    packed = [frames.pack_message(kind, sequence, msgspec.msgpack.encode(message)) for kind, sequence, message in sections]
     world.processes[0].deliver((turns.PEER_FRAME, peer.me, header + b"".join(packed)))
 
 
@@ -331,7 +331,7 @@ def sections_in(conversation: Conversation) -> dict[tuple[int, bytes], list[tupl
     found = defaultdict(list)
     for _, _, arrival in conversation.arrivals:
         with suppress(PeerProtocolError):
-            sections = list(frames.sections(arrival[2])) if arrival[0] == turns.PEER_FRAME else []
+            sections = list(frames.messages(arrival[2])) if arrival[0] == turns.PEER_FRAME else []
             for number, (kind, _, body) in enumerate(sections):
                 name = body[3:][: int.from_bytes(body[2:3])] if kind == frames.REQUEST else b""
                 found[kind, name].append((arrival, number))
@@ -350,7 +350,7 @@ def damaged_conversation(data: bytes, rng: random.Random) -> bytes:
 
 
 def _damaged_frame(frame: bytes, number: int, rng: random.Random) -> bytes:
-    sections = list(frames.sections(frame))
+    sections = list(frames.messages(frame))
     kind, sequence, body = sections[number]
     match rng.randrange(40):
         case 0:
@@ -368,4 +368,4 @@ def _damaged_frame(frame: bytes, number: int, rng: random.Random) -> bytes:
         case _:
             body = damaged_message(body, rng)
     sections[number] = kind, sequence, body
-    return frame[: frames.HEADER_BYTES] + b"".join(frames.pack_section(*section) for section in sections)
+    return frame[: frames.HEADER_BYTES] + b"".join(frames.pack_message(*section) for section in sections)

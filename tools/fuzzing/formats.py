@@ -16,7 +16,7 @@ from respkv.config.conf_file import Start, configure, line_for, rewrite
 from respkv.config.directives import DIRECTIVES
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.consumer_groups import Consumer, Group, Pending
 from respkv.datatypes.entry_ids import pack_id
@@ -77,7 +77,7 @@ def restore_dump(data: bytes) -> None:
     with no_refusal():
         values.why_incomplete(payload)
         if value.kind != STRING:
-            collection = Collection(Context())
+            collection = Collection(CausalContext())
             part = collection.part(value.kind, _VERSION)
             value.fill(part)
             assert all(map(is_well_formed, collection.take_deltas())), "replicas would refuse the value"
@@ -90,7 +90,7 @@ def _compressed(text: bytes) -> bytes:
 
 
 def _stream() -> bytes:
-    collection = Collection(Context())
+    collection = Collection(CausalContext())
     stream = collection.part(STREAM, _VERSION)
     assert isinstance(stream, Stream)
     for number in (1, 2, 3):

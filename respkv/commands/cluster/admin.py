@@ -28,7 +28,7 @@ from respkv.config.directive import QUORUM_WORDS
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.config.shared_config import mark_of
 from respkv.coordinator.batches import ReadBatch, WriteBatch
-from respkv.datatypes.causal_context import Context as Seen
+from respkv.datatypes.causal_context import CausalContext as Seen
 from respkv.datatypes.causal_context import context_of
 from respkv.datatypes.collection import merge
 from respkv.engine.context import Context, Request

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.cells import NO_VERSION
 from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending, groups_of
 from respkv.datatypes.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID, pack_id, unpack_id
@@ -47,7 +47,7 @@ _MODULUS: Final = 1 << 64
 """Added to negative numbers: if it is not known how many entries a group has read, Redis writes -1."""
 
 
-def packed_stream(stream: Stream, known: Context) -> bytes:
+def packed_stream(stream: Stream, known: CausalContext) -> bytes:
     """Return a stream in the second version of the format, which Redis 7.0 and later versions read."""
     entries, state = stream.entries(FIRST_ID, LAST_ID), stream.state()
     nodes = [entries[start : start + NODE_ENTRIES] for start in range(0, len(entries), NODE_ENTRIES)]
@@ -80,7 +80,7 @@ def _signed(difference: int) -> int:
     return (difference + _MODULUS // 2) % _MODULUS - _MODULUS // 2
 
 
-def _pack_group(group: Group, known: Context) -> bytes:
+def _pack_group(group: Group, known: CausalContext) -> bytes:
     late = [Pending(entry_id, _LATE.name, 0, 0) for entry_id in group.late_ids(known) if group.find_pending(entry_id) is None]
     pending, position = sorted([*group.pending(), *late]), group.position()
     packed = [string(group.name), _pack_numbers(position.last_id), length(position.read_count % _MODULUS), length(len(pending))]
@@ -103,7 +103,7 @@ def _pack_time(milliseconds: int) -> bytes:
 def read_stream(reader: Reader, version: int) -> Stream:
     """Return a stream, to copy it into another one."""
     stream = Stream(Cells(is_ordered=True))
-    stream.version, stream.context = NO_VERSION, Context()
+    stream.version, stream.context = NO_VERSION, CausalContext()
     for _ in range(reader.length()):
         for entry_id, fields in _entries_in(reader.string(), reader.elements(listpack_elements), reader.budget):
             stream.put(entry_id, fields)

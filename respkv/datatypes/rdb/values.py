@@ -14,7 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.parts import List, Part, Stream, pack_score
 from respkv.datatypes.rdb.encoding import Reader, length, opened, sealed, string
 from respkv.datatypes.rdb.layouts import MODULE_VALUE, module_name, remembers_producers
@@ -59,7 +59,7 @@ def dumped_string(value: bytes) -> bytes:
     return sealed(_TYPES[STRING] + string(value))
 
 
-def dumped(kind: int, part: Part, known: Context) -> bytes:
+def dumped(kind: int, part: Part, known: CausalContext) -> bytes:
     """Return a collection. `known` is what this copy of it has seen."""
     if isinstance(part, Stream):
         return sealed(_TYPES[kind] + packed_stream(part, known))

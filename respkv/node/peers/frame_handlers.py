@@ -25,7 +25,7 @@ from respkv.pubsub.messages import Messages
 from respkv.pubsub.tracking import Tracking
 from respkv.repair.handoff import Handoff
 from respkv.transport import codec, frames
-from respkv.transport.bounds import SECTION_BYTES_MAX, bytes_in
+from respkv.transport.bounds import MESSAGE_BYTES_MAX, bytes_in
 from respkv.transport.turn import Turn
 from respkv.versions.clock import highest_credible, milliseconds
 
@@ -109,7 +109,7 @@ class Peers:
         if epoch != present:
             cluster.on_other_epoch(peer, epoch)
         handlers = self._handlers
-        for kind, sequence, body in frames.sections(frame):
+        for kind, sequence, body in frames.messages(frame):
             if epoch < present and kind == frames.REPAIR and not cluster.is_member_since(peer, epoch):
                 # It may have values whose tombstones were deleted everywhere after it had been removed.
                 turn.post(peer, frames.REFUSED, sequence, b"this node was removed from the ring")
@@ -170,7 +170,7 @@ class Framing:
         turn, unanswered = self._turn, self.unanswered
         held: list[NodeId] = []
         unlinked: list[NodeId] = []
-        for peer, sections in turn.sections.items():
+        for peer, sections in turn.messages.items():
             if peer not in links:
                 if turn.now < self._keeps_until:
                     unlinked.append(peer)
@@ -181,7 +181,7 @@ class Framing:
                 continue
             if peer not in turn.urgent:
                 unanswered[peer] = turn.now
-            if bytes_in(sections) <= SECTION_BYTES_MAX:
+            if bytes_in(sections) <= MESSAGE_BYTES_MAX:
                 out.frames.append((peer, b"".join([header, *sections])))
             else:
                 out.frames += [(peer, header + part) for part in self._parts(peer, sections)]

@@ -9,7 +9,7 @@ from respkv.coordinator.routes import Route
 from respkv.coordinator.writes import Writes
 from respkv.datatypes import cells, parts
 from respkv.datatypes import collection as collection_module
-from respkv.datatypes.causal_context import Context
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.cells import Cell, with_increment
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.consumer_groups import Group
@@ -65,7 +65,7 @@ def early_removal_forgotten() -> list[Patch]:
 @bug("one context for all ranges", faults=("kill",), section_cells=4)
 def one_context_for_all_ranges() -> list[Patch]:
     """While a large collection is repaired, the first delta already says that the copy has seen everything."""
-    return [(Context, "between", lambda self, after, last: self)]
+    return [(CausalContext, "between", lambda self, after, last: self)]
 
 
 @bug("question shared too late", faults=("cut", "stop", "slow-link"), directives=STRICT, **BUSY)
