@@ -24,7 +24,7 @@ from respkv.versions.records import identity
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 LONG_VALUE_BYTES: Final = 16 << 10
-"""Longer values count for `Accounts.long_bytes` while they are read."""
+"""Longer values count for `RequestStats.long_bytes` while they are read."""
 ReplySlot = list[Any]
 """[None], then [encoded reply]."""
 
@@ -252,7 +252,7 @@ class ReadBatch(ReadTally):
         self.count = self.stamp = 0
         """For RESPKV LAST, once `keys` and `best` are dropped: their number, and the stamp of the last record."""
         self.long_bytes = 0
-        """What it adds to `Accounts.long_bytes`."""
+        """What it adds to `RequestStats.long_bytes`."""
         self.differs = False
         """Whether the answers differ."""
         self.queue_was_full = False

@@ -15,7 +15,7 @@ from respkv.coordinator.batches import Batch, ReadBatch, ReplyQueue, ReplySlot, 
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.reads import Reads
-from respkv.coordinator.request_stats import NEVER_SLOW, Accounts
+from respkv.coordinator.request_stats import NEVER_SLOW, RequestStats
 from respkv.coordinator.routes import RouteTable
 from respkv.coordinator.writes import Writes
 from respkv.ids import NodeId
@@ -54,12 +54,12 @@ class Coordinator:
         """Among the present replicas of a partition."""
         self._epoch: int | None = None
         """The epoch of the ring from which the present routes were drawn."""
-        self.accounts = accounts = Accounts(turn)
-        self.statistics = accounts.statistics
-        self.deadlines = deadlines = Deadlines(turn, accounts.statistics, on_late=on_late)
-        self.repairs = ReadRepairs(me=me, store=store, turn=turn, accounts=accounts, deadlines=deadlines, take_in=self.take_in)
+        self.request_stats = request_stats = RequestStats(turn)
+        self.statistics = request_stats.statistics
+        self.deadlines = deadlines = Deadlines(turn, request_stats.statistics, on_late=on_late)
+        self.repairs = ReadRepairs(me=me, store=store, turn=turn, request_stats=request_stats, deadlines=deadlines, take_in=self.take_in)
         self.reads = Reads(
-            me=me, store=store, load_queue=load_queue, turn=turn, accounts=accounts, deadlines=deadlines, repairs=self.repairs
+            me=me, store=store, load_queue=load_queue, turn=turn, request_stats=request_stats, deadlines=deadlines, repairs=self.repairs
         )
         self.local_actor = LocalActor(actor=actor, store=store, clock=clock, turn=turn)
         self.writes = Writes(
@@ -69,7 +69,7 @@ class Coordinator:
             load_queue=load_queue,
             clock=clock,
             turn=turn,
-            accounts=accounts,
+            request_stats=request_stats,
             deadlines=deadlines,
             hints=hints,
             take_in=self.take_in,
@@ -95,7 +95,7 @@ class Coordinator:
         self.deadlines.speculative_retry_s = settings.speculative_retry / 1000
         self.repairs.mode = settings.read_repair
         thresholds_us = (settings.slowlog_log_slower_than, settings.latency_monitor_threshold * 1000)
-        self.accounts.slow_us = min((threshold for threshold in thresholds_us if threshold > 0), default=NEVER_SLOW)
+        self.request_stats.slow_us = min((threshold for threshold in thresholds_us if threshold > 0), default=NEVER_SLOW)
         self.local_actor.apply_settings(settings)
 
     @property

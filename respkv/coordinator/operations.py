@@ -189,7 +189,7 @@ class Operations:
         """`serve` carries out a call that was made of this node."""
         self.coordinator = coordinator
         self.rpc = RpcClient(
-            me=coordinator.me, turn=coordinator.turn, accounts=coordinator.accounts, deadlines=coordinator.deadlines, serve=serve
+            me=coordinator.me, turn=coordinator.turn, request_stats=coordinator.request_stats, deadlines=coordinator.deadlines, serve=serve
         )
         self.internal_error = internal_error
         self.lead: Callable[..., None]

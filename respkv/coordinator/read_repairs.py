@@ -20,7 +20,7 @@ import msgspec
 from respkv.coordinator.batches import NOBODY, ReadBatch, Repair, fail_reader
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import TakeIn
-from respkv.coordinator.request_stats import Accounts
+from respkv.coordinator.request_stats import RequestStats
 from respkv.coordinator.routes import RouteTable
 from respkv.datatypes.collection import merge
 from respkv.errors import QuorumTimeoutError
@@ -41,11 +41,11 @@ _encode = msgspec.msgpack.Encoder().encode
 class ReadRepairs:
     """The repairs that reads have caused."""
 
-    def __init__(self, *, me: NodeId, store: Store, turn: Turn, accounts: Accounts, deadlines: Deadlines, take_in: TakeIn) -> None:
+    def __init__(self, *, me: NodeId, store: Store, turn: Turn, request_stats: RequestStats, deadlines: Deadlines, take_in: TakeIn) -> None:
         self._me = me
         self._shift = store.shift
         self._turn = turn
-        self._accounts = accounts
+        self._request_stats = request_stats
         self._deadlines = deadlines
         self._take_in = take_in
         self.table: RouteTable
@@ -100,8 +100,8 @@ class ReadRepairs:
         repair.indices = frozenset(held)
         repair.holders_count = sum(map(repair.indices.isdisjoint, stale))
         self._repairs[repair.sequence] = batch.repair = repair
-        self._accounts.begin(len(held))
-        self._accounts.statistics.blocking_repairs_total += len(held)
+        self._request_stats.begin(len(held))
+        self._request_stats.statistics.blocking_repairs_total += len(held)
         return repair
 
     def on_late_answer(self, batch: ReadBatch, peer: NodeId, records: list[bytes]) -> None:
@@ -129,7 +129,7 @@ class ReadRepairs:
         body = _encode(pairs)
         if len(body) > LONG_BYTES and not self._may_send_long(peer, body, is_awaited=repair is not None):
             return
-        self._accounts.statistics.read_repairs_total += len(pairs) >> 1
+        self._request_stats.statistics.read_repairs_total += len(pairs) >> 1
         sequence = 0
         if repair is not None:
             sequence = repair.sequence
@@ -173,26 +173,26 @@ class ReadRepairs:
     def _end(self, repair: Repair) -> None:
         """Answer the clients. If the newest records are on too few nodes, they get an error while the quorum is strict."""
         self._repairs.pop(repair.sequence, None)
-        accounts = self._accounts
+        request_stats = self._request_stats
         waiting, repair.readers = repair.readers, []
         readers = [(key, reply_slot, conn) for key, _, reply_slot, conn in waiting]
-        accounts.end(len(readers))
+        request_stats.end(len(readers))
         if repair.holders_count < repair.needed and not self.table.sloppy:
-            accounts.statistics.blocking_repair_timeouts_total += len(readers)
+            request_stats.statistics.blocking_repair_timeouts_total += len(readers)
             error = QuorumTimeoutError(
                 f"the newest version must be on {repair.needed} replicas, but only {repair.holders_count} stored it in time"
             )
-            accounts.report_reads(repair.asked_at, readers, error.reply())
+            request_stats.report_reads(repair.asked_at, readers, error.reply())
             for _, reply_slot, conn in readers:
                 fail_reader(reply_slot, conn, error)
             return
-        if accounts.end_reads(repair.asked_at, len(readers)):
-            accounts.report_reads(repair.asked_at, readers)
+        if request_stats.end_reads(repair.asked_at, len(readers)):
+            request_stats.report_reads(repair.asked_at, readers)
         for key, record, reply_slot, conn in waiting:
             if reply_slot.__class__ is int:
                 conn.receive(reply_slot, record)
             else:
-                accounts.answer(key, record, reply_slot, conn)
+                request_stats.answer(key, record, reply_slot, conn)
                 conn.drain()
 
     def _extend(self, repair: Repair) -> None:

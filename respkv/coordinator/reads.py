@@ -11,7 +11,7 @@ from respkv.coordinator.comparisons import Inequality, completed
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.replica import check_records, decode_keys
-from respkv.coordinator.request_stats import Accounts
+from respkv.coordinator.request_stats import RequestStats
 from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NO_REPLICA, refusal
 from respkv.datatypes.collection import merge
@@ -34,14 +34,22 @@ class Reads:
     """The reads that this node coordinates."""
 
     def __init__(
-        self, *, me: NodeId, store: Store, load_queue: LoadQueue, turn: Turn, accounts: Accounts, deadlines: Deadlines, repairs: ReadRepairs
+        self,
+        *,
+        me: NodeId,
+        store: Store,
+        load_queue: LoadQueue,
+        turn: Turn,
+        request_stats: RequestStats,
+        deadlines: Deadlines,
+        repairs: ReadRepairs,
     ) -> None:
         self._me = me
         self._load_queue = load_queue
         self._store = store
         self._shift = store.shift
         self._turn = turn
-        self._accounts = accounts
+        self._request_stats = request_stats
         self._deadlines = deadlines
         self._repairs = repairs
         self._opened: list[ReadBatch] = []
@@ -49,7 +57,7 @@ class Reads:
         self._comparing: dict[tuple[Route, Quorums], ReadBatch] = {}
         """The batches of this turn that `compare` has opened."""
         self._told_bytes = 0
-        """The part of `Accounts.long_bytes` that was answered at once. It is on its way when the turn ends."""
+        """The part of `RequestStats.long_bytes` that was answered at once. It is on its way when the turn ends."""
         self.routes: list[Route] = []
         self.unequal: dict[bytes, Inequality] = {}
         """Large collections, and the replicas that hold something else than this node."""
@@ -78,7 +86,7 @@ class Reads:
                 if record and record[16] == COLLECTION and record[17] == STRING and is_visible(record, self._turn.wall_ms):
                     elements = store.packed(record)
                     return bulk(store.open(partition, key).string() if elements is None else value_in(elements))
-                return self._accounts.reply(record, conn)
+                return self._request_stats.reply(record, conn)
             if record and record[16] == COLLECTION:
                 record = record[: context_end(record)]
         else:
@@ -147,16 +155,16 @@ class Reads:
         return {key for batch in self._in_flight.values() if batch.compares for key in batch.keys}
 
     def _tell_long(self, record: bytes) -> None:
-        self._accounts.long_bytes += len(record)
+        self._request_stats.long_bytes += len(record)
         self._told_bytes += len(record)
 
     def _expect(self, batch: ReadBatch, size: int) -> None:
         """Count a long value for as long as its reader waits."""
         batch.long_bytes += size
-        self._accounts.long_bytes += size
+        self._request_stats.long_bytes += size
 
     def end_turn(self) -> None:
-        self._accounts.long_bytes -= self._told_bytes
+        self._request_stats.long_bytes -= self._told_bytes
         self._told_bytes = 0
 
     def check(self, keys: list[bytes], quorum: Quorums | None) -> None:
@@ -171,7 +179,7 @@ class Reads:
     def _check(self, route: Route, quorum: Quorums) -> None:
         up = len(route.read_peers) + route.local_read
         if up < quorum.r or route.primaries_up < quorum.pr:
-            self._accounts.statistics.reads_refused_total += 1
+            self._request_stats.statistics.reads_refused_total += 1
             raise refusal("read", n=quorum.n, needed=quorum.r, up=up, primaries_needed=quorum.pr, primaries_up=route.primaries_up)
 
     def _open(self, route: Route, quorum: Quorums | None) -> ReadBatch:
@@ -241,7 +249,7 @@ class Reads:
 
     def send(self, batch: ReadBatch) -> None:
         route = batch.route
-        self._accounts.statistics.reads_total += len(batch.keys)
+        self._request_stats.statistics.reads_total += len(batch.keys)
         if batch.local:
             batch.primary_answers = int(self._me in route.primary_set)
             batch.answers.append((self._me, batch.best))
@@ -250,7 +258,7 @@ class Reads:
                 return
         batch.sequence, batch.asked_at = self._turn.next_sequence(), self._turn.came_at()
         self._in_flight[batch.sequence] = batch
-        self._accounts.begin(len(batch.keys))
+        self._request_stats.begin(len(batch.keys))
         self._deadlines.watch(batch)
         spread, body = route.spread_count, batch.request()
         if len(body) > MESSAGE_BYTES_MAX:
@@ -303,7 +311,7 @@ class Reads:
     def speculate(self, batch: ReadBatch) -> None:
         for peer in [peer for peer in self._candidates(batch) if peer not in batch.asked][:1]:
             self._ask(batch, peer, batch.request())
-            self._accounts.statistics.speculative_reads_total += len(batch.keys)
+            self._request_stats.statistics.speculative_reads_total += len(batch.keys)
 
     # --- Answers.
 
@@ -324,7 +332,7 @@ class Reads:
             # Records that equal this node's own are well formed.
             check_records(records, wall_ms=self._turn.wall_ms)
         batch.waiting.discard(peer)
-        self._accounts.end_replica_read(peer, batch.asked_at)
+        self._request_stats.end_replica_read(peer, batch.asked_at)
         if batch.open:
             if not batch.answers:
                 batch.best = records
@@ -358,9 +366,9 @@ class Reads:
         held = self._repairs.begin(batch) if batch.differs else 0
         if batch.sequence:
             count = len(batch.keys)
-            self._accounts.end(count)
-            if self._accounts.end_reads(batch.asked_at, count - held):
-                self._accounts.report_reads(batch.asked_at, zip(batch.keys, batch.reply_slots, batch.conns, strict=True))
+            self._request_stats.end(count)
+            if self._request_stats.end_reads(batch.asked_at, count - held):
+                self._request_stats.report_reads(batch.asked_at, zip(batch.keys, batch.reply_slots, batch.conns, strict=True))
         last: ReplyQueue | None = None
         for index, record in enumerate(batch.best):
             reply_slot, conn = batch.reply_slots[index], batch.conns[index]
@@ -371,7 +379,7 @@ class Reads:
                 reply_slot[0] = bulk(record[HEADER_BYTES:])
             elif conn is not NOBODY:
                 # For a counter, this asks its leader. Done for nobody, that question would begin another repair, and so on.
-                self._accounts.answer(batch.keys[index], record, reply_slot, conn)
+                self._request_stats.answer(batch.keys[index], record, reply_slot, conn)
             if conn is not last:
                 if last is not None:
                     last.drain()
@@ -383,7 +391,7 @@ class Reads:
             self._forget(batch)
 
     def _let_go(self, batch: ReadBatch) -> None:
-        self._accounts.long_bytes -= batch.long_bytes
+        self._request_stats.long_bytes -= batch.long_bytes
         batch.long_bytes = 0
         batch.reply_slots, batch.conns = [], []
         # Late answers say which records are the same as this node's own.
@@ -448,7 +456,7 @@ class Reads:
 
     def _fail(self, batch: ReadBatch, error: ClientError) -> None:
         batch.open = False
-        self._accounts.end(len(batch.keys))
+        self._request_stats.end(len(batch.keys))
         self._fail_readers(batch, list(range(len(batch.keys))), error)
         self._let_go(batch)
         self._forget(batch)
@@ -458,9 +466,9 @@ class Reads:
         self._fail_readers(batch, [index for index, record in enumerate(batch.best) if not record], error)
 
     def _fail_readers(self, batch: ReadBatch, indices: list[int], error: ClientError) -> None:
-        self._accounts.statistics.read_timeouts_total += 1
+        self._request_stats.statistics.read_timeouts_total += 1
         readers = [(batch.keys[index], batch.reply_slots[index], batch.conns[index]) for index in indices]
-        self._accounts.report_reads(batch.asked_at, readers, error.reply())
+        self._request_stats.report_reads(batch.asked_at, readers, error.reply())
         for index in indices:
             batch.reply_slots[index], batch.conns[index] = [None], NOBODY
         for _, reply_slot, conn in readers:
@@ -496,7 +504,7 @@ class Reads:
         batch.open = False
         batch.waiting.clear()
         self._in_flight.pop(batch.sequence, None)
-        self._accounts.end(len(batch.keys))
-        self._accounts.statistics.reads_total -= len(batch.keys)
-        self._accounts.long_bytes -= batch.long_bytes
+        self._request_stats.end(len(batch.keys))
+        self._request_stats.statistics.reads_total -= len(batch.keys)
+        self._request_stats.long_bytes -= batch.long_bytes
         batch.long_bytes = 0

@@ -65,7 +65,7 @@ class Ended:
     """Empty if they succeeded."""
 
 
-class Accounts:
+class RequestStats:
     """What the clients of this node wait for and have waited for."""
 
     def __init__(self, turn: Turn) -> None:

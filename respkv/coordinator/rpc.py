@@ -13,7 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from respkv.coordinator.deadlines import Deadlines
-from respkv.coordinator.request_stats import Accounts
+from respkv.coordinator.request_stats import RequestStats
 from respkv.errors import OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.transport import codec, frames
@@ -46,11 +46,13 @@ class _Pending:
 class RpcClient:
     """The calls that this node makes and serves."""
 
-    def __init__(self, *, me: NodeId, turn: Turn, accounts: Accounts, deadlines: Deadlines, serve: Callable[[RpcRequest], None]) -> None:
+    def __init__(
+        self, *, me: NodeId, turn: Turn, request_stats: RequestStats, deadlines: Deadlines, serve: Callable[[RpcRequest], None]
+    ) -> None:
         """`serve` carries out a call that was made of this node."""
         self._me = me
         self._turn = turn
-        self._accounts = accounts
+        self._request_stats = request_stats
         self._deadlines = deadlines
         self._serve = serve
         self._pending: dict[int, _Pending] = {}
@@ -87,7 +89,7 @@ class RpcClient:
             turn.post(peer, frames.RESULT, sequence, answer if turn.fits(peer, answer) else _TOO_LONG_RESULT)
 
         call = RpcRequest(peer, name.decode("ascii", "replace"), argument, reply, came_at=turn.now, sequence=sequence)
-        call.sent_after = self._accounts.last_answered.get(peer, -math.inf)
+        call.sent_after = self._request_stats.last_answered.get(peer, -math.inf)
         self._serve(call)
 
     def on_result(self, peer: NodeId, sequence: int, body: bytes) -> None:

@@ -18,7 +18,7 @@ from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.batches import BLIND_WRITES, ReplyQueue, Share, WriteBatch, Writing
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import Fallbacks, TakeIn
-from respkv.coordinator.request_stats import Accounts
+from respkv.coordinator.request_stats import RequestStats
 from respkv.coordinator.restamping import Restamping
 from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import refusal
@@ -51,7 +51,7 @@ class Writes:
         load_queue: LoadQueue,
         clock: HybridClock,
         turn: Turn,
-        accounts: Accounts,
+        request_stats: RequestStats,
         deadlines: Deadlines,
         hints: HintBook,
         take_in: TakeIn,
@@ -63,7 +63,7 @@ class Writes:
         self._load_queue = load_queue
         self._clock = clock
         self._turn = turn
-        self._accounts = accounts
+        self._request_stats = request_stats
         self._deadlines = deadlines
         self._restamping = Restamping(turn=turn, clock=clock, deadlines=deadlines)
         self._opened: list[WriteBatch] = []
@@ -203,7 +203,7 @@ class Writes:
             msg = f"this node's clock differs by {self._skew_ms} ms from the median of its peers, so it refuses writes"
             raise ClockSkewError(msg)
         if route.write_up < quorum.w or route.primaries_up < quorum.pw:
-            self._accounts.statistics.writes_refused_total += 1
+            self._request_stats.statistics.writes_refused_total += 1
             raise refusal(
                 "write", n=quorum.n, needed=quorum.w, up=route.write_up, primaries_needed=quorum.pw, primaries_up=route.primaries_up
             )
@@ -260,7 +260,7 @@ class Writes:
         route, turn, me = batch.route, self._turn, self._me
         batch.count = len(batch.items) >> 1
         batch.stamp = stamp_of(batch.items[-1]) if batch.items else 0
-        self._accounts.statistics.writes_total += batch.count
+        self._request_stats.statistics.writes_total += batch.count
         body = _encode(batch.items)
         if route.local_write:
             turn.log.append((LOG_WRITES, body))
@@ -281,7 +281,7 @@ class Writes:
             batch.waiting.add(peer)
         self._in_flight[batch.sequence] = batch
         if batch.open:
-            self._accounts.begin(batch.count)
+            self._request_stats.begin(batch.count)
         self._deadlines.watch(batch)
         for peer in full:
             self._lose(batch, peer)
@@ -337,7 +337,7 @@ class Writes:
             again.original = batch
             again.items = pairs
             batch.wait_for(again)
-            self._accounts.statistics.resends_total += len(pairs) >> 1
+            self._request_stats.statistics.resends_total += len(pairs) >> 1
             self._load_queue.when_loaded(pairs[::2] if batch.route.local_write else [], partial(self._merge, again))
         return settled
 
@@ -357,7 +357,7 @@ class Writes:
         if node in waiting:
             waiting.discard(node)
             if node != self._me:
-                self._accounts.end_replica_write(node, batch.asked_at)
+                self._request_stats.end_replica_write(node, batch.asked_at)
             if batch.tally.acknowledge(node) and batch.open:
                 self.finish(batch)
             elif not waiting:
@@ -368,8 +368,8 @@ class Writes:
         finished = [batch]
         for each in finished:
             each.open = False
-            self._accounts.end(each.count)
-            self._accounts.end_writes(each)
+            self._request_stats.end(each.count)
+            self._request_stats.end_writes(each)
             each.answer()
             if not each.waiting:
                 self._retire(each)
@@ -428,7 +428,7 @@ class Writes:
         """A batch is slow: ask fallbacks to stand in for the peers that should have acknowledged it by now."""
         for peer in peers:
             if self._fallbacks.send_to_fallbacks(batch, peer):
-                self._accounts.statistics.speculative_writes_total += batch.count
+                self._request_stats.statistics.speculative_writes_total += batch.count
 
     def give_up(self, batch: WriteBatch | Share) -> None:
         """A batch is late: keep hints of what was not acknowledged, and return an error to clients that still wait."""
@@ -448,11 +448,11 @@ class Writes:
 
     def _fail(self, batch: WriteBatch) -> None:
         batch.open = False
-        self._accounts.end(batch.count)
-        self._accounts.statistics.write_timeouts_total += 1
+        self._request_stats.end(batch.count)
+        self._request_stats.statistics.write_timeouts_total += 1
         error = batch.tally.timeout(hinted=batch.hinted)
         if batch.original is None:
-            self._accounts.report_writes(batch, error.reply())
+            self._request_stats.report_writes(batch, error.reply())
         batch.answer(error)
         self.doubtful.update(batch.items[::2])
         for dependent in batch.release():

@@ -83,7 +83,7 @@ class Stopping:
         """Return whether a stopping node ends with this turn."""
         if self._turn.now >= self._deadline:
             return True
-        if not self._admission.is_closed or self._local.coordinator.accounts.waiting_count:
+        if not self._admission.is_closed or self._local.coordinator.request_stats.waiting_count:
             return False
         # Commands like BLPOP may wait for ever.
         return not any(client.pending and client.unblock is None for client in self._admission.clients.values())

@@ -36,7 +36,7 @@ from respkv.leader.script_cache import Scripts, Texts
 from respkv.metrics import NodeStatistics
 from respkv.node import turns
 from respkv.node.clients.admission import Admission
-from respkv.node.clients.command_stats import Accounting, report_bug
+from respkv.node.clients.command_stats import CommandStats, report_bug
 from respkv.node.clients.dispatch import Dispatcher
 from respkv.node.clients.schedule import Schedule
 from respkv.node.clients.session import Session
@@ -345,10 +345,10 @@ class Parts:
     def _build_service(self) -> None:
         context = self.context
         self.scripts = Scripts(turn=self._turn, texts=self._texts, host=host_of(context))
-        self.accounting = Accounting(context)
+        self.command_stats = CommandStats(context)
         self.schedule = Schedule(self.coordinator, self.executor.keyspace.limits, self.clients, context.pause)
         self.forwarding = Forwarding(self.operations, self.executor, self.live)
-        self.dispatcher = Dispatcher(context, accounting=self.accounting, schedule=self.schedule, forwarding=self.forwarding)
+        self.dispatcher = Dispatcher(context, command_stats=self.command_stats, schedule=self.schedule, forwarding=self.forwarding)
         self.admission = Admission(self.dispatcher)
         self.handover = Handover(
             self.operations, executor=self.executor, forwarding=self.forwarding, membership=self.membership, topology=self.topology
@@ -356,7 +356,7 @@ class Parts:
         self.stopping = Stopping(
             self.local, self.handover, executor=self.executor, admission=self.admission, forwarding=self.forwarding, handoff=self.handoff
         )
-        self.rpc_server = RpcServer(self.operations, self.accounting, statistics=self.statistics, handlers=self._calls())
+        self.rpc_server = RpcServer(self.operations, self.command_stats, statistics=self.statistics, handlers=self._calls())
         self.peers = Peers(
             cluster=self.cluster,
             handoff=self.handoff,
@@ -396,13 +396,13 @@ class Parts:
 
     def _connect(self) -> None:
         """Let parts call those that were built after them."""
-        self.operations.lead = self.coordinator.accounts.lead = self.forwarding.run_words
+        self.operations.lead = self.coordinator.request_stats.lead = self.forwarding.run_words
         self.executor.keyspace.scripts = self.scripts
         self.executor.redirect = self.forwarding.redirect
         catching_up = CatchingUp(self.local, self.executor, self.collection_syncs, self.forwarding)
         self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
         self.coordinator.writes.on_long_hinted = self.handoff.expect
-        self.coordinator.accounts.on_ended = self.accounting.plain_ended
+        self.coordinator.request_stats.on_ended = self.command_stats.plain_ended
         self.machines: tuple[Machine, ...] = (
             self.topology.survey,
             self.flush,

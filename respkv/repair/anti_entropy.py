@@ -25,7 +25,7 @@ from respkv.coordinator.routes import RouteTable
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH
 from respkv.repair.background import Backoff
-from respkv.repair.exchange import Exchange, Figures
+from respkv.repair.exchange import Exchange, ExchangeStats
 from respkv.repair.local_node import LocalNode
 from respkv.transport import codec
 from respkv.transport.steps import RpcRequest, Steps
@@ -126,7 +126,7 @@ class AntiEntropy:
         """Whether any node has clients."""
         self._follow_at = math.inf
         """When the hash trees take in the next changes. While there are clients, they only do so for a change of the ring."""
-        self.figures = Figures()
+        self.figures = ExchangeStats()
         self._compared: dict[NodeId, int] = {}
         """The epoch of the ring at the beginning of the last complete exchange with each node."""
         self.completed_at_ms: dict[NodeId, int] = {}
@@ -376,7 +376,7 @@ class AntiEntropy:
             self._progress.failures.append(f"{self._local.me[:8]} and {peer[:8]}: {failure}")
 
 
-def _add_up(progress: Progress, figures: Figures) -> None:
+def _add_up(progress: Progress, figures: ExchangeStats) -> None:
     progress.partitions_compared += figures.partitions_compared
     progress.partitions_differing += figures.partitions_differed
     progress.partitions_done += figures.partitions_repaired

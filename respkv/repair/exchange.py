@@ -88,7 +88,7 @@ class NotYetError(ExchangeFailedError):
     """The other node's hash trees are not up to date yet."""
 
 
-class Figures(msgspec.Struct):
+class ExchangeStats(msgspec.Struct):
     """What one exchange has done, or all exchanges since the start of the process. INFO shows these names."""
 
     exchanges: int = 0
@@ -103,7 +103,7 @@ class Figures(msgspec.Struct):
     keys_given: int = 0
     """Records that other nodes lacked."""
 
-    def add(self, other: Figures) -> None:
+    def add(self, other: ExchangeStats) -> None:
         for name in self.__struct_fields__:
             setattr(self, name, getattr(self, name) + getattr(other, name))
 
@@ -134,7 +134,7 @@ class Exchange:
         """Why the exchange ended early; empty if it is complete."""
         self.has_begun = False
         """Whether the other node takes part. Until then this node may take part in an exchange that another node has started."""
-        self.figures = Figures(exchanges=1)
+        self.figures = ExchangeStats(exchanges=1)
 
     def run(self) -> Steps:
         """Run the whole exchange. Afterwards `is_refused` and `failure` tell how it ended."""
@@ -332,7 +332,7 @@ class ExchangeServer:
         *,
         is_busy_for: Callable[[NodeId], bool],
         on_complete: Callable[[NodeId, int], None],
-        figures: Figures,
+        figures: ExchangeStats,
     ) -> None:
         """`is_busy_for` tells whether this node has started an exchange that goes first. `figures` counts what the calls repair.
 

@@ -192,8 +192,8 @@ def check_leftovers(world: World) -> Iterator[str]:
 def _leftovers(node: Node) -> Iterator[str]:
     if node.executor.keyspace.reserved:
         yield f"{len(node.executor.keyspace.reserved)} keys are still reserved"
-    if node.coordinator.accounts.waiting_count:
-        yield f"{node.coordinator.accounts.waiting_count} requests are still counted as waiting"
+    if node.coordinator.request_stats.waiting_count:
+        yield f"{node.coordinator.request_stats.waiting_count} requests are still counted as waiting"
     for number, session in node.clients.items():
         if session.pending or session.backlog:
             yield f"client {number} still waits for {len(session.pending)} replies, {len(session.backlog)} commands are not begun"

@@ -227,10 +227,10 @@ def check_transfers(world: World) -> Iterator[str]:
     # Replicas are repaired key by key, so losing one meanwhile may separate the two keys.
     if scenario.keeps_all_siblings or scenario.loses_power or world.wipes() or world.history.flushes():
         return
-    for accounts in sorted({(request.arguments[3], request.arguments[4]) for request in transfers}):
-        found = [int(value_seen(world, key) or 0) for key in accounts]
+    for request_stats in sorted({(request.arguments[3], request.arguments[4]) for request in transfers}):
+        found = [int(value_seen(world, key) or 0) for key in request_stats]
         if sum(found):
-            yield f"{accounts} are {found}: half of a transfer is missing"
+            yield f"{request_stats} are {found}: half of a transfer is missing"
 
 
 def amount_of(request: Request) -> int:

@@ -246,8 +246,8 @@ class Workload:
 
     def _transfer(self) -> list[bytes]:
         """Move an amount between two accounts that were empty at the beginning. The reply is their sum."""
-        accounts = b"{%b}" % self._key("b")
-        return [b"EVAL", TRANSFER, b"2", accounts + b"1", accounts + b"2", b"%d" % self._rng.randint(1, 9)]
+        request_stats = b"{%b}" % self._key("b")
+        return [b"EVAL", TRANSFER, b"2", request_stats + b"1", request_stats + b"2", b"%d" % self._rng.randint(1, 9)]
 
     def _append(self) -> list[bytes]:
         key = self._key("a")

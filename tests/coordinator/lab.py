@@ -449,7 +449,7 @@ class Lab(Bench):
         coordinator = self.coordinator
         coordinator.next_due()
         held = [f"{owner[0]}:{','.join(map(key_name, keys))}" for owner, keys in sorted(self.hints.rows.items())]
-        in_flight = f"reads={len(coordinator.reads)} writes={len(coordinator.writes)} waiting={coordinator.accounts.waiting_count}"
+        in_flight = f"reads={len(coordinator.reads)} writes={len(coordinator.writes)} waiting={coordinator.request_stats.waiting_count}"
         self.out.append(f"{in_flight} hints={' '.join(held) or '-'}")
 
 

@@ -82,7 +82,7 @@ def test_reads_never_go_back(steps: list[tuple[str, int]], quorum: tuple[int, in
     reads = play(network, steps)
     assert all(read.replied_at for read in reads)
     for machine in network.machines.values():
-        assert len(machine.coordinator.repairs) == machine.coordinator.accounts.waiting_count == 0
+        assert len(machine.coordinator.repairs) == machine.coordinator.request_stats.waiting_count == 0
     assert regression(reads) is None
 
 

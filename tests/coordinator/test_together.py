@@ -55,7 +55,7 @@ def check(network: Network, said: list[Set], *, real_time: bool) -> None:
     assert all(command.reply is not None for command in said)
     for machine in network.machines.values():
         coordinator = machine.coordinator
-        assert len(coordinator.writes) == len(coordinator.reads) == coordinator.accounts.waiting_count == 0
+        assert len(coordinator.writes) == len(coordinator.reads) == coordinator.request_stats.waiting_count == 0
         assert coordinator.writes.oldest_turn() is None
         assert coordinator.next_due() == math.inf
         assert machine.hints.count() == 0

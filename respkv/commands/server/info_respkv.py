@@ -50,7 +50,7 @@ def _respkv(context: Context) -> Fields:
         "loads_waiting_keys": coordinator.load_queue.keys_waiting,
         "loads_waiting_bytes": coordinator.load_queue.bytes_waiting,
         "operations_running": context.operations.running_count,
-        "requests_waiting": coordinator.accounts.waiting_count,
+        "requests_waiting": coordinator.request_stats.waiting_count,
         # What replicas have not acknowledged yet, even if the client already has its reply.
         "batches_in_flight": coordinator.in_flight_count(),
         "protocol_errors": statistics.protocol_errors_total,

@@ -22,7 +22,7 @@ SLOW_S: Final = 0.1
 TRACEBACK_CHARACTERS_MAX: Final = 1500
 
 
-class Accounting:
+class CommandStats:
     """Keeps the statistics of commands. Methods that take an error return its reply."""
 
     def __init__(self, context: Context) -> None:
@@ -76,7 +76,7 @@ class Accounting:
         """Report a script that has run at once, if it was slow. Other commands that run at once are not timed."""
         context = self._context
         microseconds = int(context.executor.keyspace.scripts.take_last_s() * 1_000_000)
-        if microseconds >= context.coordinator.accounts.slow_us:
+        if microseconds >= context.coordinator.request_stats.slow_us:
             if 0 < context.settings.slowlog_log_slower_than <= microseconds:
                 note_slow_command(context, arguments, client, microseconds)
             self._record_latency("command", microseconds)

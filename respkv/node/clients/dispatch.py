@@ -14,7 +14,7 @@ from respkv.engine.plans.script_thread import run_beside
 from respkv.engine.spec import Command, Where
 from respkv.errors import ClientError, OverloadedError, error_from
 from respkv.leader.jobs import NO_ITEMS
-from respkv.node.clients.command_stats import Accounting
+from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.redirects import as_cluster_down, is_cut_off
 from respkv.node.clients.schedule import Schedule
 from respkv.node.clients.session import Session
@@ -33,13 +33,13 @@ WAITING_MAX: Final = 100_000
 class Dispatcher:
     """Runs commands for sessions."""
 
-    __slots__ = ("accounting", "context", "coordinator", "executor", "forwarding", "overloaded", "redirects", "runs_plain", "schedule")
+    __slots__ = ("command_stats", "context", "coordinator", "executor", "forwarding", "overloaded", "redirects", "runs_plain", "schedule")
 
-    def __init__(self, context: Context, *, accounting: Accounting, schedule: Schedule, forwarding: Forwarding) -> None:
+    def __init__(self, context: Context, *, command_stats: CommandStats, schedule: Schedule, forwarding: Forwarding) -> None:
         self.context = context
         self.coordinator = context.coordinator
         self.executor = context.executor
-        self.accounting = accounting
+        self.command_stats = command_stats
         self.schedule = schedule
         self.forwarding = forwarding
         self.overloaded = ""
@@ -60,7 +60,7 @@ class Dispatcher:
         if coordinator.load_queue.is_full:
             self.overloaded = DISK_OVERLOADED
         else:
-            is_overloaded = coordinator.accounts.waiting_count > WAITING_MAX
+            is_overloaded = coordinator.request_stats.waiting_count > WAITING_MAX
             self.overloaded = OVERLOADED if is_overloaded else ""
         self.runs_plain = not (self.overloaded or self.context.monitors or self.notifies) and self.context.pause.until is None
         self.redirects = self.context.settings.cluster_redirect
@@ -207,7 +207,7 @@ class _Waiting:
         dispatcher, command = self._dispatcher, self._command
         # A command that waits for an element is not slow.
         took_s = 0.0 if command.blocks else dispatcher.context.turn.now - self._started
-        dispatcher.accounting.ended(
+        dispatcher.command_stats.ended(
             command, self._words, reply, joined=joined, client=self.session.subject, microseconds=int(took_s * 1_000_000)
         )
         self.reply_slot[0] = b"" if self._silent else self.session.weigh(reply)

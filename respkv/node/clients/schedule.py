@@ -21,7 +21,7 @@ from respkv.leader.limits import Limits
 from respkv.node.clients.session import Session
 
 LONG_BYTES_MAX: Final = 8 << 20
-"""Clients ask for no more long values while `Accounts.long_bytes` is greater. Replicas send them all at once, and others wait."""
+"""Clients ask for no more long values while `RequestStats.long_bytes` is greater. Replicas send them all at once, and others wait."""
 TURN_REPLY_BYTES_MAX: Final = 32 << 20
 SOCKET_BYTES: Final = 8 << 20
 """More than a socket takes at once. What it takes does not count for `client-output-buffer-limit`."""
@@ -124,7 +124,7 @@ class Schedule:
         """Return how many bytes of long values may be under way before a session has to wait. Sessions that wait share the rest."""
         if not self.long_readers:
             return LONG_BYTES_MAX
-        return min(self._coordinator.accounts.long_bytes + LONG_BYTES_MAX // len(self.long_readers), LONG_BYTES_MAX)
+        return min(self._coordinator.request_stats.long_bytes + LONG_BYTES_MAX // len(self.long_readers), LONG_BYTES_MAX)
 
     def must_wait_for_room(self, session: Session, key: bytes) -> bool:
         """Let a session wait if its command may read a long value. Call this only while there is no room for more of them."""
@@ -134,13 +134,13 @@ class Schedule:
         return True
 
     def _has_room(self) -> bool:
-        return self._coordinator.accounts.long_bytes <= LONG_BYTES_MAX
+        return self._coordinator.request_stats.long_bytes <= LONG_BYTES_MAX
 
     def read_postponed(self, session: Session, postponed: dict[int, tuple[bytes, int]]) -> None:
         """Read the long values of postponed GETs while there is room, in the order of their replies."""
         coordinator, long_bytes_max = self._coordinator, self.long_bytes_max()
         for reply_slot in [reply_slot for reply_slot in session.pending if id(reply_slot) in postponed]:
-            if coordinator.accounts.long_bytes > long_bytes_max:
+            if coordinator.request_stats.long_bytes > long_bytes_max:
                 self.long_readers[session] = None
                 return
             key, size = postponed.pop(id(reply_slot))

@@ -165,13 +165,13 @@ class Session(Client):
                         if is_set:
                             sets += 1
                             reply = coordinator.writes.set_plain(self, key, arguments[2])
-                        elif coordinator.accounts.long_bytes > long_bytes_max and schedule.must_wait_for_room(self, key):
+                        elif coordinator.request_stats.long_bytes > long_bytes_max and schedule.must_wait_for_room(self, key):
                             break
                         else:
                             gets += 1
                             reply = coordinator.reads.get_plain(self, key)
                     except ClientError as error:
-                        reply = dispatcher.accounting.failed(command, error)
+                        reply = dispatcher.command_stats.failed(command, error)
                     if reply is not None:
                         if pending:
                             pending.append([reply])
@@ -226,13 +226,13 @@ class Session(Client):
                 self._joinable = job if command.joins and self.reader is not None else None
         except ClientError as error:
             command.statistics.calls += 1
-            reply = dispatcher.accounting.failed(command, error)
+            reply = dispatcher.command_stats.failed(command, error)
         except Exception as error:
-            reply = dispatcher.accounting.internal_error(error)
+            reply = dispatcher.command_stats.internal_error(error)
         if reply is not None:
             self.reply(reply)
             if command.keys.count_at:
-                dispatcher.accounting.script_ended(arguments, self.subject)
+                dispatcher.command_stats.script_ended(arguments, self.subject)
         self.last_command = command.shown_name
         return True
 
@@ -250,7 +250,7 @@ class Session(Client):
     def _end_run(self, last: Command | None, sets: int, gets: int, others: int) -> None:
         """Count the commands that did not take the general path. `last` is the last command of all. No further one can join it."""
         self._joinable = None
-        self._dispatcher.accounting.count_plain(sets, gets, others)
+        self._dispatcher.command_stats.count_plain(sets, gets, others)
         if last is SET or last is GET:
             self.last_command = last.shown_name
 
@@ -354,7 +354,7 @@ class Session(Client):
         keys = command.keys.of(arguments)
         if self.pending and self._must_wait(command, arguments, keys):
             return False
-        if dispatcher.coordinator.accounts.long_bytes > long_bytes_max and any(schedule.must_wait_for_room(self, key) for key in keys):
+        if dispatcher.coordinator.request_stats.long_bytes > long_bytes_max and any(schedule.must_wait_for_room(self, key) for key in keys):
             return False
         self.apply_reply_mode()
         if command.name in SUBSCRIBING:
@@ -364,9 +364,9 @@ class Session(Client):
             self._carry_out(command, arguments, keys)
         except ClientError as error:
             command.statistics.calls += 1
-            self.reply(dispatcher.accounting.failed(command, error))
+            self.reply(dispatcher.command_stats.failed(command, error))
         except Exception as error:
-            self.reply(dispatcher.accounting.internal_error(error))
+            self.reply(dispatcher.command_stats.internal_error(error))
         if context.monitors and "skip_monitor" not in command.flags:
             show(context, self.subject, command, arguments)
         return True
@@ -377,7 +377,7 @@ class Session(Client):
             self.end_transaction()
             error = TransactionAbortedError(f": {error}" if error.code == "ERR" else f": {error.code} {error}")
         self.transaction_failed = self.transaction is not None
-        self.reply(self._dispatcher.accounting.rejected(command, error))
+        self.reply(self._dispatcher.command_stats.rejected(command, error))
 
     def _close(self, reason: str) -> None:
         """Close the connection without a further reply."""

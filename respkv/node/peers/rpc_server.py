@@ -9,7 +9,7 @@ from respkv.coordinator.operations import Operations
 from respkv.engine.forwarding import CALL as COMMANDS
 from respkv.errors import ClientError, OverloadedError, PeerProtocolError
 from respkv.metrics import NodeStatistics
-from respkv.node.clients.command_stats import Accounting
+from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.dispatch import DISK_OVERLOADED
 from respkv.node.peers.late_calls import LateCalls
 from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL
@@ -22,19 +22,19 @@ AT_ONCE = frozenset(("value", "waits", SUBSCRIPTIONS_CALL))
 class RpcServer:
     """Finds the handler of each call, and decides when it runs."""
 
-    __slots__ = ("_accounting", "_coordinator", "_delayed", "_handlers", "_is_starting", "late_calls")
+    __slots__ = ("_command_stats", "_coordinator", "_delayed", "_handlers", "_is_starting", "late_calls")
 
     def __init__(
         self,
         operations: Operations,
-        accounting: Accounting,
+        command_stats: CommandStats,
         *,
         statistics: NodeStatistics,
         handlers: dict[str, Callable[[RpcRequest], None]],
     ) -> None:
         """`handlers` serve the calls, by name."""
         self._coordinator = operations.coordinator
-        self._accounting = accounting
+        self._command_stats = command_stats
         self._is_starting = True
         self._delayed: deque[RpcRequest] = deque()
         """Commands that wait because this node is starting."""
@@ -79,4 +79,4 @@ class RpcServer:
             self._coordinator.turn.events.append(("warning", f"malformed call {request.name} from {request.source[:8]}: {error}"))
             request.answer(b"-ERR malformed call\r\n")
         except Exception as error:
-            request.answer(self._accounting.internal_error(error))
+            request.answer(self._command_stats.internal_error(error))
