@@ -26,7 +26,7 @@ from types import ModuleType
 from typing import Final
 
 PACKAGE: Final = Path(__file__).resolve().parent
-_HOT_BY_ROOM: Final = {
+_HOT_BY_PACKAGE: Final = {
     "config": "quorums",
     "placement": "slots",
     "versions": "clock policy records",
@@ -58,7 +58,7 @@ _HOT_BY_ROOM: Final = {
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",
 }
-HOT: Final = ("respkv.metrics", *(f"respkv.{room}.{name}" for room, names in _HOT_BY_ROOM.items() for name in names.split()))
+HOT: Final = ("respkv.metrics", *(f"respkv.{package}.{name}" for package, names in _HOT_BY_PACKAGE.items() for name in names.split()))
 """Every module that a plain SET or GET passes through, and those whose classes inherit from theirs, because mypyc requires that. Also those
 that cost idle nodes and the simulator the most.
 Their constants are marked `Final`, which lets mypyc avoid dictionary look-ups."""

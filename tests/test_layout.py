@@ -1,4 +1,4 @@
-"""Check the layout: each room has a map in its `__init__.py`, and the tests mirror the rooms."""
+"""Check the layout: each package has a map in its `__init__.py`, and the tests mirror the packages."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ import pytest
 
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "respkv"
-ROOMS = sorted(path for path in PACKAGE.iterdir() if path.is_dir() and any(path.glob("*.py")))
-# Tests with real processes, which belong to no single room.
+PACKAGES = sorted(path for path in PACKAGE.iterdir() if path.is_dir() and any(path.glob("*.py")))
+# Tests with real processes, which belong to no single package.
 WHOLE_CLUSTER_TESTS = {"processes", "libraries", "upgrades"}
 TOP = {"pyproject.toml", "respkv", "tests", "conf", "docs", "README.md", "tools", ".ci", "LICENSE", "CHANGELOG.md", ".gitignore"}
 
 
-def room_name(room: Path) -> str:
-    return room.name
+def package_name(package: Path) -> str:
+    return package.name
 
 
 @pytest.fixture(scope="module")
@@ -27,27 +27,27 @@ def project() -> dict[str, Any]:
     return tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 
-@pytest.mark.parametrize("room", ROOMS, ids=room_name)
-def test_init_file_holds_the_map_and_nothing_else(room: Path) -> None:
-    module = ast.parse((room / "__init__.py").read_text())
-    assert ast.get_docstring(module), f"{room.name}/__init__.py has no docstring"
+@pytest.mark.parametrize("package", PACKAGES, ids=package_name)
+def test_init_file_holds_the_map_and_nothing_else(package: Path) -> None:
+    module = ast.parse((package / "__init__.py").read_text())
+    assert ast.get_docstring(module), f"{package.name}/__init__.py has no docstring"
     beyond = [node for node in module.body[1:] if not (isinstance(node, ast.ImportFrom) and node.module == "__future__")]
-    assert not beyond, f"{room.name}/__init__.py holds more than its docstring"
+    assert not beyond, f"{package.name}/__init__.py holds more than its docstring"
 
 
-@pytest.mark.parametrize("room", ROOMS, ids=room_name)
-def test_map_names_each_file_of_the_room(room: Path) -> None:
-    docstring = ast.get_docstring(ast.parse((room / "__init__.py").read_text())) or ""
+@pytest.mark.parametrize("package", PACKAGES, ids=package_name)
+def test_map_names_each_file_of_the_package(package: Path) -> None:
+    docstring = ast.get_docstring(ast.parse((package / "__init__.py").read_text())) or ""
     named = set(re.findall(r"`([a-z0-9_/]+)`", docstring))
-    files = {path.stem for path in room.glob("*.py") if path.stem != "__init__"}
-    assert files <= named, f"the map of {room.name} lacks {sorted(files - named)}"
+    files = {path.stem for path in package.glob("*.py") if path.stem != "__init__"}
+    assert files <= named, f"the map of {package.name} lacks {sorted(files - named)}"
 
 
-def test_package_names_each_room() -> None:
+def test_package_names_each_package() -> None:
     docstring = ast.get_docstring(ast.parse((PACKAGE / "__init__.py").read_text())) or ""
     named = set(re.findall(r"`([a-z_]+)`", docstring))
     modules = {path.stem for path in PACKAGE.glob("*.py") if not path.stem.startswith("__")}
-    assert {room.name for room in ROOMS} | modules <= named
+    assert {package.name for package in PACKAGES} | modules <= named
 
 
 def test_package_holds_its_version_and_nothing_else() -> None:
@@ -58,20 +58,20 @@ def test_package_holds_its_version_and_nothing_else() -> None:
     assert kinds <= {ast.Expr, ast.Assign, ast.ImportFrom}
 
 
-@pytest.mark.parametrize("room", ROOMS, ids=room_name)
-def test_room_has_tests(room: Path) -> None:
-    assert list((ROOT / "tests" / room.name).glob("test_*.py")), f"tests/{room.name} holds no tests"
+@pytest.mark.parametrize("package", PACKAGES, ids=package_name)
+def test_package_has_tests(package: Path) -> None:
+    assert list((ROOT / "tests" / package.name).glob("test_*.py")), f"tests/{package.name} holds no tests"
 
 
-def test_folders_of_tests_are_named_after_rooms() -> None:
+def test_folders_of_tests_are_named_after_packages() -> None:
     folders = {path.parent.relative_to(ROOT / "tests").parts[0] for path in (ROOT / "tests").glob("*/**/test_*.py")}
-    assert folders - WHOLE_CLUSTER_TESTS <= {room.name for room in ROOMS}
+    assert folders - WHOLE_CLUSTER_TESTS <= {package.name for package in PACKAGES}
 
 
-def test_each_room_has_a_layer(project: dict[str, Any]) -> None:
+def test_each_package_has_a_layer(project: dict[str, Any]) -> None:
     contract = project["tool"]["importlinter"]["contracts"][0]
     names = {name for layer in contract["layers"] for name in re.findall(r"[a-z]+", layer)}
-    assert {room.name for room in ROOMS} <= names
+    assert {package.name for package in PACKAGES} <= names
 
 
 def test_top_folder_holds_only_known_files() -> None:

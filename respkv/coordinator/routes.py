@@ -128,7 +128,7 @@ class Route:
         self.write_batches: dict[Quorums, WriteBatch] = {}
         # Fallbacks still have what they took for a node until it had been away for too long. They are read last.
         forgotten = sum(node in view.forgotten for node in core)
-        self._draw_reads(view, counting=counting, counting_fallbacks=counting_fallbacks, last=free[:forgotten])
+        self._compute_reads(view, counting=counting, counting_fallbacks=counting_fallbacks, last=free[:forgotten])
 
     def quorum_for(self, wanted: Quorums | None) -> Quorums:
         if wanted is None:
@@ -156,7 +156,7 @@ class Route:
         writers = self.primaries_up if of_primaries else self.write_up
         return quorum.n > 0 and readers >= quorum.r and writers >= quorum.w and self.primaries_up >= max(quorum.pr, quorum.pw)
 
-    def _draw_reads(self, view: View, *, counting: list[NodeId], counting_fallbacks: list[NodeId], last: list[NodeId]) -> None:
+    def _compute_reads(self, view: View, *, counting: list[NodeId], counting_fallbacks: list[NodeId], last: list[NodeId]) -> None:
         """Decide which nodes reads ask: first primaries that count, then fallbacks that stand in for others, last those that did."""
         me, quorum = view.me, self.quorum
         self.local_read = me in counting or me in counting_fallbacks or me in last
@@ -179,7 +179,7 @@ class Route:
         self.read_batches: dict[Quorums, ReadBatch] = {}
 
 
-class Drawn:
+class PartitionRoute:
     """What a table knows about a partition."""
 
     __slots__ = ("holds", "leader", "nodes", "place", "route", "sharing")
@@ -236,20 +236,20 @@ class RouteTable:
                 if not view.usable.issuperset(placement.stored):
                     others = spares.difference(placement.counting)
                     preferences[partition] = ring.preference_list(partition) if len(others) > 1 else tuple(others)
-        self._drawn: dict[object, Drawn] = {}
+        self._partition_routes: dict[object, PartitionRoute] = {}
         kept = self._keep(former) if former is not None else {}
-        shared = {drawn.sharing: drawn.route for drawn in kept.values()}
-        by_object: dict[object, Drawn] = {}
-        found: list[Drawn] = []
+        shared = {partition_route.sharing: partition_route.route for partition_route in kept.values()}
+        by_object: dict[object, PartitionRoute] = {}
+        found: list[PartitionRoute] = []
         for preference, placement in zip(preferences, placements, strict=True):
             # Partitions with the same replicas have the same placement object, and comparing objects is faster.
             key: object = (id(placement), preference)
-            drawn = by_object.get(key)
-            if drawn is None:
+            partition_route = by_object.get(key)
+            if partition_route is None:
                 value: object = (placement, preference)
-                drawn = kept.get(value) or Drawn(placement, preference, view=view, quorums=quorums, shared=shared)
-                by_object[key] = self._drawn[value] = drawn
-            found.append(drawn)
+                partition_route = kept.get(value) or PartitionRoute(placement, preference, view=view, quorums=quorums, shared=shared)
+                by_object[key] = self._partition_routes[value] = partition_route
+            found.append(partition_route)
         self.routes = [each.route for each in found]
         self.first_live = [each.leader for each in found]
         """The first live primary of each partition. It leads commands that read before they write, and clients see it as the master."""
@@ -258,13 +258,15 @@ class RouteTable:
         self.holds = [each.holds for each in found]
         """For each partition whether this node is one of its primaries."""
 
-    def _keep(self, former: RouteTable) -> dict[object, Drawn]:
+    def _keep(self, former: RouteTable) -> dict[object, PartitionRoute]:
         """Return what the former table has drawn of partitions whose nodes have not changed."""
         view, before = self._view, former._view
         if former.quorums is not self.quorums or (view.me, view.sloppy) != (before.me, before.sloppy):
             return {}
         changed = view.changes_since(before)
-        return {key: drawn for key, drawn in former._drawn.items() if changed.isdisjoint(drawn.nodes)}
+        return {
+            key: partition_route for key, partition_route in former._partition_routes.items() if changed.isdisjoint(partition_route.nodes)
+        }
 
     def primaries(self, partition: int) -> Sequence[NodeId]:
         """Return the nodes that have all the data of a partition."""

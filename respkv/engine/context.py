@@ -108,7 +108,7 @@ class Context:
     close_client: Callable[[int], None]
     run_transaction: Callable[[Client, Queued, Callable[[bytes], None]], None]
     """Run queued commands. The function at the end gets the array of their replies."""
-    run_beside: Callable[[Callable[[], None], Callable[[], object]], None]
+    run_in_thread: Callable[[Callable[[], None], Callable[[], object]], None]
     """Run the first function in a thread of its own, and then the second one in a turn of this node."""
     shut_down: Callable[[Client, bool], None]
     """Stop the node for a client: at once if the second argument is true, otherwise after it has handed over what it leads."""

@@ -70,7 +70,7 @@ class _Text:
         self.script = script
 
 
-class Beside:
+class ScriptThread:
     """A script that runs beside the node (see `engine.plans.script_thread`)."""
 
     def __init__(self, words: list[bytes], *, started: float) -> None:
@@ -278,8 +278,8 @@ class Scripts:
         self._spent_s = 0.0
         """How long scripts have run in the turn `_timed_turn`, without the short ones."""
         self._last_s = 0.0
-        self._is_beside = False
-        self.running: list[Beside] = []
+        self._is_in_thread = False
+        self.running: list[ScriptThread] = []
         """The scripts that run beside this node."""
         self.may_restart = True
         """Whether a script may run again if it needs further keys. Within a transaction it may not."""
@@ -318,7 +318,7 @@ class Scripts:
             if self._timed_turn != self._turn.number:
                 self._timed_turn, self._spent_s = self._turn.number, 0.0
             self._spent_s += seconds
-            if seconds > FIXED_S_MAX and not self._is_beside:
+            if seconds > FIXED_S_MAX and not self._is_in_thread:
                 name = shown_name(script.name, is_function=self._functions.get(script.name.lower().encode()) is script)
                 self._turn.events.append(("warning", f"{name} has stopped this node for {seconds:.1f} s"))
 
@@ -349,15 +349,15 @@ class Scripts:
 
     # --- scripts that take long
 
-    def beside(self, turn: Turn, clock: Callable[[], float]) -> Scripts:
+    def in_thread(self, turn: Turn, clock: Callable[[], float]) -> Scripts:
         """Return the same scripts with an interpreter of their own, for a thread. It must not use what the node changes."""
         host = replace(self.host, ask_node=_refuse, elements=Elements(Garbage()))
         others = Scripts(turn=turn, texts=self.texts.copy(), host=host)
-        others.clock, others.may_restart, others._is_beside = clock, False, True
+        others.clock, others.may_restart, others._is_in_thread = clock, False, True
         return others
 
     def close(self) -> None:
-        """Break the reference cycles of those that `beside` has returned, after their thread has ended (see `server.collector`)."""
+        """Break the reference cycles of those that `in_thread` has returned, after their thread has ended (see `server.collector`)."""
         self.clock = _no_time
         if self._machine is not None:
             self._machine.close()

@@ -329,7 +329,7 @@ class Parts:
             facts=facts,
             close_client=lambda client_id: self.admission.close(self._out, client_id),
             run_transaction=lambda client, queued, on_done: run_transaction(self.dispatcher, client, queued, on_done=on_done),
-            run_beside=lambda work, done: self._out.threads.append((work, done)),
+            run_in_thread=lambda work, done: self._out.threads.append((work, done)),
             shut_down=lambda client, is_hurried: self.stopping.on_command(client, is_hurried=is_hurried),
             is_stopping=lambda: self.stopping.code is not None,
             save_file=self._save,
@@ -510,4 +510,4 @@ class Parts:
             self.flush.raise_floor(floor)
             self.tracking.forget_all()
             self._out.purge_below = floor
-        self.topology.plan_redraw()
+        self.topology.plan_recompute()

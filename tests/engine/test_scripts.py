@@ -10,7 +10,7 @@ import pytest
 
 from respkv.commands.scripting.scripts import eval_
 from respkv.engine.plans import script
-from respkv.engine.plans.script_thread import BESIDE_MAX
+from respkv.engine.plans.script_thread import THREADS_MAX
 from respkv.resp.writer import NULL_2
 from respkv.scripting.machine import sha1_of
 from tests.support.harness import World, split_replies
@@ -367,7 +367,7 @@ def test_a_long_script_may_fill_a_collection() -> None:
 def test_a_refused_long_script_without_declared_keys_leaves_its_key_free() -> None:
     world = with_slow_scripts(1)
     world.thread_s = 100.0
-    for number in range(BESIDE_MAX):
+    for number in range(THREADS_MAX):
         world.connect().post([b"EVAL", b"while true do redis.call('GET', KEYS[1]) end", b"1", b"k%d" % number])
     world.run(1.0)
     assert world.connect().ask([b"EVAL", b"redis.call('GET', 'k') while true do redis.call('PING') end", b"0"]).startswith(b"-BUSY")

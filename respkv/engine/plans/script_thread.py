@@ -26,7 +26,7 @@ from respkv.engine.spec import Command
 from respkv.errors import BusyScriptError, ClientError, NotReadyError, as_text
 from respkv.leader.internal_names import BUSY, BUSY_FUNCTION, COPY, EXECUTE, HOLD, INSIDE, ISOLATE, PUT, REMOVE
 from respkv.leader.jobs import RESTARTS_MAX
-from respkv.leader.script_cache import ABANDONED_S, Beside, shown_name
+from respkv.leader.script_cache import ABANDONED_S, ScriptThread, shown_name
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2
 from respkv.scripting.machine import sha1_of
@@ -36,7 +36,7 @@ from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 from respkv.versions.records import ABSENT, identity, is_visible
 
-BESIDE_MAX: Final = 4
+THREADS_MAX: Final = 4
 """How many scripts may run beside a node. Each may take as much memory as all short ones together."""
 KILLED: Final = "Script killed by user with SCRIPT KILL..."
 ABANDONED: Final = f"the script was ended because its client has left, and it has run for {ABANDONED_S:.0f} s; nothing was done"
@@ -45,7 +45,7 @@ _ANY_VERSION: Final = b"\xff" * 16
 """Later than all versions. A key that is watched with it has changed only if it exists (see `transactions.has_changed`)."""
 
 
-def run_beside(request: Request, command: Command, reply: bytes) -> Steps:
+def run_in_thread(request: Request, command: Command, reply: bytes) -> Steps:
     """Run a script beside this node, and return its reply. `reply` is that of the leader of its keys, which has reserved them."""
     (token,) = blobs_in(reply)
     script = _LongScript(request, command, token)
@@ -93,7 +93,7 @@ class _LongScript:
     def run(self) -> Generator[Step, Any, _Run]:
         """Run the script on copies of its keys, unless the last run was right. Raises ClientError if it was killed."""
         context, running = self._request.context, scripts_of(self._request).running
-        if len(running) >= BESIDE_MAX:
+        if len(running) >= THREADS_MAX:
             raise BusyScriptError(is_function=running[0].is_function)
         copies = yield from self._isolate(COPY)
         records = dict(zip(self.keys, copies, strict=True))
@@ -102,7 +102,7 @@ class _LongScript:
             return self._last
         run = self._last = _Run(self._request, self._command, records, started=self._started)
         running.append(run)
-        context.run_beside(run.work, partial(_end, running, run))
+        context.run_in_thread(run.work, partial(_end, running, run))
         busy = BUSY_FUNCTION if run.is_function else BUSY
         busy_at = context.turn.now + context.settings.lua_time_limit / 1000
         while not run.ended.is_set:
@@ -175,7 +175,7 @@ class _LongScript:
         return reply != NULL_2
 
 
-def _end(running: list[Beside], run: _Run) -> None:
+def _end(running: list[ScriptThread], run: _Run) -> None:
     """The thread has ended, perhaps long after the script was killed."""
     running.remove(run)
     run.keyspace.scripts.close()
@@ -183,7 +183,7 @@ def _end(running: list[Beside], run: _Run) -> None:
         run.ended.set(None)
 
 
-class _Run(Beside):
+class _Run(ScriptThread):
     """One run on copies of the keys. Its thread uses nothing that the node changes."""
 
     def __init__(self, request: Request, command: Command, records: dict[bytes, bytes], *, started: float) -> None:
@@ -193,7 +193,7 @@ class _Run(Beside):
         self.turn.now, self.turn.wall_ms = request.context.turn.now, request.context.turn.wall_ms
         clock = HybridClock(request.context.coordinator.clock.last)
         self.keyspace = new_keyspace(request, Store(ring_size=1), clock=clock, turn=self.turn)
-        self.keyspace.scripts = scripts_of(request).beside(self.turn, self.clock)
+        self.keyspace.scripts = scripts_of(request).in_thread(self.turn, self.clock)
         self.used = self.keyspace.asked = list(records)
         """The keys that the script has used so far."""
         for key, record in records.items():

@@ -10,7 +10,7 @@ from respkv.engine.context import Context, Request
 from respkv.engine.forwarding import CommandJob, Forwarding
 from respkv.engine.monitor import show
 from respkv.engine.plans.script import TAKES_LONG, with_rights
-from respkv.engine.plans.script_thread import run_beside
+from respkv.engine.plans.script_thread import run_in_thread
 from respkv.engine.spec import Command, Where
 from respkv.errors import ClientError, OverloadedError, error_from
 from respkv.leader.jobs import NO_ITEMS
@@ -194,7 +194,7 @@ class _Waiting:
             context = self._dispatcher.context
             quorum = session.quorum_of(context, is_write=command.is_write)
             request = Request(context, self._words, client=session.subject, resp=session.resp, quorum=quorum)
-            context.operations.start(run_beside(request, command, reply), on_done=self.end, quorum=quorum, client=session.subject)
+            context.operations.start(run_in_thread(request, command, reply), on_done=self.end, quorum=quorum, client=session.subject)
         elif session.is_dismissed and reply == DISMISSED:
             self.end_calls(NO_ITEMS, b"")
         elif self._dispatcher.redirects and reply.startswith(b"-NOQUORUM"):

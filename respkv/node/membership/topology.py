@@ -29,7 +29,7 @@ from respkv.repair.hint_survey import HintSurvey
 from respkv.storage.hints import HintBook
 from respkv.transport import frames
 
-REDRAW_INTERVAL_S = 1.0
+RECOMPUTE_INTERVAL_S = 1.0
 TRANSITION_PATIENCE_S = 5.0
 """By then, a CONFIG SET that is still running has ended its own transition."""
 
@@ -60,7 +60,7 @@ class Topology:
         self._membership = membership
         self._cluster = cluster
         self._live = live
-        self.survey = HintSurvey(me=cluster.me, turn=turn, operations=operations, hints=hints, on_change=self.plan_redraw)
+        self.survey = HintSurvey(me=cluster.me, turn=turn, operations=operations, hints=hints, on_change=self.plan_recompute)
         self._waits = executor.waits
         self._takeovers = Takeovers(membership, self._waits)
         self._lacks_data = False
@@ -68,12 +68,12 @@ class Topology:
         """Whether the hints of this node must not be delivered, because its data may be outdated."""
         self._serves_since = math.inf
         """While the node starts: since when some keys have a quorum."""
-        self._is_redraw_due = True
+        self._is_recompute_due = True
         self._looked_at = turn.now
         self._away_since: dict[NodeId, float] = {}
         self.returns: dict[NodeId, int] = {}
         """How many times each node has come back. Parts that check rarely compare this number, so they do not miss a short absence."""
-        self._drawn: tuple[object, ...] = ()
+        self._inputs: tuple[object, ...] = ()
         """What the present routes were made of."""
         self._rule: tuple[object, ...] = ()
         """The settings from which the present quorums follow."""
@@ -87,11 +87,11 @@ class Topology:
         """Say whether this node is being rebuilt, and whether its hints may be too old to be delivered."""
         self._lacks_data = lacks_data
         self._is_held = is_held
-        self.plan_redraw()
+        self.plan_recompute()
 
     def link_opened(self, peer: NodeId) -> None:
         self._membership.link_opened(peer, self._turn.now)
-        self._is_redraw_due = True
+        self._is_recompute_due = True
 
     def link_closed(self, peer: NodeId, *, refused: bool) -> None:
         was_open = peer in self._live.links
@@ -101,7 +101,7 @@ class Topology:
             # Its process has ended. A token begins with the id of its node.
             self._waits.shorten_reservations(lambda _, token: token.startswith(peer.encode()), until=self._turn.now)
         if was_open:
-            self.redraw()
+            self.recompute()
             self._coordinator.on_peer_closed(peer)
             self._operations.rpc.on_peer_closed(peer)
             self._handoff.on_peer_closed(peer)
@@ -112,19 +112,19 @@ class Topology:
         for node, before, after, reason in changes:
             self._turn.events.append(("notice", f"node {node[:8]} is {after.value} (was {before.value}): {reason}"))
         now = self._turn.now
-        if changes or now - self._looked_at >= REDRAW_INTERVAL_S:
+        if changes or now - self._looked_at >= RECOMPUTE_INTERVAL_S:
             self._looked_at = now
-            self._is_redraw_due = True
+            self._is_recompute_due = True
             self._end_transition(now)
-        if self._is_redraw_due:
-            self.redraw()
+        if self._is_recompute_due:
+            self.recompute()
         self._takeovers.look(now)
 
     def on_gossip(self, peer: NodeId, sequence: int, body: bytes) -> None:
         """Handle a message of gossip. If a node stops or is back, that applies to the next command."""
         self._post_gossip(self._membership.receive(peer, body, self._turn.now))
         if self._stopping != self._stopping_among(self._live.usable()):
-            self.redraw()
+            self.recompute()
 
     def stop_leading(self) -> None:
         """Let other replicas lead the partitions of this node, and tell all nodes."""
@@ -133,7 +133,7 @@ class Topology:
             # Nodes of format 2 apply published values only once a second, but a new incarnation at once.
             membership.renew_generation()
         membership.publish(published.REFUSES, published.STOPPING)
-        self.redraw()
+        self.recompute()
 
     def _stopping_among(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
         return frozenset([node for node in nodes if self._membership.application_value(node, published.REFUSES) == published.STOPPING])
@@ -153,7 +153,7 @@ class Topology:
         if any(self._membership.application_value(node, published.CONFIG_HASH) is None for node in self._live.usable()):
             return False
         # Clients wait for this, and the next regular update may be a second away.
-        self.redraw()
+        self.recompute()
         now, routes = self._turn.now, self._coordinator.table.routes
         if not any(route.has_quorum() for route in routes):
             self._serves_since = math.inf
@@ -221,15 +221,15 @@ class Topology:
         self._away_since = {node: self._away_since.get(node, now) for node in away}
         return frozenset(node for node, since in self._away_since.items() if now - since >= window_s)
 
-    def plan_redraw(self) -> None:
+    def plan_recompute(self) -> None:
         """Update the routes before the next request is coordinated. If this node must not be read any more, that applies at once."""
         self._replica.rebuilding = self._lacks_data or self._cluster.has_old_copies
         self._membership.publish(published.REBUILDING, int(self._replica.rebuilding))
-        self._is_redraw_due = True
+        self._is_recompute_due = True
 
-    def redraw(self) -> None:
+    def recompute(self) -> None:
         """Update the routes if anything that they depend on has changed."""
-        self._is_redraw_due = False
+        self._is_recompute_due = False
         cluster, coordinator = self._cluster, self._coordinator
         usable = self._live.usable()
         stopping = self._stopping_among(usable)
@@ -240,11 +240,11 @@ class Topology:
         # A hint delivers the whole copy of its key, including what is old.
         closed = frozenset(cluster.members) if cluster.has_old_copies else view.forgotten
         rule = cluster.config.settings, cluster.config.transition
-        drawn = (view, rule, cluster.ring.epoch, cluster.ring.cluster, self._is_held, set_aside, distrusted, closed)
-        if drawn == self._drawn:
+        inputs = (view, rule, cluster.ring.epoch, cluster.ring.cluster, self._is_held, set_aside, distrusted, closed)
+        if inputs == self._inputs:
             return
-        former = coordinator.table if self._drawn else None
-        self._drawn = drawn
+        former = coordinator.table if self._inputs else None
+        self._inputs = inputs
         if rule != self._rule:
             self._rule, self._quorums = rule, cache(partial(quorums_among, cluster.config))
         table = RouteTable(cluster.ring, view=view, quorums=self._quorums, former=former)

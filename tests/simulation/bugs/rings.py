@@ -73,11 +73,11 @@ def reused_names_get_old_data() -> list[Patch]:
 @bug("forgotten node is read", rare="forgetting", faults=(), directives={"anti-entropy-interval": "3"})
 def forgotten_node_is_read() -> list[Patch]:
     """A forgotten node is asked for hinted writes, and stands in for others, as soon as it has joined again."""
-    plan_redraw = Topology.plan_redraw
+    plan_recompute = Topology.plan_recompute
 
     def trusting(self: Topology) -> None:
         self._cluster.has_old_copies = False
-        plan_redraw(self)
+        plan_recompute(self)
 
     return [(LiveNodes, "may_have_old_copies", lambda self, node: False), (Topology, "plan_redraw", trusting)]
 
