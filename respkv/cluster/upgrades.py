@@ -31,7 +31,7 @@ from respkv.errors import ClientError, OverloadedError
 from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
 from respkv.transport import codec
-from respkv.transport.backoff import Delay
+from respkv.transport.backoff import Backoff
 from respkv.transport.steps import Pause, Rpc, RpcRequest, Steps, Until
 
 CALL = "format"
@@ -95,7 +95,7 @@ class Upgrades:
         self._start = start
         self.newest = newest
         self._is_busy = False
-        self._retry = Delay(RETRY_MIN_S, RETRY_MAX_S)
+        self._retry = Backoff(RETRY_MIN_S, RETRY_MAX_S)
         self._want_at = 0.0
         """Before this time, `want` begins no switch."""
         self._give_up_at = cluster.turn.now + UNUSED_MARK_S

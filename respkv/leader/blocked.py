@@ -86,7 +86,7 @@ class _Waiting:
         return self.wait.since < other.wait.since
 
 
-class Waits:
+class BlockedCommands:
     """The commands that wait at this node."""
 
     def __init__(self, *, turn: Turn, keyspace: Keyspace, execute: Callable[[Job], None], resume: Callable[[list[Job]], None]) -> None:

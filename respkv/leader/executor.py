@@ -43,7 +43,7 @@ from respkv.errors import (
 )
 from respkv.ids import NodeId
 from respkv.leader.batching import CommandBatch, PartitionQueue, VersionCheck
-from respkv.leader.blocked import Waits
+from respkv.leader.blocked import BlockedCommands
 from respkv.leader.events import Event
 from respkv.leader.internal_names import ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
@@ -113,7 +113,7 @@ class Executor:
         """Whether commands that wait may have another leader now."""
         self._leaders: list[NodeId] = []
         """The leader of each partition."""
-        self.waits = Waits(turn=turn, keyspace=keyspace, execute=self.execute, resume=self.resume)
+        self.waits = BlockedCommands(turn=turn, keyspace=keyspace, execute=self.execute, resume=self.resume)
         self.crowded = Crowded()
         self.caught_up_total = 0
         """Keys of which a replica knew more than this node, their leader."""

@@ -23,7 +23,7 @@ from respkv.leader.undo import Undo
 from respkv.resp.writer import OK, ONE, ZERO
 from respkv.scripting.machine import Caller, Library, Machine, Script, sha1_of
 from respkv.storage.garbage import Garbage
-from respkv.storage.open_collections import Elements
+from respkv.storage.open_collections import OpenCollections
 from respkv.transport import codec, frames
 from respkv.transport.bounds import MESSAGE_BYTES_MAX
 from respkv.transport.steps import Result, Rpc, RpcRequest, Steps
@@ -103,7 +103,7 @@ class Host:
 
     redis_version: str
     settings: Settings
-    elements: Elements
+    elements: OpenCollections
     """The open collections, to tell which are large."""
     monitors: Sequence[object]
     """The clients that use MONITOR."""
@@ -351,7 +351,7 @@ class Scripts:
 
     def in_thread(self, turn: Turn, clock: Callable[[], float]) -> Scripts:
         """Return the same scripts with an interpreter of their own, for a thread. It must not use what the node changes."""
-        host = replace(self.host, ask_node=_refuse, elements=Elements(Garbage()))
+        host = replace(self.host, ask_node=_refuse, elements=OpenCollections(Garbage()))
         others = Scripts(turn=turn, texts=self.texts.copy(), host=host)
         others.clock, others.may_restart, others._is_in_thread = clock, False, True
         return others

@@ -19,7 +19,7 @@ from respkv.cluster.detector import SLACK_MAX_S
 from respkv.cluster.gossip import Membership
 from respkv.coordinator.routes import View
 from respkv.ids import NodeId
-from respkv.leader.blocked import COLLECT_S, Waits
+from respkv.leader.blocked import COLLECT_S, BlockedCommands
 
 DISPUTE_MAX_S: Final = SLACK_MAX_S + 1.0
 """How long a new leader waits for the agreement of all nodes. If some links are cut and others are not, they never agree."""
@@ -28,7 +28,7 @@ DISPUTE_MAX_S: Final = SLACK_MAX_S + 1.0
 class Takeovers:
     """Tells the waiting commands which partitions are disputed."""
 
-    def __init__(self, membership: Membership, waits: Waits) -> None:
+    def __init__(self, membership: Membership, waits: BlockedCommands) -> None:
         self._membership = membership
         self._waits = waits
         self._led: frozenset[int] = frozenset()

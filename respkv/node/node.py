@@ -13,7 +13,7 @@ from typing import Final
 
 from respkv.errors import PeerProtocolError
 from respkv.node import turns
-from respkv.node.wiring import Parts
+from respkv.node.wiring import Wiring
 from respkv.repair.anti_entropy import CHANGES_MAX
 from respkv.transport import frames
 
@@ -22,7 +22,7 @@ LOOK_S: Final = 0.002
 """How often a node that never waits looks at its timers."""
 
 
-class Node(Parts):
+class Node(Wiring):
     """A node without sockets, files and clocks."""
 
     def turn(self, now: float, wall_ms: int, arrivals: Sequence[turns.Arrival], *, late_s: float = 0.0) -> turns.Departures:

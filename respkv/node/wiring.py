@@ -48,7 +48,7 @@ from respkv.node.membership.founding import Founding
 from respkv.node.membership.handover import Handover
 from respkv.node.membership.joining import Joining
 from respkv.node.membership.topology import Topology
-from respkv.node.peers.frame_handlers import Framing, Peers
+from respkv.node.peers.frame_handlers import FrameHandlers, Framing
 from respkv.node.peers.rpc_server import RpcServer
 from respkv.node.peers.scans import Scans
 from respkv.node.stopping import Stopping
@@ -100,7 +100,7 @@ class Machine(Waiting, Protocol):
         """Run. This is only called when it is due."""
 
 
-class Parts:
+class Wiring:
     """Everything that a node consists of."""
 
     def __init__(  # noqa: PLR0913 - the one place that builds everything
@@ -357,7 +357,7 @@ class Parts:
             self.local, self.handover, executor=self.executor, admission=self.admission, forwarding=self.forwarding, handoff=self.handoff
         )
         self.rpc_server = RpcServer(self.operations, self.command_stats, statistics=self.statistics, handlers=self._calls())
-        self.peers = Peers(
+        self.peers = FrameHandlers(
             cluster=self.cluster,
             handoff=self.handoff,
             membership=self.membership,

@@ -24,7 +24,7 @@ from respkv.cluster import published
 from respkv.coordinator.routes import RouteTable
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH
-from respkv.repair.background import Backoff
+from respkv.repair.background import PeerBackoffs
 from respkv.repair.exchange import Exchange, ExchangeStats
 from respkv.repair.local_node import LocalNode
 from respkv.transport import codec
@@ -82,7 +82,7 @@ class _Pair:
     """This node and another replica."""
 
     due: float
-    backoff: Backoff
+    backoff: PeerBackoffs
     not_before: float = 0.0
     returns: int = -1
     """How many times the other node had returned at the last look."""
@@ -219,7 +219,7 @@ class AntiEntropy:
 
     def _new_pair(self, now: float) -> _Pair:
         due = now + self._rng.uniform(0.0, self._local.cluster.settings.anti_entropy_interval)
-        return _Pair(due, Backoff(self._local.turn, ANSWER_S, factor_max=BACKOFF_MAX))
+        return _Pair(due, PeerBackoffs(self._local.turn, ANSWER_S, factor_max=BACKOFF_MAX))
 
     def _obstacle(self, peer: NodeId, *, must_store: bool = True) -> str:
         """Return why this node cannot be compared with another one now, or an empty string. Usually both `must_store` what they lack."""

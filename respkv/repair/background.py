@@ -23,7 +23,7 @@ from respkv.config.settings import Settings
 from respkv.coordinator.operations import REST_PATIENCE_S
 from respkv.ids import NodeId
 from respkv.metrics import LatencyHistogram
-from respkv.transport.backoff import Delay
+from respkv.transport.backoff import Backoff
 from respkv.transport.steps import Rest, Rpc
 from respkv.transport.turn import Turn
 
@@ -248,7 +248,7 @@ class Arrears:
         self.owed = max(self.owed - count, 0)
 
 
-class Backoff(Delay):
+class PeerBackoffs(Backoff):
     """The timeout for answers of a node."""
 
     def __init__(self, turn: Turn, first_s: float, *, factor_max: int = 32) -> None:

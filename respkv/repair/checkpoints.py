@@ -14,7 +14,7 @@ from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED
 INTERVAL_S: Final = 1.0
 
 
-class Confirmation:
+class Checkpoints:
     """The checkpoints in the log that are not confirmed yet."""
 
     def __init__(self, now: float) -> None:

@@ -27,7 +27,7 @@ from respkv.datatypes.cells import entries_of, is_sum
 from respkv.datatypes.collection import open_record
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
-from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, Backoff
+from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import SyncFailedError, sync_collection
 from respkv.repair.differences import Listing, differences, listing_of
 from respkv.repair.local_node import LocalNode, delete_copies
@@ -82,7 +82,7 @@ class Cleanup:
         self._freeze_soon = freeze_soon
         self._look_at = 0.0
         self._is_running = False
-        self._backoff = Backoff(local.turn, ANSWER_S)
+        self._backoff = PeerBackoffs(local.turn, ANSWER_S)
         self._clean_epoch = -1
         """The epoch of the ring for which nothing is left over."""
         self._cleared: dict[int, int] = {}

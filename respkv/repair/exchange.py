@@ -21,7 +21,7 @@ from respkv.coordinator.replica import check_pairs
 from respkv.coordinator.rpc import is_error
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
-from respkv.repair.background import Backoff
+from respkv.repair.background import PeerBackoffs
 from respkv.repair.collection_sync import SyncFailedError, sync_collection
 from respkv.repair.differences import (
     YOUNG_MS,
@@ -111,7 +111,7 @@ class ExchangeStats(msgspec.Struct):
 class Exchange:
     """An exchange that this node has started."""
 
-    def __init__(self, local: LocalNode, peer: NodeId, *, backoff: Backoff, only: int | None = None) -> None:
+    def __init__(self, local: LocalNode, peer: NodeId, *, backoff: PeerBackoffs, only: int | None = None) -> None:
         """Compare all partitions that both nodes hold, or `only` one of them."""
         self._local = local
         self._backoff = backoff

@@ -21,7 +21,7 @@ import msgspec
 
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.ids import NodeId
-from respkv.repair.background import Backoff
+from respkv.repair.background import PeerBackoffs
 from respkv.repair.local_node import delete_copies, is_sendable
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
@@ -62,7 +62,7 @@ class _Flow:
     """The delivery to one owner."""
 
     def __init__(self, turn: Turn) -> None:
-        self.backoff = Backoff(turn, ANSWER_S)
+        self.backoff = PeerBackoffs(turn, ANSWER_S)
         self.keys_max = BATCH_KEYS_FIRST
         self.wake_at = turn.now
         """When the next batch or the timeout is due. Infinite while records are loaded."""

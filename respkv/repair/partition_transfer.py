@@ -25,7 +25,7 @@ from respkv.coordinator.routes import RouteTable
 from respkv.coordinator.rpc import is_error
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
-from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, Backoff
+from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import SyncFailedError, sync_collection
 from respkv.repair.local_node import LocalNode, is_sendable
 from respkv.repair.tombstones import check_reaped_stamp, raise_reaped_stamp
@@ -102,7 +102,7 @@ class PartitionTransfer:
         """For each partition the sources that were read from end to end. Their records are in the log, but perhaps not on the disk yet."""
         self._whole: defaultdict[int, set[NodeId]] = defaultdict(set)
         """Those of them that had all their data."""
-        self._backoffs: dict[NodeId, Backoff] = {}
+        self._backoffs: dict[NodeId, PeerBackoffs] = {}
         self._running: set[NodeId] = set()
         self._assigned_by: tuple[RouteTable, frozenset[NodeId]] | None = None
         """The routes and the lost nodes when partitions were last assigned to sources. None after a source was read, or has failed."""
@@ -156,7 +156,7 @@ class PartitionTransfer:
     def _copy(self, source: NodeId, partitions: list[int]) -> Steps:
         """Read partitions from one source, until it fails."""
         local, turn = self._local, self._local.turn
-        backoff = self._backoffs.setdefault(source, Backoff(turn, ANSWER_S))
+        backoff = self._backoffs.setdefault(source, PeerBackoffs(turn, ANSWER_S))
         next_hash, is_whole = 0, True
         while partitions:
             # Copies are writes, so they have to wait while the disk is nearly full.

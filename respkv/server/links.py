@@ -22,8 +22,8 @@ from respkv.server.names import Host
 from respkv.server.peers import OutgoingLink, Peers
 from respkv.server.sockets import HANDSHAKE_S
 from respkv.server.tls import TlsSocket, reason_of
-from respkv.transport.backoff import Delay
-from respkv.transport.handshake import CHALLENGE_BYTES, NONCE_BYTES, Dialler, NamesakeError, OtherClusterError
+from respkv.transport.backoff import Backoff
+from respkv.transport.handshake import CHALLENGE_BYTES, NONCE_BYTES, Dialler, DuplicateIdError, OtherClusterError
 
 ATTEMPT_INTERVAL_S = 0.9
 """The kernel repeats a lost SYN after a second, then ever more slowly. A new attempt notices sooner that the network works again."""
@@ -74,7 +74,7 @@ async def keep_links(peers: Peers, origin: Origin) -> None:
 
 
 async def _keep_link(peers: Peers, target: _Target, scope: trio.CancelScope) -> None:
-    pause, address = Delay(PAUSE_MIN_S, PAUSE_MAX_S), target.address
+    pause, address = Backoff(PAUSE_MIN_S, PAUSE_MAX_S), target.address
     node, complaint, refusals = address.node, "", 0
     with scope:
         while True:
@@ -88,7 +88,7 @@ async def _keep_link(peers: Peers, target: _Target, scope: trio.CancelScope) -> 
                 if reason != complaint and refusals in {0, REFUSALS_SHOWN}:
                     complaint = reason
                     peers.sockets.on_event("warning", f"no link to {address.host}:{address.cluster_port}: {reason}")
-                if isinstance(error, NamesakeError):
+                if isinstance(error, DuplicateIdError):
                     peers.sockets.post((turns.ID_TAKEN,))
                 elif isinstance(error, OtherClusterError):
                     peers.sockets.post((turns.OTHER_CLUSTER, host_and_port(address.host, address.port)))

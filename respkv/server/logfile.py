@@ -19,7 +19,7 @@ WINDOW_S = 10.0
 KINDS_MAX = 1000
 
 
-class Journal:
+class LogFile:
     """Writes lines. After a few lines within ten seconds that differ only in digits, further ones are only counted."""
 
     def __init__(self, settings: Settings) -> None:

@@ -32,7 +32,7 @@ from respkv.server.config_file import read_files
 from respkv.server.disk import Disk
 from respkv.server.housekeeping import keep_house, process_facts
 from respkv.server.links import Origin, keep_links
-from respkv.server.logfile import Journal
+from respkv.server.logfile import LogFile
 from respkv.server.peers import Peers
 from respkv.server.reactor import Reactor
 from respkv.server.sockets import Sockets
@@ -60,7 +60,7 @@ def run_server(arguments: list[str]) -> int:
     """Run a node with the command-line arguments of redis-server, and return its exit code."""
     try:
         start = configure(arguments, read=read_files)
-        journal = Journal(start.settings)
+        logfile = LogFile(start.settings)
     except (ConfigurationError, OSError) as error:
         # There is no log file yet, because its name is one of the settings.
         sys.stderr.write(printable_lines(f"respkv: {error}\n"))
@@ -68,25 +68,25 @@ def run_server(arguments: list[str]) -> int:
     # Like redis-server, outlive the terminal.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
-        while (code := _run(start, journal)) == turns.START_AGAIN:
+        while (code := _run(start, logfile)) == turns.START_AGAIN:
             # Free the memory of the last node before the next one needs it.
             gc.unfreeze()
             gc.collect()
         return code
     except (ConfigurationError, OSError) as error:
-        journal.write("warning", f"cannot start: {error}")
+        logfile.write("warning", f"cannot start: {error}")
         return EXIT_REFUSED
     except DamageError as error:
-        journal.write("warning", f"damaged data, not starting: {error}")
+        logfile.write("warning", f"damaged data, not starting: {error}")
         return EXIT_DAMAGE
     except StorageError as error:
-        journal.write("warning", f"the disk failed, stopping without a retry: {error}")
+        logfile.write("warning", f"the disk failed, stopping without a retry: {error}")
         return EXIT_DISK
     except Exception:
-        journal.write("warning", f"a bug, stopping: {traceback.format_exc()}")
+        logfile.write("warning", f"a bug, stopping: {traceback.format_exc()}")
         return EXIT_BUG
     finally:
-        journal.close()
+        logfile.close()
 
 
 def _listen(settings: Settings, port: int) -> list[socket.socket]:
@@ -143,14 +143,14 @@ def _share_one_heap() -> None:
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
-def _run(start: Start, journal: Journal) -> int:
+def _run(start: Start, logfile: LogFile) -> int:
     settings = start.settings
     secret = settings.cluster_secret.encode("utf-8", "surrogateescape") or NO_SECRET
     _share_one_heap()
     clients_max = _clients_max(settings)
     if settings.maxclients > clients_max:
         settings.maxclients = clients_max
-        journal.write("warning", f"the limit on open files is low: maxclients is now {clients_max}")
+        logfile.write("warning", f"the limit on open files is low: maxclients is now {clients_max}")
     certificates = Certificates(settings)
     client_listeners = _listen(settings, settings.port) if settings.port or not settings.tls_port else []
     tls_listeners = _listen(settings, settings.tls_port) if settings.tls_port else []
@@ -160,20 +160,20 @@ def _run(start: Start, journal: Journal) -> int:
     directory = DataDirectory(_usable(Path(settings.dir)))
     startup_bytes = process_facts()["rss_bytes"]
     try:
-        migrate(directory, settings, given=start.given, log=journal.write)
-        node, log, tables = build(start, journal, directory, me)
+        migrate(directory, settings, given=start.given, log=logfile.write)
+        node, log, tables = build(start, logfile, directory, me)
         facts = node.context.facts
         facts.update(process_facts(), rss_startup_bytes=startup_bytes, certificates=certificates, clients_max=clients_max)
-        sockets = Sockets(node=node, settings=settings, on_event=journal.write)
+        sockets = Sockets(node=node, settings=settings, on_event=logfile.write)
         disk = Disk(log=log, tables=tables, directory=directory.path, post=sockets.post)
         reactor = Reactor(sockets, Clients(sockets), Peers(sockets, secret=secret, certificates=certificates), disk)
         _open_ports(reactor, certificates, clients=client_listeners, tls_clients=tls_listeners, nodes=peer_listeners)
         take_over_collector()
         tls = f" and with TLS on {settings.tls_port}" if settings.port and settings.tls_port else ""
         where = f"clients on port {port}{tls}, nodes on {me.cluster_port}; data in {directory.path}"
-        journal.write("notice", f"node {node.me[:8]} ({facts['code']} code) serves {where}")
+        logfile.write("notice", f"node {node.me[:8]} ({facts['code']} code) serves {where}")
         _serve(reactor, Origin(source_host=settings.bind[0].removeprefix("-"), announced_host=me.host))
-        journal.write("notice", "stopped")
+        logfile.write("notice", "stopped")
         return reactor.exit_code or EXIT_STOPPED
     finally:
         directory.close()

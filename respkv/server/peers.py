@@ -19,7 +19,7 @@ from respkv.server.sockets import READ, WRITE, Channel, Handshakes, Sockets
 from respkv.server.tls import Certificates
 from respkv.transport import bounds
 from respkv.transport.bounds import LONG_BYTES
-from respkv.transport.duplicate_ids import Namesakes, Process
+from respkv.transport.duplicate_ids import DuplicateIds, Process
 from respkv.transport.handshake import NONCE_BYTES, Listener
 from respkv.transport.packets import PacketReader, cut
 
@@ -101,7 +101,7 @@ class PeerChannel(Channel):
                 return
             self.peer = self.handshake.peer
             self.apply_limit()
-            self._peers.namesakes.meet(self.peer, self.handshake.process)
+            self._peers.duplicate_ids.meet(self.peer, self.handshake.process)
             self._peers.adopt_incoming(self, self.peer)
             for frame in self._reader.feed(self.handshake.rest):
                 self._peers.sockets.frames.append((turns.PEER_FRAME, self.peer, frame))
@@ -228,7 +228,7 @@ class Peers:
         self.sockets = sockets
         self.secret = secret
         self.certificates = certificates
-        self.namesakes = Namesakes()
+        self.duplicate_ids = DuplicateIds()
         self.started_ms = time.time_ns() // 1_000_000
         self.incoming: dict[NodeId, PeerChannel] = {}
         self.links: dict[NodeId, OutgoingLink] = {}
@@ -242,7 +242,7 @@ class Peers:
     def must_yield(self, node: NodeId, process: Process) -> bool:
         """Return whether a node must be refused, because another process with its id runs and has precedence. That may be this node."""
         if node != self.sockets.node.me:
-            return self.namesakes.must_yield(node, process)
+            return self.duplicate_ids.must_yield(node, process)
         own = self.process()
         return own.started_ms != process.started_ms and own < process
 

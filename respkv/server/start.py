@@ -29,7 +29,7 @@ from respkv.node.node import Node
 from respkv.node.restore import Restoration
 from respkv.node.startup import Startup
 from respkv.server.config_file import ConfigFile
-from respkv.server.logfile import Journal
+from respkv.server.logfile import LogFile
 from respkv.storage.directory import DataDirectory, Recovery
 from respkv.storage.log import CommitLog
 from respkv.storage.tables import Tables, TablesOptions
@@ -38,7 +38,7 @@ DAMAGES_KEPT_MAX = 1000
 REDIS_FILE = "dump.rdb"
 
 
-def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAddress) -> tuple[Node, CommitLog, Tables]:
+def build(start: Start, logfile: LogFile, directory: DataDirectory, me: MemberAddress) -> tuple[Node, CommitLog, Tables]:
     """Return the node, its log and its tables."""
     settings = start.settings
     users, rng = read_users(start), random.SystemRandom()
@@ -55,19 +55,19 @@ def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAd
     if startup.set_aside_reason:
         directory.set_aside_data(*startup.obsolete_files)
         text = "the data of this node is now in log.set-aside and tables.set-aside, is no longer used, and may be deleted"
-        journal.write("warning", f"{text}: {startup.set_aside_reason}")
-    _mention_redis_file(directory.path, journal, me, is_tls=not start.settings.port)
+        logfile.write("warning", f"{text}: {startup.set_aside_reason}")
+    _mention_redis_file(directory.path, logfile, me, is_tls=not start.settings.port)
     for name, content in startup.new_files.items():
         directory.keep(name, content)
     if directory.is_copied:
         # Since it was copied, the original may have voted for another ring.
         directory.forget(VOTES_FILE)
-        journal.write("notice", "this directory is a copy, so the node votes for the ring again once the others know it")
+        logfile.write("notice", "this directory is a copy, so the node votes for the ring again once the others know it")
     directory.remember_place()
-    recovery, restoration = _read_data(startup, journal, directory, settings)
+    recovery, restoration = _read_data(startup, logfile, directory, settings)
     damages = recovery.damages
     for damage in damages:
-        journal.write("warning", f"durable data is missing or damaged: {damage}")
+        logfile.write("warning", f"durable data is missing or damaged: {damage}")
     node = startup.build_node(
         restoration,
         files=directory.small_files,
@@ -85,13 +85,13 @@ def build(start: Start, journal: Journal, directory: DataDirectory, me: MemberAd
     return node, log, recovery.tables
 
 
-def _mention_redis_file(folder: Path, journal: Journal, me: MemberAddress, *, is_tls: bool) -> None:
+def _mention_redis_file(folder: Path, logfile: LogFile, me: MemberAddress, *, is_tls: bool) -> None:
     """Tell an operator who expects the node to load the file of Redis, as redis-server would, how to do that."""
     path = (folder / REDIS_FILE).absolute()
     if path.exists():
         host = [] if is_wildcard(me.host) else ["--host", me.host]
         command = shlex.join(["respkv", "restore", str(path), *host, "--port", str(me.port), *(["--tls"] if is_tls else [])])
-        journal.write("warning", f"{REDIS_FILE} is not loaded at the start. To load its keys once the cluster runs: {command}")
+        logfile.write("warning", f"{REDIS_FILE} is not loaded at the start. To load its keys once the cluster runs: {command}")
 
 
 def read_users(start: Start) -> dict[str, bytes]:
@@ -111,18 +111,18 @@ def read_users(start: Start) -> dict[str, bytes]:
         raise ConfigurationError(str(error)) from None
 
 
-def _read_data(startup: Startup, journal: Journal, directory: DataDirectory, settings: Settings) -> tuple[Recovery, Restoration]:
+def _read_data(startup: Startup, logfile: LogFile, directory: DataDirectory, settings: Settings) -> tuple[Recovery, Restoration]:
     """Read the log and the tables. If the tables turn out to be damaged, a second attempt rebuilds them."""
     began = time.monotonic()
     result: tuple[Recovery, Restoration] | None = None
     try:
         result = _try_to_read(startup, directory, settings)
     except DamageError as error:
-        journal.write("warning", f"{error}; rebuilding the tables from what can be read of them")
+        logfile.write("warning", f"{error}; rebuilding the tables from what can be read of them")
     recovery, restoration = result or _try_to_read(startup, directory, settings)
     if recovery.log.torn_tail:
-        journal.write("notice", f"the last record of the log is incomplete and was removed: {recovery.log.torn_tail}")
-    journal.write(
+        logfile.write("notice", f"the last record of the log is incomplete and was removed: {recovery.log.torn_tail}")
+    logfile.write(
         "notice",
         f"restored {restoration.rows_count} rows of the tables and {restoration.log_records_count} records of the log "
         f"in {time.monotonic() - began:.2f} s; sending {len(restoration.unconfirmed_keys())} keys to the other replicas again",

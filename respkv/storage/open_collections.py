@@ -28,7 +28,7 @@ Pack = Callable[[bytes, bytes], None]
 """Adds the elements of a collection that is closed to its record: `Store.add_packed`. As a field it would be a reference cycle."""
 
 
-class Elements:
+class OpenCollections:
     """The open collections by key."""
 
     def __init__(self, garbage: Garbage) -> None:

@@ -22,7 +22,7 @@ from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
 from respkv.storage.garbage import FREED_PER_TURN, Garbage
 from respkv.storage.hash_trees import HashTrees
 from respkv.storage.key_counts import KeyCounts
-from respkv.storage.open_collections import Elements
+from respkv.storage.open_collections import OpenCollections
 from respkv.storage.tree_changes import HIGHEST_STAMP, TreeChanges
 from respkv.versions.records import (
     ABSENT,
@@ -61,7 +61,7 @@ class Store:
         """Whether all records are in memory. If so, a key that is not in memory does not exist."""
         self.shards: list[dict[bytes, bytes]] = [{} for _ in range(ring_size)]
         self.garbage = Garbage()
-        self.elements = Elements(self.garbage)
+        self.elements = OpenCollections(self.garbage)
         self.newest = ABSENT
         """The record with the latest stamp that was ever in memory."""
         self.key_counts = KeyCounts(ring_size=ring_size)

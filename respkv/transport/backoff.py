@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 
-class Delay:
+class Backoff:
     """The next delay."""
 
     __slots__ = ("first_s", "longest_s", "next_s")

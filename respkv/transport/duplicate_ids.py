@@ -19,7 +19,7 @@ class Process(NamedTuple):
     """The wall clock at its start."""
 
 
-class Namesakes:
+class DuplicateIds:
     """The last two processes that were met under each id.
 
     Usually the second one is the first one after a restart. But if the first one is met again, both are running.

@@ -45,7 +45,7 @@ def _proof(secret: bytes, role: bytes, transcript: bytes) -> bytes:
     return hmac.new(secret, role + transcript, hashlib.sha256).digest()
 
 
-class NamesakeError(PeerProtocolError):
+class DuplicateIdError(PeerProtocolError):
     """Another running process has the id of this node."""
 
 
@@ -87,7 +87,7 @@ class Dialler:
         if cluster != self.cluster and NO_CLUSTER not in {cluster, self.cluster}:
             raise OtherClusterError("the node belongs to another cluster")
         if is_refused:
-            raise NamesakeError("another running node has the id of this one")
+            raise DuplicateIdError("another running node has the id of this one")
         return _proof(self.secret, b"dialler", transcript)
 
 

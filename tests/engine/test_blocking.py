@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from respkv.errors import ClientError, WrongTypeError
-from respkv.leader.blocked import COLLECT_S, WAIT_MAX_S, Waits
+from respkv.leader.blocked import COLLECT_S, WAIT_MAX_S, BlockedCommands
 from respkv.node import turns
 from tests.support.harness import Connection, World, packed, split_replies
 
@@ -130,7 +130,7 @@ def test_a_consumer_gets_an_error_when_its_stream_is_gone(ending: str) -> None:
 def test_consumers_that_begin_to_wait_do_not_make_all_others_look_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """With 400 consumers, that took seconds."""
     served: list[bytes] = []
-    monkeypatch.setattr(Waits, "_serve", lambda _self, _waiting, key: served.append(key))
+    monkeypatch.setattr(BlockedCommands, "_serve", lambda _self, _waiting, key: served.append(key))
     world = World(1)
     world.connect().ask("XGROUP CREATE q g $ MKSTREAM")
     blocked(world, *[read_by("c")] * 5, node=0)

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from respkv.repair.checkpoints import Confirmation
+from respkv.repair.checkpoints import Checkpoints
 from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED
 from tests.support.harness import World
 
 
 def test_a_checkpoint_is_confirmed_when_no_older_write_is_in_flight() -> None:
-    checkpoints = Confirmation(0.0)
+    checkpoints = Checkpoints(0.0)
     checkpoints.wrote()
     assert checkpoints.tick(now=0.5, turn_number=5, oldest_in_flight=None) == []
     assert checkpoints.tick(now=1.0, turn_number=10, oldest_in_flight=7) == [(LOG_CHECKPOINT, (10).to_bytes(8))]

@@ -7,34 +7,34 @@ from pathlib import Path
 import pytest
 
 from respkv.config.settings import Settings
-from respkv.server.logfile import LEVELS, MARKS, Journal
+from respkv.server.logfile import LEVELS, MARKS, LogFile
 
 
 @contextlib.contextmanager
-def opened(path: Path, *, level: str = "notice") -> Iterator[Journal]:
+def opened(path: Path, *, level: str = "notice") -> Iterator[LogFile]:
     settings = Settings()
     settings.update({"loglevel": level, "logfile": str(path)})
-    journal = Journal(settings)
+    logfile = LogFile(settings)
     try:
-        yield journal
+        yield logfile
     finally:
-        journal.close()
+        logfile.close()
 
 
 @pytest.mark.parametrize("level", LEVELS)
 def test_the_level_decides_what_is_written(tmp_path: Path, level: str) -> None:
-    with opened(tmp_path / "log", level=level) as journal:
+    with opened(tmp_path / "log", level=level) as logfile:
         for each in MARKS:
-            journal.write(each, f"a line for {each}")
+            logfile.write(each, f"a line for {each}")
     written = [line.rpartition(" ")[2] for line in (tmp_path / "log").read_text().splitlines()]
     assert written == [each for each in MARKS if LEVELS[each] >= LEVELS[level]]
 
 
 def test_a_file_that_was_rotated_away_is_begun_again(tmp_path: Path) -> None:
-    with opened(tmp_path / "log") as journal:
-        journal.write("notice", "before")
+    with opened(tmp_path / "log") as logfile:
+        logfile.write("notice", "before")
         (tmp_path / "log").rename(tmp_path / "log.1")
-        journal.write("notice", "after")
+        logfile.write("notice", "after")
     assert (tmp_path / "log.1").read_text().endswith("before\n")
     assert (tmp_path / "log").read_text().endswith("after\n")
 
@@ -50,6 +50,6 @@ def test_a_file_that_was_rotated_away_is_begun_again(tmp_path: Path) -> None:
     ],
 )
 def test_any_text_is_one_line_without_control_characters(tmp_path: Path, text: str, written: str) -> None:
-    with opened(tmp_path / "log") as journal:
-        journal.write("warning", text)
+    with opened(tmp_path / "log") as logfile:
+        logfile.write("warning", text)
     assert (tmp_path / "log").read_bytes().decode().partition(" # ")[2] == written + "\n"

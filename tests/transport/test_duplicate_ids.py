@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.transport.duplicate_ids import Namesakes, Process
+from respkv.transport.duplicate_ids import DuplicateIds, Process
 
 NODE = "a1" * 20
 MEMBER, LATER, NEW = Process(is_new=False, started_ms=2), Process(is_new=False, started_ms=3), Process(is_new=True, started_ms=1)
@@ -10,12 +10,12 @@ MEMBER, LATER, NEW = Process(is_new=False, started_ms=2), Process(is_new=False, 
 
 def refused(*processes: Process) -> list[Process]:
     """Let processes dial one after the other, and return those that have to give way."""
-    namesakes, found = Namesakes(), []
+    duplicate_ids, found = DuplicateIds(), []
     for process in processes:
-        if namesakes.must_yield(NODE, process):
+        if duplicate_ids.must_yield(NODE, process):
             found.append(process)
         else:
-            namesakes.meet(NODE, process)
+            duplicate_ids.meet(NODE, process)
     return found
 
 

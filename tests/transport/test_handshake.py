@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from respkv.errors import PeerProtocolError
 from respkv.ids import NO_CLUSTER
 from respkv.transport.duplicate_ids import Process
-from respkv.transport.handshake import CHALLENGE_BYTES, HELLO_BYTES, MAGIC, PROOF_BYTES, VERSION, Dialler, Listener, NamesakeError
+from respkv.transport.handshake import CHALLENGE_BYTES, HELLO_BYTES, MAGIC, PROOF_BYTES, VERSION, Dialler, DuplicateIdError, Listener
 
 SECRET = b"sixteen bytes and more"
 CLUSTER = b"cluster of Alice"
@@ -77,7 +77,7 @@ def test_a_fresh_node_meets_every_cluster() -> None:
 def test_a_node_whose_id_is_taken_hears_so_and_gets_no_link() -> None:
     caller, called = dialler(), listener(refused=ALICE)
     challenge = called.feed(caller.hello())
-    with pytest.raises(NamesakeError):
+    with pytest.raises(DuplicateIdError):
         caller.answer(challenge)
     # Nor does it help to ignore the verdict.
     honest = listener().feed(caller.hello())

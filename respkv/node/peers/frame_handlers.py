@@ -40,7 +40,7 @@ _NEEDS_EPOCH: Final = frozenset(
 )
 
 
-class Peers:
+class FrameHandlers:
     """Receives the frames of all peers."""
 
     def __init__(

@@ -12,7 +12,7 @@ from respkv.coordinator.replica import Replica
 from respkv.metrics import NodeStatistics
 from respkv.node.turns import Departures
 from respkv.node.upkeep.eviction import Eviction
-from respkv.repair.checkpoints import Confirmation
+from respkv.repair.checkpoints import Checkpoints
 from respkv.storage.hints import HintBook
 
 SYNC_INTERVAL_S: Final = 1.0
@@ -52,7 +52,7 @@ class Persistence:
         self._load_queue = coordinator.load_queue
         self._writes = coordinator.writes
         self._eviction = Eviction(coordinator, settings=settings, statistics=statistics)
-        self._confirmation = Confirmation(coordinator.turn.now)
+        self._checkpoints = Checkpoints(coordinator.turn.now)
         self._log_bytes = 0
         """Bytes that were logged since the last freeze."""
         self._is_unsynced = False
@@ -87,8 +87,8 @@ class Persistence:
             # The tables have these records, so they are no reason for the next freeze.
             self._log_bytes -= _size(unconfirmed)
         if turn.log:
-            self._confirmation.wrote()
-        turn.log += self._confirmation.tick(now=turn.now, turn_number=turn.number, oldest_in_flight=self._writes.oldest_turn())
+            self._checkpoints.wrote()
+        turn.log += self._checkpoints.tick(now=turn.now, turn_number=turn.number, oldest_in_flight=self._writes.oldest_turn())
         if turn.log:
             out.log, turn.log = turn.log, []
             self._log_bytes += _size(out.log)

@@ -14,7 +14,7 @@ from respkv.errors import NoQuorumError
 from respkv.leader.jobs import Job
 from respkv.node.clients.session import Session
 from respkv.node.membership import topology
-from respkv.node.peers.frame_handlers import Peers
+from respkv.node.peers.frame_handlers import FrameHandlers
 from respkv.versions import records
 from tests.simulation.bug import STRICT, Patch, bug
 
@@ -51,12 +51,12 @@ def write_answered_early() -> list[Patch]:
 @bug("clock not absorbed", directives=STRICT, skew_ms=1500.0)
 def clock_not_absorbed() -> list[Patch]:
     """A node does not advance its clock to the timestamps of its peers."""
-    receive = Peers.receive
+    receive = FrameHandlers.receive
 
-    def deaf(self: Peers, peer: str, frame: bytes) -> None:
+    def deaf(self: FrameHandlers, peer: str, frame: bytes) -> None:
         receive(self, peer, self._clock.last.to_bytes(8, "big") + frame[8:])
 
-    return [(Peers, "receive", deaf)]
+    return [(FrameHandlers, "receive", deaf)]
 
 
 @bug("newer version ignored", directives=STRICT, skew_ms=1500.0)
