@@ -113,7 +113,7 @@ def _moving(words: list[bytes]) -> tuple[list[bytes], Callable[[bytes], list[byt
 
 def _move_across(request: Request, command: Command) -> Steps:
     check_words(request, command)
-    look, give = _moving(request.args)
+    look, give = _moving(request.words)
     move = block_on_move if command.blocks and request.may_wait else move_across
     return move(request, look=look, give=give)
 

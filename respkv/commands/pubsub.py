@@ -30,10 +30,10 @@ _KINDS = {
 @command("SUBSCRIBE channel ...", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True)
 def subscribe(request: Request) -> bytes:
     """Listens for messages published to channels, or to those that match a pattern."""
-    kind = _KINDS[request.args[0].upper()]
+    kind = _KINDS[request.words[0].upper()]
     if kind == SHARD_CHANNEL and not request.may_wait:
         raise ClientError("SSUBSCRIBE isn't allowed for a DENY BLOCKING client")
-    client, names = request.connection, request.args[1:]
+    client, names = request.connection, request.words[1:]
     if max(map(len, names)) > PATTERN_BYTES_MAX:
         raise ClientError(f"names and patterns of subscriptions have at most {PATTERN_BYTES_MAX} bytes")
     confirmations = []
@@ -48,9 +48,9 @@ def subscribe(request: Request) -> bytes:
 @command("UNSUBSCRIBE [channel ...]", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True)
 def unsubscribe(request: Request) -> bytes:
     """Stops listening to messages published to channels, or to those that match a pattern."""
-    kind = _KINDS[request.args[0].upper()]
+    kind = _KINDS[request.words[0].upper()]
     client = request.connection
-    names: list[bytes | None] = [*request.args[1:]] or [name for each, name in client.topics if each == kind] or [None]
+    names: list[bytes | None] = [*request.words[1:]] or [name for each, name in client.topics if each == kind] or [None]
     confirmations = []
     for name in names:
         if name is not None:
@@ -63,7 +63,7 @@ def _confirmation(request: Request, kind: int, name: bytes | None) -> bytes:
     """Return the reply for one channel or pattern, with the number of subscriptions that the client has now."""
     client = request.connection
     count = client.shard_channels_count if kind == SHARD_CHANNEL else len(client.topics) - client.shard_channels_count
-    word = request.args[0].lower()
+    word = request.words[0].lower()
     parts = bulk(word) + bulk(name, request.resp) + integer(count)
     return (b">3\r\n" if request.resp == 3 else b"*3\r\n") + parts
 
@@ -75,7 +75,7 @@ def _confirmation(request: Request, kind: int, name: bytes | None) -> bytes:
 @command("PUBLISH channel message", flags=_PUBLISHING, group="pubsub", since="2.0.0", waits=True)
 def publish(request: Request) -> bytes:
     """Posts a message to a channel or a shard channel."""
-    name, channel, message = request.args
+    name, channel, message = request.words
     return integer(request.context.messages.publish(_KINDS[name.upper()], channel, message))
 
 
@@ -98,9 +98,9 @@ container("PUBSUB", group="pubsub", since="2.8.0")
 @command("PUBSUB|CHANNELS [pattern:pattern]", flags=_INTROSPECTION, since="2.8.0")
 def pubsub_channels(request: Request) -> bytes:
     """Returns the active channels."""
-    subcommand, *patterns = request.args[1:]
+    subcommand, *patterns = request.words[1:]
     if len(patterns) > 1:
-        raise wrong_subcommand(request.args)
+        raise wrong_subcommand(request.words)
     names = request.context.subscriptions.names(_KINDS[subcommand.upper()])
     return bulks([name for name in names if not patterns or matches(patterns[0], name)])
 
@@ -109,9 +109,9 @@ def pubsub_channels(request: Request) -> bytes:
 @command("PUBSUB|NUMSUB [channel ...]", flags=_INTROSPECTION, since="2.8.0")
 def pubsub_numsub(request: Request) -> bytes:
     """Returns how many subscribers each of the channels has."""
-    kind = _KINDS[request.args[1].upper()]
+    kind = _KINDS[request.words[1].upper()]
     subscriptions = request.context.subscriptions
-    return array([part for name in request.args[2:] for part in (bulk(name), integer(subscriptions.count(kind, name)))])
+    return array([part for name in request.words[2:] for part in (bulk(name), integer(subscriptions.count(kind, name)))])
 
 
 @command("PUBSUB|NUMPAT", flags=_INTROSPECTION, since="2.8.0")

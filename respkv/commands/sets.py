@@ -100,7 +100,7 @@ def srandmember(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _move_across(request: Request, _: Command) -> Steps:
-    source, destination, member = request.args[1:]
+    source, destination, member = request.words[1:]
     reply = yield from move_across(request, look=[MEMBER, source, member], give=lambda _: [b"SADD", destination, member])
     if reply in NOTHING:
         # Redis checks the type of the destination if the source exists.

@@ -76,7 +76,7 @@ def watch(request: Request) -> Steps:
     client = request.connection
     if client.transaction is not None:
         raise ClientError("WATCH inside MULTI is not allowed")
-    keys = list(dict.fromkeys(request.args[1:]))
+    keys = list(dict.fromkeys(request.words[1:]))
     found = yield Read(keys, keep=heading)
     for key, record in zip(keys, found, strict=True):
         # If a key is watched twice, the version of the first WATCH counts.

@@ -141,15 +141,15 @@ class Client(ReplyQueue):
         self.transaction_failed = False
         self.transaction_bytes = 0
 
-    def queue(self, context: Context, command: Command, arguments: list[bytes]) -> None:
+    def queue(self, context: Context, command: Command, words: list[bytes]) -> None:
         """Keep a command until EXEC."""
         assert self.transaction is not None
-        self.transaction_bytes += sum(map(len, arguments))
+        self.transaction_bytes += sum(map(len, words))
         if self.transaction_bytes > context.settings.client_query_buffer_limit:
             context.turn.events.append(("warning", f"closing client {self.address}: its transaction exceeds client-query-buffer-limit"))
             context.close_client(self.id)
             return
-        self.transaction.append((command, arguments))
+        self.transaction.append((command, words))
         self.reply(QUEUED)
 
     def end_transaction(self) -> None:

@@ -145,12 +145,12 @@ class Context:
 class Request:
     """A command that is being run."""
 
-    __slots__ = ("args", "client", "context", "may_wait", "quorum", "resp")
+    __slots__ = ("client", "context", "may_wait", "quorum", "resp", "words")
 
-    def __init__(self, context: Context, args: list[bytes], *, client: Client | None, resp: int, quorum: Quorums | None) -> None:
+    def __init__(self, context: Context, words: list[bytes], *, client: Client | None, resp: int, quorum: Quorums | None) -> None:
         """`client` is None if another node has passed the command on to this one."""
         self.context = context
-        self.args = args
+        self.words = words
         self.client = client
         self.resp = resp
         self.quorum = quorum

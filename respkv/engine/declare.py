@@ -116,7 +116,7 @@ def internal(name: bytes, *, keys: KeyPositions = FIRST, flags: str = "write", w
     """Add a function that runs on the leader of its keys for another node."""
 
     def unreachable(request: Request) -> bytes:
-        raise AssertionError(request.args)
+        raise AssertionError(request.words)
 
     def add(run: AnyRun) -> AnyRun:
         INTERNAL[name] = Command(
@@ -145,7 +145,7 @@ def container(name: str, *, group: str = "server", since: str) -> None:
     """Add a command that has only subcommands, and its subcommand HELP."""
 
     def unreachable(request: Request) -> bytes:
-        raise AssertionError(request.args)
+        raise AssertionError(request.words)
 
     unreachable.__doc__ = f"A container for {name} commands."
     command(name, arity=-2, group=group, since=since)(unreachable)

@@ -14,10 +14,10 @@ WORD_BYTES_MAX: Final = 16 << 10
 """Longer words are cut. Quoting them would take too long."""
 
 
-def show(context: Context, client: Client, command: Command, arguments: list[bytes]) -> None:
+def show(context: Context, client: Client, command: Command, words: list[bytes]) -> None:
     """Show a command of a client, unless only administrators may run it."""
     if "admin" not in command.flags:
-        show_line(context, line_of(without_secrets(arguments), source=client.address.encode(), wall_ms=context.turn.wall_ms))
+        show_line(context, line_of(without_secrets(words), source=client.address.encode(), wall_ms=context.turn.wall_ms))
 
 
 def line_of(words: list[bytes], *, source: bytes, wall_ms: int) -> bytes:

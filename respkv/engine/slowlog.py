@@ -13,45 +13,45 @@ ARGUMENT_SHOWN_BYTES_MAX = 128
 HIDDEN = b"(redacted)"
 
 
-def note_slow_command(context: Context, arguments: list[bytes], client: Client | None, microseconds: int) -> None:
+def note_slow_command(context: Context, words: list[bytes], client: Client | None, microseconds: int) -> None:
     """Add an entry, and drop the oldest ones if there are too many."""
     numbers = [integer(context.slowlog_total), integer(context.turn.wall_ms // 1000), integer(microseconds)]
     address, name = (client.address.encode(), client.name) if client is not None else (b"", b"")
-    context.slowlog.appendleft(array([*numbers, bulks(shown(arguments)), bulk(address), bulk(name)]))
+    context.slowlog.appendleft(array([*numbers, bulks(shown(words)), bulk(address), bulk(name)]))
     context.slowlog_total += 1
     while len(context.slowlog) > context.settings.slowlog_max_len:
         context.slowlog.pop()
 
 
-def shown(arguments: list[bytes]) -> list[bytes]:
+def shown(words: list[bytes]) -> list[bytes]:
     """Return a command line without secrets, and shortened as in Redis."""
-    arguments = without_secrets(arguments)
-    kept = arguments[: ARGUMENTS_SHOWN_MAX - 1] if len(arguments) > ARGUMENTS_SHOWN_MAX else arguments
+    words = without_secrets(words)
+    kept = words[: ARGUMENTS_SHOWN_MAX - 1] if len(words) > ARGUMENTS_SHOWN_MAX else words
     lines = [
         argument
         if len(argument) <= ARGUMENT_SHOWN_BYTES_MAX
         else argument[:ARGUMENT_SHOWN_BYTES_MAX] + b"... (%d more bytes)" % (len(argument) - ARGUMENT_SHOWN_BYTES_MAX)
         for argument in kept
     ]
-    if len(kept) < len(arguments):
-        lines.append(b"... (%d more arguments)" % (len(arguments) - len(kept)))
+    if len(kept) < len(words):
+        lines.append(b"... (%d more arguments)" % (len(words) - len(kept)))
     return lines
 
 
-def without_secrets(arguments: list[bytes]) -> list[bytes]:
+def without_secrets(words: list[bytes]) -> list[bytes]:
     """Hide passwords, and what follows them: without quotes, a password may have become several words."""
-    first = last = len(arguments)
-    match [word.upper() for word in arguments[:2]]:
+    first = last = len(words)
+    match [word.upper() for word in words[:2]]:
         case [b"AUTH", *_]:
             first = 1
         case [b"ACL", *_]:
             first = 2
         case [b"HELLO", *_]:
-            first = next((place for place, word in enumerate(arguments, 1) if word.upper() == b"AUTH"), first)
+            first = next((place for place, word in enumerate(words, 1) if word.upper() == b"AUTH"), first)
             last = first + 2
         case [b"CONFIG", b"SET"]:
-            directives = [(place, lookup(as_text(arguments[place]))) for place in range(2, first, 2)]
+            directives = [(place, lookup(as_text(words[place]))) for place in range(2, first, 2)]
             first = next((place + 1 for place, directive in directives if directive is None or directive.sensitive), first)
         case _:
             pass
-    return [*arguments[:first], *[HIDDEN] * len(arguments[first:last]), *arguments[last:]]
+    return [*words[:first], *[HIDDEN] * len(words[first:last]), *words[last:]]

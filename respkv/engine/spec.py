@@ -49,21 +49,21 @@ class KeyPositions:
     def __bool__(self) -> bool:
         return bool(self.first or self.count_at or self.find)
 
-    def of(self, arguments: list[bytes]) -> list[bytes]:
+    def of(self, words: list[bytes]) -> list[bytes]:
         """Return the keys among the arguments, or none if their number is wrong."""
         if self is FIRST:
-            return [arguments[1]] if len(arguments) > 1 else []
+            return [words[1]] if len(words) > 1 else []
         found: list[bytes] = []
         if self.count_at:
-            start, word = self.count_at + 1, arguments[self.count_at]
+            start, word = self.count_at + 1, words[self.count_at]
             count = int(word) if word.isdigit() and len(word) < 10 else 0
-            if not 0 < count <= len(arguments) - start:
+            if not 0 < count <= len(words) - start:
                 return []
-            found = arguments[start : start + count]
+            found = words[start : start + count]
         if self.first:
-            last = self.last if self.last >= 0 else len(arguments) + self.last
-            found = arguments[self.first : last + 1 : self.step] + found
-        return found if self.find is None else found + self.find(arguments)
+            last = self.last if self.last >= 0 else len(words) + self.last
+            found = words[self.first : last + 1 : self.step] + found
+        return found if self.find is None else found + self.find(words)
 
 
 FIRST: Final = KeyPositions(1, 1, 1)
@@ -139,18 +139,18 @@ class Command:
         commands = [self, *(each for each, _ in queued or ())] if self.name == "EXEC" else [self]
         return any(each.is_write or each.name in _MAY_REPLICATE for each in commands)
 
-    def where_of(self, arguments: list[bytes]) -> Where:
+    def where_of(self, words: list[bytes]) -> Where:
         where = self.where
-        return where if isinstance(where, Where) else where(arguments)
+        return where if isinstance(where, Where) else where(words)
 
     @property
     def joins(self) -> bool:
         """Whether several calls on one key can be one job (see `leader.jobs`)."""
         return self.quick is not None and "fast" in self.flags and not self.blocks
 
-    def is_blind(self, arguments: list[bytes]) -> bool:
+    def is_blind(self, words: list[bytes]) -> bool:
         """Return whether it writes without reading its keys first."""
-        return self.quick is None and self.is_write and self.where_of(arguments) is Where.HERE
+        return self.quick is None and self.is_write and self.where_of(words) is Where.HERE
 
     def accepts(self, count: int) -> bool:
         return count == self.arity if self.arity >= 0 else count >= -self.arity

@@ -72,10 +72,10 @@ def all_entries() -> Iterator[Command]:
         yield from entry.subcommands.values()
 
 
-def unknown_command(arguments: list[bytes]) -> ClientError:
-    name = _shown(arguments[0], NAME_SHOWN_MAX)
+def unknown_command(words: list[bytes]) -> ClientError:
+    name = _shown(words[0], NAME_SHOWN_MAX)
     shown = ""
-    for argument in arguments[1:]:
+    for argument in words[1:]:
         if len(shown) >= ARGUMENTS_SHOWN_BYTES_MAX:
             break
         shown += f"'{_shown(argument, ARGUMENTS_SHOWN_BYTES_MAX - len(shown))}' "

@@ -75,7 +75,7 @@ _decode_key_state = codec.decoder(KeyState)
 @command("RESPKV|KEY key", flags="readonly")
 def respkv_key(request: Request) -> Steps:
     """Returns as JSON where a key is stored and what each of its replicas has."""
-    context, key = request.context, request.args[2]
+    context, key = request.context, request.words[2]
     table, members, now_ms = context.coordinator.table, members_by_id(context), context.turn.wall_ms
     slot, ports = key_slot(key), ports_for(request, members)
     partition = slot >> context.store.shift
@@ -163,7 +163,7 @@ def describe_seen(seen: Seen) -> list[str]:
 @command("RESPKV|SIBLINGS key", flags="readonly")
 def respkv_siblings(request: Request) -> Steps:
     """Returns a context for RESPKV RESOLVE and all values of a key, the newest first. GET returns the newest one."""
-    key = request.args[2]
+    key = request.words[2]
     (record,) = yield Read([key])
     request.note_read({key: record})
     if records.is_collection(record):
@@ -192,7 +192,7 @@ def respkv_quorum(request: Request) -> bytes:
 
     DEFAULT and RESET return to the quorums of the cluster.
     """
-    client, context, words = request.connection, request.context, request.args[2:]
+    client, context, words = request.connection, request.context, request.words[2:]
     if not words:
         quorum = client.quorum_of(context, is_write=False) or context.coordinator.quorum
         sloppy, chosen = context.coordinator.table.sloppy, client.quorum is not None
@@ -222,7 +222,7 @@ def _parse_quorums(quorum: Quorums, words: list[bytes]) -> Quorums:
 @command("RESPKV|REDIRECT <YES | NO>", flags=f"{_FLAGS} noscript no_auth", waits=True)
 def respkv_redirect(request: Request) -> bytes:
     """Chooses whether cluster-redirect applies to this connection. After NO it gets neither MOVED nor CLUSTERDOWN."""
-    choice = request.args[2].upper()
+    choice = request.words[2].upper()
     if choice not in {b"YES", b"NO"}:
         raise SyntaxProblemError
     request.connection.takes_redirects = choice == b"YES"
@@ -356,7 +356,7 @@ def respkv_repair(request: Request) -> Steps:
 
     Returns the progress of all nodes together as JSON, with the nodes that are down or did not answer.
     """
-    context, words = request.context, request.args[2:]
+    context, words = request.context, request.words[2:]
     usable = context.live.usable() & context.cluster.members
     unreached: set[NodeId] = set()
     if [word.upper() for word in words] == [b"STATUS"]:
@@ -383,7 +383,7 @@ def respkv_rebuild(request: Request) -> Steps:
     Refused if they might lack an acknowledged write.
     """
     context = request.context
-    return context.mark_node(find_node(context, request.args[2]))
+    return context.mark_node(find_node(context, request.words[2]))
 
 
 def _parse_repair(context: Context, words: list[bytes]) -> RepairRequest:

@@ -195,4 +195,4 @@ def _join(partitions: Sequence[Nodes]) -> list[tuple[int, int, Nodes]]:
 @command("CLUSTER|KEYSLOT key:string", flags="stale", since="3.0.0")
 def cluster_keyslot(request: Request) -> bytes:
     """Returns the hash slot for a key."""
-    return integer(key_slot(request.args[2]))
+    return integer(key_slot(request.words[2]))

@@ -33,7 +33,7 @@ _ADMIN = "admin loading stale"
 @command(f"RESPKV|LEAVE id ... {_PLAN}", flags=_ADMIN)
 def respkv_leave(request: Request) -> Steps:
     """Moves all data of nodes to the others. Afterwards the nodes can be stopped."""
-    nodes, options = _split(request.args[2:])
+    nodes, options = _split(request.words[2:])
     if not nodes:
         raise SyntaxProblemError
     return _change(request.context, {find_node(request.context, word): 0 for word in nodes}, options)
@@ -42,7 +42,7 @@ def respkv_leave(request: Request) -> Steps:
 @command(f"RESPKV|WEIGHT id weight:integer {_PLAN}", flags=_ADMIN)
 def respkv_weight(request: Request) -> Steps:
     """Sets how much data a node holds compared with others. The default is 1."""
-    (name, number), options = request.args[2:4], request.args[4:]
+    (name, number), options = request.words[2:4], request.words[4:]
     node, weight = find_node(request.context, name), parse_integer(number)
     if not 1 <= weight <= 1000:
         raise ClientError("the weight must be between 1 and 1000")
@@ -52,7 +52,7 @@ def respkv_weight(request: Request) -> Steps:
 @command(f"RESPKV|REBALANCE {_PLAN}", flags=_ADMIN)
 def respkv_rebalance(request: Request) -> Steps:
     """Divides the data among the nodes anew, where they hold more or less than their share."""
-    return _change(request.context, {}, request.args[2:])
+    return _change(request.context, {}, request.words[2:])
 
 
 @command("RESPKV|CANCEL", flags=_ADMIN)
@@ -69,7 +69,7 @@ def respkv_cancel(request: Request) -> Steps:
 def respkv_forget(request: Request) -> Steps:
     """Removes a node that has left from the list of members."""
     context = request.context
-    node = find_node(context, request.args[2])
+    node = find_node(context, request.words[2])
 
     def without(ring: Ring) -> Ring:
         if node in ring.active:
@@ -91,7 +91,7 @@ def respkv_found(request: Request) -> bytes:
 @command("RESPKV|RECOVER WITHOUT id ... [PLAN]", flags=_ADMIN)
 def respkv_recover(request: Request) -> Steps:
     """Goes on without nodes that are lost for ever, if the others are no majority. What only the lost nodes had is lost, too."""
-    context, words = request.context, request.args[2:]
+    context, words = request.context, request.words[2:]
     names, options = _split(words[1:])
     if words[0].upper() != b"WITHOUT" or not names or [word.upper() for word in options] not in ([], [b"PLAN"]):
         raise SyntaxProblemError
@@ -111,11 +111,11 @@ def respkv_recover(request: Request) -> Steps:
 def respkv_format(request: Request) -> Steps:
     """Returns the format that the cluster uses and those that its nodes read, or switches to a newer one. There is no way back."""
     upgrades = request.context.upgrades
-    if len(request.args) == 2:
+    if len(request.words) == 2:
         return encode(_describe_formats(request.context), request.resp)
-    if len(request.args) > 3:
+    if len(request.words) > 3:
         raise SyntaxProblemError
-    number = parse_integer(request.args[2])
+    number = parse_integer(request.words[2])
     if number < upgrades.in_use:
         raise ClientError(f"the cluster uses format {upgrades.in_use}, and cannot go back to format {number}")
     if number > upgrades.newest:
@@ -223,7 +223,7 @@ def _holdings(ring: Ring) -> Counter[int]:
 @command("CLUSTER|MEET ip port:integer [cluster-bus-port:integer]", flags="admin stale no_async_loading", since="3.0.0")
 def cluster_meet(request: Request) -> bytes:
     """Lets an empty node join the cluster of another one, or tells a member where to look for one that it misses."""
-    context, words = request.context, request.args[2:]
+    context, words = request.context, request.words[2:]
     host, port = words[0].decode("utf-8", "replace"), parse_integer(words[1])
     cluster_port = parse_integer(words[2]) if len(words) > 2 else port + CLUSTER_PORT_OFFSET
     if founder_problem(str(MemberAddress(host=host, port=port, cluster_port=cluster_port))):
@@ -236,7 +236,7 @@ def cluster_meet(request: Request) -> bytes:
 def cluster_forget(request: Request) -> bytes | Steps:
     """Removes a node from the list of members. OK also if it was removed already."""
     context = request.context
-    if request.args[2].decode("ascii", "replace") not in context.cluster.ring.places:
+    if request.words[2].decode("ascii", "replace") not in context.cluster.ring.places:
         return OK
     return respkv_forget(request)
 

@@ -25,9 +25,9 @@ _OPENING = "noscript loading stale fast no_auth allow_busy"
 @command("PING [message]", flags="fast", group="connection")
 def ping(request: Request) -> bytes:
     """Returns the server's liveliness response."""
-    reply = _pong(request.args)
+    reply = _pong(request.words)
     if request.connection.is_only_subscriber:
-        return bulks([b"pong", request.args[1] if len(request.args) == 2 else b""])
+        return bulks([b"pong", request.words[1] if len(request.words) == 2 else b""])
     return reply
 
 
@@ -57,7 +57,7 @@ def echo(_: Keyspace, words: list[bytes]) -> bytes:
 )
 def hello(request: Request) -> bytes:
     """Handshakes with the Redis server."""
-    client, words = request.connection, request.args[1:]
+    client, words = request.connection, request.words[1:]
     protocol = _parse_protocol(words.pop(0)) if words else client.resp
     name = client.name
     credentials: Sequence[bytes] = ()
@@ -100,7 +100,7 @@ def _parse_protocol(word: bytes) -> int:
 @command("AUTH [username] password", flags=_OPENING, group="connection")
 def auth(request: Request) -> bytes:
     """Authenticates the connection."""
-    match request.args[1:]:
+    match request.words[1:]:
         case [password]:
             if not request.context.users.default.needs_password:
                 raise ClientError(
@@ -119,7 +119,7 @@ def _authenticate(request: Request, name: bytes, password: bytes) -> None:
     """Log in as a user. Raises ClientError if they are wrong."""
     user = request.context.users.get(name)
     if user is None or not user.accepts(password):
-        note_refusal(request.context, "auth", request.args[0], user=name, client=request.connection)
+        note_refusal(request.context, "auth", request.words[0], user=name, client=request.connection)
         raise ClientError("invalid username-password pair or user is disabled.", code="WRONGPASS")
     request.connection.set_user(user)
 
@@ -164,7 +164,7 @@ def select(_: Keyspace, words: list[bytes]) -> bytes:
 @command("READONLY", flags="loading stale fast", group="cluster", since="3.0.0")
 def readonly(request: Request) -> bytes:
     """Lets a single replica answer the reads of this connection until READWRITE, unless readonly-consistency forbids it."""
-    request.connection.readonly = request.args[0].upper() == b"READONLY"
+    request.connection.readonly = request.words[0].upper() == b"READONLY"
     return OK
 
 

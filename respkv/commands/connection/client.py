@@ -40,11 +40,11 @@ def client_info(request: Request) -> bytes:
 def client_list(request: Request) -> bytes:
     """Lists open connections."""
     clients: Iterable[Client] = request.context.clients.values()
-    match [word.upper() for word in request.args[2:]]:
+    match [word.upper() for word in request.words[2:]]:
         case []:
             pass
         case [b"TYPE", _]:
-            kind = _parse_type(request.args[3])
+            kind = _parse_type(request.words[3])
             clients = [client for client in clients if kind == _type_of(client)]
         case [b"ID", first, *rest]:
             wanted = {parse_integer(word, "Invalid client ID") for word in (first, *rest)}
@@ -64,15 +64,15 @@ def client_getname(request: Request) -> bytes:
 @command("CLIENT|SETNAME connection-name", flags=_FLAGS, since="2.6.9")
 def client_setname(request: Request) -> bytes:
     """Sets the connection name."""
-    check_name(request.args[2])
-    request.connection.name = request.args[2]
+    check_name(request.words[2])
+    request.connection.name = request.words[2]
     return OK
 
 
 @command("CLIENT|SETINFO <LIB-NAME libname | LIB-VER libver>", flags=_FLAGS, since="7.2.0")
 def client_setinfo(request: Request) -> bytes:
     """Sets information specific to the client or connection."""
-    client, (option, text) = request.connection, request.args[2:]
+    client, (option, text) = request.connection, request.words[2:]
     field = parse_choice(option, (b"LIB-NAME", b"LIB-VER"), f"Unrecognized option '{as_text(option)}'")
     check_name(text, what=as_text(option))
     if field == b"LIB-NAME":
@@ -85,7 +85,7 @@ def client_setinfo(request: Request) -> bytes:
 @command("CLIENT|REPLY <ON | OFF | SKIP>", flags=_FLAGS, since="3.2.0")
 def client_reply(request: Request) -> bytes | None:
     """Instructs the server whether to reply to commands."""
-    client, mode = request.connection, parse_choice(request.args[2], (b"ON", b"OFF", b"SKIP")).decode().lower()
+    client, mode = request.connection, parse_choice(request.words[2], (b"ON", b"OFF", b"SKIP")).decode().lower()
     if mode != "skip" or client.reply_mode != "off":
         client.set_reply_mode(mode)
     return OK if mode == "on" else None
@@ -94,8 +94,8 @@ def client_reply(request: Request) -> bytes | None:
 @command("CLIENT|UNBLOCK client-id:integer [<TIMEOUT | ERROR>]", flags=_ADMIN, since="5.0.0")
 def client_unblock(request: Request) -> bytes:
     """Unblocks a client blocked by a blocking command from a different connection."""
-    reason = parse_mode(request.args[3:], (b"TIMEOUT", b"ERROR"), "CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
-    client = request.context.clients.get(parse_integer(request.args[2]))
+    reason = parse_mode(request.words[3:], (b"TIMEOUT", b"ERROR"), "CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
+    client = request.context.clients.get(parse_integer(request.words[2]))
     if client is None or client.unblock is None:
         return ZERO
     client.unblock(UNBLOCKED if reason == b"ERROR" else null_array(client.resp))
@@ -105,8 +105,8 @@ def client_unblock(request: Request) -> bytes:
 @command("CLIENT|PAUSE timeout:integer [WRITE | ALL]", flags=_ADMIN, since="3.0.0")
 def client_pause(request: Request) -> bytes:
     """Suspends commands processing for the clients of this node."""
-    mode = parse_mode(request.args[3:], (b"ALL", b"WRITE"), "CLIENT PAUSE mode must be WRITE or ALL")
-    pause_s = parse_milliseconds(request.args[2])
+    mode = parse_mode(request.words[3:], (b"ALL", b"WRITE"), "CLIENT PAUSE mode must be WRITE or ALL")
+    pause_s = parse_milliseconds(request.words[2])
     context = request.context
     context.pause.begin(context.turn.now + pause_s, is_for_all=mode == b"ALL")
     return OK
@@ -123,7 +123,7 @@ def client_unpause(request: Request) -> bytes:
 @command("CLIENT|NO-TOUCH <ON | OFF>", flags=_FLAGS, since="7.2.0")
 def client_no_touch(request: Request) -> bytes:
     """Does nothing, because reads do not change the age of keys, and clients are not evicted."""
-    parse_choice(request.args[2], (b"ON", b"OFF"))
+    parse_choice(request.words[2], (b"ON", b"OFF"))
     return OK
 
 
@@ -133,7 +133,7 @@ def client_no_touch(request: Request) -> bytes:
 @command("CLIENT|KILL <old-format | (filter value) ...>", flags=_ADMIN, since="2.4.0")
 def client_kill(request: Request) -> bytes:
     """Terminates open connections."""
-    caller, words = request.connection, request.args[2:]
+    caller, words = request.connection, request.words[2:]
     is_old_form = len(words) == 1
     wanted = {b"ADDR": words[0], b"SKIPME": b"NO"} if is_old_form else _parse_filters(words, request.context.users)
     spared = caller if wanted.pop(b"SKIPME", b"YES") == b"YES" else None

@@ -26,8 +26,8 @@ PREFIXES_MAX = 256
 def client_tracking(request: Request) -> bytes:
     """Controls server-assisted client-side caching for the connection."""
     client, old = request.connection, request.connection.tracking
-    mode = _parse(request.args[3:], request)
-    if parse_choice(request.args[2], (b"ON", b"OFF")) == b"OFF":
+    mode = _parse(request.words[3:], request)
+    if parse_choice(request.words[2], (b"ON", b"OFF")) == b"OFF":
         stop_tracking(request)
         return OK
     _check(mode, old)
@@ -92,7 +92,7 @@ def client_caching(request: Request) -> bytes:
     mode = request.connection.tracking
     if mode is None:
         raise ClientError("CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled")
-    answer = parse_choice(request.args[2], (b"YES", b"NO")).decode()
+    answer = parse_choice(request.words[2], (b"YES", b"NO")).decode()
     needed, is_enabled = ("OPTIN", mode.is_optin) if answer == "YES" else ("OPTOUT", mode.is_optout)
     if not is_enabled:
         raise ClientError(f"CLIENT CACHING {answer} is only valid when tracking is enabled in {needed} mode.")

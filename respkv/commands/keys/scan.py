@@ -28,7 +28,7 @@ FLUSHED_PER_WRITE = 500
 def keys(request: Request) -> Steps:
     """Returns all key names that match a pattern."""
     context = request.context
-    walk = Walk(request, pattern=parse_pattern(request.args[1]))
+    walk = Walk(request, pattern=parse_pattern(request.words[1]))
     pending = dict.fromkeys(partitions_in_scope(context), 0)
     size_max = context.settings.client_output_buffer_limit.normal.hard_bytes
     count = size = 0
@@ -50,8 +50,8 @@ def scan(request: Request) -> Steps:
     The cursor is a position: the partition, and the first bits of the hash in it.
     """
     context = request.context
-    cursor = parse_cursor(request.args[1])
-    pattern, wanted_count, kind = parse_scan(request.args[2:], of_keys=True)
+    cursor = parse_cursor(request.words[1])
+    pattern, wanted_count, kind = parse_scan(request.words[2:], of_keys=True)
     hash_bits = CURSOR_BITS - (context.cluster.ring.size.bit_length() - 1)
     first, prefix = cursor >> hash_bits, cursor & (1 << hash_bits) - 1
     walk = Walk(request, pattern=pattern, kind=kind)
@@ -116,7 +116,7 @@ def randomkey(request: Request) -> Steps:
 @command("FLUSHALL [ASYNC | SYNC]", flags="write", group="server")
 def flushall(request: Request) -> Steps:
     """Removes all keys. There is only one database."""
-    parse_mode(request.args[1:], (b"SYNC", b"ASYNC"))
+    parse_mode(request.words[1:], (b"SYNC", b"ASYNC"))
     context = request.context
     pending = dict.fromkeys(partitions_in_scope(context), 0)
     if len(pending) == context.cluster.ring.size:

@@ -41,7 +41,7 @@ def _places(request: Request) -> dict[NodeId, tuple[str, str]]:
 def respkv_preflist(request: Request) -> bytes:
     """Returns the preference list of a key: id, address, role and state of each node."""
     table, places = request.context.coordinator.table, _places(request)
-    partition = key_slot(request.args[2]) >> request.context.store.shift
+    partition = key_slot(request.words[2]) >> request.context.store.shift
     primaries = table.primaries(partition)
     nodes = dict.fromkeys((*primaries, *table.ring.preference_list(partition)))
     return encode(
@@ -80,7 +80,7 @@ def respkv_hints(request: Request) -> bytes:
 @command("RESPKV|VERSION key", flags="readonly")
 def respkv_version(request: Request) -> Steps:
     """Returns the last write of each actor that a key has seen, and the versions of its values."""
-    (record,) = yield Read([request.args[2]])
+    (record,) = yield Read([request.words[2]])
     vector = describe_seen(context_of(record)) if records.is_collection(record) else describe_vector(record)
     versions = [records.describe(sibling) for sibling in records.siblings_in(record) if records.is_visible(sibling, request.now_ms)]
     return encode({"vector": vector, "siblings": versions}, request.resp)
@@ -92,7 +92,7 @@ def respkv_version(request: Request) -> Steps:
 @command("CLUSTER|COUNTKEYSINSLOT slot:integer", flags="stale", since="3.0.0")
 def cluster_countkeysinslot(request: Request) -> Steps:
     """Returns the number of keys in a hash slot, whichever nodes hold it."""
-    slot = parse_integer(request.args[2])
+    slot = parse_integer(request.words[2])
     if not 0 <= slot < SLOT_COUNT:
         raise ClientError("Invalid slot")
     walk, pending, count = Walk(request), {slot >> request.context.store.shift: 0}, 0
@@ -104,7 +104,7 @@ def cluster_countkeysinslot(request: Request) -> Steps:
 @command("CLUSTER|GETKEYSINSLOT slot:integer count:integer", flags="stale", since="3.0.0")
 def cluster_getkeysinslot(request: Request) -> Steps:
     """Returns the key names in a hash slot, whichever nodes hold it."""
-    slot, count = map(parse_integer, request.args[2:])
+    slot, count = map(parse_integer, request.words[2:])
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise ClientError("Invalid slot or number of keys")
     walk, pending, size = Walk(request), {slot >> request.context.store.shift: 0}, 0
@@ -124,7 +124,7 @@ def _next_keys(walk: Walk, pending: dict[int, int], slot: int) -> Generator[Step
 
 
 def _member(request: Request) -> MemberView:
-    name = as_text(request.args[2])
+    name = as_text(request.words[2])
     member = members_by_id(request.context).get(name)
     if member is None:
         raise ClientError(f"Unknown node {name}")
@@ -167,7 +167,7 @@ def cluster_bumpepoch(request: Request) -> bytes:
 @command("CLUSTER|SET-CONFIG-EPOCH config-epoch:integer", flags=_CHANGE, since="3.0.0")
 def cluster_refused(request: Request) -> bytes:
     """Always refused, because the ring decides on slots, replicas and epochs."""
-    name = as_text(request.args[1]).upper()
+    name = as_text(request.words[1]).upper()
     raise ClientError(f"CLUSTER {name} is not supported: slots, replicas and the epoch follow from the ring, see RESPKV RING")
 
 
@@ -209,7 +209,7 @@ def latency_doctor(request: Request) -> bytes:
 @command("LATENCY|GRAPH event", flags=_LATENCY, since="2.8.13")
 def latency_graph(request: Request) -> bytes:
     """Returns a latency graph for an event: a column for each sample, with its age below it."""
-    name = as_text(request.args[2])
+    name = as_text(request.words[2])
     event = request.context.slow_events.events.get(name)
     if event is None:
         raise ClientError(f"No samples available for event '{name}'")

@@ -86,7 +86,7 @@ def _spread(request: Request, changed: Mapping[str, bytes]) -> Steps:
 @command("FUNCTION|LOAD [REPLACE] function-code", flags=_FLAGS, since="7.0.0")
 def function_load(request: Request) -> Steps:
     """Creates a library."""
-    *options, source = request.args[2:]
+    *options, source = request.words[2:]
     parse_options(options, {b"REPLACE": None}, error=lambda word: ClientError(f"Unknown option given: {as_text(word)}"))
     held = yield from _libraries(request)
     reply = yield from _change(request, [source], held=held, may_replace=bool(options))
@@ -96,7 +96,7 @@ def function_load(request: Request) -> Steps:
 @command("FUNCTION|DELETE library-name", flags="noscript write", since="7.0.0")
 def function_delete(request: Request) -> Steps:
     """Deletes a library and its functions."""
-    name = request.args[2].decode("utf-8", "replace")
+    name = request.words[2].decode("utf-8", "replace")
     if name not in libraries_in(request.context.cluster.config) and name not in scripts_of(request).changed_elsewhere:
         raise ClientError("Library not found")
     return (yield from _spread(request, {name: b""}))
@@ -105,7 +105,7 @@ def function_delete(request: Request) -> Steps:
 @command("FUNCTION|FLUSH [ASYNC | SYNC]", flags="noscript write", since="7.0.0")
 def function_flush(request: Request) -> Steps:
     """Deletes all libraries and functions."""
-    parse_mode(request.args[2:], (b"SYNC", b"ASYNC"), "FUNCTION FLUSH only supports SYNC|ASYNC option")
+    parse_mode(request.words[2:], (b"SYNC", b"ASYNC"), "FUNCTION FLUSH only supports SYNC|ASYNC option")
     names = libraries_in(request.context.cluster.config)
     return (yield from _spread(request, dict.fromkeys(names, b"")))
 
@@ -114,7 +114,7 @@ def function_flush(request: Request) -> Steps:
 def function_list(request: Request) -> Steps:
     """Returns information about all libraries."""
     pattern, has_code = b"*", False
-    words = request.args[2:]
+    words = request.words[2:]
     while words:
         option = words.pop(0)
         if option.upper() == b"WITHCODE" and not has_code:
@@ -176,8 +176,8 @@ def function_dump(request: Request) -> Steps:
 def function_restore(request: Request) -> Steps:
     """Restores all libraries from a payload."""
     error = "Wrong restore policy given, value should be either FLUSH, APPEND or REPLACE."
-    policy = parse_mode(request.args[3:], (b"APPEND", b"REPLACE", b"FLUSH"), error)
-    sources = _sources_in(encoding.opened(request.args[2]))
+    policy = parse_mode(request.words[3:], (b"APPEND", b"REPLACE", b"FLUSH"), error)
+    sources = _sources_in(encoding.opened(request.words[2]))
     held = yield from _libraries(request)
     return (yield from _change(request, sources, held={} if policy == b"FLUSH" else held, may_replace=policy == b"REPLACE"))
 

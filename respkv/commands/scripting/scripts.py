@@ -72,7 +72,7 @@ container("SCRIPT", group="scripting", since="2.6.0")
 @command("SCRIPT|LOAD script", flags="noscript stale", since="2.6.0")
 def script_load(request: Request) -> Steps:
     """Loads a server-side Lua script to the script cache."""
-    source = request.args[2]
+    source = request.words[2]
     scripts_of(request).compile(source)
     yield from scripts_of(request).texts.share([source])
     return bulk(sha1_of(source))
@@ -81,7 +81,7 @@ def script_load(request: Request) -> Steps:
 @command("SCRIPT|EXISTS sha1 ...", flags="noscript", since="2.6.0")
 def script_exists(request: Request) -> Steps:
     """Determines whether server-side Lua scripts exist in the script cache."""
-    wanted, texts = [word.lower() for word in request.args[2:]], scripts_of(request).texts
+    wanted, texts = [word.lower() for word in request.words[2:]], scripts_of(request).texts
     yield from texts.fetch(wanted)
     return array([integer(texts.knows(sha1)) for sha1 in wanted])
 
@@ -89,7 +89,7 @@ def script_exists(request: Request) -> Steps:
 @command("SCRIPT|FLUSH [ASYNC | SYNC]", flags="noscript", since="2.6.0")
 def script_flush(request: Request) -> Steps:
     """Removes all server-side Lua scripts from the script cache."""
-    parse_mode(request.args[2:], (b"SYNC", b"ASYNC"), "SCRIPT FLUSH only support SYNC|ASYNC option")
+    parse_mode(request.words[2:], (b"SYNC", b"ASYNC"), "SCRIPT FLUSH only support SYNC|ASYNC option")
     return scripts_of(request).texts.forget_everywhere()
 
 
@@ -110,6 +110,6 @@ def kill_everywhere(request: Request, *, functions: bool) -> Steps:
 @command("SCRIPT|DEBUG <YES | SYNC | NO>", flags="noscript", since="3.2.0")
 def script_debug(request: Request) -> bytes:
     """Sets the debug mode of server-side Lua scripts."""
-    if parse_choice(request.args[2], (b"YES", b"SYNC", b"NO"), "Use SCRIPT DEBUG YES/SYNC/NO") != b"NO":
+    if parse_choice(request.words[2], (b"YES", b"SYNC", b"NO"), "Use SCRIPT DEBUG YES/SYNC/NO") != b"NO":
         raise ClientError("there is no debugger for scripts")
     return OK

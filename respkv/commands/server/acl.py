@@ -58,7 +58,7 @@ def _change(request: Request, changed: Mapping[str, User | None]) -> Steps:
 @command("ACL|SETUSER username [rule ...]", flags=_ADMIN, since="6.0.0")
 def acl_setuser(request: Request) -> Steps:
     """Creates and modifies an ACL user and its rules."""
-    name, *rules = request.args[2:]
+    name, *rules = request.words[2:]
     text = checked_name(name)
     user = request.context.users.get(name) or User(name)
     return _change(request, {text: user.with_rules(rules)})
@@ -67,7 +67,7 @@ def acl_setuser(request: Request) -> Steps:
 @command("ACL|DELUSER username ...", flags=_ADMIN, since="6.0.0")
 def acl_deluser(request: Request) -> Steps:
     """Deletes ACL users, and terminates their connections."""
-    names = set(request.args[2:])
+    names = set(request.words[2:])
     if DEFAULT in names:
         raise ClientError("The 'default' user cannot be removed")
     found = [name.decode() for name in sorted(names) if request.context.users.get(name) is not None]
@@ -78,7 +78,7 @@ def acl_deluser(request: Request) -> Steps:
 @command("ACL|GETUSER username", flags=_ADMIN, since="6.0.0")
 def acl_getuser(request: Request) -> bytes:
     """Lists the ACL rules of a user."""
-    user = request.context.users.get(request.args[2])
+    user = request.context.users.get(request.words[2])
     if user is None:
         return null(request.resp)
     first, *others = map(_described, user.selectors)
@@ -119,24 +119,24 @@ def acl_whoami(request: Request) -> bytes:
 @command("ACL|CAT [category]", flags=_FLAGS, since="6.0.0")
 def acl_cat(request: Request) -> bytes:
     """Lists the ACL categories, or the commands inside a category."""
-    if len(request.args) == 2:
+    if len(request.words) == 2:
         return bulks([category.encode() for category in CATEGORIES])
     category = _only_option(request).decode("latin-1").lower()
     if category not in CATEGORIES:
-        raise ClientError(f"Unknown category '{as_text(request.args[2][:128])}'")
+        raise ClientError(f"Unknown category '{as_text(request.words[2][:128])}'")
     return bulks([entry.shown_name.encode() for entry in all_entries() if category in categories_of(entry)])
 
 
 def _only_option(request: Request) -> bytes:
-    if len(request.args) > 3:
-        raise wrong_subcommand(request.args)
-    return request.args[2]
+    if len(request.words) > 3:
+        raise wrong_subcommand(request.words)
+    return request.words[2]
 
 
 @command("ACL|GENPASS [bits:integer]", flags=_FLAGS, since="6.0.0")
 def acl_genpass(request: Request) -> bytes:
     """Generates a pseudorandom, secure password that can be used to identify ACL users."""
-    bits = parse_integer(_only_option(request)) if len(request.args) > 2 else PASSWORD_BITS
+    bits = parse_integer(_only_option(request)) if len(request.words) > 2 else PASSWORD_BITS
     if not 0 < bits <= PASSWORD_BITS_MAX:
         text = "ACL GENPASS argument must be the number of bits for the output password, a positive number up to"
         raise ClientError(f"{text} {PASSWORD_BITS_MAX}")
@@ -147,7 +147,7 @@ def acl_genpass(request: Request) -> bytes:
 @command("ACL|DRYRUN username command [arg ...]", flags=_ADMIN, since="7.0.0")
 def acl_dryrun(request: Request) -> bytes:
     """Simulates the execution of a command by a user, without executing the command."""
-    name, *words = request.args[2:]
+    name, *words = request.words[2:]
     user, entry = request.context.users.get(name), find_with_subcommand(words)
     if user is None:
         raise ClientError(f"User '{as_text(name)}' not found")
@@ -163,7 +163,7 @@ def acl_dryrun(request: Request) -> bytes:
 def acl_log(request: Request) -> bytes:
     """Lists recent security events of this node."""
     context, count = request.context, LOG_SHOWN
-    if len(request.args) > 2:
+    if len(request.words) > 2:
         option = _only_option(request)
         if option.upper() == b"RESET":
             context.refusals.clear()

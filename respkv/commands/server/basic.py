@@ -42,7 +42,7 @@ def lastsave(request: Request) -> bytes:
 @command("SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]", flags="admin noscript loading stale no_multi allow_busy", group="server")
 def shutdown(request: Request) -> None:
     """Synchronously saves the database(s) to disk and shuts down the server."""
-    words = [word.upper() for word in request.args[1:]]
+    words = [word.upper() for word in request.words[1:]]
     if not {b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"}.issuperset(words) or {b"NOSAVE", b"SAVE"}.issubset(words):
         raise SyntaxProblemError
     if b"ABORT" in words:
@@ -55,8 +55,8 @@ def shutdown(request: Request) -> None:
 @command("WAIT numreplicas:integer timeout:integer", group="generic", since="3.0.0")
 def wait(request: Request) -> Steps:
     """Blocks until further replicas have acknowledged the last write of the connection, or until the timeout."""
-    wanted = parse_integer(request.args[1])
-    return integer((yield from _wait_for_copies(request, wanted, _parse_deadline(request, request.args[2]))))
+    wanted = parse_integer(request.words[1])
+    return integer((yield from _wait_for_copies(request, wanted, _parse_deadline(request, request.words[2]))))
 
 
 @command("WAITAOF numlocal:integer numreplicas:integer timeout:integer", flags="noscript", group="generic", since="7.2.0")
@@ -65,10 +65,10 @@ def wait_aof(request: Request) -> Steps:
 
     The first copy counts as the local one, wherever it is, and the others as those of replicas.
     """
-    local, replicas = parse_integer(request.args[1]), parse_at_least(0, request.args[2])
+    local, replicas = parse_integer(request.words[1]), parse_at_least(0, request.words[2])
     if not 0 <= local <= 1:
         raise ClientError("value is out of range, value must between 0 and 1")
-    copies = 1 + (yield from _wait_for_copies(request, replicas, _parse_deadline(request, request.args[3])))
+    copies = 1 + (yield from _wait_for_copies(request, replicas, _parse_deadline(request, request.words[3])))
     # A node that has the write in its log has it on the disk after a sync. Which nodes have it is not known here, so all of them sync.
     answers = yield Rpc(sorted(request.context.live.usable()), "sync")
     synced = max(copies - sum(answer != SYNCED for answer in answers.values()), 0)

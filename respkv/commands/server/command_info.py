@@ -57,7 +57,7 @@ def command_count(_: Request) -> bytes:
 @command("COMMAND|LIST [FILTERBY <MODULE module-name | ACLCAT category | PATTERN pattern:pattern>]", flags=_FLAGS, since="7.0.0")
 def command_list(request: Request) -> bytes:
     """Returns a list of command names."""
-    found, words = list(all_entries()), request.args[2:]
+    found, words = list(all_entries()), request.words[2:]
     if words:
         if len(words) != 3 or words[0].upper() != b"FILTERBY":
             raise SyntaxProblemError
@@ -73,21 +73,21 @@ def command_list(request: Request) -> bytes:
 @command("COMMAND|INFO [command-name ...]", flags=_FLAGS, since="2.8.13")
 def command_info(request: Request) -> bytes:
     """Returns information about one, multiple or all commands."""
-    if len(request.args) == 2:
+    if len(request.words) == 2:
         return command_(request)
 
     def describe(word: bytes) -> bytes | None:
         entry = find_shown(word)
         return None if entry is None else encode(_describe(entry, request), request.resp)
 
-    found = request.context.limits.budget().look_up(map(bytes.lower, request.args[2:]), describe)
+    found = request.context.limits.budget().look_up(map(bytes.lower, request.words[2:]), describe)
     return array([part or request.nil for part in found])
 
 
 @command("COMMAND|DOCS [command-name ...]", flags=_FLAGS, since="7.0.0")
 def command_docs(request: Request) -> bytes:
     """Returns documentary information about one, multiple or all commands."""
-    found = [find_shown(word) for word in request.args[2:]] if len(request.args) > 2 else list(COMMANDS.values())
+    found = [find_shown(word) for word in request.words[2:]] if len(request.words) > 2 else list(COMMANDS.values())
     entries = {entry.shown_name: entry for entry in found if entry is not None}
     names = [entry.shown_name for entry in found if entry is not None]
     pages = request.context.limits.budget().look_up(names, lambda name: encode(_document(entries[name], request.resp), request.resp))
@@ -97,13 +97,13 @@ def command_docs(request: Request) -> bytes:
 @command("COMMAND|GETKEYS command [arg ...]", flags=_FLAGS, since="2.8.13")
 def command_getkeys(request: Request) -> bytes:
     """Extracts the key names from an arbitrary command."""
-    return bulks(_keys_in(request.args[2:])[1])
+    return bulks(_keys_in(request.words[2:])[1])
 
 
 @command("COMMAND|GETKEYSANDFLAGS command [arg ...]", flags=_FLAGS, since="7.0.0")
 def command_getkeysandflags(request: Request) -> bytes:
     """Extracts the key names and access flags for an arbitrary command."""
-    line = request.args[2:]
+    line = request.words[2:]
     entry, keys = _keys_in(line)
     uses = access_of(entry, line)
     encoded = [status_set(legacy.key_flags(entry, _FLAGS_OF_ACCESS[use], line), request.resp).reply for use in uses]

@@ -31,14 +31,14 @@ container("CONFIG", since="2.0.0")
 @command("CONFIG|GET parameter ...", flags=_ADMIN, since="2.0.0")
 def config_get(request: Request) -> bytes:
     """Returns the effective values of configuration parameters."""
-    found = request.context.settings.matching(request.args[2:], matches=matches)
+    found = request.context.settings.matching(request.words[2:], matches=matches)
     return mapping([(bulk(name), bulk(value)) for name, value in found], request.resp)
 
 
 @command("CONFIG|SET (parameter value) ...", flags=_ADMIN, since="2.0.0")
 def config_set(request: Request) -> Steps:
     """Sets configuration parameters in-flight."""
-    context, words = request.context, request.args[2:]
+    context, words = request.context, request.words[2:]
     if len(words) % 2:
         raise SyntaxProblemError
     pairs = list(zip(words[::2], words[1::2], strict=True))

@@ -33,7 +33,7 @@ HELP: Final = (
 @command("DEBUG subcommand [arg ...]", flags="admin noscript loading stale", group="server")
 def debug(request: Request) -> Steps:
     """A container for debugging commands."""
-    words = request.args[1:]
+    words = request.words[1:]
     if not request.connection.is_allowed(request.context.settings.enable_debug_command):
         raise ClientError(
             'DEBUG command not allowed. If the enable-debug-command option is set to "local", you can run it from a local connection, '
@@ -52,7 +52,7 @@ def debug(request: Request) -> Steps:
         case b"HELP", []:
             return array([simple(line) for line in HELP])
         case _:
-            raise wrong_subcommand(request.args)
+            raise wrong_subcommand(request.words)
 
 
 def _sleep(request: Request, seconds: bytes) -> Steps:

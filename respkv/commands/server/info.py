@@ -28,7 +28,7 @@ ALL_WORDS = frozenset((b"all", b"everything"))
 @command("INFO [section ...]", flags="loading stale", group="server")
 def info(request: Request) -> bytes:
     """Returns information and statistics about the server."""
-    words = {word.lower() for word in request.args[1:]} or {b"default"}
+    words = {word.lower() for word in request.words[1:]} or {b"default"}
     wanted = [
         name for name in SECTIONS if name.encode() in words or words & ALL_WORDS or (b"default" in words and name not in ONLY_ON_REQUEST)
     ]

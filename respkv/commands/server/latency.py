@@ -45,7 +45,7 @@ def latency_latest(request: Request) -> bytes:
 @command("LATENCY|HISTORY event", flags=_LATENCY, since="2.8.13")
 def latency_history(request: Request) -> bytes:
     """Returns timestamp-latency samples for an event."""
-    event = request.context.slow_events.events.get(as_text(request.args[2]))
+    event = request.context.slow_events.events.get(as_text(request.words[2]))
     return encode([list(sample) for sample in event.samples] if event else [], request.resp)
 
 
@@ -53,18 +53,18 @@ def latency_history(request: Request) -> bytes:
 def latency_reset(request: Request) -> bytes:
     """Resets the latency data for one or more events."""
     events = request.context.slow_events.events
-    names = [as_text(word) for word in request.args[2:]] or list(events)
+    names = [as_text(word) for word in request.words[2:]] or list(events)
     return integer(sum(events.pop(name, None) is not None for name in names))
 
 
 @command("LATENCY|HISTOGRAM [command ...]", flags=_LATENCY, since="7.0.0")
 def latency_histogram(request: Request) -> bytes:
     """Returns the cumulative distribution of latencies of a subset or all commands."""
-    names = {entry.name for word in request.args[2:] if (entry := find(word)) is not None}
+    names = {entry.name for word in request.words[2:] if (entry := find(word)) is not None}
     found = {
         entry.shown_name: {"calls": histogram.count, "histogram_usec": dict(histogram.powers_of_two())}
         for entry, histogram in histograms(request.context)
-        if len(request.args) == 2 or entry.name.partition("|")[0] in names
+        if len(request.words) == 2 or entry.name.partition("|")[0] in names
     }
     return encode(found, request.resp)
 
@@ -78,11 +78,11 @@ def slowlog_get(request: Request) -> bytes:
 
     Each has an id, a timestamp, the microseconds, the arguments, and the address and name of the client.
     """
-    if len(request.args) > 3:
-        raise wrong_subcommand(request.args)
+    if len(request.words) > 3:
+        raise wrong_subcommand(request.words)
     count = ENTRIES_DEFAULT
-    if len(request.args) == 3:
-        count = parse_at_least(-1, request.args[2], "count should be greater than or equal to -1")
+    if len(request.words) == 3:
+        count = parse_at_least(-1, request.words[2], "count should be greater than or equal to -1")
     entries = list(request.context.slowlog)
     return array(entries if count < 0 else entries[:count])
 

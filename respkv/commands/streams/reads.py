@@ -103,7 +103,7 @@ def parse_reading(words: list[bytes]) -> Reading:
 
 def read_streams(request: Request, _: Command) -> Steps:
     """Run XREAD or XREADGROUP. What they read from several leaders is not from the same moment."""
-    reading = parse_reading(request.args)
+    reading = parse_reading(request.words)
     streams = reading.streams
     client, tracking = request.connection, request.context.tracking
     tracked = tracking.followed(client, [key for key, _ in streams])

@@ -36,7 +36,7 @@ def _where_set(arguments: list[bytes]) -> Where:
 @command(f"SET key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]", flags="write denyoom", group="string", where=_where_set)
 def set_(request: Request) -> Write:
     """Sets the string value of a key, ignoring its type. The key is created if it doesn't exist."""
-    return _set(request, request.args)
+    return _set(request, request.words)
 
 
 def _set(request: Request, words: list[bytes]) -> Write:
@@ -75,7 +75,7 @@ def set_led(db: Keyspace, words: list[bytes]) -> bytes:
 @command("SETEX key seconds:integer value", flags="write denyoom", group="string", since="2.0.0")
 def setex(request: Request) -> Write:
     """Sets the string value and expiration time of a key. Creates the key if it doesn't exist."""
-    return _set(request, _with_option(request.args))
+    return _set(request, _with_option(request.words))
 
 
 @at_leader("PSETEX")
@@ -143,7 +143,7 @@ def mget(db: Keyspace, words: list[bytes]) -> bytes:
 @command("MSET (key value) ...", flags="write denyoom", group="string", since="1.0.1")
 def mset(request: Request) -> Write:
     """Creates or modifies the string values of one or more keys."""
-    check_pairs(request.args)
+    check_pairs(request.words)
     return _write_all(request)
 
 
@@ -161,16 +161,16 @@ def msetnx(request: Request) -> Steps:
 
     If the keys are in several partitions, commands other than MSETNX can run between its read and its writes.
     """
-    check_pairs(request.args)
-    return exclusively(request, min(request.args[1::2]), _set_if_none_exists(request))
+    check_pairs(request.words)
+    return exclusively(request, min(request.words[1::2]), _set_if_none_exists(request))
 
 
 def _set_if_none_exists(request: Request) -> Steps:
-    records = yield Read(list(dict.fromkeys(request.args[1::2])), keep=heading)
+    records = yield Read(list(dict.fromkeys(request.words[1::2])), keep=heading)
     if any(is_visible(record, request.now_ms) for record in records):
         return ZERO
     yield _write_all(request)
-    request.context.notifications.publish([(event, key) for key in request.args[1::2] for event in ("new", "set")])
+    request.context.notifications.publish([(event, key) for key in request.words[1::2] for event in ("new", "set")])
     return ONE
 
 
@@ -190,7 +190,7 @@ def check_pairs(words: list[bytes]) -> None:
 
 
 def _write_all(request: Request) -> Write:
-    return Write(request.context.coordinator.strings(request.args[1:]))
+    return Write(request.context.coordinator.strings(request.words[1:]))
 
 
 @read_command("STRLEN key", flags="readonly fast", group="string", since="2.2.0")

@@ -104,7 +104,7 @@ class Blocked:
         request = self._request
         context, client = request.context, request.connection
         self._waits = waits
-        client.unblock, client.blocked_words = self._end, request.args
+        client.unblock, client.blocked_words = self._end, request.words
         reply, late_count = b"", 0
         try:
             while True:
@@ -148,7 +148,7 @@ class Blocked:
 
 def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes], list[bytes]]) -> Steps:
     """Do the same as `move_across`, but wait until there is an element."""
-    words, partition = request.args, request.context.coordinator.store.partition
+    words, partition = request.words, request.context.coordinator.store.partition
     source, destination = words[1:3]
     blocked, token = Blocked(request, parse_timeout(words[-1])), new_token(request)
     if partition(source) == partition(destination):
@@ -165,7 +165,7 @@ def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes]
 def pop_across(request: Request, command: Command) -> Steps:
     """Run a command that takes elements from the first of its keys that has some. BLPOP and the like wait until there is one."""
     check_words(request, command)
-    words, keys, count_at = request.args, command.keys.of(request.args), command.keys.count_at
+    words, keys, count_at = request.words, command.keys.of(request.words), command.keys.count_at
     kind = LIST if command.group == "list" else SORTED_SET
     place = count_at + 1 if count_at else 1
     before, after = ([*words[:count_at], b"1"], words[place + len(keys) :]) if count_at else (words[:1], words[-1:])

@@ -43,7 +43,7 @@ def run_across(request: Request, command: Command) -> Steps:
     if not command.is_write:
         reply, _ = yield from _run_on_copies(request, command, records)
         return reply
-    keys = command.keys.of(request.args)
+    keys = command.keys.of(request.words)
     if not keys:
         # The number of keys is wrong.
         check_words(request, command)
@@ -66,7 +66,7 @@ def run_across(request: Request, command: Command) -> Steps:
 def _run_on_copies(request: Request, command: Command, records: dict[bytes, bytes]) -> Generator[Step, Any, tuple[bytes, Keyspace]]:
     """Fetch the keys that `records` lacks, and run the command. SORT names further keys only while it runs, so then it is run again."""
     assert command.run is not None
-    keys = command.keys.of(request.args)
+    keys = command.keys.of(request.words)
     wanted: Iterable[bytes] = keys
     while True:
         yield from _fetch(request, records, {key: _fetching(command, key) for key in wanted if key not in records})
@@ -76,7 +76,7 @@ def _run_on_copies(request: Request, command: Command, records: dict[bytes, byte
             if record:
                 keyspace.load(key, record)
         try:
-            reply = keyspace.call(command.run, request.args, keys)
+            reply = keyspace.call(command.run, request.words, keys)
         except ClientError:
             if missing <= records.keys():
                 raise

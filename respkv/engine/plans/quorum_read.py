@@ -25,7 +25,7 @@ def heading(record: bytes) -> bytes:
 
 def run_on_records(request: Request, command: Command) -> Steps:
     """Read the records of a command's keys at the read quorum, and run it on them. Of a collection, they tell type and expiry only."""
-    keys = command.keys.of(request.args)
+    keys = command.keys.of(request.words)
     distinct = list(dict.fromkeys(keys))
     step = Read(distinct)
     if len(distinct) > 1:
@@ -48,7 +48,7 @@ def run_on_records(request: Request, command: Command) -> Steps:
     store.hold(records)
     try:
         assert command.run is not None
-        reply = command.run(keyspace, request.args)
+        reply = command.run(keyspace, request.words)
     finally:
         store.hold({})
     if command.name in SHOWING_VALUES:
@@ -70,4 +70,4 @@ def _reader(request: Request) -> tuple[Store, Keyspace]:
 
 def run_without_keys(request: Request, command: Command) -> bytes:
     assert command.run is not None
-    return command.run(_reader(request)[1], request.args)
+    return command.run(_reader(request)[1], request.words)

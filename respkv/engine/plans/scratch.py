@@ -35,4 +35,4 @@ def new_keyspace(request: Request, store: Store, *, clock: HybridClock | None = 
 def check_words(request: Request, command: Command) -> None:
     """Raise the ClientError that a command raises without any keys, because its arguments are wrong."""
     assert command.run is not None
-    command.run(new_keyspace(request, Store(ring_size=1)), request.args)
+    command.run(new_keyspace(request, Store(ring_size=1)), request.words)

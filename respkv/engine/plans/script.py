@@ -321,9 +321,9 @@ def run_without_leader(request: Request, command: Command) -> Steps:
 
     It runs here until it uses a key. Then it starts again on the leader of that key.
     """
-    if command.keys.of(request.args):
+    if command.keys.of(request.words):
         raise CrossSlotError
-    command, words = with_rights(request.client, command, request.args)
+    command, words = with_rights(request.client, command, request.words)
     assert command.run is not None
     db = request.context.executor.keyspace
     while True:

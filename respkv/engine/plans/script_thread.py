@@ -83,7 +83,7 @@ class _LongScript:
         self._command = command
         self._token = token
         self._started = request.context.turn.now
-        self.keys = list(dict.fromkeys(command.keys.of(request.args)))
+        self.keys = list(dict.fromkeys(command.keys.of(request.words)))
         """All are in one partition."""
         self._last: _Run | None = None
         self._log_at = self._started + min(request.context.settings.lua_time_limit / 1000, LOG_INTERVAL_S)
@@ -187,7 +187,7 @@ class _Run(ScriptThread):
     """One run on copies of the keys. Its thread uses nothing that the node changes."""
 
     def __init__(self, request: Request, command: Command, records: dict[bytes, bytes], *, started: float) -> None:
-        super().__init__(request.args, started=started)
+        super().__init__(request.words, started=started)
         self.records = records
         self.turn = Turn()
         self.turn.now, self.turn.wall_ms = request.context.turn.now, request.context.turn.wall_ms
@@ -199,7 +199,7 @@ class _Run(ScriptThread):
         for key, record in records.items():
             if record:
                 self.keyspace.load(key, record)
-        self._command, self._words = with_rights(request.client, command, request.args)
+        self._command, self._words = with_rights(request.client, command, request.words)
         self.reply = b""
         self.needed: NotReadyError | None = None
         """What the script lacks."""

@@ -47,8 +47,8 @@ class CommandStats:
             COMMANDS[ended.name].statistics.failed += ended.count
             self._count_error(ended.error, ended.count)
         if 0 < context.settings.slowlog_log_slower_than <= ended.microseconds:
-            for reply_queue, arguments in ended.lines[:ENDED_SHOWN_MAX]:
-                note_slow_command(context, arguments, reply_queue if isinstance(reply_queue, Client) else None, ended.microseconds)
+            for reply_queue, words in ended.lines[:ENDED_SHOWN_MAX]:
+                note_slow_command(context, words, reply_queue if isinstance(reply_queue, Client) else None, ended.microseconds)
         self._record_latency("quorum-timeout" if ended.error else "command", ended.microseconds)
 
     def ended(
@@ -72,13 +72,13 @@ class CommandStats:
                 note_slow_command(context, words[:2] + joined[place] if joined else words, client, microseconds)
         self._record_latency("command", microseconds)
 
-    def script_ended(self, arguments: list[bytes], client: Client) -> None:
+    def script_ended(self, words: list[bytes], client: Client) -> None:
         """Report a script that has run at once, if it was slow. Other commands that run at once are not timed."""
         context = self._context
         microseconds = int(context.executor.keyspace.scripts.take_last_s() * 1_000_000)
         if microseconds >= context.coordinator.request_stats.slow_us:
             if 0 < context.settings.slowlog_log_slower_than <= microseconds:
-                note_slow_command(context, arguments, client, microseconds)
+                note_slow_command(context, words, client, microseconds)
             self._record_latency("command", microseconds)
 
     def _takes_slow(self, microseconds: int) -> bool:

@@ -87,12 +87,12 @@ class Dispatcher:
             raise OverloadedError(self.overloaded)
         if self.context.monitors and "skip_monitor" in command.flags:
             # MONITOR shows a script before the commands that it calls.
-            show(self.context, session.subject, command, request.args)
+            show(self.context, session.subject, command, request.words)
         request.may_wait = not session.is_admitted
-        if self.is_led(command, request.args, keys) and not (command.blocks and request.may_wait):
+        if self.is_led(command, request.words, keys) and not (command.blocks and request.may_wait):
             # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is written by itself.
-            if len(keys) == 1 or (self._are_together(keys) and not command.is_blind(request.args)):
-                return self.lead(command, request.args, keys, session, quorum=request.quorum).waiting.reply_slot
+            if len(keys) == 1 or (self._are_together(keys) and not command.is_blind(request.words)):
+                return self.lead(command, request.words, keys, session, quorum=request.quorum).waiting.reply_slot
             return self._run(command, request, self._split(command, request, keys), session)
         result = command.handler(request)
         if result is None or isinstance(result, bytes):
@@ -103,11 +103,11 @@ class Dispatcher:
             result = _writing(result)
         return self._run(command, request, result, session)
 
-    def is_led(self, command: Command, arguments: list[bytes], keys: list[bytes]) -> bool:
+    def is_led(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
         """Return whether a command runs on the leader of its keys. Values that keep siblings are written there, too."""
         if command.run is None:
             return False
-        where = command.where_of(arguments)
+        where = command.where_of(words)
         if where is Where.COPIES:
             return False
         if where is Where.HERE:
@@ -117,11 +117,11 @@ class Dispatcher:
                 return False
         return self._are_together(keys) or command.name in SPLIT
 
-    def users_of(self, command: Command, arguments: list[bytes], keys: list[bytes]) -> dict[bytes, str]:
+    def users_of(self, command: Command, words: list[bytes], keys: list[bytes]) -> dict[bytes, str]:
         """Return who uses each key of a command, as in `ReplyQueue.busy`."""
-        if self.is_led(command, arguments, keys):
+        if self.is_led(command, words, keys):
             return {key: self.executor.leader_of(key) for key in keys}
-        write = BLIND_WRITES if command.is_blind(arguments) else ONE_COMMAND
+        write = BLIND_WRITES if command.is_blind(words) else ONE_COMMAND
         return dict.fromkeys(keys, write if command.is_write else READS)
 
     def _are_together(self, keys: list[bytes]) -> bool:
@@ -139,7 +139,7 @@ class Dispatcher:
         """Run a command on each partition with its share of the keys, and join the replies."""
         self.coordinator.reads.check(keys, request.quorum)
         self.coordinator.writes.check(keys, request.quorum)
-        words, step = request.args, command.keys.step
+        words, step = request.words, command.keys.step
         shares: dict[Any, list[bytes]] = {}
         for place in range(1, len(words), step):
             key = words[place]
@@ -149,7 +149,7 @@ class Dispatcher:
 
     def _write(self, command: Command, request: Request, step: Write, session: Session) -> ReplySlot:
         """Run a command that only writes, while all keys are in memory."""
-        writer = _Writer(self, command, request.args, session)
+        writer = _Writer(self, command, request.words, session)
         batches = self.coordinator.writes.write(writer, step.pairs, request.quorum)
         if request.client is not None:
             request.client.last = batches
@@ -159,7 +159,7 @@ class Dispatcher:
         return writer.reply_slot
 
     def _run(self, command: Command, request: Request, steps: Steps, session: Session) -> ReplySlot:
-        waiting = _Waiting(self, command, request.args, session)
+        waiting = _Waiting(self, command, request.words, session)
         self.context.operations.start(steps, on_done=waiting.end, quorum=request.quorum, client=request.client)
         return waiting.reply_slot
 

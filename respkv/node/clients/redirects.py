@@ -47,14 +47,14 @@ def check_membership(context: Context, client: Client, command: Command) -> None
         raise error("this node has left its cluster; nothing was done")
 
 
-def check_place(context: Context, client: Client, command: Command, arguments: list[bytes]) -> None:
+def check_place(context: Context, client: Client, command: Command, words: list[bytes]) -> None:
     """Raise MovedError if another node should run a command, or ClusterDownError if another one should return the map."""
     table = context.coordinator.table
     # The map of such a node gives all slots to itself. A client that took it would forget the other nodes.
     if command.name in MAPS and is_cut_off(context) and not any(route.has_quorum() for route in table.routes):
         raise ClusterDownError
     # Every node serves all shard channels, and has no copy of any.
-    slots = {key_slot(key) for key in command.keys.of(arguments)} if command.group != "pubsub" else set()
+    slots = {key_slot(key) for key in command.keys.of(words)} if command.group != "pubsub" else set()
     if len(slots) != 1:
         return
     slot = slots.pop()
@@ -67,7 +67,7 @@ def check_place(context: Context, client: Client, command: Command, arguments: l
     if knows_ring and leader in table.stored(partition) and leader not in table.suspects:
         members = members_by_id(context)
         if leader in members:
-            ports = ports_for(Request(context, arguments, client=client, resp=client.resp, quorum=None), members)
+            ports = ports_for(Request(context, words, client=client, resp=client.resp, quorum=None), members)
             raise MovedError(slot, host=members[leader].address.host, port=ports[leader])
 
 

@@ -147,24 +147,24 @@ class Session(Client):
         position = sets = gets = quick = 0
         self._schedule.touch(self)
         command = None
-        for arguments in commands:
-            command = table.get(arguments[0])
+        for words in commands:
+            command = table.get(words[0])
             if len(pending) + self._joined_count >= in_flight_max:
                 break
             if self.has_fast_path and may_be_plain and (command is SET or command is GET) and not self._barrier:
                 is_set = command is SET
                 if (
-                    len(arguments) == (3 if is_set else 2)
-                    and (in_memory or coordinator.is_ready(arguments[1]))
-                    and (all_plain or dispatcher.is_plain(arguments[1]))
+                    len(words) == (3 if is_set else 2)
+                    and (in_memory or coordinator.is_ready(words[1]))
+                    and (all_plain or dispatcher.is_plain(words[1]))
                 ):
-                    key, user = arguments[1], BLIND_WRITES if is_set else READS
+                    key, user = words[1], BLIND_WRITES if is_set else READS
                     if pending and busy.get(key, user) != user:
                         break
                     try:
                         if is_set:
                             sets += 1
-                            reply = coordinator.writes.set_plain(self, key, arguments[2])
+                            reply = coordinator.writes.set_plain(self, key, words[2])
                         elif coordinator.request_stats.long_bytes > long_bytes_max and schedule.must_wait_for_room(self, key):
                             break
                         else:
@@ -179,11 +179,11 @@ class Session(Client):
                             out.append(reply)
                     position += 1
                     continue
-            if may_be_quick and command is not None and command.quick is not None and self._run_now(command, arguments):
+            if may_be_quick and command is not None and command.quick is not None and self._run_now(command, words):
                 quick += 1
                 position += 1
                 continue
-            if not self._begin(command or find(arguments[0]), arguments, long_bytes_max=long_bytes_max):
+            if not self._begin(command or find(words[0]), words, long_bytes_max=long_bytes_max):
                 break
             self.update_fast_path()
             position += 1
@@ -192,22 +192,22 @@ class Session(Client):
             self._end_run(command, sets, gets, quick)
         return position
 
-    def _run_now(self, command: Command, arguments: list[bytes]) -> bool:
+    def _run_now(self, command: Command, words: list[bytes]) -> bool:
         """Begin a command on one key without the checks of the general path. Returns False if it needs them."""
-        if not self.has_fast_path or self._barrier or self._schedule.is_full or not command.accepts(len(arguments)) or not command.quick:
+        if not self.has_fast_path or self._barrier or self._schedule.is_full or not command.accepts(len(words)) or not command.quick:
             return False
         job = self._joinable
         if job is not None:
-            if self.pending and self.pending[-1] is job.waiting.reply_slot and job.join(arguments):
+            if self.pending and self.pending[-1] is job.waiting.reply_slot and job.join(words):
                 self._joined_count += 1
                 return True
             self._joinable = None
-        key, is_write = arguments[1], command.is_write
+        key, is_write = words[1], command.is_write
         if command.keys.count_at:
             # This is a script. If commands are pending, only the general path checks more keys than the first.
-            if len(arguments) < 4 or arguments[2] == b"0" or (self.pending and arguments[2] != b"1"):
+            if len(words) < 4 or words[2] == b"0" or (self.pending and words[2] != b"1"):
                 return False
-            key = arguments[3]
+            key = words[3]
         dispatcher, reply = self._dispatcher, None
         user = self.busy.get(key) if self.busy else None
         is_taken = user is not None and self._is_taken(key, dispatcher.executor.leader_of(key), is_write=is_write)
@@ -215,12 +215,12 @@ class Session(Client):
             return False
         try:
             if user is None or user == READS:
-                reply = dispatcher.executor.run_now(command.quick, arguments, key, is_write=is_write, resp=self.resp)
+                reply = dispatcher.executor.run_now(command.quick, words, key, is_write=is_write, resp=self.resp)
                 command.statistics.calls += reply is not None
             if reply is None:
-                if command.keys.count_at and arguments[2] != b"1":
+                if command.keys.count_at and words[2] != b"1":
                     return False
-                job = dispatcher.lead(command, arguments, [key], self, quorum=None)
+                job = dispatcher.lead(command, words, [key], self, quorum=None)
                 self.pending.append(job.waiting.reply_slot)
                 self.busy[key] = ONE_COMMAND if command.keys.count_at else user or dispatcher.executor.leader_of(key)
                 self._joinable = job if command.joins and self.reader is not None else None
@@ -232,7 +232,7 @@ class Session(Client):
         if reply is not None:
             self.reply(reply)
             if command.keys.count_at:
-                dispatcher.command_stats.script_ended(arguments, self.subject)
+                dispatcher.command_stats.script_ended(words, self.subject)
         self.last_command = command.shown_name
         return True
 
@@ -322,19 +322,19 @@ class Session(Client):
         """Return whether the connection can be closed now."""
         return not self.pending and self.held is None and (self.closing or (self.has_ended and not self.backlog))
 
-    def _begin(self, command: Command | None, arguments: list[bytes], *, long_bytes_max: int) -> bool:
+    def _begin(self, command: Command | None, words: list[bytes], *, long_bytes_max: int) -> bool:
         """Begin a command on the general path. Returns False if it has to wait."""
         if self._barrier or self._schedule.must_wait_for_turn(self):
             return False
         if self.closing:
             return True
         dispatcher, schedule = self._dispatcher, self._schedule
-        if command is None and arguments[0].upper() in CROSS_PROTOCOL_WORDS:
+        if command is None and words[0].upper() in CROSS_PROTOCOL_WORDS:
             dispatcher.context.statistics.protocol_errors_total += 1
             self._close("it sent POST or Host:, which is how web pages attack servers through a browser")
             return True
         try:
-            command = resolve(command, arguments, self, dispatcher.context)
+            command = resolve(command, words, self, dispatcher.context)
         except ClientError as error:
             if self.pending and command is not None and command.name == "EXEC":
                 # A pending WATCH would take effect after this EXEC, which has to end it.
@@ -345,14 +345,14 @@ class Session(Client):
         self.last_command = command.shown_name
         if self.transaction is not None and not command.immediate:
             self.apply_reply_mode()
-            self.queue(dispatcher.context, command, arguments)
+            self.queue(dispatcher.context, command, words)
             return True
         context = dispatcher.context
         is_paused = context.pause.holds(command, self.transaction) and not self.is_admitted
         if is_paused or (schedule.is_starting and command.needs_others and schedule.must_wait_for_start(self, now=context.turn.now)):
             return False
-        keys = command.keys.of(arguments)
-        if self.pending and self._must_wait(command, arguments, keys):
+        keys = command.keys.of(words)
+        if self.pending and self._must_wait(command, words, keys):
             return False
         if dispatcher.coordinator.request_stats.long_bytes > long_bytes_max and any(schedule.must_wait_for_room(self, key) for key in keys):
             return False
@@ -361,14 +361,14 @@ class Session(Client):
             self.silent = False
         context.statistics.commands_total += 1
         try:
-            self._carry_out(command, arguments, keys)
+            self._carry_out(command, words, keys)
         except ClientError as error:
             command.statistics.calls += 1
             self.reply(dispatcher.command_stats.failed(command, error))
         except Exception as error:
             self.reply(dispatcher.command_stats.internal_error(error))
         if context.monitors and "skip_monitor" not in command.flags:
-            show(context, self.subject, command, arguments)
+            show(context, self.subject, command, words)
         return True
 
     def _refuse(self, command: Command | None, error: ClientError) -> None:
@@ -387,26 +387,26 @@ class Session(Client):
         self.pending.clear()
         context.close_client(self.id)
 
-    def _must_wait(self, command: Command, arguments: list[bytes], keys: list[bytes]) -> bool:
+    def _must_wait(self, command: Command, words: list[bytes], keys: list[bytes]) -> bool:
         if command.waits:
             return True
         if not keys:
             return "fast" not in command.flags
-        users = self._dispatcher.users_of(command, arguments, keys)
+        users = self._dispatcher.users_of(command, words, keys)
         return any(self._is_taken(key, user, is_write=command.is_write) for key, user in users.items())
 
-    def _carry_out(self, command: Command, arguments: list[bytes], keys: list[bytes]) -> None:
+    def _carry_out(self, command: Command, words: list[bytes], keys: list[bytes]) -> None:
         dispatcher = self._dispatcher
         context = dispatcher.context
         quorum = self.quorum_of(context, is_write=command.is_write)
-        request = Request(context, arguments, client=self.subject, resp=self.resp, quorum=quorum)
+        request = Request(context, words, client=self.subject, resp=self.resp, quorum=quorum)
         if self.tracking is not None:
             context.tracking.follow(self, keys, reads=command.is_tracked, writes=command.is_write)
             if command.name not in {"MULTI", "EXEC"} and command.group != "connection":
                 context.tracking.end_exception(self)
         result = dispatcher.start(command, request, keys, self)
         if isinstance(result, list):
-            self._wait_for(command, result, dispatcher.users_of(command, arguments, keys))
+            self._wait_for(command, result, dispatcher.users_of(command, words, keys))
             return
         command.statistics.calls += 1
         if result is not None:
@@ -497,28 +497,28 @@ class Session(Client):
         self.begin_by = None
 
 
-def resolve(command: Command | None, arguments: list[bytes], client: Client, context: Context) -> Command:
+def resolve(command: Command | None, words: list[bytes], client: Client, context: Context) -> Command:
     """Return the command or subcommand. Raises the ClientError that Redis would reply with."""
     if command is None:
-        raise unknown_command(arguments)
-    if command.subcommands and len(arguments) > 1:
-        found = command.subcommands.get(arguments[1].upper())
+        raise unknown_command(words)
+    if command.subcommands and len(words) > 1:
+        found = command.subcommands.get(words[1].upper())
         if found is None:
-            raise unknown_subcommand(command, arguments[1])
+            raise unknown_subcommand(command, words[1])
         command = found
-    if not command.accepts(len(arguments)):
+    if not command.accepts(len(words)):
         raise ArgumentCountError(command.name.encode())
     if not client.authenticated and "no_auth" not in command.flags:
         if not context.users.is_open:
             raise ClientError("Authentication required.", code="NOAUTH")
         client.set_user(context.users.default)
     if client.is_restricted:
-        check(context, client, command, arguments)
+        check(context, client, command, words)
     if client.is_only_subscriber and command.name not in FOR_SUBSCRIBERS:
         allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"
         raise ClientError(f"Can't execute '{command.shown_name}': only {allowed} are allowed in this context")
     if not context.cluster.is_founded:
         check_membership(context, client, command)
     if is_redirected(context, client):
-        check_place(context, client, command, arguments)
+        check_place(context, client, command, words)
     return command

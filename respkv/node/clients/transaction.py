@@ -87,8 +87,8 @@ class Transaction(Session):
         """Return nothing: all replies leave together, as the reply to EXEC."""
         return []
 
-    def _carry_out(self, command: Command, arguments: list[bytes], keys: list[bytes]) -> None:
-        super()._carry_out(command, arguments, keys)
+    def _carry_out(self, command: Command, words: list[bytes], keys: list[bytes]) -> None:
+        super()._carry_out(command, words, keys)
         self.subject.update_fast_path()
         self._follow_client()
 
@@ -107,7 +107,7 @@ def run_transaction(dispatcher: Dispatcher, client: Client, queued: Queued, *, o
     if dispatcher.overloaded:
         raise OverloadedError(dispatcher.overloaded)
     context, coordinator = dispatcher.context, dispatcher.coordinator
-    lines = [(command, arguments, command.keys.of(arguments)) for command, arguments in queued]
+    lines = [(command, words, command.keys.of(words)) for command, words in queued]
     written = [key for command, _, keys in lines if command.is_write for key in keys]
     updated = [key for command, line, keys in lines if command.is_write and not command.is_blind(line) for key in keys]
     read = [key for command, _, keys in lines if not command.is_write for key in keys]
@@ -115,4 +115,4 @@ def run_transaction(dispatcher: Dispatcher, client: Client, queued: Queued, *, o
     coordinator.writes.check(written, quorum)
     coordinator.reads.check(updated, quorum)
     coordinator.reads.check(read, client.quorum_of(context, is_write=False))
-    Transaction(dispatcher, client, len(queued), on_done=on_done).enqueue([arguments for _, arguments in queued])
+    Transaction(dispatcher, client, len(queued), on_done=on_done).enqueue([words for _, words in queued])
