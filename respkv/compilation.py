@@ -1,9 +1,9 @@
 """Compile the files that every request passes through with mypyc, and let `respkv server` load the result.
 
-Rule 1: the files are compiled together, into a folder that is named after their text and the version of librt. After an edit or an
-upgrade that folder does not match any more, and all of them run from source until they are compiled again.
-Rule 2: only `respkv server` and `tools/simulate.py` load compiled files. Tests inside one process and planted bugs run the sources, because
-they replace functions and constants, which compiled files do not notice.
+Rule 1: the files are compiled together, into a folder that is named after their text and the version of librt. After an
+edit or an upgrade that folder does not match any more, and all of them run from source until they are compiled again.
+Rule 2: only `respkv server` and `tools/simulate.py` load compiled files. Tests inside one process and planted bugs run
+the sources, because they replace functions and constants, which compiled files do not notice.
 """
 
 from __future__ import annotations
@@ -58,16 +58,20 @@ _HOT_BY_PACKAGE: Final = {
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",
 }
-HOT: Final = ("respkv.metrics", *(f"respkv.{package}.{name}" for package, names in _HOT_BY_PACKAGE.items() for name in names.split()))
-"""Every module that a plain SET or GET passes through, and those whose classes inherit from theirs, because mypyc requires that. Also those
-that cost idle nodes and the simulator the most.
+HOT: Final = (
+    "respkv.metrics",
+    *(f"respkv.{package}.{name}" for package, names in _HOT_BY_PACKAGE.items() for name in names.split()),
+)
+"""Every module that a plain SET or GET passes through, and those whose classes inherit from theirs, because mypyc
+requires that. Also those that cost idle nodes and the simulator the most.
 Their constants are marked `Final`, which lets mypyc avoid dictionary look-ups."""
 
 SWITCH: Final = "RESPKV_COMPILED"
 """With the value `no`, this environment variable makes a node run from source: for profiling and debugging."""
 LINES_SHOWN = 5
 GCC_FLAGS = ["-flto=auto", "-fno-plt"]
-"""Inline small functions of other files, and call those of Python directly. Other compilers would need a special linker."""
+"""Inline small functions of other files, and call those of Python directly. Other compilers would need a special
+linker."""
 _SETUP = """
 import os
 from concurrent.futures import ThreadPoolExecutor
@@ -121,14 +125,20 @@ class _CompiledFinder(MetaPathFinder):
     """Finds compiled modules in a folder. All other modules are left to Python."""
 
     def __init__(self, folder: Path) -> None:
-        self._paths = {path.relative_to(folder).as_posix().split(".")[0].replace("/", "."): path for path in folder.rglob("*.so")}
+        self._paths = {
+            path.relative_to(folder).as_posix().split(".")[0].replace("/", "."): path for path in folder.rglob("*.so")
+        }
 
-    def find_spec(self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+    def find_spec(
+        self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
+    ) -> ModuleSpec | None:
         del path, target
         compiled = self._paths.get(fullname)
         if compiled is None:
             return None
-        return importlib.util.spec_from_file_location(fullname, compiled, loader=ExtensionFileLoader(fullname, str(compiled)))
+        return importlib.util.spec_from_file_location(
+            fullname, compiled, loader=ExtensionFileLoader(fullname, str(compiled))
+        )
 
 
 def load_compiled() -> None:

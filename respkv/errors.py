@@ -1,6 +1,7 @@
 """All errors that respkv raises.
 
-A `ClientError` becomes a RESP error that begins with its `code`. The connection stays open, except after a `ProtocolError`.
+A `ClientError` becomes a RESP error that begins with its `code`. The connection stays open, except after a
+`ProtocolError`.
 Other errors never reach a client.
 """
 
@@ -29,7 +30,10 @@ class ClientError(RespkvError):
 
 
 def as_text(word: bytes) -> str:
-    """Return the word of a client for an error. `ClientError.reply` turns it into the same bytes again, even if they are not UTF-8."""
+    """Return the word of a client for an error.
+
+    `ClientError.reply` turns it into the same bytes again, even if they are not UTF-8.
+    """
     return word.decode("utf-8", "surrogateescape")
 
 

@@ -18,7 +18,8 @@ class Format(NamedTuple):
     release: str
     """The first release that reads it."""
     handshake: int
-    """The version of the handshake in a cluster that uses it. Each format has its own, which keeps earlier releases out."""
+    """The version of the handshake in a cluster that uses it. Each format has its own, which keeps earlier releases
+    out."""
 
 
 FORMATS: Final = {

@@ -17,7 +17,10 @@ NO_CLUSTER = bytes(CLUSTER_BYTES)
 
 
 def new_node_id(rng: random.Random) -> NodeId:
-    """Return the id for an empty directory. A node that has lost its disk is another node, because it has forgotten its votes."""
+    """Return the id for an empty directory.
+
+    A node that has lost its disk is another node, because it has forgotten its votes.
+    """
     return rng.randbytes(20).hex()
 
 

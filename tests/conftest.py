@@ -1,4 +1,7 @@
-"""Settings for all tests, and the cluster that most tests with real processes share. Tests that need a missing program are skipped."""
+"""Settings for all tests, and the cluster that most tests with real processes share.
+
+Tests that need a missing program are skipped.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,11 @@ os.environ.setdefault("RESPKV_COMPILED", "no")
 # The duration of an example depends on the machine. Every run plays the same examples, so that a failure comes from the
 # last change. `--hypothesis-profile explore` looks for new ones, and remembers those that fail in `.hypothesis`.
 settings.register_profile(
-    "explore", settings.get_profile("default"), deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True
+    "explore",
+    settings.get_profile("default"),
+    deadline=None,
+    suppress_health_check=[HealthCheck.too_slow],
+    print_blob=True,
 )
 settings.register_profile("seeded", settings.get_profile("explore"), derandomize=True, database=None)
 settings.load_profile("seeded")
@@ -42,18 +49,25 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         missing = [program for program in needed if find(program) is None]
         if servers := [program for program in missing if program in SERVERS]:
             item.add_marker(
-                pytest.mark.skip(reason=f"{', '.join(servers)} missing: run `python -m tools.programs`, which needs micromamba")
+                pytest.mark.skip(
+                    reason=f"{', '.join(servers)} missing: run `python -m tools.programs`, which needs micromamba"
+                )
             )
         elif missing:
             # Chromium is not among them: installing it would take too long for every run.
             packages = sorted({PACKAGES.get(program, program) for program in missing})
-            item.add_marker(pytest.mark.skip(reason=f"{', '.join(missing)} missing: install Debian's {', '.join(packages)}"))
+            item.add_marker(
+                pytest.mark.skip(reason=f"{', '.join(missing)} missing: install Debian's {', '.join(packages)}")
+            )
         elif any(redis_version() < marker.kwargs.get("since", "") for marker in item.iter_markers("stock")):
             item.add_marker(pytest.mark.skip(reason="redis-server 7.2 missing: install conda-forge's redis-server"))
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Let real nodes have the processor first, because they have timeouts. Stop the shared cluster after its tests, which come first."""
+    """Let real nodes have the processor first, because they have timeouts.
+
+    Stop the shared cluster after its tests, which come first.
+    """
     if "PYTEST_XDIST_WORKER" in os.environ and not item.get_closest_marker("cluster"):
         # This cannot be undone. The group with real nodes is the largest, so it is the first that its worker gets.
         os.setpriority(os.PRIO_PROCESS, 0, max(NICENESS, os.getpriority(os.PRIO_PROCESS, 0)))

@@ -16,7 +16,17 @@ from tools import fuzz
 from tools.fuzzing import cluster
 from tools.fuzzing.targets import TARGETS
 
-COUNTS = {"resp": 300, "dump": 2000, "rdb": 200, "conf": 150, "acl": 100, "link": 1500, "frames": 25, "log": 80, "records": 150}
+COUNTS = {
+    "resp": 300,
+    "dump": 2000,
+    "rdb": 200,
+    "conf": 150,
+    "acl": 100,
+    "link": 1500,
+    "frames": 25,
+    "log": 80,
+    "records": 150,
+}
 MEMORY_BYTES_MAX = 64 << 20
 
 
@@ -53,10 +63,15 @@ def test_conversations_have_each_kind_of_section_and_each_call() -> None:
     process = cluster.stopped_world().processes[0]
     process.start()
     assert process.node.peers._handlers.keys() - {kind for kind, _ in found} == set()
-    assert process.node.rpc_server._handlers.keys() - {name.decode() for kind, name in found if kind == frames.REQUEST} == set()
+    assert (
+        process.node.rpc_server._handlers.keys() - {name.decode() for kind, name in found if kind == frames.REQUEST}
+        == set()
+    )
 
 
-def test_the_tool_replays_an_input(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_tool_replays_an_input(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     (tmp_path / "input").write_bytes(b"port many")
     monkeypatch.setattr("sys.argv", ["fuzz.py", "conf", "--replay", str(tmp_path / "input")])
     assert fuzz.main() == 0

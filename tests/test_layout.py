@@ -15,7 +15,19 @@ PACKAGE = ROOT / "respkv"
 PACKAGES = sorted(path for path in PACKAGE.iterdir() if path.is_dir() and any(path.glob("*.py")))
 # Tests with real processes, which belong to no single package.
 WHOLE_CLUSTER_TESTS = {"processes", "libraries", "upgrades"}
-TOP = {"pyproject.toml", "respkv", "tests", "conf", "docs", "README.md", "tools", ".ci", "LICENSE", "CHANGELOG.md", ".gitignore"}
+TOP = {
+    "pyproject.toml",
+    "respkv",
+    "tests",
+    "conf",
+    "docs",
+    "README.md",
+    "tools",
+    ".ci",
+    "LICENSE",
+    "CHANGELOG.md",
+    ".gitignore",
+}
 
 
 def package_name(package: Path) -> str:
@@ -31,7 +43,9 @@ def project() -> dict[str, Any]:
 def test_init_file_holds_the_map_and_nothing_else(package: Path) -> None:
     module = ast.parse((package / "__init__.py").read_text())
     assert ast.get_docstring(module), f"{package.name}/__init__.py has no docstring"
-    beyond = [node for node in module.body[1:] if not (isinstance(node, ast.ImportFrom) and node.module == "__future__")]
+    beyond = [
+        node for node in module.body[1:] if not (isinstance(node, ast.ImportFrom) and node.module == "__future__")
+    ]
     assert not beyond, f"{package.name}/__init__.py holds more than its docstring"
 
 

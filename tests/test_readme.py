@@ -9,7 +9,8 @@ Fenced blocks by language:
     text      Shown only.
 A block that cannot be run here follows the line `<!-- not run: REASON -->`.
 
-Rule 1: All blocks run on one cluster, which the first block of README.md starts. README.md comes first, then the other pages.
+Rule 1: All blocks run on one cluster, which the first block of README.md starts. README.md comes first, then the other
+pages.
 Rule 2: Readers would type the same, except for ports, process ids, the folder and `request-timeout`.
 """
 
@@ -37,7 +38,9 @@ from respkv.config.directives import lookup
 from tools.generate_readme import PAGES, ROOT, generated
 
 LANGUAGES = {"console", "sh", "python", "conf", "text"}
-BLOCK = re.compile(r"^(?:<!-- not run: (?P<reason>[^\n]+) -->\n)?```(?P<language>\w*)\n(?P<body>.*?)^```$", re.MULTILINE | re.DOTALL)
+BLOCK = re.compile(
+    r"^(?:<!-- not run: (?P<reason>[^\n]+) -->\n)?```(?P<language>\w*)\n(?P<body>.*?)^```$", re.MULTILINE | re.DOTALL
+)
 
 HOST = "127.0.0.1"
 FIRST_PORT = 7001
@@ -101,7 +104,10 @@ VARIABLE = re.compile(
 
 
 def shape(line: str) -> str:
-    """A line without the numbers that differ from run to run. Single digits stay: quorums, and how many nodes are up."""
+    """A line without the numbers that differ from run to run.
+
+    Single digits stay: quorums, and how many nodes are up.
+    """
     return " ".join(VARIABLE.sub(lambda found: found[0] if len(found[0]) == 1 else "#", line).split())
 
 
@@ -174,7 +180,12 @@ class Reader:
     def run(self, program: list[str], text: str) -> subprocess.CompletedProcess[str]:
         """Run a program to its end."""
         # FAKETTY makes redis-cli print as it does on a terminal.
-        environment = os.environ | {"FAKETTY": "1", "COLUMNS": "140", "NO_COLOR": "1", "RESPKV_PORT": str(self.first_port)}
+        environment = os.environ | {
+            "FAKETTY": "1",
+            "COLUMNS": "140",
+            "NO_COLOR": "1",
+            "RESPKV_PORT": str(self.first_port),
+        }
         return subprocess.run(
             [*program, self.adapted(text)],
             cwd=self.folder,
@@ -230,11 +241,15 @@ def work_through(block: Block, reader: Reader) -> None:
     if block.language == "console":
         for command, expected in steps_of(block.body):
             printed = reader.type(command, expected)
-            assert prints(reader.adapted(expected), printed), f"{block.place}: {command}\n--- expected\n{expected}\n--- printed\n{printed}"
+            assert prints(reader.adapted(expected), printed), (
+                f"{block.place}: {command}\n--- expected\n{expected}\n--- printed\n{printed}"
+            )
     elif block.language in {"sh", "python"}:
         program = ["bash", "-euc"] if block.language == "sh" else [sys.executable, "-c"]
         done = reader.run(program, block.body)
-        assert done.returncode == 0, f"{block.place}: exit code {done.returncode}\n{block.body}\n---\n{done.stdout}{done.stderr}"
+        assert done.returncode == 0, (
+            f"{block.place}: exit code {done.returncode}\n{block.body}\n---\n{done.stdout}{done.stderr}"
+        )
 
 
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
@@ -270,7 +285,9 @@ def test_links_lead_somewhere(page: Path) -> None:
             linked = (page.parent / name).resolve() if name else page
             assert linked.exists(), target
             titles = re.findall(r"^#+ (.+)$", linked.read_text(), re.MULTILINE) if anchor else []
-            assert not anchor or anchor in {re.sub(r"[^a-z0-9 -]", "", title.lower()).replace(" ", "-") for title in titles}, target
+            assert not anchor or anchor in {
+                re.sub(r"[^a-z0-9 -]", "", title.lower()).replace(" ", "-") for title in titles
+            }, target
 
 
 def test_functions_in_tables_exist() -> None:
@@ -293,5 +310,10 @@ def test_every_command_does_what_it_shows(tmp_path: Path) -> None:
         reader.stop()
     assert "All nodes ended." in (tmp_path / "up.log").read_text()
     fields = {line.split(":")[0] for line in info.splitlines()}
-    named = {name for page in PAGES for name in re.findall(r"\brespkv_[a-z0-9_]+", page.read_text()) if not name.endswith("_")}
+    named = {
+        name
+        for page in PAGES
+        for name in re.findall(r"\brespkv_[a-z0-9_]+", page.read_text())
+        if not name.endswith("_")
+    }
     assert sorted(named - fields) == []

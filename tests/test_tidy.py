@@ -9,7 +9,12 @@ from pathlib import Path
 from typing import NamedTuple
 
 ROOT = Path(__file__).parent.parent
-FILES = sorted(path for folder in ("respkv", "tools", "tests") for path in (ROOT / folder).rglob("*") if path.suffix in {".py", ".sh", ""})
+FILES = sorted(
+    path
+    for folder in ("respkv", "tools", "tests")
+    for path in (ROOT / folder).rglob("*")
+    if path.suffix in {".py", ".sh", ""}
+)
 SOURCES = [path for path in FILES if path.is_file()]
 PYTHON = [path for path in SOURCES if path.suffix == ".py"]
 FUNCTION_LINES_MAX = 60
@@ -69,20 +74,34 @@ MACHINES = [path for path in PYTHON if path.is_relative_to(ROOT / "respkv") and 
 
 def test_files_that_call_themselves_pure_are_in_the_contract() -> None:
     claims = {path for path in SERVER if "Pure." in content_of(path).docstring}
-    assert [relative(path) for path in claims if is_shell(path)] == [], "add it to the contract `pure` in pyproject.toml"
+    assert [relative(path) for path in claims if is_shell(path)] == [], (
+        "add it to the contract `pure` in pyproject.toml"
+    )
 
 
 def test_functions_are_short() -> None:
-    lengths = {f"{relative(path)}: {function.name}": function.lines for path in PYTHON for function in content_of(path).functions}
+    lengths = {
+        f"{relative(path)}: {function.name}": function.lines
+        for path in PYTHON
+        for function in content_of(path).functions
+    }
     assert {name: length for name, length in lengths.items() if length > FUNCTION_LINES_MAX} == {}
 
 
 def test_file_names_say_what_is_inside() -> None:
-    words = {path: {word for part in path.relative_to(ROOT).with_suffix("").parts for word in part.split("_")} for path in PYTHON}
+    words = {
+        path: {word for part in path.relative_to(ROOT).with_suffix("").parts for word in part.split("_")}
+        for path in PYTHON
+    }
     assert [relative(path) for path, found in words.items() if found & BANNED_NAMES] == []
 
 
 def test_only_server_and_cli_wait_and_start_tasks() -> None:
-    waiting = [f"{relative(path)}: {function.name}" for path in MACHINES for function in content_of(path).functions if function.is_async]
+    waiting = [
+        f"{relative(path)}: {function.name}"
+        for path in MACHINES
+        for function in content_of(path).functions
+        if function.is_async
+    ]
     assert waiting == []
     assert [f"{relative(path)}:{line}" for path in MACHINES for line in content_of(path).task_starts] == []

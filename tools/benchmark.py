@@ -11,8 +11,8 @@
     python tools/benchmark.py --publish       messages that reach 100 subscribers, through five nodes
     python tools/benchmark.py --repair        how soon replicas with a million keys are equal again after one missed writes
 
-Both servers use `appendfsync everysec`. A round measures redis-server and then respkv. The ratio is computed for each round, because
-the speed of a machine changes with time. Nothing else should run meanwhile.
+Both servers use `appendfsync everysec`. A round measures redis-server and then respkv. The ratio is computed for each
+round, because the speed of a machine changes with time. Nothing else should run meanwhile.
 """
 
 from __future__ import annotations
@@ -37,7 +37,22 @@ from tools.cluster.harness import running_cluster  # noqa: E402
 
 REQUESTS = {1: 100_000, 16: 600_000}
 PLAIN = ("set", "get")
-TYPES = ("incr", "lpush", "rpush", "lpop", "rpop", "sadd", "hset", "spop", "zadd", "zpopmin", "lrange_100", "lrange_600", "mset", "evalsha")
+TYPES = (
+    "incr",
+    "lpush",
+    "rpush",
+    "lpop",
+    "rpop",
+    "sadd",
+    "hset",
+    "spop",
+    "zadd",
+    "zpopmin",
+    "lrange_100",
+    "lrange_600",
+    "mset",
+    "evalsha",
+)
 SCRIPT = "redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 100) return redis.call('GET', KEYS[1])"
 MEASUREMENTS = {
     "large": large.run,
@@ -97,13 +112,19 @@ def compare(title: str, ports: tuple[int, int], tests: Sequence[str], rounds: in
 def code() -> str:
     """Return whether nodes run compiled or interpreted code."""
     program = "from respkv import compilation; compilation.load_compiled(); import respkv.server.main; print(compilation.describe())"
-    return subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, cwd=TOP, check=True).stdout.strip()
+    return subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, cwd=TOP, check=True
+    ).stdout.strip()
 
 
 def machine() -> str:
     """Describe the machine and both servers in one line."""
-    commit = subprocess.run(["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, cwd=TOP, check=False).stdout.strip()
-    version = subprocess.run(["redis-server", "--version"], capture_output=True, text=True, check=False).stdout.split()[2]
+    commit = subprocess.run(
+        ["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, cwd=TOP, check=False
+    ).stdout.strip()
+    version = subprocess.run(["redis-server", "--version"], capture_output=True, text=True, check=False).stdout.split()[
+        2
+    ]
     load = os.getloadavg()[0]
     python = platform.python_version()
     return (
@@ -119,7 +140,10 @@ def throughput(rounds: int, setups: list[int], tests: Sequence[str]) -> list[dic
         title = "one node, N=1" if count == 1 else f"{count} nodes, N=3 R=W=2"
         with tempfile.TemporaryDirectory() as name:
             directory = Path(name)
-            with redis_server(directory / "redis") as peer, running_cluster(directory / "respkv", count=count) as cluster:
+            with (
+                redis_server(directory / "redis") as peer,
+                running_cluster(directory / "respkv", count=count) as cluster,
+            ):
                 for port in (peer, cluster[0].port):
                     measure(port, "set", 16)
                 rows += compare(title, (peer, cluster[0].port), tests, rounds)
@@ -142,7 +166,9 @@ def main() -> None:
         for measurement in arguments.chosen:
             measurement()
         return
-    rows = throughput(arguments.rounds, arguments.nodes or [1, 3], arguments.test or (TYPES if arguments.types else PLAIN))
+    rows = throughput(
+        arguments.rounds, arguments.nodes or [1, 3], arguments.test or (TYPES if arguments.types else PLAIN)
+    )
     if arguments.json:
         arguments.json.write_text(json.dumps(rows, indent=1))
 

@@ -55,7 +55,11 @@ def play(scene: str, against: str, seconds: float, folder: Path, *, directives: 
 def row(scene: str, against: str, ledger: Ledger) -> str:
     """Return the line of the table for one scene."""
     counts = ledger.outcomes + ledger.wrong
-    return f"| {scene} | {against} | " + " | ".join(f"{counts[name]:,}" for name in COLUMNS) + f" | {ledger.longest_gap[0]:.1f} s |"
+    return (
+        f"| {scene} | {against} | "
+        + " | ".join(f"{counts[name]:,}" for name in COLUMNS)
+        + f" | {ledger.longest_gap[0]:.1f} s |"
+    )
 
 
 def main(arguments: list[str]) -> int:
@@ -78,7 +82,11 @@ def main(arguments: list[str]) -> int:
             ledger = play(scene, against, options.seconds, folder, directives=options.directives.split())
         print(row(scene, against, ledger), flush=True)
         if options.v:
-            told = [f"longest gap: {ledger.longest_gap}", *map(str, ledger.errors.most_common()), *ledger.examples[:EXAMPLES]]
+            told = [
+                f"longest gap: {ledger.longest_gap}",
+                *map(str, ledger.errors.most_common()),
+                *ledger.examples[:EXAMPLES],
+            ]
             print("\n".join(told), flush=True)
         is_fine = is_fine and (against != "respkv" or not ledger.wrong.total())
     return 0 if is_fine else 1

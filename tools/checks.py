@@ -17,8 +17,8 @@ STATIC_STEPS = {
     "import contracts": ["lint-imports"],
 }
 ON_WORKERS = ["-n", "3", "--dist", "loadgroup"]
-"""Options of pytest-xdist. `tests/conftest.py` puts all tests with real nodes into one group, which stays on one worker and mostly waits.
-The other two workers use what it leaves of two cores."""
+"""Options of pytest-xdist. `tests/conftest.py` puts all tests with real nodes into one group, which stays on one worker
+and mostly waits. The other two workers use what it leaves of two cores."""
 EXIT_INTERRUPTED = 130
 
 
@@ -39,16 +39,21 @@ def run_tests(arguments: list[str]) -> int:
     started = time.monotonic()
     # The tests start many nodes. From cached bytecode, each starts in less than half of the time.
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
-    code = subprocess.run([sys.executable, "-m", "pytest", *ON_WORKERS, *arguments], check=False, env=environment).returncode
+    code = subprocess.run(
+        [sys.executable, "-m", "pytest", *ON_WORKERS, *arguments], check=False, env=environment
+    ).returncode
     print(f"{'tests':<18}{'ok' if code == 0 else f'FAILED (exit code {code})'}  {time.monotonic() - started:.1f} s")
     return code
 
 
 def main(arguments: list[str]) -> int:
     """Run all checks. Return the exit code of pytest, or 1 if only another check failed."""
-    # Without its cache, mypy takes most of a minute. So it runs beside everything else, while tests wait for their nodes.
+    # Without its cache, mypy takes most of a minute. So it runs beside everything else, while tests wait for their
+    # nodes.
     with start_check("nice", "-n", "19", BIN / "mypy") as types:
-        failed = [name for name, step in STATIC_STEPS.items() if not has_passed(name, start_check(BIN / step[0], *step[1:]))]
+        failed = [
+            name for name, step in STATIC_STEPS.items() if not has_passed(name, start_check(BIN / step[0], *step[1:]))
+        ]
         provide()
         code = run_tests(arguments)
         if not has_passed("types", types):

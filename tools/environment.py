@@ -1,4 +1,6 @@
-"""Create or update the `.venv` of the checkout. With the argument `check`, only say by the exit code whether this Python will do.
+"""Create or update the `.venv` of the checkout.
+
+With the argument `check`, only say by the exit code whether this Python will do.
 
 Rule 1: The stamp is written last, so an interrupted run is repeated.
 Rule 2: A lock lets one process work at a time. The next one finds nothing left to do.
@@ -86,7 +88,9 @@ def is_usable() -> bool:
     """Return whether the environment has a supported Python and pip."""
     probes = ([__file__, "check"], ["-c", "import pip"])
     try:
-        return all(subprocess.run([PYTHON, *probe], capture_output=True, check=False).returncode == 0 for probe in probes)
+        return all(
+            subprocess.run([PYTHON, *probe], capture_output=True, check=False).returncode == 0 for probe in probes
+        )
     except OSError:
         return False
 
@@ -104,7 +108,9 @@ def install(requirements: list[str]) -> None:
         "--disable-pip-version-check",
         "--no-warn-script-location",
     ]
-    done = subprocess.run([*pip, "--editable", f"{ROOT}[compile,console]", *requirements], capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [*pip, "--editable", f"{ROOT}[compile,console]", *requirements], capture_output=True, text=True, check=False
+    )
     if done.returncode != 0:
         lines = (done.stdout + done.stderr).splitlines()
         print("\n".join(line for line in lines if not line.startswith("WARNING")), file=sys.stderr)

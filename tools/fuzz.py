@@ -52,10 +52,18 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("targets", nargs="*", metavar="TARGET", help="see tools/README.md (default: all)")
     parser.add_argument("--seconds", type=int, default=90, help="for each target (default: %(default)s)")
-    parser.add_argument("--input-seconds", type=int, default=20, help="an input that takes longer fails (default: %(default)s)")
-    parser.add_argument("--memory-mb", type=int, default=1024, help="an input fails if the process needs more (default: %(default)s)")
-    parser.add_argument("--dir", type=Path, default=ROOT / "build" / "fuzz", help="for corpora, logs and failures (default: build/fuzz)")
-    parser.add_argument("--blind", action="store_true", help="damage the seeds without watching coverage: several times as many inputs")
+    parser.add_argument(
+        "--input-seconds", type=int, default=20, help="an input that takes longer fails (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--memory-mb", type=int, default=1024, help="an input fails if the process needs more (default: %(default)s)"
+    )
+    parser.add_argument(
+        "--dir", type=Path, default=ROOT / "build" / "fuzz", help="for corpora, logs and failures (default: build/fuzz)"
+    )
+    parser.add_argument(
+        "--blind", action="store_true", help="damage the seeds without watching coverage: several times as many inputs"
+    )
     parser.add_argument("--replay", type=Path, metavar="FILE", help="run this input only; that needs no atheris")
     parser.add_argument("--child", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
@@ -82,7 +90,9 @@ def fuzz(name: str, options: argparse.Namespace) -> None:
             target.accepts(data)
         except Exception as error:
             # The message may be a traceback that a node has logged.
-            place = re.findall(r'File ".*", line \d+', "".join(traceback.format_exception(error.__cause__ or error)))[-1]
+            place = re.findall(r'File ".*", line \d+', "".join(traceback.format_exception(error.__cause__ or error)))[
+                -1
+            ]
             if place not in places:
                 places.add(place)
                 traceback.print_exc()
@@ -111,7 +121,11 @@ def fuzz(name: str, options: argparse.Namespace) -> None:
         "report_slow_units": options.input_seconds,
         "artifact_prefix": f"{folder / 'failures'}/",
     }
-    atheris.Setup([sys.argv[0], str(folder / "corpus"), *[f"-{flag}={value}" for flag, value in flags.items()]], run, custom_mutator=mutate)
+    atheris.Setup(
+        [sys.argv[0], str(folder / "corpus"), *[f"-{flag}={value}" for flag, value in flags.items()]],
+        run,
+        custom_mutator=mutate,
+    )
     atheris.Fuzz()
 
 
@@ -121,12 +135,26 @@ def campaign(name: str, options: argparse.Namespace) -> bool:
     for part in ("corpus", "failures"):
         (folder / part).mkdir(parents=True, exist_ok=True)
     earlier = {path: path.stat().st_mtime_ns for path in (folder / "failures").iterdir()}
-    limits = [f"--seconds={options.seconds}", f"--input-seconds={options.input_seconds}", f"--memory-mb={options.memory_mb}"]
+    limits = [
+        f"--seconds={options.seconds}",
+        f"--input-seconds={options.input_seconds}",
+        f"--memory-mb={options.memory_mb}",
+    ]
     with (folder / "log").open("wb") as log:
-        command = [sys.executable, __file__, name, "--child", f"--dir={folder.parent}", *limits, *["--blind"] * options.blind]
+        command = [
+            sys.executable,
+            __file__,
+            name,
+            "--child",
+            f"--dir={folder.parent}",
+            *limits,
+            *["--blind"] * options.blind,
+        ]
         code = subprocess.run(command, stdout=log, stderr=log, check=False).returncode
     progress = _PROGRESS.findall((folder / "log").read_text(errors="replace")) or [("0", "0")]
-    failures = [path for path in sorted((folder / "failures").iterdir()) if earlier.get(path) != path.stat().st_mtime_ns]
+    failures = [
+        path for path in sorted((folder / "failures").iterdir()) if earlier.get(path) != path.stat().st_mtime_ns
+    ]
     count, edges = map(int, progress[-1])
     print(f"| {name} | {count:,} | {'-' if options.blind else f'{edges:,}'} | {len(failures)} |", flush=True)
     for path in failures:
@@ -146,7 +174,11 @@ def main() -> int | str:
     if options.replay:
         if len(options.targets) != 1 or not options.replay.is_file():
             return "--replay needs one target, and a file that exists"
-        print("accepted" if targets[options.targets[0]].accepts(options.replay.read_bytes()) else "refused with a clear error")
+        print(
+            "accepted"
+            if targets[options.targets[0]].accepts(options.replay.read_bytes())
+            else "refused with a clear error"
+        )
         return 0
     if importlib.util.find_spec("atheris") is None:
         return NO_ATHERIS

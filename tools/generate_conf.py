@@ -108,7 +108,9 @@ def _entry(directive: AnyDirective, text: str) -> str:
         "Scope": f"{'cluster' if directive.is_shared else 'node'}{', at start' if directive.at_start else ''}",
     }
     summary = ". ".join(f"{name}: {fact}" for name, fact in facts.items() if fact) + "."
-    return "\n".join([_comment("\n\n".join([text, summary])), line_for(directive.name, directive.words(Settings().value(directive)))])
+    return "\n".join(
+        [_comment("\n\n".join([text, summary])), line_for(directive.name, directive.words(Settings().value(directive)))]
+    )
 
 
 def _heading(text: str) -> str:
@@ -122,7 +124,12 @@ def _comment(text: str) -> str:
     for paragraph in text.split("\n\n"):
         indent = "#     " if paragraph.startswith("    ") else "# "
         wrapped = textwrap.fill(
-            paragraph.strip(), WIDTH, initial_indent=indent, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False
+            paragraph.strip(),
+            WIDTH,
+            initial_indent=indent,
+            subsequent_indent=indent,
+            break_long_words=False,
+            break_on_hyphens=False,
         )
         paragraphs.append(wrapped)
     return "\n#\n".join(paragraphs)

@@ -1,6 +1,7 @@
-"""Write the tables in the pages (README.md and others) from the tables of commands and directives. A test compares them.
+"""Write the tables in the pages (README.md and others) from the tables of commands and directives.
 
-A table stands between the lines `<!-- generated: NAME -->` and `<!-- end of NAME -->`. The rest is written by hand.
+A test compares them. A table stands between the lines `<!-- generated: NAME -->` and `<!-- end of NAME -->`. The rest
+is written by hand.
 """
 
 from __future__ import annotations
@@ -20,7 +21,10 @@ from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
 from respkv.engine.table import COMMANDS  # noqa: E402
 from tools.generate_conf import documentation, range_of, title_of  # noqa: E402
 
-PAGES = [ROOT / "README.md", *sorted(page for name in ("conf", "docs", "respkv", "tests", "tools") for page in (ROOT / name).rglob("*.md"))]
+PAGES = [
+    ROOT / "README.md",
+    *sorted(page for name in ("conf", "docs", "respkv", "tests", "tools") for page in (ROOT / name).rglob("*.md")),
+]
 TITLES = {
     "string": "Strings and counters",
     "hash": "Hashes",

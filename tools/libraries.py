@@ -38,14 +38,20 @@ def lose_leader(cluster: Cluster, key: bytes, is_done: Callable[[int], bool]) ->
 def run_celery(cluster: Cluster) -> None:
     """Send all tasks and wait for their results. Those in the middle of a command when the node dies may have none."""
     # The result backend has one address, so its node has to stay up.
-    urls = [f"redis://{HOST}:{node.port}" for node in cluster.nodes if node is not cluster.preference_list(b"{celery}")[0]]
+    urls = [
+        f"redis://{HOST}:{node.port}" for node in cluster.nodes if node is not cluster.preference_list(b"{celery}")[0]
+    ]
     os.environ |= {"CELERY_BROKER_URL": ";".join(urls), "CELERY_RESULT_BACKEND": urls[-1]}
     results = [double.delay(number) for number in range(JOBS)]
     words = ["--quiet", "--app", "tools.faults.celery_shop", "worker", "--pool", "threads", "-c", str(THREADS)]
     with subprocess.Popen([sys.executable, "-m", "celery", *words], cwd=ROOT) as worker:
         try:
             lose_leader(cluster, b"{celery}", lambda number: bool(results[number].ready()))
-            wait_until("the tasks are done", lambda: sum(result.ready() for result in results) >= JOBS - THREADS, within_s=PATIENCE_S)
+            wait_until(
+                "the tasks are done",
+                lambda: sum(result.ready() for result in results) >= JOBS - THREADS,
+                within_s=PATIENCE_S,
+            )
             print(f"  {sum(not result.ready() for result in results)} without a result")
             assert worker.poll() is None
         finally:

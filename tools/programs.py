@@ -1,6 +1,7 @@
 """Install the programs that tests need: Redis to compare with, iptables and ip for networks, and openssl to make certificates.
 
-`python -m tools.programs` also installs Redis 8 and Valkey 9 with micromamba, and exits with 1 if any program stays missing.
+`python -m tools.programs` also installs Redis 8 and Valkey 9 with micromamba, and exits with 1 if any program stays
+missing.
 """
 
 from __future__ import annotations
@@ -24,9 +25,11 @@ PACKAGES = {
 }
 """The Debian package of each program."""
 SERVERS = {"redis-8": ("redis-server", 8), "valkey-9": ("valkey-server", 9)}
-"""Servers that are newer than Debian's: the name of the program and of its package in conda-forge, and the major version."""
+"""Servers that are newer than Debian's: the name of the program and of its package in conda-forge, and the major
+version."""
 SERVERS_FOLDER = Path(__file__).resolve().parents[1] / ".programs"
-"""It is not on PATH, because replies are compared with Debian's redis-server. Each server has a folder, as both have a redis-server."""
+"""It is not on PATH, because replies are compared with Debian's redis-server. Each server has a folder, as both have a
+redis-server."""
 POLICY = Path("/usr/sbin/policy-rc.d")
 
 
@@ -71,7 +74,12 @@ def apt_get(*arguments: str) -> None:
     """Run apt-get, and show its output if it fails."""
     environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
     done = subprocess.run(
-        ["apt-get", "-q", *arguments], env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+        ["apt-get", "-q", *arguments],
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
     )
     if done.returncode != 0:
         print(done.stdout[-2000:], done.stderr[-2000:], sep="\n")
@@ -91,7 +99,9 @@ def provide() -> None:
         absent = missing()
     if absent:
         packages = sorted({PACKAGES[program] for program in absent})
-        print(f"{', '.join(absent)} missing: the tests that need them are skipped. On Debian: apt-get install {' '.join(packages)}.")
+        print(
+            f"{', '.join(absent)} missing: the tests that need them are skipped. On Debian: apt-get install {' '.join(packages)}."
+        )
 
 
 def provide_servers() -> None:
@@ -105,8 +115,18 @@ def provide_servers() -> None:
         print(f"{name} missing: installing conda-forge's {package} {version}", flush=True)
         # An interrupted installation may have left the folder.
         shutil.rmtree(SERVERS_FOLDER / name, ignore_errors=True)
-        options = ["--yes", "--quiet", "--prefix", str(SERVERS_FOLDER / name), "--override-channels", "--channel", "conda-forge"]
-        subprocess.run(["micromamba", "create", *options, f"{package}={version}"], stdin=subprocess.DEVNULL, check=False)
+        options = [
+            "--yes",
+            "--quiet",
+            "--prefix",
+            str(SERVERS_FOLDER / name),
+            "--override-channels",
+            "--channel",
+            "conda-forge",
+        ]
+        subprocess.run(
+            ["micromamba", "create", *options, f"{package}={version}"], stdin=subprocess.DEVNULL, check=False
+        )
 
 
 if __name__ == "__main__":

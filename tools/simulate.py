@@ -74,7 +74,10 @@ def run_seeds(options: argparse.Namespace) -> int:
 
 
 def run_one(options: argparse.Namespace) -> int:
-    """Play one seed twice, and check that both runs are equal. The exit code is 1 if the seed failed or the runs differ."""
+    """Play one seed twice, and check that both runs are equal.
+
+    The exit code is 1 if the seed failed or the runs differ.
+    """
     verdict, seconds = play_seed(options.seed, options, keep_trace=True)
     if options.verbose:
         print("\n".join(verdict.trace[-TRACE_LINES:]))
@@ -87,7 +90,10 @@ def run_one(options: argparse.Namespace) -> int:
 
 
 def run_planted(processes: int) -> int:
-    """Print which seed or scene finds each planted bug, and after how much processor time. The exit code is 1 if a bug was not found."""
+    """Print which seed or scene finds each planted bug, and after how much processor time.
+
+    The exit code is 1 if a bug was not found.
+    """
     missed, total_s = 0, 0.0
     print(f"{'planted bug':<34}{'found by':<15}{'after':<9}first violation")
     with ProcessPoolExecutor(processes) as pool:
@@ -102,7 +108,10 @@ def run_planted(processes: int) -> int:
 
 
 def hunt(name: str) -> tuple[str, float, str]:
-    """Play the scene of a planted bug, or seeds until one finds it. Return which, the processor time and the first violation."""
+    """Play the scene of a planted bug, or seeds until one finds it.
+
+    Return which, the processor time and the first violation.
+    """
     started = time.process_time()
     if name in SCENES:
         SCENES[name]()  # It has to pass without the bug.
@@ -116,13 +125,23 @@ def hunt(name: str) -> tuple[str, float, str]:
 def main(arguments: list[str]) -> int:
     """Parse the arguments and play."""
     parser = argparse.ArgumentParser(description="Play seeds of the simulator.")
-    parser.add_argument("--seeds", type=seed_range, default=range(1, 41), metavar="A:B", help="play seeds A to B - 1 (default: 1:41)")
+    parser.add_argument(
+        "--seeds", type=seed_range, default=range(1, 41), metavar="A:B", help="play seeds A to B - 1 (default: 1:41)"
+    )
     parser.add_argument("--seed", type=int, metavar="N", help="play one seed twice and compare the runs")
-    parser.add_argument("--nodes", type=int, choices=range(1, 10), metavar="N", help="use this many nodes, whatever the seed says")
-    parser.add_argument("--with", dest="forced", action="append", default=[], choices=RARE, help="add a rare feature to every seed")
-    parser.add_argument("--processes", type=int, default=2, metavar="N", help="play this many seeds at the same time (default: 2)")
+    parser.add_argument(
+        "--nodes", type=int, choices=range(1, 10), metavar="N", help="use this many nodes, whatever the seed says"
+    )
+    parser.add_argument(
+        "--with", dest="forced", action="append", default=[], choices=RARE, help="add a rare feature to every seed"
+    )
+    parser.add_argument(
+        "--processes", type=int, default=2, metavar="N", help="play this many seeds at the same time (default: 2)"
+    )
     parser.add_argument("--planted", action="store_true", help="check that planted bugs are found")
-    parser.add_argument("-v", "--verbose", action="store_true", help="print every seed, and with --seed its last events")
+    parser.add_argument(
+        "-v", "--verbose", action="store_true", help="print every seed, and with --seed its last events"
+    )
     options = parser.parse_args(arguments)
     if options.planted:
         return run_planted(options.processes)

@@ -3,8 +3,8 @@
 python tools/soak.py                                     # 30 minutes, 10,000 keys a second, three nodes
 python tools/soak.py --directives '--maxmemory 64mb'
 
-One node after the other is paused with SIGSTOP. The exit code is 1 if memory, disk or tombstones do not level off, if a key stays, or if
-an `expired` event comes late outside the pauses.
+One node after the other is paused with SIGSTOP. The exit code is 1 if memory, disk or tombstones do not level off, if a
+key stays, or if an `expired` event comes late outside the pauses.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ RECOVERY_MS = 2000
 """Keys that expire up to this long after a pause belong to it: the node has to meet the others again."""
 SAMPLE_S = 5.0
 GROWTH_MAX = 1.2
-"""A figure has levelled off if its peak in the last third of the run is at most this times its peak in the middle third."""
+"""A figure has levelled off if its peak in the last third of the run is at most this times its peak in the middle
+third."""
 RATE_MIN = 0.99
 LEVELS = ("memory MB", "disk MB", "tombstones", "keys")
 
@@ -65,7 +66,10 @@ class Soak:
     late_count: int = 0
 
     def write(self, node: NodeProcess, index: int) -> None:
-        """Write one connection's share of the keys, and catch up after a pause. The name of a key begins with the time of its expiry."""
+        """Write one connection's share of the keys, and catch up after a pause.
+
+        The name of a key begins with the time of its expiry.
+        """
         began, rate = time.monotonic(), self.options.rate / len(self.written)
         with node.connect(timeout_s=60.0) as wire:
             while not self.ended.wait(BURST_S):
@@ -92,7 +96,9 @@ class Soak:
                 at_ms = int(wire.reply()[2].partition(b":")[0])
                 delay_ms = now_ms() - at_ms
                 self.events_count += 1
-                if delay_ms > min(self.latest_ms, LATE_MS) and not any(first <= at_ms <= last for first, last in self.pauses[-3:]):
+                if delay_ms > min(self.latest_ms, LATE_MS) and not any(
+                    first <= at_ms <= last for first, last in self.pauses[-3:]
+                ):
                     self.latest_ms = max(self.latest_ms, delay_ms)
                     self.late_count += delay_ms > LATE_MS
 
@@ -135,7 +141,10 @@ def measure(cluster: Cluster) -> tuple[list[int], set[str]]:
 
 
 def watch(soak: Soak, cluster: Cluster) -> list[list[int]]:
-    """Print the peaks of each interval, and the median time of a pipeline, until the time is over. Returns all samples."""
+    """Print the peaks of each interval, and the median time of a pipeline, until the time is over.
+
+    Returns all samples.
+    """
     options, began = soak.options, time.monotonic()
     samples: list[list[int]] = []
     shown, waits, used_s = 0, set[str](), processor_s(cluster)
@@ -187,10 +196,14 @@ def run(options: argparse.Namespace, folder: Path) -> list[str]:
     soak = Soak(options, written=[0] * count, errors=[0] * count)
     directives = ["--notify-keyspace-events", "Ex", *shlex.split(options.directives)]
     with running_cluster(folder, count=options.nodes, directives=directives) as cluster:
-        print(f"{options.nodes} nodes, {cluster[0].info('respkv')['respkv_code']}, on {len(os.sched_getaffinity(0))} cores", flush=True)
+        print(
+            f"{options.nodes} nodes, {cluster[0].info('respkv')['respkv_code']}, on {len(os.sched_getaffinity(0))} cores",
+            flush=True,
+        )
         threading.Thread(target=soak.listen, args=(cluster[0],), daemon=True).start()
         threads = [
-            threading.Thread(target=soak.write, args=(node, index)) for index, node in enumerate(cluster.nodes * CONNECTIONS_PER_NODE)
+            threading.Thread(target=soak.write, args=(node, index))
+            for index, node in enumerate(cluster.nodes * CONNECTIONS_PER_NODE)
         ]
         threads += [threading.Thread(target=soak.pause, args=(cluster.nodes,))] if options.pause else []
         for thread in threads:
@@ -210,11 +223,17 @@ def main() -> int:
     parser.add_argument("--minutes", type=float, default=30.0, help="how long to write (default: 30)")
     parser.add_argument("--rate", type=int, default=10_000, help="keys a second (default: 10000)")
     parser.add_argument("--ttl", type=float, default=20.0, help="how many seconds a key lives (default: 20)")
-    parser.add_argument("--counters", type=int, default=0, help="per cent of the keys that are written with INCR and PEXPIREAT, not SET")
+    parser.add_argument(
+        "--counters", type=int, default=0, help="per cent of the keys that are written with INCR and PEXPIREAT, not SET"
+    )
     parser.add_argument("--nodes", type=int, default=3, help="default: 3")
     parser.add_argument("--pause", type=float, default=1.3, help="seconds of a pause, or 0 for none (default: 1.3)")
-    parser.add_argument("--pause-every", type=float, default=30.0, help="seconds from one pause to the next (default: 30)")
-    parser.add_argument("--show-every", type=float, default=60.0, help="seconds from one line to the next (default: 60)")
+    parser.add_argument(
+        "--pause-every", type=float, default=30.0, help="seconds from one pause to the next (default: 30)"
+    )
+    parser.add_argument(
+        "--show-every", type=float, default=60.0, help="seconds from one line to the next (default: 60)"
+    )
     parser.add_argument("--directives", default="", help="other settings of the nodes, such as '--maxmemory 64mb'")
     parser.add_argument("--keep", type=Path, help="keep data and logs in this directory")
     options = parser.parse_args()

@@ -1,6 +1,7 @@
 """Adds compiled files to the wheel, if the environment that builds it has some for these sources.
 
-So `respkv compile`, and then `pip wheel --no-build-isolation --no-deps .`, make a wheel for this platform. Other builds make one for all.
+So `respkv compile`, and then `pip wheel --no-build-isolation --no-deps .`, make a wheel for this platform. Other builds
+make one for all.
 """
 
 from __future__ import annotations

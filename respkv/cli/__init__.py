@@ -15,16 +15,16 @@
 `units`         formats bytes, counts, shares and durations
 `output`        prints lines and tables
 
-`importing` and `backups` copy keys. Their parts:
-`redis_masters` finds the servers that hold all keys together, and follows slots that move
-`redis_source`  reads the keys of one server, each with its expiry
-`redis_target`  writes keys and functions into the cluster
-`redis_node`    sends groups of commands, and repeats those that were refused
-`tally`         counts what was copied, and names what was not
+`importing`      and `backups` copy keys. Their parts:
+`redis_masters`  finds the servers that hold all keys together, and follows slots that move
+`redis_source`   reads the keys of one server, each with its expiry
+`redis_target`   writes keys and functions into the cluster
+`redis_node`     sends groups of commands, and repeats those that were refused
+`tally`          counts what was copied, and names what was not
 
-`up` runs a local cluster. Its parts:
-`local_cluster` manages the folder with the files of all nodes
-`processes`     starts and stops nodes
-`legacy`        decides when `--restart` starts a node again
-`readiness`     checks whether all nodes agree
+`up`             runs a local cluster. Its parts:
+`local_cluster`  manages the folder with the files of all nodes
+`processes`      starts and stops nodes
+`legacy`         decides when `--restart` starts a node again
+`readiness`      checks whether all nodes agree
 """

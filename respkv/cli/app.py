@@ -37,17 +37,25 @@ COMMANDS = {
     "restore": "backups:run_restore",
     "compile": "compilation:run_compile",
     "repair": "repair:run_repair",
-    **{name: f"ring_changes:{name}" for name in ("leave", "replace", "rebalance", "cancel", "forget", "recover", "found", "join")},
+    **{
+        name: f"ring_changes:{name}"
+        for name in ("leave", "replace", "rebalance", "cancel", "forget", "recover", "found", "join")
+    },
     "version": "app:version",
 }
 """The file and the function of each command. To import all of them would take nearly twice as long as to import one."""
-PARSING: dict[str, dict[str, Any]] = {"server": {"help_option_names": sorted(HELP_WORDS)}, "up": {"ignore_unknown_options": True}}
+PARSING: dict[str, dict[str, Any]] = {
+    "server": {"help_option_names": sorted(HELP_WORDS)},
+    "up": {"ignore_unknown_options": True},
+}
 
 
 def run_app(arguments: list[str]) -> int:
     """Run one command. Typer ends the process with its exit code, unless it raises an error."""
     arguments = ["version"] if arguments[:1] == ["--version"] else arguments
-    app = typer.Typer(no_args_is_help=True, pretty_exceptions_enable=False, rich_markup_mode="markdown", result_callback=_exit)
+    app = typer.Typer(
+        no_args_is_help=True, pretty_exceptions_enable=False, rich_markup_mode="markdown", result_callback=_exit
+    )
     app.callback(help="A Redis-protocol server cluster that keeps its data the way Amazon's Dynamo does.")(_options)
     for name in COMMANDS.keys() & arguments[:1] or COMMANDS:
         command, epilog = resolve_name(f"respkv.cli.{COMMANDS[name]}"), None
@@ -67,12 +75,17 @@ def _exit(code: int | None, **_given: bool) -> None:
     sys.exit(code)
 
 
-def _options(*, _version: Annotated[bool, typer.Option("--version", help="The same as the command `version`.")] = False) -> None:
+def _options(
+    *, _version: Annotated[bool, typer.Option("--version", help="The same as the command `version`.")] = False
+) -> None:
     """Declare the options before a command, for the help. `run_app` recognizes them by itself."""
 
 
 def supplied(command: Callable[..., Any], name: str, *, by: Callable[..., int]) -> Callable[..., int]:
-    """Replace a parameter of a command with the options of a function that supplies it. That function takes the command first."""
+    """Replace a parameter of a command with the options of a function that supplies it.
+
+    That function takes the command first.
+    """
     own = [each for each in inspect.signature(command, eval_str=True).parameters.values() if each.name != name]
     _, *options = inspect.signature(by, eval_str=True).parameters.values()
 
@@ -88,10 +101,13 @@ def supplied(command: Callable[..., Any], name: str, *, by: Callable[..., int]) 
 def run_with_address(
     command: Callable[..., int],
     *,
-    host: Annotated[str, typer.Option("--host", "-h", envvar="RESPKV_HOST", help="The node to ask; any will do.")] = LOOPBACK,
+    host: Annotated[
+        str, typer.Option("--host", "-h", envvar="RESPKV_HOST", help="The node to ask; any will do.")
+    ] = LOOPBACK,
     port: Annotated[int, typer.Option("--port", "-p", envvar="RESPKV_PORT", min=1, max=65535, help="Its port.")] = 7001,
     password: Annotated[
-        str | None, typer.Option("--pass", "-a", envvar="REDISCLI_AUTH", show_default=False, help="The password (requirepass).")
+        str | None,
+        typer.Option("--pass", "-a", envvar="REDISCLI_AUTH", show_default=False, help="The password (requirepass)."),
     ] = None,
     tls: Annotated[bool, typer.Option("--tls", envvar="RESPKV_TLS", help="Connect with TLS.")] = False,
     ca_file: Annotated[
@@ -101,17 +117,24 @@ def run_with_address(
     key_file: Annotated[str | None, typer.Option("--key", envvar="RESPKV_KEY", help="Its private key.")] = None,
 ) -> int:
     """Run a command that asks a node."""
-    files = {name: path for name, path in (("ssl_ca_certs", ca_file), ("ssl_certfile", cert_file), ("ssl_keyfile", key_file)) if path}
+    files = {
+        name: path
+        for name, path in (("ssl_ca_certs", ca_file), ("ssl_certfile", cert_file), ("ssl_keyfile", key_file))
+        if path
+    }
     # Like redis-cli, check who signed the certificate, but not the name in it.
     options = {"connection_class": redis.SSLConnection, "ssl_check_hostname": False, **files} if tls else {}
     return command(address=Address(host, port, password, options, tls_files=files))
 
 
-def server(arguments: Annotated[list[str] | None, typer.Argument(metavar="[CONF_FILE] [--directive value ...]")] = None) -> None:
+def server(
+    arguments: Annotated[list[str] | None, typer.Argument(metavar="[CONF_FILE] [--directive value ...]")] = None,
+) -> None:
     """Run one node.
 
-    CONF_FILE contains directives like those of redis.conf (- reads standard input). Each directive can also be given as an option, which
-    takes precedence over the file: `respkv server my.conf --port 7001 --maxmemory 1gb`. conf/respkv.conf explains all directives.
+    CONF_FILE contains directives like those of redis.conf (- reads standard input). Each directive can also be given as
+    an option, which takes precedence over the file: `respkv server my.conf --port 7001 --maxmemory 1gb`.
+    conf/respkv.conf explains all directives.
 
     After SIGTERM or SIGINT the node hands over what it leads, and stops. A second signal stops it at once.
 
@@ -123,12 +146,14 @@ def server(arguments: Annotated[list[str] | None, typer.Argument(metavar="[CONF_
 
 def console(
     address: Address,
-    listen: Annotated[int, typer.Option(min=0, max=65535, help="The port of the page on this machine; 0 takes any free one.")] = 7000,
+    listen: Annotated[
+        int, typer.Option(min=0, max=65535, help="The port of the page on this machine; 0 takes any free one.")
+    ] = 7000,
 ) -> int:
     """Serve a page that shows the ring, where keys are stored, and what reads and writes cost, until Ctrl-C.
 
-    The quorums can be changed there, and nodes of `respkv up` stopped, killed and started. The page is only for this machine; over SSH, use
-    `ssh -L 7000:127.0.0.1:7000 HOST`. Prometheus finds the figures of all nodes under /metrics.
+    The quorums can be changed there, and nodes of `respkv up` stopped, killed and started. The page is only for this
+    machine; over SSH, use `ssh -L 7000:127.0.0.1:7000 HOST`. Prometheus finds the figures of all nodes under /metrics.
 
     Exit code 0: stopped as requested; 1: it could not start; 2: the node did not answer.
     """
@@ -141,13 +166,16 @@ def console(
 
 def metrics(
     address: Address,
-    listen: Annotated[int, typer.Option(min=0, max=65535, help="The port for Prometheus; 0 takes any free one.")] = 9121,
+    listen: Annotated[
+        int, typer.Option(min=0, max=65535, help="The port for Prometheus; 0 takes any free one.")
+    ] = 9121,
     bind: Annotated[str, typer.Option(help="The address to listen on; 0.0.0.0 in a container.")] = LOOPBACK,
     conf: ConfOption = None,
 ) -> int:
     """Serve the figures of all nodes for Prometheus under /metrics, and nothing else, until Ctrl-C.
 
-    Everybody who reaches the port can read them. They contain no keys and no values. Until a node has answered, the HTTP status is 503.
+    Everybody who reaches the port can read them. They contain no keys and no values. Until a node has answered, the
+    HTTP status is 503.
 
     Exit code 0: stopped as requested; 1: it could not start.
     """
@@ -160,4 +188,6 @@ def metrics(
 
 def version() -> None:
     """Show the versions of respkv, Python and the system."""
-    print(f"respkv {__version__} (Python {platform.python_version()}, {platform.system()} {platform.release()} {platform.machine()})")
+    print(
+        f"respkv {__version__} (Python {platform.python_version()}, {platform.system()} {platform.release()} {platform.machine()})"
+    )

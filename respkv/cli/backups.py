@@ -1,7 +1,7 @@
 """`respkv backup` writes all keys of a running cluster into a file of Redis's format, and `respkv restore` reads such a file.
 
-The file has values, not the versions that replicas compare. Restored keys are new writes. So they win over everything that nodes remember,
-and a node that comes back with old data cannot undo them.
+The file has values, not the versions that replicas compare. Restored keys are new writes. So they win over everything
+that nodes remember, and a node that comes back with old data cannot undo them.
 """
 
 from __future__ import annotations
@@ -35,18 +35,20 @@ PAYLOAD_BYTES_DEFAULT_MAX: Final = Settings().proto_max_bulk_len
 
 
 def run_backup(
-    address: Address, path: Annotated[Path, typer.Argument(metavar="FILE", help="It is replaced once the new one is complete.")]
+    address: Address,
+    path: Annotated[Path, typer.Argument(metavar="FILE", help="It is replaced once the new one is complete.")],
 ) -> int:
-    """Write all keys of the running cluster, with their expiry, and its functions into a file. Redis and its tools can read it, too.
+    """Write all keys of the running cluster, with their expiry, and its functions into a file.
 
-    Each key is read with the quorum of the cluster. Keys that change meanwhile are in the file as they were at some moment during the
-    backup. Sets, hashes and sorted sets over 4 MB are read in pieces, so there this holds for each element. Settings and the members of the
-    cluster are not saved.
+    Redis and its tools can read it, too. Each key is read with the quorum of the cluster. Keys that change meanwhile
+    are in the file as they were at some moment during the backup. Sets, hashes and sorted sets over 4 MB are read in
+    pieces, so there this holds for each element. Settings and the members of the cluster are not saved.
 
-    The backup ends at the first key that cannot be read, after half a minute of retries if nodes are down. FILE then stays as it was.
-    The format has no place for concurrent values: FILE gets the newest one, and such keys are named.
+    The backup ends at the first key that cannot be read, after half a minute of retries if nodes are down. FILE then
+    stays as it was. The format has no place for concurrent values: FILE gets the newest one, and such keys are named.
 
-    Exit code 0: everything was saved, whole; 1: something was not, and the reason was shown; 2: the node did not answer.
+    Exit code 0: everything was saved, whole; 1: something was not, and the reason was shown; 2: the node did not
+    answer.
     """
     if path.exists() and not path.is_file():
         raise RefusedError(f"cannot write {path}: it exists, and is not a regular file")
@@ -74,9 +76,7 @@ def run_backup(
             replace_file(path.resolve(), files.packed_file(records()))
         except OSError as error:
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
-    warning = (
-        f"warning: {show_keys(long_keys, len(long_keys))} can only be restored after `{RAISE_LIMITS}`: too long for the default limits"
-    )
+    warning = f"warning: {show_keys(long_keys, len(long_keys))} can only be restored after `{RAISE_LIMITS}`: too long for the default limits"
     return tally.report(f"in {path} ({show_bytes(path.stat().st_size)})", *([warning] if long_keys else []))
 
 
@@ -91,7 +91,9 @@ def _whole(item: Item | Large, tally: Tally) -> Item | None:
         elif item.kind == SET:
             elements = {name: b"" for (name,) in item.elements}
         else:
-            elements = {name: pack_score(float(text)) if item.kind == SORTED_SET else text for name, text in item.elements}
+            elements = {
+                name: pack_score(float(text)) if item.kind == SORTED_SET else text for name, text in item.elements
+            }
         expiry = item.expiry()
     except LeftOutError as error:
         tally.fail(item.key, str(error))
@@ -101,7 +103,9 @@ def _whole(item: Item | Large, tally: Tally) -> Item | None:
 
 def run_restore(
     address: Address,
-    path: Annotated[Path, typer.Argument(metavar="FILE", help="A file of `respkv backup`, or a dump.rdb of Redis or Valkey.")],
+    path: Annotated[
+        Path, typer.Argument(metavar="FILE", help="A file of `respkv backup`, or a dump.rdb of Redis or Valkey.")
+    ],
     *,
     may_replace: Annotated[
         bool, typer.Option("--replace", help="Allow it in a cluster that holds keys. Those in the file replace them.")
@@ -109,10 +113,13 @@ def run_restore(
 ) -> int:
     """Write the keys of a file into the running cluster. It has to be empty, because deleted keys would return.
 
-    Restored keys are new writes: nodes that were away, and return with older data, do not undo them. The command can be run again.
-    What respkv cannot hold, such as the values of modules and hashes whose fields expire, is named, and the rest is restored.
+    Restored keys are new writes: nodes that were away, and return with older data, do not undo them. The command can be
+    run again.
+    What respkv cannot hold, such as the values of modules and hashes whose fields expire, is named, and the rest is
+    restored.
 
-    Exit code 0: everything was restored, whole; 1: something was not, and the reason was shown; 2: the node did not answer.
+    Exit code 0: everything was restored, whole; 1: something was not, and the reason was shown; 2: the node did not
+    answer.
     """
     cluster, tally = RedisNode(address), Tally("restored")
     held_count = Masters(cluster).count()
@@ -128,7 +135,9 @@ def run_restore(
         with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
             file = files.File(cast("bytes", data))
             with progress_bar("restoring", total=len(data)) as show:
-                for items in grouped(_items(file.records(), writer, tally), lambda item: len(item.payload), GROUP_BYTES_MAX):
+                for items in grouped(
+                    _items(file.records(), writer, tally), lambda item: len(item.payload), GROUP_BYTES_MAX
+                ):
                     writer.write(_in_pieces(items, tally))
                     show(completed=file.position, said=f"{tally.count} keys")
     except OSError as error:
@@ -141,8 +150,13 @@ def run_restore(
     return tally.report(f"from {path}")
 
 
-def _items(records: Iterable[files.Entry | files.Library | files.Omission], writer: Writer, tally: Tally) -> Iterator[Item]:
-    """Yield the keys of the first database. Libraries are written at once, and everything else is noted as not restored."""
+def _items(
+    records: Iterable[files.Entry | files.Library | files.Omission], writer: Writer, tally: Tally
+) -> Iterator[Item]:
+    """Yield the keys of the first database.
+
+    Libraries are written at once, and everything else is noted as not restored.
+    """
     for record in records:
         if isinstance(record, files.Library):
             writer.write_library(record.source)
@@ -170,7 +184,11 @@ def _divided(item: Item) -> Item | Large:
         return item
     pieces: Iterable[tuple[bytes, ...]]
     if isinstance(elements, dict) and kind != SET:
-        pieces = elements.items() if kind == HASH else ((name, b"%r" % struct.unpack(">d", score)) for name, score in elements.items())
+        pieces = (
+            elements.items()
+            if kind == HASH
+            else ((name, b"%r" % struct.unpack(">d", score)) for name, score in elements.items())
+        )
     else:
         assert isinstance(elements, list | dict)
         pieces = zip(elements)

@@ -16,8 +16,9 @@ from respkv.compilation import SWITCH, CompileError, compile_sources, compiled_f
 def run_compile() -> int:
     """Compile the files that every request passes through, with mypyc and the system's C compiler.
 
-    Nodes work without this, but more slowly. `respkv up` does it in the background. After an edit or an upgrade it has to be done
-    again; until then nodes run the sources. The first lines of a node's log and `INFO respkv` say which it is.
+    Nodes work without this, but more slowly. `respkv up` does it in the background. After an edit or an upgrade it has
+    to be done again; until then nodes run the sources. The first lines of a node's log and `INFO respkv` say which it
+    is.
 
     Exit code 0: compiled; 1: not compiled, and the reason was shown.
     """
@@ -30,7 +31,9 @@ def run_compile() -> int:
         compile_sources()
     except CompileError as error:
         raise RefusedError(f"not compiled: {error}\nNodes work without this, but more slowly.") from None
-    complain(f"compiled in {time.monotonic() - started:.0f} s; nodes use it from their next start on ({SWITCH}=no turns it off)")
+    complain(
+        f"compiled in {time.monotonic() - started:.0f} s; nodes use it from their next start on ({SWITCH}=no turns it off)"
+    )
     return EXIT_OK
 
 

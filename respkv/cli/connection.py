@@ -39,7 +39,8 @@ class Address:
     """Further options for a connection of redis-py: those for TLS, or those in a URL."""
     password_advice: str = "Give it with -a, or in REDISCLI_AUTH."
     tls_files: Mapping[str, str] = field(default_factory=dict, compare=False)
-    """The CA, certificate and key on the command line, as options of redis-py. They are also here if this server has no TLS."""
+    """The CA, certificate and key on the command line, as options of redis-py. They are also here if this server has no
+    TLS."""
 
     def __str__(self) -> str:
         return str(self.options.get("path") or host_and_port(self.host, self.port))
@@ -47,11 +48,19 @@ class Address:
     def at(self, host: str, port: int) -> Address:
         """Return the address of another node of the same cluster, with the same login."""
         of_socket = {"path", "connection_class"} if "path" in self.options else set()
-        return replace(self, host=host, port=port, options={name: each for name, each in self.options.items() if name not in of_socket})
+        return replace(
+            self,
+            host=host,
+            port=port,
+            options={name: each for name, each in self.options.items() if name not in of_socket},
+        )
 
 
 def connect(address: Address, *, timeout_s: float = REPLY_TIMEOUT_S) -> Any:
-    """Return a redis-py client that never retries, and leaves replies as they are. RESPKV_USER in the environment names the user."""
+    """Return a redis-py client that never retries, and leaves replies as they are.
+
+    RESPKV_USER in the environment names the user.
+    """
     usual: dict[str, Any] = {
         "username": os.environ.get("RESPKV_USER"),
         "password": address.password,
@@ -85,13 +94,17 @@ def explained(address: Address) -> Iterator[None]:
     try:
         yield
     except redis.AuthenticationError as error:
-        raise UnreachableError(f"{address} refused the password: {str(error).rstrip('.')}. {address.password_advice}") from None
+        raise UnreachableError(
+            f"{address} refused the password: {str(error).rstrip('.')}. {address.password_advice}"
+        ) from None
     except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
         raise UnreachableError(f"no answer from {address}: {error}") from None
     except redis.ResponseError as error:
         raise UnreachableError(f"{address} answered: {error}") from None
     except msgspec.DecodeError as error:
-        raise UnreachableError(f"{address} sent a reply of another form ({error}): is it respkv, and of this version?") from None
+        raise UnreachableError(
+            f"{address} sent a reply of another form ({error}): is it respkv, and of this version?"
+        ) from None
 
 
 def report_of(client: Any, form: type[T], *words: str | bytes) -> T:

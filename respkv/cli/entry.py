@@ -1,7 +1,7 @@
 """The start of every process.
 
-Rule 1: a node imports no command-line library, because five nodes that start together on two cores would feel it. So this file recognizes
-`server` by itself.
+Rule 1: a node imports no command-line library, because five nodes that start together on two cores would feel it. So
+this file recognizes `server` by itself.
 """
 
 from __future__ import annotations

@@ -27,22 +27,30 @@ DATABASES_MAX: Final = 1024
 def run_import(
     address: Address,
     url: Annotated[
-        str, typer.Argument(metavar="URL", help="redis://[user:password@]HOST:PORT[/DATABASE], rediss:// for TLS, or unix:///PATH[?db=N].")
+        str,
+        typer.Argument(
+            metavar="URL",
+            help="redis://[user:password@]HOST:PORT[/DATABASE], rediss:// for TLS, or unix:///PATH[?db=N].",
+        ),
     ],
     *,
-    match: Annotated[str | None, typer.Option(help="Only keys that match this pattern, and no functions.", show_default="all")] = None,
+    match: Annotated[
+        str | None, typer.Option(help="Only keys that match this pattern, and no functions.", show_default="all")
+    ] = None,
     prefix: Annotated[str, typer.Option(help="Text to put before each name.", show_default="none")] = "",
 ) -> int:
-    """Copy the keys of a running Redis or Valkey, with their expiry, and its functions into the cluster. Of a Redis Cluster, name any node.
+    """Copy the keys of a running Redis or Valkey, with their expiry, and its functions into the cluster.
 
-    Keys in the cluster that have the same names are replaced. What is written to Redis meanwhile may be missing: run the command again, or
-    stop the writers first. Keys that were deleted since the last run stay.
+    Of a Redis Cluster, name any node. Keys in the cluster that have the same names are replaced. What is written to
+    Redis meanwhile may be missing: run the command again, or stop the writers first. Keys that were deleted since the
+    last run stay.
 
     With rediss://, --cacert, --cert and --key also apply to the source. To use other files there, add
-    `?ssl_ca_certs=FILE&ssl_certfile=FILE&ssl_keyfile=FILE` to the URL. If its certificates do not name the addresses of its nodes, add
-    `ssl_check_hostname=false`.
+    `?ssl_ca_certs=FILE&ssl_certfile=FILE&ssl_keyfile=FILE` to the URL. If its certificates do not name the addresses of
+    its nodes, add `ssl_check_hostname=false`.
 
-    Exit code 0: everything was copied, whole; 1: something was not, and the reason was shown; 2: a server did not answer.
+    Exit code 0: everything was copied, whole; 1: something was not, and the reason was shown; 2: a server did not
+    answer.
     """
     source, tally = _address_in(url, cluster=address), Tally("copied")
     masters = Masters(RedisNode(source))
@@ -60,7 +68,9 @@ def run_import(
     except UnreachableError:
         tally.report(place, "the import has not come to its end")
         raise
-    return tally.report(place, *([f"{count} function {'library' if count == 1 else 'libraries'} copied"] if count else []))
+    return tally.report(
+        place, *([f"{count} function {'library' if count == 1 else 'libraries'} copied"] if count else [])
+    )
 
 
 def _address_in(url: str, *, cluster: Address) -> Address:
@@ -93,7 +103,10 @@ def _check_databases(source: Address, nodes: list[RedisNode], tally: Tally) -> N
     for node in nodes:
         found = _databases_of(node)
         if found is None:
-            tally.fail(b"keys of other databases, if any", "neither INFO nor SELECT tells of them. Name the database in the URL")
+            tally.fail(
+                b"keys of other databases, if any",
+                "neither INFO nor SELECT tells of them. Name the database in the URL",
+            )
             return
         counts += Counter(found)
     if counts.keys() - {0}:
@@ -123,7 +136,10 @@ def _databases_of(node: RedisNode) -> dict[int, int] | None:
 
 
 def _libraries_of(nodes: list[RedisNode], tally: Tally) -> list[bytes]:
-    """Return the sources of the function libraries, which Redis has had since 7.0. Each master has its own, usually the same ones."""
+    """Return the sources of the function libraries, which Redis has had since 7.0.
+
+    Each master has its own, usually the same ones.
+    """
     sources: dict[bytes, None] = {}
     for node in nodes:
         (libraries,) = node.ask([b"FUNCTION", b"LIST", b"WITHCODE"])

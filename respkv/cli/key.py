@@ -52,7 +52,9 @@ def exit_code(whereabouts: Whereabouts) -> int:
 def headline(whereabouts: Whereabouts) -> RenderableType:
     """Format slot, partition and preference list. `respkv status` shows the addresses of the nodes."""
     names = ", ".join(node[:ID_DIGITS_SHOWN] for node in whereabouts.preference_list)
-    return Text(f"{printable(whereabouts.key)}: slot {whereabouts.slot}   partition {whereabouts.partition}   preference list: {names}")
+    return Text(
+        f"{printable(whereabouts.key)}: slot {whereabouts.slot}   partition {whereabouts.partition}   preference list: {names}"
+    )
 
 
 def table(whereabouts: Whereabouts) -> Table:

@@ -102,7 +102,10 @@ class LocalCluster:
     """The nodes that join now."""
 
     def write(self) -> None:
-        """Update all files. Raise `ConfigurationError` before writing anything if a node would refuse its configuration."""
+        """Update all files.
+
+        Raise `ConfigurationError` before writing anything if a node would refuse its configuration.
+        """
         held = {node: read_text(node.conf_path) for node in self.nodes}
         # A new node begins with the file of another one, so it gets the secret, and directives such as a password.
         model = next(filter(None, held.values()), f"{CONF_HEADING}cluster-secret {secrets.token_hex(SECRET_BYTES)}\n")
@@ -110,7 +113,9 @@ class LocalCluster:
         for node, text in confs.items():
             wanted = check_conf(str(node.conf_path), text).replication_factor
             if "replication-factor" in self.directives and held[node] and awaits_migration(node.folder):
-                self._refuse_other_replicas(check_conf(str(node.conf_path), held[node]).replication_factor, wanted=wanted)
+                self._refuse_other_replicas(
+                    check_conf(str(node.conf_path), held[node]).replication_factor, wanted=wanted
+                )
         about = About(nodes=len(self.nodes), founders=self.founders_count, port=self.nodes[0].port)
         replace_file(self.folder / ABOUT_NAME, msgspec.json.encode(about) + b"\n")
         for node, text in confs.items():
@@ -132,7 +137,9 @@ class LocalCluster:
             "cluster-port": [str(node.cluster_port)],
             "cluster-announce-ip": [LOOPBACK],
             "dir": [str(node.folder.resolve())],
-            "cluster-nodes": [str(MemberAddress(host=LOOPBACK, port=each.port, cluster_port=each.cluster_port)) for each in founders],
+            "cluster-nodes": [
+                str(MemberAddress(host=LOOPBACK, port=each.port, cluster_port=each.cluster_port)) for each in founders
+            ],
             **self.directives,
         }
 
@@ -140,7 +147,11 @@ class LocalCluster:
         """Return the nodes that were removed from the ring. Their folders are of no use to the cluster any more."""
         saved = {node: found for node in self.nodes if (found := identity_of(node)) is not None}
         newest = max((ring for _, ring in saved.values()), key=lambda ring: ring.epoch, default=None)
-        return [node for node, (its_id, ring) in saved.items() if newest and ring.cluster == newest.cluster and its_id not in newest.places]
+        return [
+            node
+            for node, (its_id, ring) in saved.items()
+            if newest and ring.cluster == newest.cluster and its_id not in newest.places
+        ]
 
     def address_of(self, node: LocalNode) -> Address:
         settings = configure([str(node.conf_path)], read=read_files).settings
@@ -155,7 +166,9 @@ def directives_of(arguments: Sequence[str]) -> dict[str, list[str]]:
         if directive is None:
             raise ConfigurationError(f"--{line.name} is no directive; conf/respkv.conf explains all there are.")
         if directive.name in OWNED:
-            raise ConfigurationError(f"--{line.name} is what `respkv up` sets for each node; --nodes, --port and --dir are yours.")
+            raise ConfigurationError(
+                f"--{line.name} is what `respkv up` sets for each node; --nodes, --port and --dir are yours."
+            )
         if directive.name == "bind" and line.arguments != [LOOPBACK]:
             raise ConfigurationError(
                 f"--{line.name}: the nodes of `respkv up` can only be reached from this machine ({LOOPBACK}). "
@@ -165,7 +178,9 @@ def directives_of(arguments: Sequence[str]) -> dict[str, list[str]]:
     return found
 
 
-def open_cluster(folder: Path, *, node_count: int | None, first_port: int | None, directives: Mapping[str, Sequence[str]]) -> LocalCluster:
+def open_cluster(
+    folder: Path, *, node_count: int | None, first_port: int | None, directives: Mapping[str, Sequence[str]]
+) -> LocalCluster:
     """Return the cluster in a folder, with more nodes if that is wanted, or a new one. Write nothing."""
     # First of all, because a later release may have changed the other files, too.
     for state in sorted(folder.glob("n*/state")):
@@ -173,7 +188,9 @@ def open_cluster(folder: Path, *, node_count: int | None, first_port: int | None
     held = read_about(folder / ABOUT_NAME)
     count, port = node_count or held.nodes or NODE_COUNT, first_port or held.port or FIRST_PORT
     if held.nodes and port != held.port:
-        raise RefusedError(f"{folder} holds a cluster from port {held.port} on; leave out --port, or choose another --dir")
+        raise RefusedError(
+            f"{folder} holds a cluster from port {held.port} on; leave out --port, or choose another --dir"
+        )
     if count < held.nodes:
         raise RefusedError(
             f"{folder} holds a cluster of {held.nodes} nodes, and each may have the only copy of something. "
@@ -182,11 +199,16 @@ def open_cluster(folder: Path, *, node_count: int | None, first_port: int | None
     if port + count - 1 + CLUSTER_PORT_OFFSET > PORT_MAX:
         raise RefusedError(f"port {port} is too high: nodes reach each other on their port + {CLUSTER_PORT_OFFSET}")
     nodes = tuple(LocalNode(f"n{index + 1}", port + index, folder / f"n{index + 1}") for index in range(count))
-    return LocalCluster(folder, nodes, directives, held.founders or held.nodes or count, nodes[held.nodes :] if held.nodes else ())
+    return LocalCluster(
+        folder, nodes, directives, held.founders or held.nodes or count, nodes[held.nodes :] if held.nodes else ()
+    )
 
 
 def identity_of(node: LocalNode) -> tuple[str, Ring] | None:
-    """Return the id and the ring that a node has saved, or None if it belongs to no cluster yet. It reports damaged files itself."""
+    """Return the id and the ring that a node has saved, or None if it belongs to no cluster yet.
+
+    It reports damaged files itself.
+    """
     state = node.folder / "state"
     try:
         its_id, ring = read_checked(state / NODE_FILE) or b"", decode_ring(read_checked(state / RING_FILE) or b"")
@@ -208,11 +230,15 @@ def held_by_this_process(cluster: LocalCluster) -> Iterator[None]:
             raise RefusedError(f"another `respkv up` runs on {cluster.folder}") from None
         running = [node for node in cluster.nodes if node.is_running()]
         if running:
-            raise RefusedError(f"nodes of {cluster.folder} run already, started by themselves; stop them first:\n{how_to_stop(running)}")
+            raise RefusedError(
+                f"nodes of {cluster.folder} run already, started by themselves; stop them first:\n{how_to_stop(running)}"
+            )
         for node in cluster.nodes:
             for port in (node.port, node.cluster_port):
                 if is_taken(port):
-                    raise RefusedError(f"port {port} is in use; stop what listens there, or choose another --port and --dir")
+                    raise RefusedError(
+                        f"port {port} is in use; stop what listens there, or choose another --port and --dir"
+                    )
         yield
     finally:
         os.close(lock)
@@ -254,12 +280,18 @@ def is_taken(port: int) -> bool:
 
 
 def check_conf(path: str, text: str) -> Settings:
-    """Return the settings of a configuration file with this text. Raise `ConfigurationError` if a node would refuse it."""
+    """Return the settings of a configuration file with this text.
+
+    Raise `ConfigurationError` if a node would refuse it.
+    """
     return configure([path], read=lambda name: [(path, text)] if name == path else read_files(name)).settings
 
 
 class Versioned(msgspec.Struct, kw_only=True):
-    """The field that the file about the cluster keeps in all later formats. Earlier releases neither write nor read it."""
+    """The field that the file about the cluster keeps in all later formats.
+
+    Earlier releases neither write nor read it.
+    """
 
     format: int = formats.BASE
 
@@ -281,11 +313,16 @@ def read_about(path: Path) -> About:
         formats.check_readable(msgspec.json.decode(text, type=Versioned).format, where=str(path))
         return msgspec.json.decode(text, type=About)
     except (msgspec.DecodeError, UnicodeError):
-        raise RefusedError(f'{path} is damaged; it should read like {{"nodes": 5, "founders": 5, "port": 7001}}') from None
+        raise RefusedError(
+            f'{path} is damaged; it should read like {{"nodes": 5, "founders": 5, "port": 7001}}'
+        ) from None
 
 
 def read_text(path: Path) -> str:
-    """Return the text of a file, or an empty string if there is none. Invalid UTF-8 is kept, as `respkv server` does."""
+    """Return the text of a file, or an empty string if there is none.
+
+    Invalid UTF-8 is kept, as `respkv server` does.
+    """
     try:
         return path.read_text(encoding="utf-8", errors="surrogateescape")
     except FileNotFoundError:

@@ -1,7 +1,7 @@
 """Lines and tables for the user.
 
-Everything that is printed here passes through `printable`, and is never read as markup. `say` and `complain` keep line breaks, so a name
-or a value that is part of their text has to be made `printable` by the caller.
+Everything that is printed here passes through `printable`, and is never read as markup. `say` and `complain` keep line
+breaks, so a name or a value that is part of their text has to be made `printable` by the caller.
 """
 
 from __future__ import annotations
@@ -29,7 +29,8 @@ from respkv.errors import RespkvError
 PIPE_WIDTH = 250
 EXIT_OK = 0
 EXIT_PROBLEM = 1
-"""Something was refused, was not done completely, or is not as it should be. The help of each command says what this means."""
+"""Something was refused, was not done completely, or is not as it should be. The help of each command says what this
+means."""
 EXIT_UNREACHABLE = 2
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the node's reply as JSON.")]

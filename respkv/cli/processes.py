@@ -45,7 +45,8 @@ def start(command: Sequence[str], *, log_path: Path) -> subprocess.Popen[bytes]:
 def dying_with(parent: int) -> Callable[[], None]:
     """Return a function that makes the child die with its parent.
 
-    The signal is SIGKILL, because a paused node would ignore a gentler one and keep its port. Nothing acknowledged depends on a clean end.
+    The signal is SIGKILL, because a paused node would ignore a gentler one and keep its port. Nothing acknowledged
+    depends on a clean end.
     """
     prctl = ctypes.CDLL(None, use_errno=True).prctl
 

@@ -44,7 +44,14 @@ def problem_among(addresses: Sequence[Address]) -> tuple[Address, str] | None:
             return address, "does not answer yet"
         except redis.ResponseError as error:
             return address, f"answers {error}"
-    return next(((address, problem) for address, view in views.items() if (problem := disagreement(view, list(views.values())))), None)
+    return next(
+        (
+            (address, problem)
+            for address, view in views.items()
+            if (problem := disagreement(view, list(views.values())))
+        ),
+        None,
+    )
 
 
 def disagreement(view: View, views: Sequence[View]) -> str:

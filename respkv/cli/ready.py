@@ -1,4 +1,7 @@
-"""`respkv ready`: says whether clients should be sent to a node. For probes of Kubernetes, Docker and load balancers."""
+"""`respkv ready`: says whether clients should be sent to a node.
+
+For probes of Kubernetes, Docker and load balancers.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ from respkv.server.config_file import read_files
 TIMEOUT_S = 3.0
 
 ConfOption = Annotated[
-    str | None, typer.Option("--conf", metavar="CONF_FILE", help="Use the requirepass of this configuration file, unless -a is given.")
+    str | None,
+    typer.Option(
+        "--conf", metavar="CONF_FILE", help="Use the requirepass of this configuration file, unless -a is given."
+    ),
 ]
 
 
@@ -33,7 +39,8 @@ def check_ready(address: Address, conf: ConfOption = None) -> int:
 
     If some keys have no quorum because a minority of the nodes is down, the others stay ready.
 
-    Exit code 0: it is ready; 1: it is not, for the reason that is printed; 2: it did not answer, or refused the password.
+    Exit code 0: it is ready; 1: it is not, for the reason that is printed; 2: it did not answer, or refused the
+    password.
     """
     address = with_password_from(conf, address)
     with explained(address), connect(address, timeout_s=TIMEOUT_S) as client:
@@ -57,7 +64,8 @@ def why_not_ready(fields: Mapping[str, str]) -> str:
     # A rolling upgrade must not stop the next node while this one does not count.
     if int(fields["respkv_rebuilding"]):
         return "this node is being rebuilt from the other replicas"
-    # What the majority cannot serve, no other node can. Without any ready node, clients would lose all other keys as well.
+    # What the majority cannot serve, no other node can. Without any ready node, clients would lose all other keys as
+    # well.
     if served == slots or (served and 2 * counting > members):
         return ""
     return f"{slots - served} of {slots} slots have no quorum, and {counting} of {members} nodes count"

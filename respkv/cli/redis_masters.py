@@ -1,7 +1,8 @@
 """Finds the servers that hold all keys together, and reads them: one server, or the masters of a Redis Cluster.
 
-Rule: A slot that is being migrated is read on the node that it leaves, and then on the node that receives it. In the other order, a key
-that moves in between would be found on neither. Migrations that begin or end during the reading cannot be followed, and are reported.
+Rule: A slot that is being migrated is read on the node that it leaves, and then on the node that receives it. In the
+other order, a key that moves in between would be found on neither. Migrations that begin or end during the reading
+cannot be followed, and are reported.
 """
 
 from __future__ import annotations
@@ -58,10 +59,14 @@ class Masters:
     def read(self, match: str | None, tally: Tally, *, expiry: bytes) -> Iterator[list[Item | Large]]:
         """Yield all keys in groups. If some may be missing, the tally says so afterwards."""
         for node in self.nodes:
-            yield from KeyReader(node, tally, expiry=expiry).read(match, self._claims[node].owned if self._claims else None)
+            yield from KeyReader(node, tally, expiry=expiry).read(
+                match, self._claims[node].owned if self._claims else None
+            )
         for node, claim in self._claims.items():
             if claim.arriving:
-                yield from KeyReader(RedisNode(node.address, is_asking=True), tally, expiry=expiry).read(match, claim.arriving)
+                yield from KeyReader(RedisNode(node.address, is_asking=True), tally, expiry=expiry).read(
+                    match, claim.arriving
+                )
         if self._claims:
             self._check_slots(tally)
         elif self._is_divided:
@@ -73,11 +78,16 @@ class Masters:
         claims = self._claims.values()
         owners = Counter(slot for claim in claims for slot in claim.owned)
         unsure = {slot for slot in range(SLOT_COUNT) if owners[slot] != 1}
-        unsure |= {slot for claim in claims for slot in claim.leaving} - {slot for claim in claims for slot in claim.arriving}
+        unsure |= {slot for claim in claims for slot in claim.leaving} - {
+            slot for claim in claims for slot in claim.arriving
+        }
         for node, before in self._claims.items():
             own = _own_line(node)
             if own is None:
-                tally.fail(b"keys of slots that are moving, if any", "the user may not run CLUSTER NODES. Give it +cluster|nodes")
+                tally.fail(
+                    b"keys of slots that are moving, if any",
+                    "the user may not run CLUSTER NODES. Give it +cluster|nodes",
+                )
                 return
             unsure.update(*[earlier ^ later for earlier, later in zip(before, own.claim, strict=True)])
         if unsure:
@@ -86,9 +96,15 @@ class Masters:
 
 
 def _is_divided(node: RedisNode) -> bool:
-    """Return whether SCAN on a server returns only a part of the keys. The user may be allowed only some of these commands."""
-    info, scope, commands = node.ask([b"INFO"], [b"CONFIG", b"GET", b"scan-scope"], [b"COMMAND", b"INFO", b"RESPKV", b"DBSIZE"])
-    # Every node of respkv has all keys, unless its `scan-scope` says otherwise. Then it advises clients to send DBSIZE to all nodes.
+    """Return whether SCAN on a server returns only a part of the keys.
+
+    The user may be allowed only some of these commands.
+    """
+    info, scope, commands = node.ask(
+        [b"INFO"], [b"CONFIG", b"GET", b"scan-scope"], [b"COMMAND", b"INFO", b"RESPKV", b"DBSIZE"]
+    )
+    # Every node of respkv has all keys, unless its `scan-scope` says otherwise. Then it advises clients to send DBSIZE
+    # to all nodes.
     if isinstance(scope, list) and scope:
         return bool(scope[1] != b"cluster")
     if isinstance(commands, list) and commands and commands[0]:
@@ -100,12 +116,17 @@ def _is_divided(node: RedisNode) -> bool:
 
 
 def _find_masters(first: RedisNode) -> dict[RedisNode, Claim]:
-    """Connect to all masters, also to those that are receiving their first slot. Returns none if the user may not ask for them."""
+    """Connect to all masters, also to those that are receiving their first slot.
+
+    Returns none if the user may not ask for them.
+    """
     (ranges,) = first.ask([b"CLUSTER", b"SLOTS"])
     if isinstance(ranges, NoPermissionError):
         return {}
     if isinstance(ranges, Exception) or not ranges:
-        raise RefusedError(f"{first.address} is a part of a cluster, but does not name its masters: {ranges or 'no slot has one'}")
+        raise RefusedError(
+            f"{first.address} is a part of a cluster, but does not name its masters: {ranges or 'no slot has one'}"
+        )
     places: dict[str, list[tuple[str, int]]] = {}
     owned: dict[str, set[int]] = {}
     for start, end, (endpoint, port, *more), *_ in ranges:
@@ -119,16 +140,27 @@ def _find_masters(first: RedisNode) -> dict[RedisNode, Claim]:
         if line.id in places or ("master" in line.flags and not line.flags & _GONE):
             places.setdefault(line.id, []).append((line.host or first.address.host, line.port))
     if not lines:
-        return {RedisNode(first.address.at(*found[0])): Claim(frozenset(owned[master])) for master, found in sorted(places.items())}
+        return {
+            RedisNode(first.address.at(*found[0])): Claim(frozenset(owned[master]))
+            for master, found in sorted(places.items())
+        }
     known = {line.id: line for line in lines}
     masters = [
-        (first, known[each]) if "myself" in known[each].flags else _reach(first, each, places[each]) for each in places if each in known
+        (first, known[each]) if "myself" in known[each].flags else _reach(first, each, places[each])
+        for each in places
+        if each in known
     ]
-    return {node: line.claim for node, line in sorted(masters, key=lambda master: (master[0].address.host, master[0].address.port))}
+    return {
+        node: line.claim
+        for node, line in sorted(masters, key=lambda master: (master[0].address.host, master[0].address.port))
+    }
 
 
 def _reach(first: RedisNode, master: str, places: list[tuple[str, int]]) -> tuple[RedisNode, _Line]:
-    """Connect to a master at the first of its addresses where it answers itself. Behind a load balancer another node may answer."""
+    """Connect to a master at the first of its addresses where it answers itself.
+
+    Behind a load balancer another node may answer.
+    """
     problems: list[str] = []
     for place in dict.fromkeys(places):
         node = RedisNode(first.address.at(*place))
@@ -150,7 +182,11 @@ def _own_line(node: RedisNode) -> _Line | None:
 def _lines_of(node: RedisNode) -> list[_Line]:
     """Return the nodes that a node knows: none if the user may not ask."""
     reply: Any = node.ask([b"CLUSTER", b"NODES"])[0]
-    return [_parse_line(line) for line in reply.decode("utf-8", "replace").splitlines()] if isinstance(reply, bytes) else []
+    return (
+        [_parse_line(line) for line in reply.decode("utf-8", "replace").splitlines()]
+        if isinstance(reply, bytes)
+        else []
+    )
 
 
 def _parse_line(line: str) -> _Line:

@@ -45,7 +45,9 @@ def is_unknown(reply: Any) -> bool:
 def _may_repeat(command: Command, reply: Any) -> bool:
     """Return whether a command failed and can be repeated. An RPUSH that has timed out may have taken effect."""
     code = str(reply).partition(" ")[0] if isinstance(reply, redis.ResponseError) else ""
-    return isinstance(reply, ClusterDownError) or (code in REPEATED and not (code == "TIMEOUT" and command[0] == b"RPUSH"))
+    return isinstance(reply, ClusterDownError) or (
+        code in REPEATED and not (code == "TIMEOUT" and command[0] == b"RPUSH")
+    )
 
 
 class RedisNode:
@@ -57,10 +59,14 @@ class RedisNode:
         self.client = connect(address, timeout_s=REPLY_TIMEOUT_S)
         self._is_asking = is_asking
         self._is_refusing = False
-        """Whether the last request stayed refused. Then the next is not repeated, or an outage would cost half a minute per group."""
+        """Whether the last request stayed refused. Then the next is not repeated, or an outage would cost half a minute
+        per group."""
 
     def ask(self, *commands: Command, together: int = 1) -> list[Any]:
-        """Run commands in one round trip, and return replies and errors. Each run of `together` commands is only repeated as a whole."""
+        """Run commands in one round trip, and return replies and errors.
+
+        Each run of `together` commands is only repeated as a whole.
+        """
         replies = self._send(commands)
         for repeat in range(0 if self._is_refusing else REPEATS_MAX):
             runs = {place // together for place, reply in enumerate(replies) if _may_repeat(commands[place], reply)}

@@ -1,9 +1,10 @@
 """Reads the keys of one server: a Redis, or a node of respkv.
 
-Values travel in groups, with DUMP. Large collections travel in pieces, because such long commands would hold up both sides. Only a list
-that changes meanwhile is read at once.
+Values travel in groups, with DUMP. Large collections travel in pieces, because such long commands would hold up both
+sides. Only a list that changes meanwhile is read at once.
 
-Rule: A value and its expiry belong to the same moment. A lock that is taken between two commands would otherwise never expire.
+Rule: A value and its expiry belong to the same moment. A lock that is taken between two commands would otherwise never
+expire.
 """
 
 from __future__ import annotations
@@ -66,7 +67,8 @@ class Large(NamedTuple):
     key: bytes
     kind: int
     elements: Iterable[tuple[bytes, ...]]
-    """Each is a single word, a field with its value, or a member with the text of its score. A scan may return one twice."""
+    """Each is a single word, a field with its value, or a member with the text of its score. A scan may return one
+    twice."""
     expiry: Callable[[], int | None]
     """To be called after the last element. None means that the key is gone, so the elements are only a part of it."""
 
@@ -93,21 +95,40 @@ class KeyReader:
                 size = UNKNOWN_BYTES if isinstance(usage, Exception) else usage or 0
                 if size > GROUP_BYTES_MAX and (verbs := COLLECTIONS.get(self._node.ask([b"TYPE", key])[0])):
                     kind, measure, scan = verbs
-                    yield [Large(key, kind, self._elements(key, size, measure=measure, scan=scan), partial(self._last_expiry, key))]
+                    yield [
+                        Large(
+                            key,
+                            kind,
+                            self._elements(key, size, measure=measure, scan=scan),
+                            partial(self._last_expiry, key),
+                        )
+                    ]
                 else:
                     sizes[key] = size
             for group in grouped(sizes, sizes.__getitem__, GROUP_BYTES_MAX):
-                items = self._dump_in_scripts([key for key in group if sizes[key] <= PIECE_BYTES]) if self._runs_scripts else {}
-                yield [*filter(None, items.values()), *self._dump_between_expiries([key for key in group if key not in items])]
+                items = (
+                    self._dump_in_scripts([key for key in group if sizes[key] <= PIECE_BYTES])
+                    if self._runs_scripts
+                    else {}
+                )
+                yield [
+                    *filter(None, items.values()),
+                    *self._dump_between_expiries([key for key in group if key not in items]),
+                ]
                 if self._keeps_siblings:
                     self._note_siblings(group)
 
     # --- whole values
 
     def _dump_in_scripts(self, keys: list[bytes]) -> dict[bytes, Item | None]:
-        """Read each key atomically. None means that it is gone. Keys for which the script has failed are missing in the result."""
+        """Read each key atomically.
+
+        None means that it is gone. Keys for which the script has failed are missing in the result.
+        """
         items: dict[bytes, Item | None] = {}
-        for key, reply in zip(keys, self._node.ask(*[[b"EVAL_RO", _SCRIPT, b"1", key, self._expiry_verb] for key in keys]), strict=True):
+        for key, reply in zip(
+            keys, self._node.ask(*[[b"EVAL_RO", _SCRIPT, b"1", key, self._expiry_verb] for key in keys]), strict=True
+        ):
             if isinstance(reply, Exception):
                 # The error names the command if the server is older than 7.0, or the user may not run it.
                 self._runs_scripts &= "eval_ro" not in str(reply).lower()
@@ -138,7 +159,10 @@ class KeyReader:
             self._tally.fail(key, "its expiry changed whenever it was read")
 
     def _note_siblings(self, keys: list[bytes]) -> None:
-        """Name the strings of respkv that have concurrent values, because DUMP only returns the newest. Other types answer WRONGTYPE."""
+        """Name the strings of respkv that have concurrent values, because DUMP only returns the newest.
+
+        Other types answer WRONGTYPE.
+        """
         for key, reply in zip(keys, self._node.ask(*[[b"RESPKV", b"SIBLINGS", key] for key in keys]), strict=True):
             if isinstance(reply, Exception):
                 if not str(reply).startswith("WRONGTYPE"):
@@ -162,7 +186,10 @@ class KeyReader:
                     yield from self._lasting(key, pairs) if scan == b"HSCAN" and pairs else pairs
 
     def _lasting(self, key: bytes, pairs: list[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
-        """Return the fields of a hash that still exist. Raises LeftOutError if one of them expires, which HSCAN does not tell."""
+        """Return the fields of a hash that still exist.
+
+        Raises LeftOutError if one of them expires, which HSCAN does not tell.
+        """
         (reply,) = self._node.ask([b"HPTTL", key, b"FIELDS", len(pairs), *[name for name, _ in pairs]])
         if is_unknown(reply):
             return pairs
@@ -171,7 +198,10 @@ class KeyReader:
         return [pair for pair, expiry in zip(pairs, reply, strict=False) if expiry == NO_EXPIRY]
 
     def _list(self, key: bytes, count: int) -> list[bytes]:
-        """Return a list as it was at one moment. Pieces are read by index, so they only fit together if the list did not change."""
+        """Return a list as it was at one moment.
+
+        Pieces are read by index, so they only fit together if the list did not change.
+        """
         try:
             with suppress(redis.RedisError), self._node.client.pipeline() as watcher:
                 watcher.watch(key)

@@ -14,7 +14,9 @@ from respkv.datatypes.rdb.values import why_incomplete, why_refused
 from respkv.errors import MalformedDumpError
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET
 
-RAISE_LIMITS: Final = "CONFIG SET proto-max-bulk-len 512mb peer-queue-limit 512mb client-query-buffer-limit 1gb request-timeout 30000"
+RAISE_LIMITS: Final = (
+    "CONFIG SET proto-max-bulk-len 512mb peer-queue-limit 512mb client-query-buffer-limit 1gb request-timeout 30000"
+)
 """Lets a node accept the longest RESTORE. Streams and strings cannot travel in pieces."""
 WRITES: Final = {LIST: b"RPUSH", SET: b"SADD", HASH: b"HSET", SORTED_SET: b"ZADD"}
 _LIBRARY_NAME: Final = re.compile(rb"#!.*?\bname=(\S+)")
@@ -56,7 +58,9 @@ class Writer:
         (reply,) = self._cluster.ask([b"FUNCTION", b"RESTORE", dumped_library(source), b"REPLACE"])
         if isinstance(reply, Exception):
             name = _LIBRARY_NAME.match(source)
-            self._tally.fail(b"the function library " + (name[1] if name else b"without a name"), f"the cluster answered: {reply}")
+            self._tally.fail(
+                b"the function library " + (name[1] if name else b"without a name"), f"the cluster answered: {reply}"
+            )
         return not isinstance(reply, Exception)
 
     def _write_large(self, value: Large) -> None:

@@ -29,7 +29,9 @@ def run_repair(
     address: Address,
     *,
     partition: Annotated[int | None, typer.Option(min=0, help="Only this partition.", show_default="all")] = None,
-    node: Annotated[str | None, typer.Option(help="Only the pairs of this node: its id, or HOST:PORT.", show_default="all")] = None,
+    node: Annotated[
+        str | None, typer.Option(help="Only the pairs of this node: its id, or HOST:PORT.", show_default="all")
+    ] = None,
     as_json: JsonOption = False,
 ) -> int:
     """Compare the replicas of all keys, and send each replica what it lacks.

@@ -1,6 +1,7 @@
 """`respkv leave`, `replace`, `rebalance`, `cancel`, `forget`, `recover`, `found` and `join`: show what would change, ask, and start it.
 
-Data moves afterwards, while clients go on. A plan is only carried out if the ring is still the one that it was made for.
+Data moves afterwards, while clients go on. A plan is only carried out if the ring is still the one that it was made
+for.
 """
 
 from __future__ import annotations
@@ -82,7 +83,12 @@ def leave(client: Any, nodes: Annotated[list[str], typer.Argument(metavar="NODE.
     plan = report_of(client, Plan, "LEAVE", *wanted, "PLAN")
     shown = plan_table(plan)
     if earlier := [node.name for node in members if node.standing == "leaving" and node.id not in wanted]:
-        shown.append(Text(f"{', '.join(earlier)} was told to leave before. The data of all of them moves together.", style="yellow"))
+        shown.append(
+            Text(
+                f"{', '.join(earlier)} was told to leave before. The data of all of them moves together.",
+                style="yellow",
+            )
+        )
     names = ", ".join(sorted(node_id[:8] for node_id in wanted))
     done = "Data moves now. Stop a node only when it is shown as `left`: {status}"
     return Proposal(shown, f"Let {names} leave?", ["LEAVE", *wanted, "EPOCH", str(plan.epoch)], done)
@@ -95,8 +101,8 @@ def replace(
 ) -> Proposal:
     """Let a node leave, after making sure that another one has joined.
 
-    Start the new node first, with the address of a member in `cluster-nodes`. If the old node is down, the new one gets its data in one
-    step.
+    Start the new node first, with the address of a member in `cluster-nodes`. If the old node is down, the new one gets
+    its data in one step.
     """
     nodes = status_of(client).nodes
     leaver = find(nodes, old)
@@ -126,7 +132,12 @@ def rebalance(client: Any) -> Proposal:
     plan = report_of(client, Plan, "REBALANCE", "PLAN")
     if not plan.copies:
         return Proposal([Text("All nodes hold their share already.")], "", [], "")
-    return Proposal(plan_table(plan), "Move this data?", ["REBALANCE", "EPOCH", str(plan.epoch)], "Data moves now. To watch it: {status}")
+    return Proposal(
+        plan_table(plan),
+        "Move this data?",
+        ["REBALANCE", "EPOCH", str(plan.epoch)],
+        "Data moves now. To watch it: {status}",
+    )
 
 
 def cancel(client: Any) -> Proposal:
@@ -138,7 +149,10 @@ def cancel(client: Any) -> Proposal:
     change = status.cluster.change
     if change is None and not status.cluster.waits:
         left = [node.name for node in status.nodes if node.has_left]
-        raise RefusedError("no data is moving" + (f". To let a node join again that has left: RESPKV WEIGHT {left[0]} 1" if left else ""))
+        raise RefusedError(
+            "no data is moving"
+            + (f". To let a node join again that has left: RESPKV WEIGHT {left[0]} 1" if left else "")
+        )
     done = "All data stays where it was."
     for node in status.nodes:
         if node.standing == "joining":
@@ -151,14 +165,18 @@ def forget(client: Any, name: Annotated[str, typer.Argument(metavar="NODE", help
     """Remove a node that has left from the list of members."""
     node = find(status_of(client).nodes, name)
     shown = f"{node.name} ({Address(node.host, node.port)}) {'has left' if node.has_left else 'holds data'}."
-    return Proposal([Text(shown)], "Remove it from the list of members?", ["FORGET", node.id], f"{node.name} is no member any more.")
+    return Proposal(
+        [Text(shown)], "Remove it from the list of members?", ["FORGET", node.id], f"{node.name} is no member any more."
+    )
 
 
 def recover(
     client: Any,
     names: Annotated[list[str], typer.Argument(metavar="NODE...", help=f"All lost nodes. {NODE_HELP}")],
     *,
-    is_without: Annotated[bool, typer.Option("--without", help="Says that these nodes are the lost ones, not those that remain.")] = False,
+    is_without: Annotated[
+        bool, typer.Option("--without", help="Says that these nodes are the lost ones, not those that remain.")
+    ] = False,
 ) -> Proposal:
     """Go on without nodes that are lost for ever, if the others are no majority, with `respkv recover --without NODE...`.
 
@@ -170,7 +188,9 @@ def recover(
     lost = [find(members, name) for name in names]
     command = ["RECOVER", "WITHOUT", *(node.id for node in lost)]
     plan = report_of(client, Plan, *command, "PLAN")
-    parts: list[RenderableType] = [Text(f"{node.name} ({Address(node.host, node.port)}) is {node.state}.") for node in lost]
+    parts: list[RenderableType] = [
+        Text(f"{node.name} ({Address(node.host, node.port)}) is {node.state}.") for node in lost
+    ]
     if plan.lost:
         gone = f"{show_share(plan.lost / plan.partitions)} of the data had all its replicas there, and is lost."
     else:
@@ -184,8 +204,8 @@ def recover(
 def found(client: Any) -> Proposal:
     """Begin a new cluster with an empty node. Others that know its address join it.
 
-    Nodes that can reach each other do this by themselves. It is needed for a first node that knows no others, and if a node in
-    `cluster-nodes` is lost for ever.
+    Nodes that can reach each other do this by themselves. It is needed for a first node that knows no others, and if a
+    node in `cluster-nodes` is lost for ever.
     """
     status = status_of(client)
     if status.cluster.epoch:
@@ -196,7 +216,8 @@ def found(client: Any) -> Proposal:
 
 
 def join(
-    client: Any, member: Annotated[str, typer.Argument(metavar="MEMBER", help="Any node of the cluster: HOST:PORT[@CLUSTER-PORT].")]
+    client: Any,
+    member: Annotated[str, typer.Argument(metavar="MEMBER", help="Any node of the cluster: HOST:PORT[@CLUSTER-PORT].")],
 ) -> Proposal:
     """Let the node at --host and --port join the cluster of another one. It must hold no keys.
 
@@ -212,19 +233,25 @@ def join(
     done = "It asks to join until it is added. Then data moves to it: {status}"
     command = ["JOIN", address.host, str(address.port), str(address.cluster_port)]
     return Proposal(
-        [Text(f"{nodes[0].name} belongs to no cluster with other nodes.")], f"Let it join the cluster of {member}?", command, done
+        [Text(f"{nodes[0].name} belongs to no cluster with other nodes.")],
+        f"Let it join the cluster of {member}?",
+        command,
+        done,
     )
 
 
 def matching(nodes: Sequence[Node], name: str) -> list[Node]:
     """Return the nodes with this address, or whose ids begin with this name."""
-    return [node for node in nodes if node.id.startswith(name.lower()) or str(Address(node.host, node.port)) == name] or [
-        node for node in nodes if str(Address(node.host, node.port)) in resolved(name)
-    ]
+    return [
+        node for node in nodes if node.id.startswith(name.lower()) or str(Address(node.host, node.port)) == name
+    ] or [node for node in nodes if str(Address(node.host, node.port)) in resolved(name)]
 
 
 def resolved(name: str) -> set[str]:
-    """Return the numeric forms of HOST:PORT. Members may announce addresses, while people use names such as localhost."""
+    """Return the numeric forms of HOST:PORT.
+
+    Members may announce addresses, while people use names such as localhost.
+    """
     host, _, port = name.rpartition(":")
     if not host or not port.isdecimal():
         return set()
@@ -239,7 +266,9 @@ def find(nodes: Sequence[Node], name: str) -> Node:
     """Return the only node with this name."""
     found = matching(nodes, name)
     if len(found) != 1:
-        raise RefusedError(f"{'several members have' if found else 'no member has'} the id or address {name}; `respkv status` shows them")
+        raise RefusedError(
+            f"{'several members have' if found else 'no member has'} the id or address {name}; `respkv status` shows them"
+        )
     return found[0]
 
 
@@ -254,7 +283,10 @@ def plan_table(plan: Plan) -> list[RenderableType]:
     for share in plan.nodes:
         held = [show_share(count / plan.partitions) for count in (share.partitions_before, share.partitions_after)]
         grid.add_row(share.name, share.address, *([share.zone or "-"] if has_zones else []), *held)
-    parts: list[RenderableType] = [grid, Text(f"{plan.copies} copies of partitions are made, with about {show_bytes(plan.bytes)}.")]
+    parts: list[RenderableType] = [
+        grid,
+        Text(f"{plan.copies} copies of partitions are made, with about {show_bytes(plan.bytes)}."),
+    ]
     before = sum(each.partitions_before for each in plan.nodes) // plan.partitions
     if plan.replicas < before:
         parts.append(warning(f"too few nodes remain: each key will have {plan.replicas} replicas instead of {before}"))

@@ -10,7 +10,16 @@ from rich.table import Table
 from rich.text import Text
 
 from respkv.cli.connection import Address, connect, explained, report_of
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, new_table, own_command, print_json, print_parts, warning
+from respkv.cli.output import (
+    EXIT_OK,
+    EXIT_PROBLEM,
+    JsonOption,
+    new_table,
+    own_command,
+    print_json,
+    print_parts,
+    warning,
+)
 from respkv.cli.units import UNKNOWN, show_bytes, show_count, show_duration, show_nodes, show_share
 from respkv.commands.cluster.reports import Change, Node, Status
 
@@ -93,8 +102,14 @@ def warnings(status: Status) -> list[Text]:
     rebuilding = [node.name for node in status.nodes if node.rebuilding and node.standing == "member"]
     if rebuilding:
         names = ", ".join(rebuilding)
-        lines.append(warning(f"still copying data from other replicas, and not counting for quorums until then: {names}"))
-    behind = [node.name for node in status.nodes if node.behind and node.state != "down" and not node.rebuilding and not node.has_left]
+        lines.append(
+            warning(f"still copying data from other replicas, and not counting for quorums until then: {names}")
+        )
+    behind = [
+        node.name
+        for node in status.nodes
+        if node.behind and node.state != "down" and not node.rebuilding and not node.has_left
+    ]
     if behind:
         advice = f"reads with R=1 may miss these until hints or `{own_command()} repair` bring them"
         lines.append(warning(f"behind the other replicas after missing writes: {', '.join(behind)}; {advice}"))
@@ -102,7 +117,9 @@ def warnings(status: Status) -> list[Text]:
     if marked:
         lines.append(warning(f"{', '.join(marked)} must be rebuilt: what it holds is set aside, and copied anew"))
     has_fallbacks = any(node.state == "up" and not node.refuses_writes for node in status.nodes)
-    instead = "others stand in while they have room" if has_fallbacks else "there is nobody to stand in: clients are refused"
+    instead = (
+        "others stand in while they have room" if has_fallbacks else "there is nobody to stand in: clients are refused"
+    )
     for reason in sorted({node.refuses_writes for node in status.nodes if node.refuses_writes}):
         names = ", ".join(node.name for node in status.nodes if node.refuses_writes == reason)
         lines.append(warning(f"no writes are stored by {names}: {reason}; {instead}"))
@@ -112,7 +129,9 @@ def warnings(status: Status) -> list[Text]:
         lines.append(Text(f"[INFO] {subject(status) or 'data moves between nodes'}: {progress(status.cluster.change)}"))
         if awaited := [node for node in down if node.name in status.cluster.change.waits_for]:
             lines.append(warning(waiting_for(awaited)))
-    elif replaced := [(node, other) for node in down for other in status.nodes if other.state == "up" and other.place == node.place]:
+    elif replaced := [
+        (node, other) for node in down for other in status.nodes if other.state == "up" and other.place == node.place
+    ]:
         pairs = ", ".join(f"{other.name} takes the place of {node.name}" for node, other in replaced)
         lines.append(Text(f"[INFO] the directory at the same address is new: {pairs}"))
     elif status.cluster.waits and down and not status.cluster.problem:
@@ -133,9 +152,13 @@ def release_notes(status: Status) -> list[Text]:
         return [Text("[INFO] this node runs respkv 0.1.0, which reports no releases; ask one that is upgraded")]
     if len(names) == 1:
         return []
-    text = "[INFO] releases are mixed: " + "; ".join(f"{release} on {', '.join(nodes)}" for release, nodes in names.items())
+    text = "[INFO] releases are mixed: " + "; ".join(
+        f"{release} on {', '.join(nodes)}" for release, nodes in names.items()
+    )
     readable = {node.newest_format for node in status.nodes if node.newest_format}
-    return [Text(f"{text}. What needs format {max(readable)} is off until all nodes read it" if len(readable) > 1 else text)]
+    return [
+        Text(f"{text}. What needs format {max(readable)} is off until all nodes read it" if len(readable) > 1 else text)
+    ]
 
 
 def subject(status: Status) -> str:

@@ -1,4 +1,7 @@
-"""Counts what a backup, a restore or an import has copied, and names what it has not. The exit code is 0 only if nothing was left."""
+"""Counts what a backup, a restore or an import has copied, and names what it has not.
+
+The exit code is 0 only if nothing was left.
+"""
 
 from __future__ import annotations
 

@@ -15,7 +15,14 @@ import typer
 from respkv.cli import processes
 from respkv.cli.compilation import compile_in_background
 from respkv.cli.legacy import Restart
-from respkv.cli.local_cluster import LocalCluster, LocalNode, directives_of, held_by_this_process, how_to_stop, open_cluster
+from respkv.cli.local_cluster import (
+    LocalCluster,
+    LocalNode,
+    directives_of,
+    held_by_this_process,
+    how_to_stop,
+    open_cluster,
+)
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, own_command, say
 from respkv.cli.readiness import problem_among
 from respkv.cli.units import show_nodes
@@ -29,7 +36,9 @@ STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 def run_cluster(
     arguments: Annotated[list[str] | None, typer.Argument(metavar="[--directive value ...]")] = None,
     *,
-    nodes: Annotated[int | None, typer.Option(min=1, max=100, help="How many nodes.", show_default="5, or what the folder holds")] = None,
+    nodes: Annotated[
+        int | None, typer.Option(min=1, max=100, help="How many nodes.", show_default="5, or what the folder holds")
+    ] = None,
     port: Annotated[
         int | None,
         typer.Option(
@@ -40,13 +49,15 @@ def run_cluster(
         ),
     ] = None,
     folder: Annotated[Path, typer.Option("--dir", help="Where the data is kept.")] = Path("respkv-data"),
-    restart: Annotated[bool, typer.Option("--restart", help="Start nodes again that die, but not those that were told to stop.")] = False,
+    restart: Annotated[
+        bool, typer.Option("--restart", help="Start nodes again that die, but not those that were told to stop.")
+    ] = False,
 ) -> int:
     """Run a local cluster until Ctrl-C: one process per node, on consecutive ports.
 
-    Each node has its own folder and respkv.conf under DIR. A cluster that is started again with the same DIR has its old data. Directives
-    (--directive value ...) are written into each node's respkv.conf and stay there: `respkv up --write-quorum all --maxmemory 100mb`.
-    CONFIG SET changes a running cluster, and takes precedence over the files.
+    Each node has its own folder and respkv.conf under DIR. A cluster that is started again with the same DIR has its
+    old data. Directives (--directive value ...) are written into each node's respkv.conf and stay there: `respkv up
+    --write-quorum all --maxmemory 100mb`. CONFIG SET changes a running cluster, and takes precedence over the files.
 
     Without --restart, a node that dies stays down, so that you can watch the others continue. The output shows the
     command that starts it again. Ctrl-C does not stop nodes that you started yourself, but shows how to stop them.
@@ -92,7 +103,9 @@ class Supervisor:
                 if node in self._nodes:
                     self._start(node)
                 else:
-                    say(f"{node.name} was removed from the ring and stays down. To let it join as a new node, delete {node.folder}.")
+                    say(
+                        f"{node.name} was removed from the ring and stays down. To let it join as a new node, delete {node.folder}."
+                    )
             return self._watch()
         finally:
             self._stop()
@@ -116,7 +129,9 @@ class Supervisor:
         return EXIT_OK
 
     def _start(self, node: LocalNode) -> None:
-        self._running[node] = processes.start(processes.respkv_command("server", str(node.conf_path)), log_path=node.log_path)
+        self._running[node] = processes.start(
+            processes.respkv_command("server", str(node.conf_path)), log_path=node.log_path
+        )
         self._restarts[node].note_start(time.monotonic())
 
     def _reap(self, now: float) -> None:
@@ -170,7 +185,11 @@ class Supervisor:
             lines.append(f"  {node.name:<4}  {node.port:<5}  {pid:<7}  {server_line(node)}")
         port = min(node.port for node in self._running)
         password = " -a PASSWORD" if self._cluster.address_of(self._cluster.nodes[0]).password else ""
-        lines += ["", f"  redis-cli -p {port}{password} SET greeting hello", f"  {own_command()} status -p {port}{password}"]
+        lines += [
+            "",
+            f"  redis-cli -p {port}{password} SET greeting hello",
+            f"  {own_command()} status -p {port}{password}",
+        ]
         lines.append(f"  {own_command()} console -p {port}{password}")
         if self._cluster.new_nodes:
             names = ", ".join(node.name for node in self._cluster.new_nodes)
@@ -182,7 +201,9 @@ class Supervisor:
         if self._running:
             say(f"Stopping {show_nodes(len(self._running))}.")
             signals_before = self._signals_received
-            killed_count = processes.stop(list(self._running.values()), is_hurried=lambda: self._signals_received > signals_before)
+            killed_count = processes.stop(
+                list(self._running.values()), is_hurried=lambda: self._signals_received > signals_before
+            )
             say(f"Killed {show_nodes(killed_count)} that did not end." if killed_count else "All nodes ended.")
         others = [node for node in self._nodes if node.is_running()]
         if others:

@@ -1,16 +1,16 @@
 """Which nodes exist, which of them are up, and the settings that they share. Pure.
 
-`state`      the ring and the shared settings, and how they reach the other nodes
-`ring_paxos`   how a majority of the nodes that hold partitions chooses the next ring
-`upgrades`   switches the cluster to a newer format once all members can read it
-`saved_file` a small file that is replaced as a whole, and who waits for it
-`live_nodes` which nodes can take requests now, and which of them lack data
-`published`  the values that each node publishes by gossip
-`gossip`     `Membership`: exchanges messages with other nodes and knows the state of each
-`liveness`   turns evidence about each peer into its state
-`detector`   the rules for that: phi accrual for silence, and faster rules for refused connections
-`reconcile`  compares what two nodes know about members, and sends what one of them lacks
-`messages`   the format of gossip messages, and their limits
-`members`    what is known about each member: address, incarnation, heartbeat and published values
-`clocks`     how far this node's clock is from the median of its peers
+`state`       the ring and the shared settings, and how they reach the other nodes
+`ring_paxos`  how a majority of the nodes that hold partitions chooses the next ring
+`upgrades`    switches the cluster to a newer format once all members can read it
+`saved_file`  a small file that is replaced as a whole, and who waits for it
+`live_nodes`  which nodes can take requests now, and which of them lack data
+`published`   the values that each node publishes by gossip
+`gossip`      `Membership`: exchanges messages with other nodes and knows the state of each
+`liveness`    turns evidence about each peer into its state
+`detector`    the rules for that: phi accrual for silence, and faster rules for refused connections
+`reconcile`   compares what two nodes know about members, and sends what one of them lacks
+`messages`    the format of gossip messages, and their limits
+`members`     what is known about each member: address, incarnation, heartbeat and published values
+`clocks`      how far this node's clock is from the median of its peers
 """

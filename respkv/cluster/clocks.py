@@ -1,11 +1,11 @@
 """Measures how far this node's wall clock is from the median of its peers' clocks.
 
-Every direct message carries the wall clock of its sender. Compared with this node's monotonic clock, that makes the sender's clock look
-slow by the time that the message took. So the greatest of the recent samples is the best one (Cristian 1989 uses the fastest round trip for
-the same reason).
+Every direct message carries the wall clock of its sender. Compared with this node's monotonic clock, that makes the
+sender's clock look slow by the time that the message took. So the greatest of the recent samples is the best one
+(Cristian 1989 uses the fastest round trip for the same reason).
 
-The median does not follow a single wrong clock. With an even number of peers, this node's own clock is counted as well: the middle between
-a right clock and a wrong one would be nobody's time.
+The median does not follow a single wrong clock. With an even number of peers, this node's own clock is counted as well:
+the middle between a right clock and a wrong one would be nobody's time.
 """
 
 from __future__ import annotations

@@ -4,12 +4,13 @@ Rule 1: only this file turns evidence into a verdict.
 Rule 2: silence makes a peer DOWN slowly, compared with its own rhythm. A port that refuses connections does so quickly.
 Rule 3: time in which this node itself did not run does not count as silence.
 
-There are two kinds of silence. While a peer's frames arrive, or another node passes on newer heartbeats of it, the peer is alive. If only
-the heartbeats arrive, this node cannot hear the peer itself: the peer becomes SUSPECT and its link is dialled again.
+There are two kinds of silence. While a peer's frames arrive, or another node passes on newer heartbeats of it, the peer
+is alive. If only the heartbeats arrive, this node cannot hear the peer itself: the peer becomes SUSPECT and its link is
+dialled again.
 
-Sources: Hayashibara et al., "The phi accrual failure detector" (SRDS 2004), for the level of suspicion. Das et al., "SWIM" (DSN 2002), for
-SUSPECT before DOWN and for evidence from other nodes. Dadgar et al., "Lifeguard" (DSN-W 2018), for longer deadlines after a node was slow
-itself.
+Sources: Hayashibara et al., "The phi accrual failure detector" (SRDS 2004), for the level of suspicion. Das et al.,
+"SWIM" (DSN 2002), for SUSPECT before DOWN and for evidence from other nodes. Dadgar et al., "Lifeguard" (DSN-W 2018),
+for longer deadlines after a node was slow itself.
 """
 
 from __future__ import annotations
@@ -30,23 +31,25 @@ PHI_SUSPECT = 1.0
 PHI_CONFIRMED_RATIO = 0.75
 """This part of `phi-threshold` is enough if at least one other node suspects the peer as well."""
 BEAT_MIN_S = 0.2
-"""A beat is the gossip interval, but at least this: a process that waits for a processor can be silent for longer than a short interval."""
+"""A beat is the gossip interval, but at least this: a process that waits for a processor can be silent for longer than
+a short interval."""
 # In beats:
 DEVIATION_MIN, DEVIATION_MAX, MEAN_MAX = 3.0, 4.25, 4.0
-"""Limits for the mean and the deviation of arrivals in the formula of phi. The lower limit keeps a fast and steady rhythm from making a
-peer DOWN after a tenth of a second. The upper limits keep an irregular one from hiding a death: at phi 8, the latest verdict comes after
-MEAN_MAX + 5.6 * DEVIATION_MAX = 28 beats, which are 5.6 s."""
+"""Limits for the mean and the deviation of arrivals in the formula of phi. The lower limit keeps a fast and steady
+rhythm from making a peer DOWN after a tenth of a second. The upper limits keep an irregular one from hiding a death: at
+phi 8, the latest verdict comes after MEAN_MAX + 5.6 * DEVIATION_MAX = 28 beats, which are 5.6 s."""
 SILENCE_MIN = 12.5
 """No peer is DOWN after a shorter silence, whatever phi says."""
 REFUSED_CONFIRMED, REFUSED_ALONE = 0.5, 2.5
-"""When a peer is DOWN whose port refuses connections: if another node suspects it as well, and if no other does and no newer heartbeat of
-it arrives."""
+"""When a peer is DOWN whose port refuses connections: if another node suspects it as well, and if no other does and no
+newer heartbeat of it arrives."""
 LATE_SILENCE = 1.5
 """A late answer makes a peer SUSPECT if nothing else was heard from it for this long."""
 REVIVAL_S = 1.0
 """How much later than its death a peer's heartbeat must be to revive it. Earlier ones may just have been under way."""
 SLACK_MAX_S = 3.0
-"""After this node did not run for a while, all deadlines are extended by that time, up to this maximum (the local health of Lifeguard)."""
+"""After this node did not run for a while, all deadlines are extended by that time, up to this maximum (the local
+health of Lifeguard)."""
 SLACK_HALF_LIFE_S = 5.0
 NEVER = -math.inf
 
@@ -54,7 +57,17 @@ NEVER = -math.inf
 class Health:
     """What this node knows about one peer. All times are of this node's monotonic clock."""
 
-    __slots__ = ("distance_s", "down_heartbeat", "heard_at", "intervals_s", "late_at", "link_open", "news_at", "refused_at", "sampled_at")
+    __slots__ = (
+        "distance_s",
+        "down_heartbeat",
+        "heard_at",
+        "intervals_s",
+        "late_at",
+        "link_open",
+        "news_at",
+        "refused_at",
+        "sampled_at",
+    )
 
     def __init__(self, *, now: float) -> None:
         self.heard_at = now  # the last frame from the peer
@@ -117,8 +130,8 @@ class Detector:
     def sample(self, health: Health) -> None:
         """Record the interval that ended with the latest sign of life.
 
-        This runs once per round and not per frame. A thousand frames in a busy second say no more about future pauses than one, and the hot
-        path pays only for one assignment.
+        This runs once per round and not per frame. A thousand frames in a busy second say no more about future pauses
+        than one, and the hot path pays only for one assignment.
         """
         latest = max(health.heard_at, health.news_at)
         if latest > health.sampled_at:
@@ -142,15 +155,22 @@ class Detector:
     def is_late(self, health: Health, *, now: float) -> bool:
         """Return whether a late answer means that the peer is silent, and not just slow.
 
-        The round after the late answer has sent it a message. A peer that is busy with a long command has answered that.
+        The round after the late answer has sent it a message. A peer that is busy with a long command has answered
+        that.
         """
         if health.late_at <= health.heard_at:
             return False
         now -= self.slack_s(now)
-        return now - health.heard_at >= LATE_SILENCE * self._beat_s and now - health.late_at >= self._interval_s + health.distance_s
+        return (
+            now - health.heard_at >= LATE_SILENCE * self._beat_s
+            and now - health.late_at >= self._interval_s + health.distance_s
+        )
 
     def is_unheard(self, health: Health, *, now: float) -> bool:
-        """Return whether this node has evidence of its own that the peer is down. Only then does it confirm the suspicion of others."""
+        """Return whether this node has evidence of its own that the peer is down.
+
+        Only then does it confirm the suspicion of others.
+        """
         if health.refused_at > health.heard_at or self.suspicion(health, now=now) >= PHI_SUSPECT:
             return True
         return now - health.heard_at - self.slack_s(now) >= self._mute_after_s
@@ -164,7 +184,10 @@ class Detector:
         return heartbeat - health.down_heartbeat > REVIVAL_S / self._interval_s
 
     def judge(self, health: Health, *, state: MemberState, now: float, confirmations: int) -> Verdict:
-        """Return the state that the evidence supports, for a peer that is not DOWN. Only a sign of life ends that state."""
+        """Return the state that the evidence supports, for a peer that is not DOWN.
+
+        Only a sign of life ends that state.
+        """
         slack = self.slack_s(now)
         phi = self.suspicion(health, now=now)
         down = self._conviction(health, state=state, now=now - slack, confirmations=confirmations, phi=phi)
@@ -196,7 +219,8 @@ class Detector:
             return ""
         if confirmations and now - refused_at >= REFUSED_CONFIRMED * self._beat_s:
             return f"refuses connections{agreed}"
-        # Heartbeats that are still under way may be older than the death of the peer, so each one only delays the verdict.
+        # Heartbeats that are still under way may be older than the death of the peer, so each one only delays the
+        # verdict.
         if now - max(refused_at, health.news_at) >= REFUSED_ALONE * self._beat_s:
             return "refuses connections"
         return ""

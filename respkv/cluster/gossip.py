@@ -1,12 +1,12 @@
 """`Membership`: finds out which nodes are up by gossip. The node passes it messages and the time.
 
-Rule 1: arrivals come first. The caller reports the frames, links and messages of a turn before it calls `tick`. So a node that was paused
-reads its mail before it suspects anyone.
+Rule 1: arrivals come first. The caller reports the frames, links and messages of a turn before it calls `tick`. So a
+node that was paused reads its mail before it suspects anyone.
 Rule 2: this file sends messages, `liveness` decides about states, and `reconcile` compares what nodes know.
 
-Each round speaks to a few peers in shuffled round-robin order (SWIM, section 4.3), which limits the time between two messages to the same
-peer, and also to peers that have been silent for long. With `membership-protocol broadcast`, it speaks to all peers. Every exchange
-updates both sides (push-pull).
+Each round speaks to a few peers in shuffled round-robin order (SWIM, section 4.3), which limits the time between two
+messages to the same peer, and also to peers that have been silent for long. With `membership-protocol broadcast`, it
+speaks to all peers. Every exchange updates both sides (push-pull).
 """
 
 from __future__ import annotations
@@ -42,7 +42,9 @@ WAKING_S = 1.0
 class Membership:
     """The members, their states, and the messages that keep them up to date."""
 
-    def __init__(self, me: MemberAddress, *, generation: int, settings: Settings, rng: random.Random, now: float) -> None:
+    def __init__(
+        self, me: MemberAddress, *, generation: int, settings: Settings, rng: random.Random, now: float
+    ) -> None:
         """Begin without other members: `use_members` names them. `generation` is the wall clock in milliseconds."""
         self._settings = settings
         self._rng = rng
@@ -74,7 +76,9 @@ class Membership:
 
     @property
     def _traffic(self) -> Traffic:
-        return self.statistics.broadcast if self._settings.membership_protocol == "broadcast" else self.statistics.gossip
+        return (
+            self.statistics.broadcast if self._settings.membership_protocol == "broadcast" else self.statistics.gossip
+        )
 
     @property
     def next_due(self) -> float:
@@ -215,12 +219,16 @@ class Membership:
                 chosen[peer.member.node] = peer
         silent_since = now - self._detector.probe_after_s
         silent = [
-            peer for peer in linked if (peer.heard_at <= silent_since or peer.late_at > peer.heard_at) and peer.member.node not in chosen
+            peer
+            for peer in linked
+            if (peer.heard_at <= silent_since or peer.late_at > peer.heard_at) and peer.member.node not in chosen
         ]
         return [*chosen.values(), *silent[:PROBES_MAX]]
 
     def _round(self, targets: Sequence[Peer], now: float) -> list[tuple[NodeId, bytes]]:
-        payload = encode(Digest(self._wall_ms(now), self._reconciler.digest(self._rng), self._liveness.accusations(now)))
+        payload = encode(
+            Digest(self._wall_ms(now), self._reconciler.digest(self._rng), self._liveness.accusations(now))
+        )
         for _ in targets:
             self._traffic.sent(len(payload))
         return [(peer.member.node, payload) for peer in targets]
@@ -238,7 +246,10 @@ class Membership:
         return MemberState.UNKNOWN if member is None else member.state
 
     def is_distance_known(self, node: NodeId) -> bool:
-        """Return whether enough round trips to a peer were measured. The first ones may show only that it was busy with its start."""
+        """Return whether enough round trips to a peer were measured.
+
+        The first ones may show only that it was busy with its start.
+        """
         return len(self._peers[node].round_trips_s) == ROUND_TRIPS_LEN
 
     def members(self, now: float) -> list[MemberView]:
@@ -261,8 +272,13 @@ class Membership:
         member = self._members.get(node)
         return None if member is None else member.application.get(key)
 
-    def use_members(self, zones: Mapping[NodeId, str], now: float, *, known: Sequence[MemberAddress] = ()) -> list[MemberAddress]:
-        """Follow a change of the ring, and return the members that have left. Gossip brings the addresses that are not `known`."""
+    def use_members(
+        self, zones: Mapping[NodeId, str], now: float, *, known: Sequence[MemberAddress] = ()
+    ) -> list[MemberAddress]:
+        """Follow a change of the ring, and return the members that have left.
+
+        Gossip brings the addresses that are not `known`.
+        """
         left = [self._members.pop(node) for node in list(self._peers) if node not in zones]
         for member in left:
             self._liveness.remove(member.node)

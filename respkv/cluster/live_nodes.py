@@ -25,8 +25,8 @@ class LiveNodes:
         self.links = membership.links
         """Peers to which this node has an open link."""
         self.lost: frozenset[NodeId] = frozenset()
-        """Members that were told to leave and have been away since. Nobody waits for their data. If they return, `repair.cleanup`
-        hands it over. Only `repair.downtime` changes this."""
+        """Members that were told to leave and have been away since. Nobody waits for their data. If they return,
+        `repair.cleanup` hands it over. Only `repair.downtime` changes this."""
 
     def usable(self) -> frozenset[NodeId]:
         """Return the nodes that take requests now, including this one."""
@@ -39,7 +39,8 @@ class LiveNodes:
     def has_majority(self) -> bool:
         """Return whether this node can reach more than half of the nodes that choose the ring, counting itself.
 
-        Of two nodes, the older one is enough. Otherwise it would wait for ever for the data of the other one, after that was told to leave.
+        Of two nodes, the older one is enough. Otherwise it would wait for ever for the data of the other one, after
+        that was told to leave.
         """
         voters = self._cluster.ring.voters
         return 2 * len(self.usable() & voters) > len(voters)
@@ -59,10 +60,15 @@ class LiveNodes:
 
     def lacks_data(self, node: NodeId) -> bool:
         """Return whether another node is being rebuilt, or must be rebuilt and may not know it yet."""
-        return bool(self._membership.application_value(node, published.REBUILDING)) or bool(mark_of(self._cluster.config, node))
+        return bool(self._membership.application_value(node, published.REBUILDING)) or bool(
+            mark_of(self._cluster.config, node)
+        )
 
     def may_have_old_copies(self, node: NodeId) -> bool:
-        """Return whether a member may hold copies from before it was removed from the ring. It may not know of that removal yet."""
+        """Return whether a member may hold copies from before it was removed from the ring.
+
+        It may not know of that removal yet.
+        """
         ring = self._cluster.ring
         if node not in ring.places or not ring.is_outsider(node):
             return False
@@ -73,12 +79,16 @@ class LiveNodes:
         """Return the members that are known to lack writes: hints wait for them, or they got none and have not been repaired since."""
         members = self._cluster.members
         told = [text for node in self.usable() if (text := self._membership.application_value(node, published.BEHIND))]
-        return frozenset(self.hints_outstanding()).union([node for text in told for node in members if published.names(text, node)])
+        return frozenset(self.hints_outstanding()).union(
+            [node for text in told for node in members if published.names(text, node)]
+        )
 
     def are_in_step(self, nodes: Sequence[NodeId]) -> bool:
         """Return whether some replicas should differ only by writes on their way: none is behind, or was away since they were compared."""
         told = [self._membership.application_value(node, published.UNCOMPARED) for node in nodes]
-        return self.behind().isdisjoint(nodes) and not any(published.names(text, node) for text in told for node in nodes)
+        return self.behind().isdisjoint(nodes) and not any(
+            published.names(text, node) for text in told for node in nodes
+        )
 
     def hints_outstanding(self) -> dict[NodeId, int]:
         """Return for each member that lacks writes how many hints all nodes that can be reached hold for it."""

@@ -23,7 +23,8 @@ CHECK_INTERVAL_S = 0.1
 """How often suspects are judged, whatever the gossip interval is."""
 ACCUSATION_AGE_MAX_S = 2.0
 ROUND_TRIPS_LEN = 64
-"""The shortest of so many round trips is the distance of a peer. So a peer that is busy for some seconds is slow, and not far."""
+"""The shortest of so many round trips is the distance of a peer. So a peer that is busy for some seconds is slow, and
+not far."""
 NEAR_S = 0.005
 """A shorter round trip needs no allowance."""
 _REACHABLE = (MemberState.UP, MemberState.SUSPECT)
@@ -85,7 +86,8 @@ class Liveness:
         peer.link_open = True
         peer.refused_at = NEVER
         peer.heard_at = now
-        # A peer that was never heard has no link to this node yet, so it cannot answer. It sends a greeting when it has one.
+        # A peer that was never heard has no link to this node yet, so it cannot answer. It sends a greeting when it has
+        # one.
         if peer.member.state is not MemberState.UNKNOWN:
             self.heard(node, now)
 
@@ -98,7 +100,10 @@ class Liveness:
             self._move(peer, MemberState.SUSPECT, "refuses connections" if refused else "the link to it broke")
 
     def late_answer(self, node: NodeId, now: float) -> None:
-        """Record that an answer is late. The next round sends the peer a message, and it becomes SUSPECT if nothing is heard from it."""
+        """Record that an answer is late.
+
+        The next round sends the peer a message, and it becomes SUSPECT if nothing is heard from it.
+        """
         peer = self.peers.get(node)
         if peer is None:
             return
@@ -195,7 +200,9 @@ class Liveness:
         """Return how many peers that are UP accuse this one as well."""
         accusation = (peer.member.short_id, peer.member.generation)
         return sum(
-            accusation in other.accused and now - other.accused_at <= ACCUSATION_AGE_MAX_S and other.member.state is MemberState.UP
+            accusation in other.accused
+            and now - other.accused_at <= ACCUSATION_AGE_MAX_S
+            and other.member.state is MemberState.UP
             for other in self.peers.values()
         )
 
@@ -205,7 +212,9 @@ class Liveness:
 
     def prompt(self) -> frozenset[NodeId]:
         """Return the nodes of `up` that are not SUSPECT. Ask them first."""
-        return frozenset(node for node in self.up() if node == self._me or self.peers[node].member.state is MemberState.UP)
+        return frozenset(
+            node for node in self.up() if node == self._me or self.peers[node].member.state is MemberState.UP
+        )
 
     def phi(self, node: NodeId, now: float) -> float:
         """Return the level of suspicion against a peer, 0 for this node and for strangers."""

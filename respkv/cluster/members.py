@@ -1,9 +1,10 @@
 """The table of members, and how new the knowledge about each of them is.
 
-The *generation* of a node is the wall clock in milliseconds at the start of its process. A higher one replaces everything known about the
-node. The *heartbeat* counts up while the process lives. Each published value carries the heartbeat at which it was set. The greatest of
-these is the `state_version`, which shows whether two copies of the values are equal (van Renesse et al., "Efficient Reconciliation and Flow
-Control for Anti-Entropy Protocols", LADIS 2008).
+The *generation* of a node is the wall clock in milliseconds at the start of its process. A higher one replaces
+everything known about the node. The *heartbeat* counts up while the process lives. Each published value carries the
+heartbeat at which it was set. The greatest of these is the `state_version`, which shows whether two copies of the
+values are equal (van Renesse et al., "Efficient Reconciliation and Flow Control for Anti-Entropy Protocols", LADIS
+2008).
 """
 
 from __future__ import annotations
@@ -34,7 +35,17 @@ class MemberState(enum.Enum):
 class Member:
     """One node, as far as this node knows it."""
 
-    __slots__ = ("address", "application", "generation", "heartbeat", "node", "short_id", "state", "state_version", "versions")
+    __slots__ = (
+        "address",
+        "application",
+        "generation",
+        "heartbeat",
+        "node",
+        "short_id",
+        "state",
+        "state_version",
+        "versions",
+    )
 
     def __init__(self, address: MemberAddress) -> None:
         self.node = address.node

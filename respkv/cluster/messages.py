@@ -18,7 +18,12 @@ from typing import Annotated, Any, cast
 import msgspec
 from msgspec import Meta
 
-from respkv.cluster.members import APPLICATION_KEY_LEN_MAX, APPLICATION_KEYS_MAX, APPLICATION_TEXT_LEN_MAX, SHORT_ID_BYTES
+from respkv.cluster.members import (
+    APPLICATION_KEY_LEN_MAX,
+    APPLICATION_KEYS_MAX,
+    APPLICATION_TEXT_LEN_MAX,
+    SHORT_ID_BYTES,
+)
 from respkv.errors import PeerProtocolError
 from respkv.transport import codec
 
@@ -91,7 +96,8 @@ class Reply(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=2):
     deltas: DeltaList
     requests: Requests
     digest_wall_ms: WallMs = 0
-    """Repeats the clock in the digest, so that its sender can measure the round trip. 0 from nodes that do not know this field."""
+    """Repeats the clock in the digest, so that its sender can measure the round trip. 0 from nodes that do not know
+    this field."""
 
 
 class Deltas(msgspec.Struct, array_like=True, frozen=True, gc=False, tag=3):

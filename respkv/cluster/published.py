@@ -22,7 +22,8 @@ AWAY = "away"
 BEHIND = "behind"
 """ID,ID,...: the replicas that got no hints for some writes, and that it has not been compared with since."""
 UNCOMPARED = "uncompared"
-"""ID,ID,...: the replicas that it has not been compared with since either of the two was away. ALL if there is no room for them."""
+"""ID,ID,...: the replicas that it has not been compared with since either of the two was away. ALL if there is no room
+for them."""
 ALL = "*"
 LEADERS = "leaders"
 """A hash of the nodes that it reaches, and of the leaders of all partitions as it sees them."""
@@ -96,7 +97,10 @@ def names(text: object, node: NodeId) -> bool:
 
 
 def reached_by(others: Iterable[NodeId], nodes: Iterable[NodeId], *, membership: Membership) -> set[NodeId]:
-    """Return those of these nodes that any of the others can reach. A node that has published nothing yet cannot say so."""
+    """Return those of these nodes that any of the others can reach.
+
+    A node that has published nothing yet cannot say so.
+    """
     told = [membership.application_value(other, AWAY) for other in others]
     away_for = [text.split(",") for text in told if isinstance(text, str)]
     return {node for node in nodes if any(node[:ID_DIGITS] not in away for away in away_for)}

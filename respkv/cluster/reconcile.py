@@ -3,8 +3,8 @@
 Rule 1: knowledge of a member only moves forward, by (generation, heartbeat) and by the version of each value.
 Rule 2: only a node itself says what it publishes. If others hold something newer about it, it raises its own numbers.
 
-Source: van Renesse et al., LADIS 2008. There a state has one version. Here a member has two, because its heartbeat changes every round and
-its values seldom do, and only new values are worth a delta.
+Source: van Renesse et al., LADIS 2008. There a state has one version. Here a member has two, because its heartbeat
+changes every round and its values seldom do, and only new values are worth a delta.
 """
 
 from __future__ import annotations
@@ -13,7 +13,15 @@ import random
 from collections.abc import Iterable, Sequence
 
 from respkv.cluster.members import SHORT_ID_BYTES, Member
-from respkv.cluster.messages import DELTA_BYTES_SOFT_MAX, ENTRIES_MAX, GENERATION_MAX, HEARTBEAT_MAX, Delta, Entry, Request
+from respkv.cluster.messages import (
+    DELTA_BYTES_SOFT_MAX,
+    ENTRIES_MAX,
+    GENERATION_MAX,
+    HEARTBEAT_MAX,
+    Delta,
+    Entry,
+    Request,
+)
 from respkv.config.founders import MemberAddress
 
 DELTA_BYTES = 96
@@ -53,7 +61,10 @@ class Reconciler:
         return [_entry(member) for member in members]
 
     def compare(self, entries: Sequence[Entry], news: News) -> tuple[list[Entry], list[Delta], list[Request]]:
-        """Compare a digest with the table. Return newer heartbeats, newer values, and requests for values that are newer there."""
+        """Compare a digest with the table.
+
+        Return newer heartbeats, newer values, and requests for values that are newer there.
+        """
         newer: list[Entry] = []
         behind: list[tuple[Member, int]] = []
         requests: list[Request] = []
@@ -104,12 +115,15 @@ class Reconciler:
             news.advanced.append(member)
 
     def _outbid(self, generation: int, heartbeat: int, state_version: int) -> None:
-        """Use greater numbers than another node knows of this one. They can be greater after a restart with the clock set back.
+        """Use greater numbers than another node knows of this one.
 
-        Otherwise the others would ignore what this node publishes, because it looks old.
+        They can be greater after a restart with the clock set back. Otherwise the others would ignore what this node
+        publishes, because it looks old.
         """
         me = self._me
-        if generation < me.generation or (generation == me.generation and heartbeat <= me.heartbeat and state_version <= me.state_version):
+        if generation < me.generation or (
+            generation == me.generation and heartbeat <= me.heartbeat and state_version <= me.state_version
+        ):
             return
         if generation == me.generation and state_version <= me.state_version and heartbeat < HEARTBEAT_OUTBID_MAX:
             me.heartbeat = heartbeat + 1
@@ -125,7 +139,13 @@ def _delta(member: Member, *, since: int) -> Delta:
     address = member.address
     location = None if since else (address.host, address.port, address.cluster_port, address.zone)
     return Delta(
-        bytes.fromhex(member.node), member.generation, member.heartbeat, member.state_version, since, location, member.newer_than(since)
+        bytes.fromhex(member.node),
+        member.generation,
+        member.heartbeat,
+        member.state_version,
+        since,
+        location,
+        member.newer_than(since),
     )
 
 

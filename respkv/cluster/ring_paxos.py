@@ -7,9 +7,10 @@ Which ring follows the present one is decided once, by the two rounds of Paxos (
 
 Rule 1: the voters are those of the present ring.
 Rule 2: a voter answers once its vote is on the disk.
-Rule 3: a node whose directory was copied may have forgotten its votes. So its answers count only once the ring names its new directory.
-Who has lost its disk is another node.
-Rule 4: a recovery leaps over some epochs, but competes for the same votes. So it finishes a ring first that a remaining node has accepted.
+Rule 3: a node whose directory was copied may have forgotten its votes. So its answers count only once the ring names
+its new directory. Who has lost its disk is another node.
+Rule 4: a recovery leaps over some epochs, but competes for the same votes. So it finishes a ring first that a remaining
+node has accepted.
 """
 
 from __future__ import annotations
@@ -40,7 +41,8 @@ UNFINISHED_S = 2.0
 """An accepted ring that is not in force after this time has lost its proposer."""
 
 Ballot = tuple[int, str]
-"""A number and the actor that proposes. Higher ballots win. A restarted node is another actor, so it never uses a ballot again."""
+"""A number and the actor that proposes. Higher ballots win. A restarted node is another actor, so it never uses a
+ballot again."""
 NO_BALLOT: Ballot = (0, "")
 
 
@@ -84,7 +86,8 @@ class RingPaxos:
         self._highest = 0
         """The highest number of a ballot that this node has seen."""
         self._patience = 1
-        """How many times longer than usual it waits for votes. It doubles when a vote is late, because each is written to a disk first."""
+        """How many times longer than usual it waits for votes. It doubles when a vote is late, because each is written
+        to a disk first."""
 
     def restore(self, content: bytes) -> None:
         """Load the small file of the last process. Without one, this directory is new."""
@@ -118,7 +121,10 @@ class RingPaxos:
     # --- Proposing.
 
     def change(self, make: Callable[[Ring], Ring], *, lost: frozenset[NodeId] = frozenset()) -> Steps:
-        """Have the ring chosen that `make` returns for the present one. It is called again if the ring changes meanwhile."""
+        """Have the ring chosen that `make` returns for the present one.
+
+        It is called again if the ring changes meanwhile.
+        """
         for _ in range(CHANGES_MAX):
             with contextlib.suppress(RingChangedError):
                 return (yield from self.choose(make(self._cluster.ring), lost=lost))
@@ -163,12 +169,15 @@ class RingPaxos:
             yield Pause(cluster.turn.now + self._rng.uniform(0.5, 1.0) * PAUSE_S * 2**attempt)
         if proposed:
             raise QuorumTimeoutError("too few nodes have answered; the change may still be carried out")
-        raise NoQuorumError(f"{needed} of the {len(voters)} nodes that choose the ring have to answer, and fewer do; nothing was changed")
+        raise NoQuorumError(
+            f"{needed} of the {len(voters)} nodes that choose the ring have to answer, and fewer do; nothing was changed"
+        )
 
     def _ask(self, voters: Sequence[NodeId], question: Question) -> Generator[Rpc, Any, dict[NodeId, Votes]]:
         """Ask some voters. Returns the votes of those whose directory the ring knows."""
         disks = {member.node: member.disk for member in self._cluster.ring.members}
-        # Operators wait for the two rounds of an attempt, and get an error after about twice the timeout of other commands.
+        # Operators wait for the two rounds of an attempt, and get an error after about twice the timeout of other
+        # commands.
         turn, usual_s = self._cluster.turn, self._cluster.settings.request_timeout / 2000
         asked_at = turn.now
         answers = yield Rpc(voters, CALL, _encode(question), min(usual_s * self._patience, ANSWER_S_MAX), _decode_votes)
@@ -177,14 +186,18 @@ class RingPaxos:
         elif turn.now - asked_at < usual_s / 2:
             # Only after quick answers. Otherwise the second round with far voters would always time out.
             self._patience = 1
-        found = {node: votes for node, votes in answers.items() if isinstance(votes, Votes) and votes.epoch == question.epoch}
+        found = {
+            node: votes for node, votes in answers.items() if isinstance(votes, Votes) and votes.epoch == question.epoch
+        }
         self._highest = max(self._highest, *(votes.promised[0] for votes in found.values()), 0)
         return {node: votes for node, votes in found.items() if disks.get(node) in {"", votes.disk}}
 
     def unfinished(self) -> Ring | None:
         """Return a ring that this node accepted some time ago and that is not in force. Propose it again."""
         votes, cluster = self.votes, self._cluster
-        is_open = votes.ring and votes.epoch == cluster.ring.epoch + 1 and cluster.turn.now - self._voted_at >= UNFINISHED_S
+        is_open = (
+            votes.ring and votes.epoch == cluster.ring.epoch + 1 and cluster.turn.now - self._voted_at >= UNFINISHED_S
+        )
         return decode_ring(votes.ring) if is_open else None
 
 

@@ -2,11 +2,12 @@
 
 Rule 1: a value is merged and saved before it is confirmed.
 Rule 2: while quorums change, the stricter one of the old and the new quorum applies on all nodes.
-Rule 3: a fresh node, which belongs to no cluster yet, follows the first one that it meets. Any other node stays in its cluster.
-Rule 4: a node that was removed from the ring while it was away, and was not told to leave before, uses no ring without itself. It asks to
-join again.
-Rule 5: tombstones are reaped without a node that was removed. So its copies are neither read nor written until `repair.cleanup` has
-deleted all of them.
+Rule 3: a fresh node, which belongs to no cluster yet, follows the first one that it meets. Any other node stays in its
+cluster.
+Rule 4: a node that was removed from the ring while it was away, and was not told to leave before, uses no ring without
+itself. It asks to join again.
+Rule 5: tombstones are reaped without a node that was removed. So its copies are neither read nor written until
+`repair.cleanup` has deleted all of them.
 Rule 6: a node uses no ring of a newer format before its directory is marked. The mark is a part of the saved ring.
 """
 
@@ -41,7 +42,8 @@ SAVE_S = 5.0
 RING_PEERS_MAX = 32
 """How many peers are sent a new ring at once. The others learn of it by the epoch in the next frame."""
 FLUSH_LEAD_MS = 20
-"""How far ahead of the clock FLUSHALL sets its floor. Most nodes learn of it in time, so that all drop their data together."""
+"""How far ahead of the clock FLUSHALL sets its floor. Most nodes learn of it in time, so that all drop their data
+together."""
 
 
 class ClusterState:
@@ -66,9 +68,10 @@ class ClusterState:
     ) -> None:
         """`live_peers` returns the nodes that are up, including this one, in the order of their ids.
 
-        `on_change` is called after the ring or a setting has changed, and `on_removed` when this node learns that it was removed from the
-        ring, even if it was added again since. `start_again` is called with a saved ring that only a new start can use.
-        `directory_format` is needed if the directory is marked for a newer format than that of the ring.
+        `on_change` is called after the ring or a setting has changed, and `on_removed` when this node learns that it
+        was removed from the ring, even if it was added again since. `start_again` is called with a saved ring that only
+        a new start can use. `directory_format` is needed if the directory is marked for a newer format than that of the
+        ring.
         """
         self.me = me
         self.actor = actor
@@ -116,7 +119,10 @@ class ClusterState:
         return [node for node in self.live_peers() if node != self.me]
 
     def decides_changes(self) -> bool:
-        """Return whether this node proposes the next rings: it is the live voter with the lowest id. If several did, they would disturb."""
+        """Return whether this node proposes the next rings: it is the live voter with the lowest id.
+
+        If several did, they would disturb.
+        """
         return next((node for node in self.live_peers() if node in self.ring.voters), None) == self.me
 
     # --- the shared value
@@ -155,7 +161,9 @@ class ClusterState:
         before = self.config
         if self.adopt(self._read(body)) and before.settings:
             for name, _, text in shared_config.differences(before, self.config):
-                self.turn.events.append(("notice", f"{name} is now {text}, as set by the cluster (learnt from {peer[:8]})"))
+                self.turn.events.append(
+                    ("notice", f"{name} is now {text}, as set by the cluster (learnt from {peer[:8]})")
+                )
 
     def serve_config(self, request: RpcRequest) -> None:
         """Serve the call "value": merge a value, and answer once it is saved."""
@@ -171,9 +179,10 @@ class ClusterState:
         return config
 
     def spread(self, change: Callable[[SharedConfig], SharedConfig], *, needs_cluster: bool = True) -> Steps:
-        """Change the value and send it to all live nodes. Return OK, or an error that names the nodes that did not confirm it.
+        """Change the value and send it to all live nodes.
 
-        A node without a cluster waits until it has one: the value of the cluster would replace what it changes.
+        Return OK, or an error that names the nodes that did not confirm it. A node without a cluster waits until it has
+        one: the value of the cluster would replace what it changes.
         """
         if needs_cluster and not self.is_founded:
             deadline = self.turn.now + self.settings.request_timeout / 1000
@@ -195,7 +204,9 @@ class ClusterState:
         """Carry out a checked CONFIG SET."""
         if staged.cluster:
             reply = yield from self.spread(
-                lambda config: shared_config.successor(config, staged.cluster, stamp=self.clock.next(), actor=self.actor)
+                lambda config: shared_config.successor(
+                    config, staged.cluster, stamp=self.clock.next(), actor=self.actor
+                )
             )
             if reply == OK and self.config.transition:
                 reply = yield from self.settle()
@@ -208,12 +219,20 @@ class ClusterState:
 
     def settle(self) -> Steps:
         """End a change of quorums, because all live nodes have the new value."""
-        return (yield from self.spread(lambda config: shared_config.settled(config, stamp=self.clock.next(), actor=self.actor)))
+        return (
+            yield from self.spread(
+                lambda config: shared_config.settled(config, stamp=self.clock.next(), actor=self.actor)
+            )
+        )
 
     def flush_all(self) -> Steps:
         """Raise the timestamp below which all records count as deleted, on all live nodes."""
         floor = self.clock.next() + (FLUSH_LEAD_MS << 16)
-        return (yield from self.spread(lambda config: shared_config.flushed(config, floor, stamp=self.clock.next(), actor=self.actor)))
+        return (
+            yield from self.spread(
+                lambda config: shared_config.flushed(config, floor, stamp=self.clock.next(), actor=self.actor)
+            )
+        )
 
     def is_saved(self) -> bool:
         return self._config_file.is_saved
@@ -232,7 +251,11 @@ class ClusterState:
         `redis-cli --cluster add-node` sends them to a node before it joins. They are merged with those of the cluster.
         """
         stamp = self.clock.next()
-        return (yield from self.spread(lambda config: shared_config.with_libraries(config, changed, stamp), needs_cluster=False))
+        return (
+            yield from self.spread(
+                lambda config: shared_config.with_libraries(config, changed, stamp), needs_cluster=False
+            )
+        )
 
     def change_users(self, changed: Mapping[str, bytes]) -> Steps:
         """Change users, given their rules. Those without any are deleted."""
@@ -254,7 +277,10 @@ class ClusterState:
             self._save_first(ring, lambda: self._begin(ring, config))
 
     def _save_first(self, ring: Ring, use: Callable[[], None]) -> None:
-        """Save the first ring, and then use it. Otherwise a crash could leave acknowledged keys in a directory without a cluster."""
+        """Save the first ring, and then use it.
+
+        Otherwise a crash could leave acknowledged keys in a directory without a cluster.
+        """
 
         def on_saved() -> None:
             if self.first_ring is ring:
@@ -315,10 +341,13 @@ class ClusterState:
         elif self.me in ring.places or not self.is_to_stay():
             self._use_ring(ring, f"learnt from {peer[:8]}")
         elif not self.was_removed:
-            # With its old ring it gets no quorum. The present one would let it serve clients, although nobody sends it anything.
+            # With its old ring it gets no quorum. The present one would let it serve clients, although nobody sends it
+            # anything.
             self.was_removed = self.has_old_copies = True
             self._on_change()
-            self.turn.events.append(("warning", "this node was removed from the ring while it was away, so it asks to join again"))
+            self.turn.events.append(
+                ("warning", "this node was removed from the ring while it was away, so it asks to join again")
+            )
 
     def note_cleaned_up(self, epoch: int) -> None:
         """Take note that this node has only the copies that the ring of an epoch gives it."""
@@ -341,7 +370,8 @@ class ClusterState:
     def forget_ring(self) -> None:
         """Start again as a member of no cluster.
 
-        The node must not keep anything: its tombstones, its last FLUSHALL and its settings would take effect in the next cluster.
+        The node must not keep anything: its tombstones, its last FLUSHALL and its settings would take effect in the
+        next cluster.
         """
         if self.is_leaving:
             return

@@ -1,6 +1,7 @@
 """Switches a cluster to a newer format once all members can read it. Pure.
 
-The ring names the format in use, so it is durable, reaches every node, and cannot change at the same time as the members.
+The ring names the format in use, so it is durable, reaches every node, and cannot change at the same time as the
+members.
 
     mark     Every member marks its directory, which earlier releases refuse from then on.
     choose   The ring that names the format is chosen, as the successor of the ring whose members have marked.
@@ -129,11 +130,16 @@ class Upgrades:
             self._cluster.turn.events.append(("notice", f"the cluster stays in format {self.in_use} for now: {reason}"))
 
     def require(self, number: int, feature: str) -> Steps:
-        """Switch to a format that a command needs, unless it is in use. Raises a ClientError that names the nodes that are behind."""
+        """Switch to a format that a command needs, unless it is in use.
+
+        Raises a ClientError that names the nodes that are behind.
+        """
         deadline = self._cluster.turn.now + UNUSED_MARK_S
         while self._is_busy and self.in_use < number:
             if not (yield Until(lambda: not self._is_busy, deadline)):
-                raise OverloadedError(f"{feature} needs format {number}, and an earlier switch has not ended; nothing was done")
+                raise OverloadedError(
+                    f"{feature} needs format {number}, and an earlier switch has not ended; nothing was done"
+                )
         if self.in_use < number:
             try:
                 yield from self._switch(number)
@@ -172,7 +178,10 @@ class Upgrades:
             self._give_up_at = self._cluster.turn.now
 
     def _attempt(self, number: int) -> Steps:
-        """Have all members mark their directories, and then the ring chosen. Raises RingChangedError if another attempt may succeed."""
+        """Have all members mark their directories, and then the ring chosen.
+
+        Raises RingChangedError if another attempt may succeed.
+        """
         ring = self._cluster.ring
         if ring.format >= number:
             return OK
@@ -182,7 +191,9 @@ class Upgrades:
         failed = {node: answer for node, answer in answers.items() if answer != OK}
         if not failed:
             return (yield from self._ring_paxos.choose(ring.with_format(number)))
-        members = [member for member in self._membership.members(self._cluster.turn.now) if member.address.node in failed]
+        members = [
+            member for member in self._membership.members(self._cluster.turn.now) if member.address.node in failed
+        ]
         problem = f"these nodes did not confirm that they read it: {_some(sorted(map(_name, members)))}"
         raise (RingChangedError if set(failed.values()) == {_OTHER_RING} else ClientError)(problem)
 
@@ -209,7 +220,10 @@ class Upgrades:
         self._start(self._give_up(self._cluster.ring), lambda _: None)
 
     def _give_up(self, ring: Ring) -> Steps:
-        """End the marks with a ring that changes nothing. If a voter has accepted the newer format, that is chosen instead."""
+        """End the marks with a ring that changes nothing.
+
+        If a voter has accepted the newer format, that is chosen instead.
+        """
         self._is_busy = True
         try:
             return (yield from self._ring_paxos.choose(ring.with_format(ring.format)))

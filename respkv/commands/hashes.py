@@ -134,7 +134,11 @@ def hrandfield(db: Keyspace, words: list[bytes]) -> bytes:
     fields, names = random_names(db, words, HASH, option=b"WITHVALUES")
     if len(words) == 3:
         return bulks(names)
-    values = budget_of_repeated().look_up(names, fields.get) if words[2].startswith(b"-") else [fields.get(name) for name in names]
+    values = (
+        budget_of_repeated().look_up(names, fields.get)
+        if words[2].startswith(b"-")
+        else [fields.get(name) for name in names]
+    )
     pairs = [(bulk(name), bulk(value)) for name, value in zip(names, values, strict=True)]
     return array([array(pair) for pair in pairs]) if db.resp == 3 else mapping(pairs, 2)
 

@@ -1,6 +1,7 @@
 """Commands that nodes send to the leaders of keys, while they run a command with keys of several partitions or one that blocks.
 
-Their names begin with @, and no client can use them. The second word is the key. Some have another command behind their own words.
+Their names begin with @, and no client can use them. The second word is the key. Some have another command behind their
+own words.
 """
 
 from __future__ import annotations
@@ -229,7 +230,9 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
             if command is not None and command.run is not None:
                 scripts.host.check_room(command.run, named)
                 if command.group == "scripting" and scripts.clock() > end:
-                    raise ClientError(f"the scripts of this transaction have run for {ABANDONED_S:.0f} s; this one did nothing")
+                    raise ClientError(
+                        f"the scripts of this transaction have run for {ABANDONED_S:.0f} s; this one did nothing"
+                    )
                 if undo is not None and command.is_write and command.group != "scripting":
                     for key in named:
                         undo.keep(db.partition(key), key)
@@ -237,7 +240,12 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
         except ClientError as error:
             reply = error.reply()
         db.end()
-        if undo is not None and command is not None and command.is_write and undo.written_bytes(named) > written_bytes_max:
+        if (
+            undo is not None
+            and command is not None
+            and command.is_write
+            and undo.written_bytes(named) > written_bytes_max
+        ):
             undo.run()
             raise ClientError(
                 f"the transaction would write more than {WRITTEN_BYTES_MAX >> 20} MiB beyond its own length; nothing was done"
@@ -294,7 +302,12 @@ def release(db: Keyspace, words: list[bytes]) -> bytes:
 
 def _keys_of_wait(words: list[bytes]) -> list[bytes]:
     commands = decode_wait(words[1]).commands
-    others = [key for inner in commands.values() if inner and (command := find(inner[0])) is not None for key in command.keys.of(inner)]
+    others = [
+        key
+        for inner in commands.values()
+        if inner and (command := find(inner[0])) is not None
+        for key in command.keys.of(inner)
+    ]
     return list(dict.fromkeys([*commands, *others]))
 
 

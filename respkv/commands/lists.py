@@ -85,7 +85,13 @@ def blpop(db: Keyspace, words: list[bytes]) -> bytes:
     since="7.0.0",
     across=pop_across,
 )
-@key_command(f"LMPOP numkeys:integer key ... {_END} [COUNT count:integer]", flags="write", group="list", since="7.0.0", across=pop_across)
+@key_command(
+    f"LMPOP numkeys:integer key ... {_END} [COUNT count:integer]",
+    flags="write",
+    group="list",
+    since="7.0.0",
+    across=pop_across,
+)
 def lmpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns multiple elements from one of several lists after removing them. Deletes the list if the last element was popped."""
     names, is_last, count = parse_pop(words, b"LEFT", b"RIGHT")
@@ -100,7 +106,10 @@ def _is_left(word: bytes) -> bool:
 
 
 def _ends(words: list[bytes]) -> tuple[bool, bool]:
-    """Return whether LMOVE and the like take the first element, and whether they put it first. The older forms have no choice."""
+    """Return whether LMOVE and the like take the first element, and whether they put it first.
+
+    The older forms have no choice.
+    """
     return (_is_left(words[3]), _is_left(words[4])) if words[0].upper().endswith(b"LMOVE") else (False, True)
 
 
@@ -201,7 +210,10 @@ def ltrim(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command(
-    "LPOS key element [RANK rank:integer] [COUNT num-matches:integer] [MAXLEN len:integer]", flags="readonly", group="list", since="6.0.6"
+    "LPOS key element [RANK rank:integer] [COUNT num-matches:integer] [MAXLEN len:integer]",
+    flags="readonly",
+    group="list",
+    since="6.0.6",
 )
 def lpos(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the index of matching elements in a list."""
@@ -220,7 +232,9 @@ def lpos(db: Keyspace, words: list[bytes]) -> bytes:
             elements_max = parse_at_least(0, argument, "MAXLEN can't be negative")
     skipped = abs(rank) - 1
     matches_max = skipped + abs(count) if count else 0
-    found = list_of(db, words[1]).find(words[2], left=rank > 0, matches_max=matches_max, elements_max=elements_max)[skipped:]
+    found = list_of(db, words[1]).find(words[2], left=rank > 0, matches_max=matches_max, elements_max=elements_max)[
+        skipped:
+    ]
     if count < 0:
         return integer(found[0][0]) if found else db.nil
     return array([integer(index) for index, _ in found])

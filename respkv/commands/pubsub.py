@@ -111,7 +111,9 @@ def pubsub_numsub(request: Request) -> bytes:
     """Returns how many subscribers each of the channels has."""
     kind = _KINDS[request.words[1].upper()]
     subscriptions = request.context.subscriptions
-    return array([part for name in request.words[2:] for part in (bulk(name), integer(subscriptions.count(kind, name)))])
+    return array(
+        [part for name in request.words[2:] for part in (bulk(name), integer(subscriptions.count(kind, name)))]
+    )
 
 
 @command("PUBSUB|NUMPAT", flags=_INTROSPECTION, since="2.8.0")

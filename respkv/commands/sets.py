@@ -101,7 +101,9 @@ def srandmember(db: Keyspace, words: list[bytes]) -> bytes:
 
 def _move_across(request: Request, _: Command) -> Steps:
     source, destination, member = request.words[1:]
-    reply = yield from move_across(request, look=[MEMBER, source, member], give=lambda _: [b"SADD", destination, member])
+    reply = yield from move_across(
+        request, look=[MEMBER, source, member], give=lambda _: [b"SADD", destination, member]
+    )
     if reply in NOTHING:
         # Redis checks the type of the destination if the source exists.
         count, reply = yield Lead([[b"SCARD", source], [b"SCARD", destination]])
@@ -161,7 +163,11 @@ def _difference(sets: list[Cells]) -> list[bytes]:
     return [member for member in first if not any(member in other for other in others)]
 
 
-_COMBINE: Final[dict[bytes, Callable[[list[Cells]], list[bytes]]]] = {b"SUNION": _union, b"SINTER": _intersection, b"SDIFF": _difference}
+_COMBINE: Final[dict[bytes, Callable[[list[Cells]], list[bytes]]]] = {
+    b"SUNION": _union,
+    b"SINTER": _intersection,
+    b"SDIFF": _difference,
+}
 
 
 @key_command("SDIFF key ...", flags="readonly", group="set")

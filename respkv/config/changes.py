@@ -59,7 +59,10 @@ def refusal(name: str, reason: str) -> ClientError:
 
 
 def _choose(pairs: Sequence[tuple[bytes, bytes]]) -> list[tuple[AnyDirective, str, str]]:
-    """Return each directive with the name and the argument that the client gave. Like Redis, check all names before any argument."""
+    """Return each directive with the name and the argument that the client gave.
+
+    Like Redis, check all names before any argument.
+    """
     chosen: list[tuple[AnyDirective, str, str]] = []
     for name_bytes, argument in pairs:
         name = name_bytes.decode("utf-8", "surrogateescape")

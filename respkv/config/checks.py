@@ -1,6 +1,7 @@
 """Combinations of directives that are impossible.
 
-Rule: The text of a problem names the directives that cause it, as separate words. An error blames the first that the operator has given.
+Rule: The text of a problem names the directives that cause it, as separate words. An error blames the first that the
+operator has given.
 """
 
 from __future__ import annotations
@@ -33,7 +34,11 @@ def combination_problems(settings: Settings, *, members: int | None = None) -> I
     if settings.tls_port or settings.tls_cluster:
         if not settings.tls_cert_file or not settings.tls_key_file:
             yield f"{'tls-port' if settings.tls_port else 'tls-cluster'} needs tls-cert-file and tls-key-file"
-        if not settings.tls_ca_cert_file and not settings.tls_ca_cert_dir and (settings.tls_cluster or settings.tls_auth_clients != "no"):
+        if (
+            not settings.tls_ca_cert_file
+            and not settings.tls_ca_cert_dir
+            and (settings.tls_cluster or settings.tls_auth_clients != "no")
+        ):
             wanted_by = "tls-cluster yes" if settings.tls_cluster else f"tls-auth-clients {settings.tls_auth_clients}"
             yield f"{wanted_by} needs tls-ca-cert-file or tls-ca-cert-dir"
 
@@ -46,7 +51,11 @@ def quorum_problems(quorums: Quorums) -> list[str]:
         ("primary-read-quorum", pr, "read-quorum", r),
         ("primary-write-quorum", pw, "write-quorum", w),
     )
-    return [f"{name} {count} is more than {limit_name} {limit}" for name, count, limit_name, limit in limits if count > limit]
+    return [
+        f"{name} {count} is more than {limit_name} {limit}"
+        for name, count, limit_name, limit in limits
+        if count > limit
+    ]
 
 
 def start_problems(settings: Settings) -> Iterator[str]:

@@ -1,8 +1,9 @@
 r"""Configuration files: reading them at the start, together with the command line, and CONFIG REWRITE.
 
-The syntax is that of redis.conf: one directive a line, comments after `#`, `"..."` with escapes like \xHH and \n, `'...'` without.
-The command line is `[CONF_FILE] [-] [--directive value ...]`, as redis-server takes it. The file is read first, then standard input
-(`-`), then the options. Later values replace earlier ones.
+The syntax is that of redis.conf: one directive a line, comments after `#`, `"..."` with escapes like \xHH and \n,
+`'...'` without.
+The command line is `[CONF_FILE] [-] [--directive value ...]`, as redis-server takes it. The file is read first, then
+standard input (`-`), then the options. Later values replace earlier ones.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ from respkv.errors import ConfigurationError
 Reader = Callable[[str], Iterable[tuple[str, str]]]
 """Returns the name and the text of each file that a path or a glob pattern names; `-` is standard input.
 
-A pattern may match nothing, but a path that cannot be read raises `OSError`. Invalid UTF-8 is decoded with `surrogateescape`.
+A pattern may match nothing, but a path that cannot be read raises `OSError`. Invalid UTF-8 is decoded with
+`surrogateescape`.
 """
 STANDARD_INPUT = "-"
 COMMAND_LINE = "the command line"
@@ -75,7 +77,9 @@ def parse_line(raw: str, *, source: str, number: int) -> Line | None:
     except ConfigurationError as error:
         name = re.split("[\\s\"']", text, maxsplit=1)[0]
         directive = lookup(name)
-        raise Line(source, number, text, name, []).fault(str(error), sensitive=directive is None or directive.sensitive) from None
+        raise Line(source, number, text, name, []).fault(
+            str(error), sensitive=directive is None or directive.sensitive
+        ) from None
     if not arguments:
         return None
     return Line(source, number, text, arguments[0].lower(), arguments[1:])
@@ -140,7 +144,10 @@ def configure(arguments: list[str], *, read: Reader) -> Start:
 
 
 def settings_in(path: str, *, read: Reader) -> Settings:
-    """Read a file that a node's command line may complete, so combinations are not checked. Raises `ConfigurationError`."""
+    """Read a file that a node's command line may complete, so combinations are not checked.
+
+    Raises `ConfigurationError`.
+    """
     start = Start()
     _load_files(start, path, read=read, depth=0)
     _apply_superseded(start)
@@ -148,17 +155,22 @@ def settings_in(path: str, *, read: Reader) -> Settings:
 
 
 def _apply_superseded(start: Start) -> None:
-    """Let the directives of earlier releases set their successors. This comes last, because a file may name both in any order."""
+    """Let the directives of earlier releases set their successors.
+
+    This comes last, because a file may name both in any order.
+    """
     for name in sorted(legacy.SUCCESSORS.keys() & start.given.keys()):
         line, successor = start.given[name], legacy.SUCCESSORS[name]
-        start.settings.update(legacy.translate({name: line.arguments[0].lower(), successor: start.settings.show(successor)}))
+        start.settings.update(
+            legacy.translate({name: line.arguments[0].lower(), successor: start.settings.show(successor)})
+        )
 
 
 def option_lines(arguments: list[str]) -> list[Line]:
     """Return the options of a command line as lines of a file.
 
-    The word after an option is its value even if it begins with dashes, so that every value can be given. Further words are values
-    until the next option. `--port 7001` may also come as one word.
+    The word after an option is its value even if it begins with dashes, so that every value can be given. Further words
+    are values until the next option. `--port 7001` may also come as one word.
     """
     lines: list[Line] = []
     may_begin = True
@@ -185,7 +197,9 @@ def _load_files(start: Start, path: str, *, read: Reader, depth: int) -> None:
         for source, text in read(path):
             start.characters_count += len(text) + len(source)
             if start.characters_count > TEXT_BYTES_MAX:
-                raise ConfigurationError(f"with {source}, the configuration and all it includes is longer than {TEXT_BYTES_MAX >> 20} MB")
+                raise ConfigurationError(
+                    f"with {source}, the configuration and all it includes is longer than {TEXT_BYTES_MAX >> 20} MB"
+                )
             for line in lines_of(text, source=source):
                 _load_line(start, line, read=read, depth=depth)
     except OSError as error:
@@ -206,7 +220,9 @@ def _load_line(start: Start, line: Line, *, read: Reader, depth: int) -> None:
     directive = lookup(line.name)
     if directive is None:
         # It may be a password whose directive is mistyped.
-        raise line.fault("Bad directive or wrong number of arguments", sensitive="=" in line.name or bool(line.arguments))
+        raise line.fault(
+            "Bad directive or wrong number of arguments", sensitive="=" in line.name or bool(line.arguments)
+        )
     try:
         (Settings() if directive.name in legacy.SUCCESSORS else start.settings).assign(directive, line.arguments)
     except InvalidArgumentError as error:
@@ -217,9 +233,9 @@ def _load_line(start: Start, line: Line, *, read: Reader, depth: int) -> None:
 def rewrite(text: str, settings: Settings, *, overridden: AbstractSet[str] = frozenset()) -> str:
     """Return the new text of the file.
 
-    Lines that are still right stay as they are; others are replaced. Directives that are not in the file are appended if they are
-    not at their default, or if they are in `overridden`, the names that CONFIG SET has changed since the start: otherwise an
-    included file could undo the change.
+    Lines that are still right stay as they are; others are replaced. Directives that are not in the file are appended
+    if they are not at their default, or if they are in `overridden`, the names that CONFIG SET has changed since the
+    start: otherwise an included file could undo the change.
     """
     lines = [_parse(raw) for raw in text.split("\n")]
     outdated: dict[str, list[str]] = {}
@@ -253,7 +269,10 @@ def with_directives(text: str, directives: Mapping[str, Sequence[str]], *, headi
 
 
 def _parse(raw: str) -> tuple[str, list[str]]:
-    """Return the name in a line, never an alias, and its arguments. Comments and broken lines have no name, so they stay as they are."""
+    """Return the name in a line, never an alias, and its arguments.
+
+    Comments and broken lines have no name, so they stay as they are.
+    """
     with suppress(ConfigurationError):
         if line := parse_line(raw, source="", number=0):
             directive = lookup(line.name)

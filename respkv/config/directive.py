@@ -1,7 +1,8 @@
 """The kinds of directives: which arguments each kind takes, and how its value is written.
 
 Rule 1: CONFIG SET accepts whatever CONFIG GET shows, and it means the same.
-Rule 2: Errors use Redis's words. Redis reads some nonsense as a number (`kb`, an empty string, a number beyond 64 bits); here
+Rule 2: Errors use Redis's words. Redis reads some nonsense as a number (`kb`, an empty string, a number beyond 64
+bits); here
     it is refused, with the same words.
 """
 
@@ -110,7 +111,12 @@ class Integer(Directive[int]):
     def parse_word(self, text: str) -> int:
         """Read it as Redis's string2ll does: no plus sign, no leading zeros, at most 64 bits."""
         digits = text.removeprefix("-")
-        if not is_decimal(digits) or len(text) > 20 or str(int(text)) != text or not -INT64_MAX - 1 <= int(text) <= INT64_MAX:
+        if (
+            not is_decimal(digits)
+            or len(text) > 20
+            or str(int(text)) != text
+            or not -INT64_MAX - 1 <= int(text) <= INT64_MAX
+        ):
             raise InvalidArgumentError("argument couldn't be parsed into an integer")
         return within(int(text), self.minimum, self.maximum)
 
@@ -244,7 +250,9 @@ class OutputBufferLimits(Directive[BufferLimits]):
         return limits
 
     def show(self, value: BufferLimits) -> str:
-        return " ".join(f"{name} {limit.hard_bytes} {limit.soft_bytes} {limit.soft_s}" for name, limit in value._asdict().items())
+        return " ".join(
+            f"{name} {limit.hard_bytes} {limit.soft_bytes} {limit.soft_s}" for name, limit in value._asdict().items()
+        )
 
     def words(self, value: BufferLimits) -> list[str]:
         return [
@@ -274,7 +282,10 @@ def show_memory(count: int) -> str:
 
 
 def is_decimal(text: str) -> bool:
-    """Return whether the text consists of ASCII digits. `int` also takes blanks, underscores and digits of other scripts."""
+    """Return whether the text consists of ASCII digits.
+
+    `int` also takes blanks, underscores and digits of other scripts.
+    """
     return text.isascii() and text.isdigit()
 
 

@@ -56,106 +56,101 @@ class Network:
     """Network."""
 
     bind = Words("127.0.0.1", minimum=1, maximum=16, at_start=True)
-    """The addresses to listen on, for clients and for other nodes. Write `-` before an address that may be missing on this machine.
-    `*` stands for all IPv4 addresses and `::*` for all IPv6 addresses. Unless cluster-announce-ip is set, the node announces the first
-    address to other nodes and clients. It skips a loopback address if cluster-nodes names a later address, or other machines. Nobody
-    can join a node that announces `*`.
+    """The addresses to listen on, for clients and for other nodes. Write `-` before an address that may be missing on
+    this machine.
+    `*` stands for all IPv4 addresses and `::*` for all IPv6 addresses. Unless cluster-announce-ip is set, the node
+    announces the first address to other nodes and clients. It skips a loopback address if cluster-nodes names a later
+    address, or other machines. Nobody can join a node that announces `*`.
 
     A node refuses to listen beyond the loopback interface without a cluster-secret.
     """
     port = Integer("6379", maximum=65535, at_start=True)
-    """The port for clients without TLS. 0: none if tls-port is set, and otherwise a free port, which the node writes to its log."""
+    """The port for clients without TLS. 0: none if tls-port is set, and otherwise a free port, which the node writes to
+    its log."""
     tcp_backlog = Integer("511", minimum=1, unit="connections", at_start=True)
-    """How many connections may wait to be accepted. Raise it, together with net.core.somaxconn, if many clients connect at once."""
+    """How many connections may wait to be accepted. Raise it, together with net.core.somaxconn, if many clients connect
+    at once."""
     tcp_keepalive = Integer("300", unit="seconds")
-    """After this much silence the system probes a connection, to find clients that have died. 0 turns it off. Lower it if a firewall
-    drops idle connections sooner.
-    """
+    """After this much silence the system probes a connection, to find clients that have died. 0 turns it off. Lower it
+    if a firewall drops idle connections sooner."""
     timeout = Integer("0", unit="seconds")
-    """Close the connection of a client that has sent nothing for this long. 0 never does. Lower it if clients leak connections."""
+    """Close the connection of a client that has sent nothing for this long. 0 never does. Lower it if clients leak
+    connections."""
     maxclients = Integer("10000", minimum=1, maximum=2**32 - 1, unit="connections")
-    """How many clients may be connected at once. At the start it is lowered to what the limit on open files allows. Raise it together
-    with that limit.
-    """
+    """How many clients may be connected at once. At the start it is lowered to what the limit on open files allows.
+    Raise it together with that limit."""
 
 
 class Tls:
     """TLS.
 
-    CONFIG SET of any of the files, even to the same path, reads all of them again, for new connections. Set a certificate and its
-    key in one command. conf/README.md shows how to make certificates.
+    CONFIG SET of any of the files, even to the same path, reads all of them again, for new connections. Set a
+    certificate and its key in one command. conf/README.md shows how to make certificates.
     """
 
     tls_port = Integer("0", maximum=65535, at_start=True)
     """The port for clients that connect with TLS. 0: none. With `port 0` it is the only port for clients."""
     tls_cert_file = Text("")
-    """The certificate of this node, in PEM format, followed by those that connect it to the CA, if there are any. With tls-cluster it must
-    be valid for servers and for clients.
-    """
+    """The certificate of this node, in PEM format, followed by those that connect it to the CA, if there are any. With
+    tls-cluster it must be valid for servers and for clients."""
     tls_key_file = Text("")
     """The private key of the certificate, in PEM format."""
     tls_key_file_pass = Text("", sensitive=True, hidden=True)
-    """The passphrase of the private key, if it has one. Write it into this file and not on the command line, which other users of the
-    machine can see. CONFIG GET does not show it.
-    """
+    """The passphrase of the private key, if it has one. Write it into this file and not on the command line, which
+    other users of the machine can see. CONFIG GET does not show it."""
     tls_ca_cert_file = Text("")
     """The certificates of the CAs that sign those of clients and nodes, in PEM format."""
     tls_ca_cert_dir = Text("")
-    """A directory with such certificates, prepared by `openssl rehash`. It can be used in addition to tls-ca-cert-file."""
+    """A directory with such certificates, prepared by `openssl rehash`. It can be used in addition to
+    tls-ca-cert-file."""
     tls_auth_clients = Choice("yes", choices=("yes", "no", "optional"))
-    """Whether clients have to show a certificate of one of these CAs. `optional`: they may come without one, but not with a wrong one. It
-    does not replace requirepass.
-    """
+    """Whether clients have to show a certificate of one of these CAs. `optional`: they may come without one, but not
+    with a wrong one. It does not replace requirepass."""
     tls_cluster = YesNo("no", at_start=True)
-    """Whether nodes talk to each other with TLS. Both sides show their certificate, whatever tls-auth-clients says. It must be the same on
-    all nodes, so restart all of them together to change it.
-    """
+    """Whether nodes talk to each other with TLS. Both sides show their certificate, whatever tls-auth-clients says. It
+    must be the same on all nodes, so restart all of them together to change it."""
 
 
 class ClientLimits:
     """Limits for clients."""
 
     proto_max_bulk_len = Memory("64mb", minimum=1024**2, maximum=512 * 1024**2, is_shared=True)
-    """The longest argument of a command, and the longest value that APPEND and SETRANGE may build. Redis allows 512mb. The default is
-    lower here because each value travels to all its replicas. Raise it only together with peer-queue-limit and
-    client-query-buffer-limit.
-    """
+    """The longest argument of a command, and the longest value that APPEND and SETRANGE may build. Redis allows 512mb.
+    The default is lower here because each value travels to all its replicas. Raise it only together with
+    peer-queue-limit and client-query-buffer-limit."""
     proto_max_multibulk_len = Integer("1048576", minimum=16, unit="arguments")
-    """The largest number of arguments of a command; 1024 are always allowed. Raise it for a very long MSET or DEL; several
-    shorter commands are better.
-    """
+    """The largest number of arguments of a command; 1024 are always allowed. Raise it for a very long MSET or DEL;
+    several shorter commands are better."""
     client_query_buffer_limit = Memory("256mb", minimum=1024**2)
-    """How much input of one client may wait: the command that is still arriving, and commands queued by MULTI. Above this the client
-    is closed. Raise it for larger commands or transactions.
-    """
+    """How much input of one client may wait: the command that is still arriving, and commands queued by MULTI. Above
+    this the client is closed. Raise it for larger commands or transactions."""
     client_output_buffer_limit = OutputBufferLimits(
         "normal 256mb 64mb 60 slave 256mb 64mb 60 pubsub 32mb 8mb 60",
         unit="class, hard limit in bytes, soft limit in bytes, seconds",
     )
-    """How many bytes of replies a client may leave unread. It is closed at once above the hard limit, and after the given number of
-    seconds above the soft limit. 0 is no limit. A node stops executing a client's commands while more than 1 MB of replies waits,
-    unless even more input waits. So only one very long reply, or a long pipeline that is sent before any reply is read, comes near
-    these limits.
+    """How many bytes of replies a client may leave unread. It is closed at once above the hard limit, and after the
+    given number of seconds above the soft limit. 0 is no limit. A node stops executing a client's commands while more
+    than 1 MB of replies waits, unless even more input waits. So only one very long reply, or a long pipeline that is
+    sent before any reply is read, comes near these limits.
 
-    The hard limit of `normal` also bounds the memory of one command that repeats or gathers values, such as MGET or SORT with GET: it
-    gets an error instead. Such a command may always take 64mb. If the hard limit is 0, maxmemory-clients applies to it. A reply takes up
-    to five times its length while it is built and sent, so lower the limit on a node with less than 1.5 GB to spare.
+    The hard limit of `normal` also bounds the memory of one command that repeats or gathers values, such as MGET or
+    SORT with GET: it gets an error instead. Such a command may always take 64mb. If the hard limit is 0,
+    maxmemory-clients applies to it. A reply takes up to five times its length while it is built and sent, so lower the
+    limit on a node with less than 1.5 GB to spare.
 
-    `pubsub` applies to clients that have subscribed to channels. The class `slave` (or `replica`) is accepted for compatibility;
-    there are no such clients.
+    `pubsub` applies to clients that have subscribed to channels. The class `slave` (or `replica`) is accepted for
+    compatibility; there are no such clients.
     """
     maxmemory_clients = Memory("1gb")
-    """How much memory the input and the unread replies of all clients may take together. Above this the client that takes the most is
-    closed. 0 is no limit. Raise it if many clients send long pipelines.
-    """
+    """How much memory the input and the unread replies of all clients may take together. Above this the client that
+    takes the most is closed. 0 is no limit. Raise it if many clients send long pipelines."""
     tracking_table_max_keys = Integer("1000000", maximum=INT64_MAX, unit="keys")
-    """How many keys a node remembers for CLIENT TRACKING. Above this, clients are told to forget those that were read first. 0 is no limit.
-    Raise it if clients cache more keys.
-    """
+    """How many keys a node remembers for CLIENT TRACKING. Above this, clients are told to forget those that were read
+    first. 0 is no limit. Raise it if clients cache more keys."""
     scan_scope = Choice("cluster", choices=("cluster", "primary"))
-    """Which keys DBSIZE, SCAN, KEYS, RANDOMKEY and FLUSHALL are about. `cluster`: those of the whole cluster, whichever node is asked.
-    `primary`: those in the slots that CLUSTER SLOTS assigns to this node. Use it for clients that ask every node and add up.
-    """
+    """Which keys DBSIZE, SCAN, KEYS, RANDOMKEY and FLUSHALL are about. `cluster`: those of the whole cluster, whichever
+    node is asked. `primary`: those in the slots that CLUSTER SLOTS assigns to this node. Use it for clients that ask
+    every node and add up."""
 
 
 class Security:
@@ -164,80 +159,79 @@ class Security:
     protected_mode = YesNo("yes")
     """While no password is set, refuse clients from other machines."""
     requirepass = Text("", sensitive=True)
-    """The password that clients give with AUTH or HELLO. Empty: none. Each node has its own, so set it on all of them."""
+    """The password that clients give with AUTH or HELLO. Empty: none. Each node has its own, so set it on all of
+    them."""
     aclfile = Text("", at_start=True)
-    """A file with a line `user NAME RULES` for each user, instead of such lines in this file. Later, only ACL LOAD reads it."""
+    """A file with a line `user NAME RULES` for each user, instead of such lines in this file. Later, only ACL LOAD
+    reads it."""
     restore_users = YesNo("no", at_start=True)
-    """Give the cluster the users in the configuration of this node. Say yes for one start of one node if nobody can log in any more."""
+    """Give the cluster the users in the configuration of this node. Say yes for one start of one node if nobody can log
+    in any more."""
     acllog_max_len = Integer("128", maximum=1_000_000, unit="entries")
     """How many entries ACL LOG keeps. Raise it if entries disappear before anybody reads them."""
     enable_debug_command = Choice("no", choices=("no", "yes", "local"), at_start=True)
     """Whether clients may use DEBUG; `local` allows it from this machine."""
     unauthenticated_timeout = Integer("60", unit="seconds")
-    """If a password is needed, close connections without it after this time. 0 never does. Lower it if strangers can reach the port."""
+    """If a password is needed, close connections without it after this time. 0 never does. Lower it if strangers can
+    reach the port."""
 
 
 class Cluster:
     """Cluster."""
 
     cluster_nodes = Words("", at_start=True, check=founder_problem)
-    """Nodes of the cluster: HOST:PORT[@CLUSTER-PORT][/ZONE], as they announce themselves. If this node is one of them, they found the
-    cluster together, and need the same list, in any order. Otherwise it joins their cluster. So all nodes can have the same list, even
-    those that are added later. Empty: a cluster of this node alone.
-    """
+    """Nodes of the cluster: HOST:PORT[@CLUSTER-PORT][/ZONE], as they announce themselves. If this node is one of them,
+    they found the cluster together, and need the same list, in any order. Otherwise it joins their cluster. So all
+    nodes can have the same list, even those that are added later. Empty: a cluster of this node alone."""
     ring_size = Integer("1024", minimum=16, maximum=16384, unit="partitions", at_start=True, check=ring_size_problem)
-    """Into how many partitions the keys are divided: a power of two, the same on all nodes that found the cluster. Others take it over, and
-    it can never be changed. Raise it for clusters that may grow beyond 64 nodes: there should be at least 16 partitions for each node.
-    Each partition costs some memory.
-    """
+    """Into how many partitions the keys are divided: a power of two, the same on all nodes that found the cluster.
+    Others take it over, and it can never be changed. Raise it for clusters that may grow beyond 64 nodes: there should
+    be at least 16 partitions for each node. Each partition costs some memory."""
     availability_zone = Text("", at_start=True, check=zone_problem)
-    """The zone, rack or room of this node, unless cluster-nodes names it. Replicas are placed in different zones as far as possible."""
+    """The zone, rack or room of this node, unless cluster-nodes names it. Replicas are placed in different zones as far
+    as possible."""
     cluster_port = Integer("0", maximum=65535, at_start=True)
     """The port for other nodes. 0: the port for clients + 10000, or a free one if that port is 0 as well."""
     cluster_announce_ip = Text("", at_start=True, check=host_problem)
-    """The address or name at which others reach this node, if it is not the first one of bind: behind NAT, in containers, with `bind *`.
-    It has no port and no brackets.
-    """
+    """The address or name at which others reach this node, if it is not the first one of bind: behind NAT, in
+    containers, with `bind *`. It has no port and no brackets."""
     cluster_announce_port = Integer("0", maximum=65535, at_start=True)
     """The port at which clients reach this node. 0: the value of port, or of tls-port if port is 0."""
     cluster_announce_bus_port = Integer("0", maximum=65535, at_start=True)
     """The port at which other nodes reach this node. 0: the value of cluster-port."""
     cluster_secret = Text("", at_start=True, sensitive=True, hidden=True, check=secret_problem)
-    """The secret that nodes use to recognise each other, the same on all nodes, of at least 16 characters. Without it a node refuses
-    to listen beyond the loopback interface. CONFIG GET does not show it.
-    """
+    """The secret that nodes use to recognise each other, the same on all nodes, of at least 16 characters. Without it a
+    node refuses to listen beyond the loopback interface. CONFIG GET does not show it."""
     membership_protocol = Choice("gossip", choices=("gossip", "broadcast"), is_shared=True)
-    """How nodes learn which others are up. `gossip`: every gossip-interval a node exchanges what it knows with three others. `broadcast`:
-    with all others, which is faster, but the number of messages grows with the square of the number of nodes. INFO counts the bytes of
-    both.
-    """
+    """How nodes learn which others are up. `gossip`: every gossip-interval a node exchanges what it knows with three
+    others. `broadcast`: with all others, which is faster, but the number of messages grows with the square of the
+    number of nodes. INFO counts the bytes of both."""
     gossip_interval = Integer("200", minimum=20, maximum=60000, unit="milliseconds", is_shared=True)
-    """How often a node sends gossip or heartbeats. With 200, a killed process is considered down within a second, and a node that is silent
-    after 3 to 6 seconds. With a longer interval, both take longer in proportion. Raise it if nodes are far apart or often wait for a
-    processor: 500 for many nodes on one busy machine, 1000 for distant places.
-    """
+    """How often a node sends gossip or heartbeats. With 200, a killed process is considered down within a second, and a
+    node that is silent after 3 to 6 seconds. With a longer interval, both take longer in proportion. Raise it if nodes
+    are far apart or often wait for a processor: 500 for many nodes on one busy machine, 1000 for distant places."""
     phi_threshold = Integer("8", minimum=1, maximum=100, is_shared=True)
-    """The value of phi at which a silent node is considered down. Phi says how unlikely the silence is, judging by earlier heartbeats:
-    at 8 the detector is wrong once in 10^8 times. If another node suspects it too, three quarters of this are enough. Raise it if
-    nodes pause (swap, busy CPUs) and are wrongly considered down; lower it to notice failures sooner.
-    """
+    """The value of phi at which a silent node is considered down. Phi says how unlikely the silence is, judging by
+    earlier heartbeats: at 8 the detector is wrong once in 10^8 times. If another node suspects it too, three quarters
+    of this are enough. Raise it if nodes pause (swap, busy CPUs) and are wrongly considered down; lower it to notice
+    failures sooner."""
     cluster_node_timeout = Integer("15000", unit="milliseconds")
-    """No effect. It exists for `redis-cli --cluster set-timeout`; gossip-interval and phi-threshold decide when a node is down."""
+    """No effect. It exists for `redis-cli --cluster set-timeout`; gossip-interval and phi-threshold decide when a node
+    is down."""
     max_clock_skew = Integer("5000", minimum=1, unit="milliseconds")
-    """A node refuses to coordinate writes, with -CLOCKSKEW, while its clock differs by more than this from the median of the other
-    nodes. Its timestamps would make the wrong writes win. If a node's clock jumps by more than this, the node waits for 10 seconds,
-    or until the others agree, before it uses the new time. Lower it if all clocks follow NTP; raise it to accept worse clocks.
-    """
+    """A node refuses to coordinate writes, with -CLOCKSKEW, while its clock differs by more than this from the median
+    of the other nodes. Its timestamps would make the wrong writes win. If a node's clock jumps by more than this, the
+    node waits for 10 seconds, or until the others agree, before it uses the new time. Lower it if all clocks follow
+    NTP; raise it to accept worse clocks."""
     peer_queue_limit = Memory("256mb", minimum=1024**2, is_shared=True)
-    """How many bytes may wait to be sent to one other node. Three quarters of it are for long values: if a write does not fit, the
-    node gets a hint instead; if a read does not fit, it is refused with -BUSY. When the queue is full the connection is closed. It
-    must be at least proto-max-bulk-len. Raise it if short pauses of a node cause hints.
-    """
+    """How many bytes may wait to be sent to one other node. Three quarters of it are for long values: if a write does
+    not fit, the node gets a hint instead; if a read does not fit, it is refused with -BUSY. When the queue is full the
+    connection is closed. It must be at least proto-max-bulk-len. Raise it if short pauses of a node cause hints."""
     cluster_redirect = YesNo("no")
-    """Reply -MOVED for keys of which this node has no copy, and -CLUSTERDOWN instead of -NOQUORUM while it reaches no other node. Cluster
-    clients then find new nodes, and leave those that are cut off. Set it on all nodes if all your clients are cluster clients. Other
-    clients do not follow -MOVED, unless they send RESPKV REDIRECT NO first. With `no`, every node answers for every key.
-    """
+    """Reply -MOVED for keys of which this node has no copy, and -CLUSTERDOWN instead of -NOQUORUM while it reaches no
+    other node. Cluster clients then find new nodes, and leave those that are cut off. Set it on all nodes if all your
+    clients are cluster clients. Other clients do not follow -MOVED, unless they send RESPKV REDIRECT NO first. With
+    `no`, every node answers for every key."""
     cluster_enabled = Choice("yes", choices=("yes",), at_start=True)
     """Always yes: a single node is a cluster of one."""
 
@@ -245,80 +239,69 @@ class Cluster:
 class QuorumRules:
     """Quorum.
 
-    These directives belong to the cluster: CONFIG SET on any node changes them on all nodes. The cluster keeps what was set that
-    way, and ignores this file from then on.
+    These directives belong to the cluster: CONFIG SET on any node changes them on all nodes. The cluster keeps what was
+    set that way, and ignores this file from then on.
     """
 
     replication_factor = Integer("3", alias="n-val", minimum=1, maximum=REPLICAS_MAX, unit="nodes", is_shared=True)
-    """N: how many nodes keep each key, at most all of them. Raise it to survive more failures at once; each write then costs one more
-    message and one more copy. A change takes effect in the background: new replicas are filled before they count, and copies are
-    dropped only when the other replicas have the data.
-    """
+    """N: how many nodes keep each key, at most all of them. Raise it to survive more failures at once; each write then
+    costs one more message and one more copy. A change takes effect in the background: new replicas are filled before
+    they count, and copies are dropped only when the other replicas have the data."""
     read_quorum = Quorum("quorum", alias="r", is_shared=True)
-    """R: how many replicas must answer a read: `one`, `quorum` (more than half of replication-factor), `all`, or a number. If
-    read-quorum + write-quorum > replication-factor, and sloppy-quorum is no, each read asks at least one replica that has the last
-    acknowledged write. Raise it for fresher answers; lower it for faster ones, and to read while more nodes are down.
-    """
+    """R: how many replicas must answer a read: `one`, `quorum` (more than half of replication-factor), `all`, or a
+    number. If read-quorum + write-quorum > replication-factor, and sloppy-quorum is no, each read asks at least one
+    replica that has the last acknowledged write. Raise it for fresher answers; lower it for faster ones, and to read
+    while more nodes are down."""
     write_quorum = Quorum("quorum", alias="w", is_shared=True)
     """W: how many nodes must have a write in their log before it is acknowledged: `one`, `quorum` (more than half of
-    replication-factor), `all`, or a number. Each write is sent to all replicas in any case. Raise it to lose less when nodes die;
-    lower it for faster writes, and to write while more nodes are down.
-    """
+    replication-factor), `all`, or a number. Each write is sent to all replicas in any case. Raise it to lose less when
+    nodes die; lower it for faster writes, and to write while more nodes are down."""
     primary_read_quorum = Quorum("0", alias="pr", minimum=0, is_shared=True)
-    """PR: how many of the answers to a read must come from the key's own replicas, and not from stand-ins. It takes the same words as
-    read-quorum, and may not exceed it. Raise it to combine strict reads with sloppy writes.
-    """
+    """PR: how many of the answers to a read must come from the key's own replicas, and not from stand-ins. It takes the
+    same words as read-quorum, and may not exceed it. Raise it to combine strict reads with sloppy writes."""
     primary_write_quorum = Quorum("0", alias="pw", minimum=0, is_shared=True)
-    """PW: how many of the key's own replicas must have a write before it is acknowledged. It takes the same words as write-quorum, and
-    may not exceed it. Raise it so that no acknowledged write is on stand-ins alone.
-    """
+    """PW: how many of the key's own replicas must have a write before it is acknowledged. It takes the same words as
+    write-quorum, and may not exceed it. Raise it so that no acknowledged write is on stand-ins alone."""
     sloppy_quorum = YesNo("yes", is_shared=True)
-    """Whether other nodes may stand in for replicas that are down. `yes`: the next node of the preference list takes the write and
-    counts for the quorum, so writes go on while any write-quorum nodes are up. `no`: only the key's own replicas count, and quorums
-    overlap if read-quorum + write-quorum > replication-factor.
-    """
+    """Whether other nodes may stand in for replicas that are down. `yes`: the next node of the preference list takes
+    the write and counts for the quorum, so writes go on while any write-quorum nodes are up. `no`: only the key's own
+    replicas count, and quorums overlap if read-quorum + write-quorum > replication-factor."""
     request_timeout = Integer("1000", minimum=10, maximum=600000, unit="milliseconds", is_shared=True)
-    """How long a command waits for its quorum before it is answered with -TIMEOUT. Keep it well below the timeout of the clients (5
-    seconds in redis-py), or they repeat commands that are still running. If nodes are far apart, raise it to six round trips.
-    """
+    """How long a command waits for its quorum before it is answered with -TIMEOUT. Keep it well below the timeout of
+    the clients (5 seconds in redis-py), or they repeat commands that are still running. If nodes are far apart, raise
+    it to six round trips."""
     speculative_retry = Integer("50", maximum=600000, unit="milliseconds", is_shared=True)
-    """If a replica has not answered after this time, ask another one as well. 0 never does. Lower it to shorten the slowest answers, at
-    the price of more requests. A replica that is far away gets the round trip to it in addition.
-    """
+    """If a replica has not answered after this time, ask another one as well. 0 never does. Lower it to shorten the
+    slowest answers, at the price of more requests. A replica that is far away gets the round trip to it in addition."""
     readonly_consistency = Choice("one", choices=("one", "configured"), is_shared=True)
-    """What READONLY does to a connection until READWRITE. `one`: its reads ask one replica, as clients expect in Redis Cluster; commands
-    that read and then write still ask a quorum. `configured`: nothing.
-    """
+    """What READONLY does to a connection until READWRITE. `one`: its reads ask one replica, as clients expect in Redis
+    Cluster; commands that read and then write still ask a quorum. `configured`: nothing."""
     read_repair = Choice("blocking", choices=("blocking", "async", "off"), is_shared=True)
-    """What a read does when replicas return different versions. `blocking`: it sends the newest version to the others, and answers when
-    replication-factor - read-quorum + 1 replicas have it, or with -TIMEOUT. Then no later read returns an older version, if
-    sloppy-quorum is no and read-quorum is more than half of replication-factor. `async`: it sends the newest version, but answers at
-    once. `off`: it sends nothing.
-    """
+    """What a read does when replicas return different versions. `blocking`: it sends the newest version to the others,
+    and answers when replication-factor - read-quorum + 1 replicas have it, or with -TIMEOUT. Then no later read returns
+    an older version, if sloppy-quorum is no and read-quorum is more than half of replication-factor. `async`: it sends
+    the newest version, but answers at once. `off`: it sends nothing."""
 
 
 class HintedHandoff:
     """Hinted handoff."""
 
     max_hint_window = Integer("10800", unit="seconds")
-    """For how long hints are collected for a node that is down: one for each write that it misses. They are delivered when it is back. What
-    it misses later is left to anti-entropy. Raise it if nodes stay away longer and there is room on the disks. 0 collects them only
-    until the node is considered down.
-    """
+    """For how long hints are collected for a node that is down: one for each write that it misses. They are delivered
+    when it is back. What it misses later is left to anti-entropy. Raise it if nodes stay away longer and there is room
+    on the disks. 0 collects them only until the node is considered down."""
     max_downtime = Integer("864000", unit="seconds", is_shared=True)
-    """A node that was down for longer than this is rebuilt when it returns: it sets its data aside and copies everything from the other
-    replicas. Otherwise it could bring back keys that have been deleted meanwhile. Only time during which more than half of the nodes
-    were up and connected counts. A node is not rebuilt if it may hold acknowledged writes that no other replica has. 0 never rebuilds.
-    Raise it if nodes stay away for long and have much to copy; deletions are remembered for as long.
-    """
+    """A node that was down for longer than this is rebuilt when it returns: it sets its data aside and copies
+    everything from the other replicas. Otherwise it could bring back keys that have been deleted meanwhile. Only time
+    during which more than half of the nodes were up and connected counts. A node is not rebuilt if it may hold
+    acknowledged writes that no other replica has. 0 never rebuilds. Raise it if nodes stay away for long and have much
+    to copy; deletions are remembered for as long."""
     max_hints_size = Memory("1gb")
-    """How many bytes of hints this node keeps for all other nodes together. What does not fit is counted, and left to anti-entropy.
-    Raise it for larger disks or more writes.
-    """
+    """How many bytes of hints this node keeps for all other nodes together. What does not fit is counted, and left to
+    anti-entropy. Raise it for larger disks or more writes."""
     handoff_rate_min = Memory("1mb", minimum=1024, unit="bytes per second")
-    """The lowest rate at which a node sends hints and other data in the background, however busy the nodes are. Raise it if hints are not
-    delivered under load.
-    """
+    """The lowest rate at which a node sends hints and other data in the background, however busy the nodes are. Raise
+    it if hints are not delivered under load."""
     handoff_rate_max = Memory("64mb", minimum=1024, unit="bytes per second")
     """The highest rate, even if no node has clients. Lower it if others use the same network."""
 
@@ -327,95 +310,88 @@ class ConcurrentWrites:
     """Concurrent writes."""
 
     conflict_resolution = Choice("lww", choices=POLICIES, is_shared=True)
-    """What happens when two clients write a string at the same time. `lww`: the last write wins, by the clocks of the nodes, and the
-    other one is lost. `siblings`: both values are kept until a client that has read them writes the key. GET returns the latest value,
-    RESPKV SIBLINGS returns all. Such a SET is executed by the first live replica of the key, like all commands that read before they
-    write.
-    """
+    """What happens when two clients write a string at the same time. `lww`: the last write wins, by the clocks of the
+    nodes, and the other one is lost. `siblings`: both values are kept until a client that has read them writes the key.
+    GET returns the latest value, RESPKV SIBLINGS returns all. Such a SET is executed by the first live replica of the
+    key, like all commands that read before they write."""
     conflict_resolution_prefix = Words("", item_words=2, is_shared=True, check=prefix_policy_problem)
-    """Exceptions for keys that begin with a prefix: pairs of prefix and policy, as in `cart: siblings session: lww`. The longest prefix
-    that matches decides.
-    """
+    """Exceptions for keys that begin with a prefix: pairs of prefix and policy, as in `cart: siblings session: lww`.
+    The longest prefix that matches decides."""
     max_siblings = Integer("100", minimum=1, maximum=1000, unit="values", is_shared=True)
-    """How many concurrent values a key may hold. Further writes are refused with -TOOMANYSIBLINGS. Many siblings mean that clients write
-    without reading. Expired values count until they are replaced; when the network heals after a cut, both sides together may exceed
-    the limit. All siblings of a key are stored and sent as one record. Lower it for large values; raise it for many writers that
-    never read.
-    """
+    """How many concurrent values a key may hold. Further writes are refused with -TOOMANYSIBLINGS. Many siblings mean
+    that clients write without reading. Expired values count until they are replaced; when the network heals after a
+    cut, both sides together may exceed the limit. All siblings of a key are stored and sent as one record. Lower it for
+    large values; raise it for many writers that never read."""
 
 
 class Scripts:
     """Lua scripts."""
 
     lua_time_limit = Integer("500", alias="busy-reply-threshold", unit="milliseconds")
-    """How long commands wait for a script or a function that uses their keys. Then they get -BUSY until it ends, or until SCRIPT KILL or
-    FUNCTION KILL ends it. Commands on other keys run meanwhile. Raise it if clients should rather wait. After twice request-timeout, they
-    get -TIMEOUT in any case. A script that runs for longer than this is logged.
+    """How long commands wait for a script or a function that uses their keys. Then they get -BUSY until it ends, or
+    until SCRIPT KILL or FUNCTION KILL ends it. Commands on other keys run meanwhile. Raise it if clients should rather
+    wait. After twice request-timeout, they get -TIMEOUT in any case. A script that runs for longer than this is logged.
     """
 
 
 class AntiEntropy:
     """Anti-entropy.
 
-    Replicas compare hash trees of their data, and exchange records that differ. Like all work in the background, this starts at
-    handoff-rate-min while any node has clients, and gets faster, up to handoff-rate-max, as long as at most one request in a hundred takes
-    longer than usual.
+    Replicas compare hash trees of their data, and exchange records that differ. Like all work in the background, this
+    starts at handoff-rate-min while any node has clients, and gets faster, up to handoff-rate-max, as long as at most
+    one request in a hundred takes longer than usual.
     """
 
     anti_entropy_interval = Integer("600", unit="seconds", is_shared=True)
-    """How often two replicas compare their data, besides when one of them has returned. If nothing differs this costs a message of a few
-    bytes. Under load, when it meets many writes on their way, it takes a tenth of the processor time. 0: only when RESPKV REPAIR asks for
-    it. Lower it to find sooner what hints and reads did not repair.
-    """
+    """How often two replicas compare their data, besides when one of them has returned. If nothing differs this costs a
+    message of a few bytes. Under load, when it meets many writes on their way, it takes a tenth of the processor time.
+    0: only when RESPKV REPAIR asks for it. Lower it to find sooner what hints and reads did not repair."""
     tombstone_grace = Integer("60", minimum=1, unit="seconds", is_shared=True)
-    """How long a tombstone (the record of a deletion or of an expired value) is kept at least. It is dropped when all replicas have it, no
-    node holds a hint or a stand-in copy of its key, and all nodes have been up for this long in total since it was made; never by age
-    alone. Raise it if nodes stall for long.
-    """
+    """How long a tombstone (the record of a deletion or of an expired value) is kept at least. It is dropped when all
+    replicas have it, no node holds a hint or a stand-in copy of its key, and all nodes have been up for this long in
+    total since it was made; never by age alone. Raise it if nodes stall for long."""
 
 
 class MemoryUse:
     """Memory."""
 
     maxmemory = Memory("0")
-    """How much memory records may take: new ones that are not in tables yet, and a cache of others. Nothing is ever evicted from the
-    database: records that are not in memory are read from disk. Only collections above 256 elements or 64 MB stay; once they take all
-    of it, commands that add to them return -OOM. If the disk stalls until memory holds twice this much (or 64mb more), writes are
-    refused until it recovers. The names of keys on disk that expire take up to an eighth more (at least 8mb). 0 is no limit. Raise it to
-    answer more reads from memory.
-    """
+    """How much memory records may take: new ones that are not in tables yet, and a cache of others. Nothing is ever
+    evicted from the database: records that are not in memory are read from disk. Only collections above 256 elements or
+    64 MB stay; once they take all of it, commands that add to them return -OOM. If the disk stalls until memory holds
+    twice this much (or 64mb more), writes are refused until it recovers. The names of keys on disk that expire take up
+    to an eighth more (at least 8mb). 0 is no limit. Raise it to answer more reads from memory."""
     maxmemory_policy = Choice("noeviction", choices=("noeviction",))
     """Always noeviction: see maxmemory."""
     memtable_size = Memory("256mb", minimum=1024**2, maximum=16 * 1024**3)
-    """New records are written to tables whenever the log has grown by this much. Raise it to write tables less often; lower it to start
-    faster after a crash. If maxmemory is set, at most an eighth of it is used.
-    """
+    """New records are written to tables whenever the log has grown by this much. Raise it to write tables less often;
+    lower it to start faster after a crash. If maxmemory is set, at most an eighth of it is used."""
     table_cache_size = Memory("32mb", minimum=1024**2, at_start=True)
-    """The cache for blocks, bloom filters and indexes of tables, on top of maxmemory. Raise it if most reads go to disk."""
+    """The cache for blocks, bloom filters and indexes of tables, on top of maxmemory. Raise it if most reads go to
+    disk."""
 
 
 class Persistence:
     """Persistence."""
 
     dir = Text("./respkv-data", at_start=True, protected=True)
-    """The directory for this node's log, tables and small files. The node creates it if needed. Two nodes cannot share one."""
+    """The directory for this node's log, tables and small files. The node creates it if needed. Two nodes cannot share
+    one."""
     appendonly = Choice("yes", choices=("yes",))
     """Always yes: every write is in the log before it is acknowledged."""
     appendfsync = Choice("everysec", choices=("everysec", "always", "no"))
-    """When the log is synced to disk. `always`: before writes are acknowledged; they survive a power failure. `everysec`: every second;
-    acknowledged writes survive a killed process, but a power failure may lose the last second. `no`: when the system decides.
-    """
+    """When the log is synced to disk. `always`: before writes are acknowledged; they survive a power failure.
+    `everysec`: every second; acknowledged writes survive a killed process, but a power failure may lose the last
+    second. `no`: when the system decides."""
     save = Choice("", choices=("",))
     """Always empty: there are no snapshots. The log and the tables hold everything."""
     min_free_disk = Memory("256mb")
-    """Writes are refused when the disk has less free space than this, so that the node can still close its files in order. Space that
-    RocksDB needs to rewrite its tables (as much as they take, at most 1600mb) and for the contents of the log is reserved as well.
-    Raise it if other programs use the disk; 0 never refuses.
-    """
+    """Writes are refused when the disk has less free space than this, so that the node can still close its files in
+    order. Space that RocksDB needs to rewrite its tables (as much as they take, at most 1600mb) and for the contents of
+    the log is reserved as well. Raise it if other programs use the disk; 0 never refuses."""
     accept_data_loss = YesNo("no", at_start=True)
-    """Start although the log is damaged and no other node has copies to repair it from. What was damaged is lost. Give it on the command
-    line, for a single start.
-    """
+    """Start although the log is damaged and no other node has copies to repair it from. What was damaged is lost. Give
+    it on the command line, for a single start."""
 
 
 class Reports:
@@ -430,20 +406,18 @@ class Reports:
     syslog_ident = Text("respkv", at_start=True)
     """The name of this node in the system log."""
     slowlog_log_slower_than = Integer("10000", minimum=-1, maximum=INT64_MAX, unit="microseconds")
-    """Commands that take longer than this are kept in SLOWLOG. Unlike in Redis, this includes the time spent waiting for other nodes. If
-    many plain GETs and SETs are slow together, only the first few are kept. 0 keeps all other commands; -1 keeps none. Lower it to see
-    more.
-    """
+    """Commands that take longer than this are kept in SLOWLOG. Unlike in Redis, this includes the time spent waiting
+    for other nodes. If many plain GETs and SETs are slow together, only the first few are kept. 0 keeps all other
+    commands; -1 keeps none. Lower it to see more."""
     slowlog_max_len = Integer("128", maximum=1_000_000, unit="entries")
     """How many entries SLOWLOG keeps. Raise it if entries disappear before anybody reads them."""
     latency_monitor_threshold = Integer("0", maximum=INT64_MAX, unit="milliseconds")
     """Events that take at least this long are kept for LATENCY. 0 keeps none. Raise it to keep only the worst."""
     notify_keyspace_events = EventClasses("", is_shared=True)
-    """The events of keys that are published to subscribers: K (as __keyspace@0__:KEY) or E (as __keyevent@0__:EVENT) or both, and the
-    classes of events: g (del, expire, rename and the like), $ (strings), l (lists), s (sets), h (hashes), z (sorted sets), t (streams),
-    x (expired) and n (new keys). A stands for all classes but n. The classes d, e and m are accepted, and have no events. Empty: none.
-    While it is set, writes are slower.
-    """
+    """The events of keys that are published to subscribers: K (as __keyspace@0__:KEY) or E (as __keyevent@0__:EVENT) or
+    both, and the classes of events: g (del, expire, rename and the like), $ (strings), l (lists), s (sets), h (hashes),
+    z (sorted sets), t (streams), x (expired) and n (new keys). A stands for all classes but n. The classes d, e and m
+    are accepted, and have no events. Empty: none. While it is set, writes are slower."""
     shutdown_timeout = Integer("10", unit="seconds")
     """How long SHUTDOWN, SIGTERM and SIGINT may take to hand over partitions, answer clients and deliver hints.
 
@@ -483,9 +457,13 @@ class AllGroups(
 
 
 GROUPS: tuple[type, ...] = AllGroups.__bases__
-DIRECTIVES: tuple[AnyDirective, ...] = tuple(each for group in GROUPS for each in vars(group).values() if isinstance(each, Directive))
+DIRECTIVES: tuple[AnyDirective, ...] = tuple(
+    each for group in GROUPS for each in vars(group).values() if isinstance(each, Directive)
+)
 
-BY_NAME: dict[str, AnyDirective] = {each.name: each for each in DIRECTIVES} | {each.alias: each for each in DIRECTIVES if each.alias}
+BY_NAME: dict[str, AnyDirective] = {each.name: each for each in DIRECTIVES} | {
+    each.alias: each for each in DIRECTIVES if each.alias
+}
 """Each directive under its name and under its alias."""
 
 ACCEPTED = BY_NAME | legacy.BY_NAME

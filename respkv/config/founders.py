@@ -61,7 +61,9 @@ def parse_founder(text: str) -> MemberAddress:
     if not host or not _HOST_CHARACTERS.issuperset(host) or zone_problem(zone) or (slash and not zone):
         raise ValueError(_FORM)
     if cluster_port > PORT_MAX:
-        raise ValueError(f"port {port} is too high to add {CLUSTER_PORT_OFFSET} for the cluster port: write HOST:PORT@CLUSTER-PORT")
+        raise ValueError(
+            f"port {port} is too high to add {CLUSTER_PORT_OFFSET} for the cluster port: write HOST:PORT@CLUSTER-PORT"
+        )
     return MemberAddress(host=host, port=port, cluster_port=cluster_port, zone=zone)
 
 
@@ -96,13 +98,24 @@ def is_ip_address(text: str) -> bool:
 
 
 def host_problem(text: str) -> str:
-    """Refuse what is neither empty, an IP address, nor a host name. A name is not looked up: it may only exist on other machines."""
+    """Refuse what is neither empty, an IP address, nor a host name.
+
+    A name is not looked up: it may only exist on other machines.
+    """
     name = text.removesuffix(".")
     labels = name.split(".")
     # 10.0.0.256 is a mistyped address. The names that Docker gives to containers may consist of digits.
-    is_name = len(name) <= _NAME_LEN_MAX and all(map(_LABEL.fullmatch, labels)) and not (len(labels) > 1 and labels[-1].isdigit())
+    is_name = (
+        len(name) <= _NAME_LEN_MAX
+        and all(map(_LABEL.fullmatch, labels))
+        and not (len(labels) > 1 and labels[-1].isdigit())
+    )
     is_address = is_ip_address(text) and _HOST_CHARACTERS.issuperset(text)
-    return "" if not text or is_name or is_address else "argument must be an IP address or a host name, without a port or brackets"
+    return (
+        ""
+        if not text or is_name or is_address
+        else "argument must be an IP address or a host name, without a port or brackets"
+    )
 
 
 def zone_problem(text: str) -> str:

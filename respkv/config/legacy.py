@@ -1,7 +1,8 @@
 """Directives of earlier releases. Files, the command line and CONFIG accept them; conf/respkv.conf does not list them.
 
 Rule 1: A superseded directive has no value of its own. It sets its successor, and is read from it.
-Rule 2: An ignored directive keeps its value for CONFIG GET, on this node only. None of them enters the value that nodes share.
+Rule 2: An ignored directive keeps its value for CONFIG GET, on this node only. None of them enters the value that nodes
+share.
 """
 
 from __future__ import annotations
@@ -11,7 +12,8 @@ from collections.abc import Mapping
 from respkv.config.directive import AnyDirective, Choice, Directive, Integer, Memory, YesNo
 
 GOSSIP_INTERVALS_MS = {"lan": 200, "laptop": 500, "wan": 1000}
-"""For each preset of `failure-detector`, the gossip interval at which a silent node is down after about the same time."""
+"""For each preset of `failure-detector`, the gossip interval at which a silent node is down after about the same
+time."""
 
 
 class Ignored:
@@ -43,7 +45,10 @@ class Superseded:
 
 
 class SupersededValues:
-    """The part of `Settings` that derives superseded directives. Setting one to the value that it has changes nothing."""
+    """The part of `Settings` that derives superseded directives.
+
+    Setting one to the value that it has changes nothing.
+    """
 
     gossip_interval: int
     max_hint_window: int
@@ -75,7 +80,8 @@ BY_NAME = IGNORED | {each.name: each for each in vars(Superseded).values() if is
 def translate(old: Mapping[str, str]) -> dict[str, str]:
     """Return today's directives for a configuration of an earlier release. Values are as CONFIG GET prints them.
 
-    An old configuration names a directive together with its successor, in any order. So a default never overrides the other of the two.
+    An old configuration names a directive together with its successor, in any order. So a default never overrides the
+    other of the two.
     """
     new = {name: text for name, text in old.items() if name not in BY_NAME}
     if old.get("hinted-handoff") == "no":

@@ -19,7 +19,10 @@ class Quorums(NamedTuple):
     pw: int
 
     def larger(self, other: Quorums) -> Quorums:
-        """Return the larger of each number. Reads and writes by these quorums overlap with those by either of the two."""
+        """Return the larger of each number.
+
+        Reads and writes by these quorums overlap with those by either of the two.
+        """
         return Quorums(*map(max, self, other))
 
     def cut(self) -> Quorums:
@@ -45,9 +48,10 @@ def configured_quorums(settings: Settings, *, members: int | None = None) -> Quo
 
 
 def joint_quorums(parts: Sequence[Quorums], *, n: int, answering: int) -> Quorums:
-    """Return the quorums among `n` nodes that contain a quorum of each of some replica sets. The `n` nodes are those of all sets.
+    """Return the quorums among `n` nodes that contain a quorum of each of some replica sets.
 
-    If fewer are `answering`, the nodes of one set stand in for the absent ones of another. Like all stand-ins they count for R and W only.
+    The `n` nodes are those of all sets. If fewer are `answering`, the nodes of one set stand in for the absent ones of
+    another. Like all stand-ins they count for R and W only.
     """
     if len(parts) == 1:
         return parts[0]

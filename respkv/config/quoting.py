@@ -21,7 +21,8 @@ _WORD = re.compile(
     """,
     re.VERBOSE | re.DOTALL,
 )
-"""Everything is optional, and each byte can match in one way only. Otherwise refusing a long line would take quadratic time."""
+"""Everything is optional, and each byte can match in one way only. Otherwise refusing a long line would take quadratic
+time."""
 _unescape_all = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL).sub
 _escape_all = re.compile(rb"[^ !#-\[\]-~]").sub
 
@@ -29,8 +30,8 @@ _escape_all = re.compile(rb"[^ !#-\[\]-~]").sub
 def split_words(line: bytes) -> list[bytes] | None:
     r"""Split a line as Redis's `sdssplitargs` does. Returns None if a quote is not closed.
 
-    Double quotes allow the escapes ``\n \r \t \b \a \xHH``, and any other escaped byte stands for itself. Single quotes allow only
-    ``\'``. A closing quote must be followed by a blank or the end.
+    Double quotes allow the escapes ``\n \r \t \b \a \xHH``, and any other escaped byte stands for itself. Single quotes
+    allow only ``\'``. A closing quote must be followed by a blank or the end.
     """
     if not _needs_care(line):
         return line.split()
@@ -62,8 +63,8 @@ def _escaped(match: re.Match[bytes]) -> bytes:
 def printable(text: str | bytes) -> str:
     """Return users' text as one line that a terminal only displays.
 
-    Control characters (also C1 and those that reorder text) and bytes that are not UTF-8 become escapes that redis-cli reads. Backslashes
-    stay as they are, so a second call changes nothing.
+    Control characters (also C1 and those that reorder text) and bytes that are not UTF-8 become escapes that redis-cli
+    reads. Backslashes stay as they are, so a second call changes nothing.
     """
     if isinstance(text, bytes):
         text = text.decode("utf-8", "surrogateescape")
@@ -79,4 +80,6 @@ def printable_lines(text: str) -> str:
 
 def _escaped_character(character: str) -> str:
     stands_for_byte = "\udc80" <= character <= "\udcff"
-    return _escape_all(_escaped, character.encode("utf-8", "surrogateescape" if stands_for_byte else "surrogatepass")).decode()
+    return _escape_all(
+        _escaped, character.encode("utf-8", "surrogateescape" if stands_for_byte else "surrogatepass")
+    ).decode()

@@ -1,6 +1,7 @@
 """The values of a node's directives, one attribute for each.
 
-Numbers are in the directive's unit. Quorums stay words ('quorum', '3'), because their number depends on N: see `quorums`.
+Numbers are in the directive's unit. Quorums stay words ('quorum', '3'), because their number depends on N: see
+`quorums`.
 """
 
 from __future__ import annotations
@@ -29,7 +30,9 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
             setattr(self, attribute, value)
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Settings) and all(getattr(self, name) == getattr(other, name) for name in self.__slots__)
+        return isinstance(other, Settings) and all(
+            getattr(self, name) == getattr(other, name) for name in self.__slots__
+        )
 
     __hash__ = None  # type: ignore[assignment]
 
@@ -56,8 +59,8 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
     def matching(self, patterns: list[bytes], *, matches: Callable[[bytes, bytes], bool]) -> list[tuple[bytes, bytes]]:
         """Return the names and values for CONFIG GET; `matches(pattern, name)` is the glob.
 
-        As in Redis, an exact name comes back as the client wrote it, whether it is an alias or in capitals. Patterns find names and
-        aliases.
+        As in Redis, an exact name comes back as the client wrote it, whether it is an alias or in capitals. Patterns
+        find names and aliases.
         """
         found: dict[bytes, bytes] = {}
         for pattern in patterns:
@@ -88,21 +91,34 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
         return self.cluster_port or (self.client_port and self.client_port + CLUSTER_PORT_OFFSET)
 
     def announced_address(self, *, port: int, cluster_port: int) -> MemberAddress:
-        """Return this node's address for others. The arguments are the ports that it listens on. Raises ConfigurationError."""
-        host, cluster_port = self.cluster_announce_ip or self._reachable_host(), self.cluster_announce_bus_port or cluster_port
+        """Return this node's address for others.
+
+        The arguments are the ports that it listens on. Raises ConfigurationError.
+        """
+        host, cluster_port = (
+            self.cluster_announce_ip or self._reachable_host(),
+            self.cluster_announce_bus_port or cluster_port,
+        )
         listed = next((founder.zone for founder in self.founders() if founder.place == (host, cluster_port)), "")
         zone = self.availability_zone or listed
         if listed not in {"", zone}:
-            raise ConfigurationError(f"availability-zone is {zone!r}, but cluster-nodes puts this node into zone {listed!r}")
+            raise ConfigurationError(
+                f"availability-zone is {zone!r}, but cluster-nodes puts this node into zone {listed!r}"
+            )
         return MemberAddress(host=host, port=self.cluster_announce_port or port, cluster_port=cluster_port, zone=zone)
 
     def _reachable_host(self) -> str:
-        """Return the first address of `bind`. If it is a loopback address, `cluster-nodes` may show that the nodes use another one."""
+        """Return the first address of `bind`.
+
+        If it is a loopback address, `cluster-nodes` may show that the nodes use another one.
+        """
         hosts = [address.removeprefix("-") for address in self.bind]
         if not is_loopback(hosts[0]):
             return hosts[0]
         listed = {founder.host for founder in self.founders()}
         fitting = [host for host in hosts if host in listed]
         if not all(map(is_loopback, listed)):
-            fitting += [host for host in self.bind if not (host.startswith("-") or is_loopback(host) or is_wildcard(host))]
+            fitting += [
+                host for host in self.bind if not (host.startswith("-") or is_loopback(host) or is_wildcard(host))
+            ]
         return (fitting or hosts)[0]

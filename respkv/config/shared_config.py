@@ -1,6 +1,7 @@
 """The value that all nodes share: the shared directives, the stamp of the last FLUSHALL, the users, and changes in progress.
 
-Rule 1: Values are totally ordered, and merging takes the greater one. Nodes that have seen the same values hold the same value.
+Rule 1: Values are totally ordered, and merging takes the greater one. Nodes that have seen the same values hold the
+same value.
 Rule 2: The flush floor, the marks for rebuilding, the libraries and the users are merged, whichever value wins.
 Rule 3: Until all nodes have confirmed a new quorum, the stricter of the old and the new one is in force.
 """
@@ -27,7 +28,8 @@ RULES_MAX = 8
 
 QUORUMS = ("read-quorum", "write-quorum", "primary-read-quorum", "primary-write-quorum")
 RULE = (*QUORUMS, "sloppy-quorum")
-"""The directives that decide how many nodes must answer. `replication-factor` is not one of them, because N changes with the ring."""
+"""The directives that decide how many nodes must answer. `replication-factor` is not one of them, because N changes
+with the ring."""
 
 _STAMP_MAX = 2**64 - 1
 _DEFAULTS = {directive.name: Settings().show(directive.name) for directive in SHARED}
@@ -46,11 +48,14 @@ class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
     transition: tuple[dict[str, str], ...] = ()
     """Earlier quorums that some nodes may still use, oldest first."""
     rebuilds: dict[str, tuple[int, int]] = {}
-    """For each node that was marked for rebuilding: the stamp of the last mark, and of the last mark that it has acted on."""
+    """For each node that was marked for rebuilding: the stamp of the last mark, and of the last mark that it has acted
+    on."""
     libraries: dict[str, tuple[int, bytes]] = {}
-    """For each library of functions: the stamp of its last change, and the SHA1 of its text, or nothing if it was deleted."""
+    """For each library of functions: the stamp of its last change, and the SHA1 of its text, or nothing if it was
+    deleted."""
     users: dict[str, tuple[int, bytes]] = {}
-    """For each user: the stamp of the last change, and the rules (see `engine.users`), or nothing if the user was deleted."""
+    """For each user: the stamp of the last change, and the rules (see `engine.users`), or nothing if the user was
+    deleted."""
 
 
 _Versions = dict[str, tuple[int, bytes]]
@@ -59,14 +64,17 @@ _decoder = msgspec.msgpack.Decoder(SharedConfig)
 
 
 def founding_config(settings: Settings, users: Mapping[str, bytes]) -> SharedConfig:
-    """Return the value of a new cluster. It is older than any value that CONFIG SET makes. `users` are the rules of each user.
+    """Return the value of a new cluster.
 
-    Raises `ConfigurationError` if it is so long that `decode` would refuse it.
+    It is older than any value that CONFIG SET makes. `users` are the rules of each user. Raises `ConfigurationError` if
+    it is so long that `decode` would refuse it.
     """
     shared = {directive.name: settings.show(directive.name) for directive in SHARED}
     value = SharedConfig(0, bytes(ACTOR_BYTES), shared, users={name: (0, rules) for name, rules in users.items()})
     if (size := len(encode(value))) > ENCODED_BYTES_MAX:
-        raise ConfigurationError(f"the users and the directives that all nodes share take {size} bytes, and may take {ENCODED_BYTES_MAX}")
+        raise ConfigurationError(
+            f"the users and the directives that all nodes share take {size} bytes, and may take {ENCODED_BYTES_MAX}"
+        )
     return value
 
 
@@ -256,7 +264,8 @@ def _problem(config: SharedConfig) -> str:
     if len(config.transition) > RULES_MAX:
         return "too many rules in transition"
     if any(
-        len(node) != NODE_ID_DIGITS or not all(0 <= stamp <= _STAMP_MAX for stamp in stamps) for node, stamps in config.rebuilds.items()
+        len(node) != NODE_ID_DIGITS or not all(0 <= stamp <= _STAMP_MAX for stamp in stamps)
+        for node, stamps in config.rebuilds.items()
     ):
         return "invalid mark for rebuilding"
     if not all(0 <= stamp <= _STAMP_MAX and len(sha1) in {0, SHA1_DIGITS} for stamp, sha1 in config.libraries.values()):

@@ -1,9 +1,10 @@
 """Make the new records of keys that keep siblings: the coordinator's part of dotted version vectors. Pure.
 
-Rule 1: only a node that holds a copy of the key coordinates such a write. It merges the new version into its copy in the same turn, so
-an actor never claims to have seen a version that it has not.
-Rule 2: in a partition where this node has lost copies, it continues as a new actor. Under the old one, its next version would cover
-writes of its own that it no longer knows (Riak's kv679). Elsewhere it keeps its actor, because each one adds an entry to the vectors.
+Rule 1: only a node that holds a copy of the key coordinates such a write. It merges the new version into its copy in
+the same turn, so an actor never claims to have seen a version that it has not.
+Rule 2: in a partition where this node has lost copies, it continues as a new actor. Under the old one, its next version
+would cover writes of its own that it no longer knows (Riak's kv679). Elsewhere it keeps its actor, because each one
+adds an entry to the vectors.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ from respkv.versions.records import newest_stamp_of, restamped, siblings_in, str
 from respkv.versions.vectors import successor
 
 CONTEXT_AHEAD_MAX_MS = CLOCK_AHEAD_MAX_MS // 2
-"""A context that is further in the future is forged. Following it would spoil every clock. Other nodes believe twice as much."""
+"""A context that is further in the future is forged. Following it would spoil every clock. Other nodes believe twice as
+much."""
 
 
 class LocalActor:
@@ -58,7 +60,8 @@ class LocalActor:
     def replaced(self, key: bytes, plain: bytes, seen: bytes | None) -> bytes:
         """Turn a plain record into the one that is to be written. The key is in memory.
 
-        `seen` is what the writer has seen of the key, or None for what this node holds. Raises ClientError before any effect.
+        `seen` is what the writer has seen of the key, or None for what this node holds. Raises ClientError before any
+        effect.
         """
         store, clock = self._store, self._clock
         partition = store.partition(key)

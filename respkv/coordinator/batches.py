@@ -1,8 +1,9 @@
 """The reads and writes of one turn that go to the same replicas, and who waits for them. Pure.
 
-Batching saves work: each turn sends one section to each replica, gets one answer and counts it once, however many keys it has.
-A reply that is not known yet is a cell: a list with one element, which is None until then. A connection keeps its cells in the
-order of its commands.
+Batching saves work: each turn sends one section to each replica, gets one answer and counts it once, however many keys
+it has.
+A reply that is not known yet is a cell: a list with one element, which is None until then. A connection keeps its cells
+in the order of its commands.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ ReplySlot = list[Any]
 READS: Final = "reads"
 BLIND_WRITES: Final = "writes without reading"
 ONE_COMMAND: Final = "one command"
-"""What uses a key while its commands are not answered (see `ReplyQueue.busy`). Further commands wait after ONE_COMMAND, whatever they are."""
+"""What uses a key while its commands are not answered (see `ReplyQueue.busy`). Further commands wait after ONE_COMMAND,
+whatever they are."""
 
 
 class ReplyQueue:
@@ -44,17 +46,22 @@ class ReplyQueue:
         """`nil` is the reply for missing keys."""
         self.nil = nil
         self.last: Any = None
-        """For RESPKV LAST and WAIT: the batch or batches of the last read or write, or the node that it was passed on to."""
+        """For RESPKV LAST and WAIT: the batch or batches of the last read or write, or the node that it was passed on
+        to."""
         self.pending: deque[ReplySlot] = deque()
         self.busy: dict[bytes, str] = {}
-        """What uses each key of the pending commands: READS, BLIND_WRITES, ONE_COMMAND, or the id of the leader that runs them in order."""
+        """What uses each key of the pending commands: READS, BLIND_WRITES, ONE_COMMAND, or the id of the leader that
+        runs them in order."""
 
     def drain(self) -> None:
         """Send the replies that are known now, in the order of the commands."""
         raise NotImplementedError
 
     def postpone(self, key: bytes, reply_slot: ReplySlot, size: int) -> bool:
-        """Take back a GET of a long value, to call `Coordinator.get_long` later. Returns False if that is not possible."""
+        """Take back a GET of a long value, to call `Coordinator.get_long` later.
+
+        Returns False if that is not possible.
+        """
         return False
 
 
@@ -294,8 +301,13 @@ class ReadBatch(ReadTally):
         """
         left = [
             index
-            for index, (key, reply_slot, conn, length) in enumerate(zip(self.keys, self.reply_slots, self.conns, lengths, strict=True))
-            if self.local or isinstance(reply_slot, int) or length <= LONG_VALUE_BYTES or not conn.postpone(key, reply_slot, length)
+            for index, (key, reply_slot, conn, length) in enumerate(
+                zip(self.keys, self.reply_slots, self.conns, lengths, strict=True)
+            )
+            if self.local
+            or isinstance(reply_slot, int)
+            or length <= LONG_VALUE_BYTES
+            or not conn.postpone(key, reply_slot, length)
         ]
         parts = frames.parts([lengths[index] for index in left], bytes_max=ANSWER_BYTES_MAX)
         return [left[part.start : part.stop] for part in parts if part]

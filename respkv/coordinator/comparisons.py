@@ -1,6 +1,7 @@
 """The answers of replicas that were asked only for what this node lacks. Pure.
 
-Of a collection that travels in pieces they tell only what they have seen. This shows which are ahead of this node, and which behind.
+Of a collection that travels in pieces they tell only what they have seen. This shows which are ahead of this node, and
+which behind.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ class Inequality:
         self.behind: set[NodeId] = set()
         """Replicas that only lack something."""
         self.lacking_count = 0
-        """How many of these have to catch up before a client sees the key, so that no later read quorum misses what it saw."""
+        """How many of these have to catch up before a client sees the key, so that no later read quorum misses what it
+        saw."""
 
 
 def travels_in_pieces(store: Store, key: bytes) -> bool:
@@ -32,8 +34,13 @@ def travels_in_pieces(store: Store, key: bytes) -> bool:
     return store.elements.travels_in_pieces(key, store.held(store.partition(key), key))
 
 
-def completed(batch: ReadBatch, peer: NodeId, records: list[bytes], *, store: Store, unequal: dict[bytes, Inequality]) -> list[bytes]:
-    """Put this node's own records in the places of an answer that say SAME. Where it differs, all records of collections are whole."""
+def completed(
+    batch: ReadBatch, peer: NodeId, records: list[bytes], *, store: Store, unequal: dict[bytes, Inequality]
+) -> list[bytes]:
+    """Put this node's own records in the places of an answer that say SAME.
+
+    Where it differs, all records of collections are whole.
+    """
     own = batch.answers[0][1] if batch.local else [ABSENT] * len(records)
     if unequal:
         for key in unequal.keys() & batch.keys:
@@ -61,12 +68,19 @@ def completed(batch: ReadBatch, peer: NodeId, records: list[bytes], *, store: St
 
 
 def _count_lacking(batch: ReadBatch, peer: NodeId, found: list[Inequality]) -> None:
-    """Find out whether the replicas that are not behind are a quorum. If not, ask one more, which is faster than waiting for a repair."""
+    """Find out whether the replicas that are not behind are a quorum.
+
+    If not, ask one more, which is faster than waiting for a repair.
+    """
     route = batch.route
     answered = route.primary_set & {peer, *[node for node, _ in batch.answers]}
     needed = min(max(batch.quorum.r, batch.quorum.pr), len(answered))
     for each in found:
         each.lacking_count = max(needed - len(answered - each.behind), 0)
     is_last = batch.need == 1
-    if is_last and any(each.lacking_count for each in found) and route.primary_set.intersection(route.read_peers) - answered:
+    if (
+        is_last
+        and any(each.lacking_count for each in found)
+        and route.primary_set.intersection(route.read_peers) - answered
+    ):
         batch.need, batch.asks_all = 2, True

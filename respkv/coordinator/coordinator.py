@@ -1,7 +1,7 @@
 """Put reads and writes together: routes, turns, deadlines, and lost nodes. Pure.
 
-In every frame the reads of a turn stand before its writes. So a GET that came before a SET of the same turn returns the old value. If it
-came after the SET, the session waits for the SET first.
+In every frame the reads of a turn stand before its writes. So a GET that came before a SET of the same turn returns the
+old value. If it came after the SET, the session waits for the SET first.
 """
 
 from __future__ import annotations
@@ -57,9 +57,17 @@ class Coordinator:
         self.request_stats = request_stats = RequestStats(turn)
         self.statistics = request_stats.statistics
         self.deadlines = deadlines = Deadlines(turn, request_stats.statistics, on_late=on_late)
-        self.repairs = ReadRepairs(me=me, store=store, turn=turn, request_stats=request_stats, deadlines=deadlines, take_in=self.take_in)
+        self.repairs = ReadRepairs(
+            me=me, store=store, turn=turn, request_stats=request_stats, deadlines=deadlines, take_in=self.take_in
+        )
         self.reads = Reads(
-            me=me, store=store, load_queue=load_queue, turn=turn, request_stats=request_stats, deadlines=deadlines, repairs=self.repairs
+            me=me,
+            store=store,
+            load_queue=load_queue,
+            turn=turn,
+            request_stats=request_stats,
+            deadlines=deadlines,
+            repairs=self.repairs,
         )
         self.local_actor = LocalActor(actor=actor, store=store, clock=clock, turn=turn)
         self.writes = Writes(
@@ -95,7 +103,9 @@ class Coordinator:
         self.deadlines.speculative_retry_s = settings.speculative_retry / 1000
         self.repairs.mode = settings.read_repair
         thresholds_us = (settings.slowlog_log_slower_than, settings.latency_monitor_threshold * 1000)
-        self.request_stats.slow_us = min((threshold for threshold in thresholds_us if threshold > 0), default=NEVER_SLOW)
+        self.request_stats.slow_us = min(
+            (threshold for threshold in thresholds_us if threshold > 0), default=NEVER_SLOW
+        )
         self.local_actor.apply_settings(settings)
 
     @property
@@ -125,13 +135,15 @@ class Coordinator:
         return not (route.local_read or route.local_write) or self.load_queue.is_clear(key, partition)
 
     def get_long(self, conn: ReplyQueue, key: bytes, reply_slot: ReplySlot, size: int) -> None:
-        self.load_queue.when_loaded([] if self.is_ready(key) else [key], lambda: self.reads.get_long(conn, key, reply_slot, size))
+        self.load_queue.when_loaded(
+            [] if self.is_ready(key) else [key], lambda: self.reads.get_long(conn, key, reply_slot, size)
+        )
 
     def take_in(self, pairs: list[bytes], logged: tuple[int, bytes], then: Callable[[], None]) -> bool:
         """Merge [key, record, ...] into this node's own copies, and log `logged` in the same turn. Then call `then`.
 
-        It has to be the same turn: a freeze between the two could lose the records from both the tables and the log. Returns False if
-        keys have to be loaded first.
+        It has to be the same turn: a freeze between the two could lose the records from both the tables and the log.
+        Returns False if keys have to be loaded first.
         """
 
         def merge() -> None:

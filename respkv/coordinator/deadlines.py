@@ -1,8 +1,8 @@
 """Which batches are slow, and which are late. Pure.
 
-A batch is slow after `speculative-retry`: then further nodes are asked. It is late after `request-timeout`: then its clients get an
-error. Batches with long values are slow later, by the time that sending them takes. Far nodes are slow later by their round trip:
-otherwise each write would leave hints for them, although they are healthy.
+A batch is slow after `speculative-retry`: then further nodes are asked. It is late after `request-timeout`: then its
+clients get an error. Batches with long values are slow later, by the time that sending them takes. Far nodes are slow
+later by their round trip: otherwise each write would leave hints for them, although they are healthy.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ class Deadlines:
         """The round trip in seconds to each peer that is not near. Membership keeps it up to date."""
         self._slow: deque[tuple[float, Batch]] = deque()
         self._extended: list[tuple[float, int, Batch, list[NodeId]]] = []
-        """A heap of (time, number, batch, nodes), whose times include the allowances for long values and for these nodes."""
+        """A heap of (time, number, batch, nodes), whose times include the allowances for long values and for these
+        nodes."""
         self._extended_count = 0
         self._late: deque[tuple[float, Batch]] = deque()
 
@@ -91,7 +92,9 @@ class Deadlines:
             return 0.0
         if allowance_s and isinstance(batch, ReadBatch):
             # A nearer replica may still answer first, and a read leaves no hints.
-            return min([allowance_s, *[far.get(peer, 0.0) for peer in batch.route.read_peers if peer not in batch.asked]])
+            return min(
+                [allowance_s, *[far.get(peer, 0.0) for peer in batch.route.read_peers if peer not in batch.asked]]
+            )
         return allowance_s
 
     def take_late(self) -> list[Batch]:

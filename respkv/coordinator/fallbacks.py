@@ -1,7 +1,7 @@
 """What happens to records that a replica did not take: fallbacks stand in for it, or this node keeps a hint. Pure.
 
-Source: Dynamo, section 4.6. Every record that a primary does not acknowledge in time becomes a hint on some node, whether or not
-its client was answered. A fallback's copy counts towards the quorum only while the quorum is sloppy.
+Source: Dynamo, section 4.6. Every record that a primary does not acknowledge in time becomes a hint on some node,
+whether or not its client was answered. A fallback's copy counts towards the quorum only while the quorum is sloppy.
 """
 
 from __future__ import annotations
@@ -102,7 +102,8 @@ class Fallbacks:
             batch.hinted += len(taken) >> 1
             logged = LOG_HINTS, _encode([owner, taken])
             if not self._take_in(taken, logged, then if is_whole else _ignore):
-                # The copies wait for the disk. Log the hints before them, or the log of the write would be dropped too early.
+                # The copies wait for the disk. Log the hints before them, or the log of the write would be dropped too
+                # early.
                 self._turn.log.append(logged)
         return is_whole
 
@@ -131,7 +132,10 @@ class Fallbacks:
     # --- Shares of other fallbacks.
 
     def _share_out(self, batch: WriteBatch, owner: NodeId, pairs: list[bytes]) -> bool:
-        """Send an owner's records to fallbacks. Returns False if there is none for some of them. Then nothing was sent."""
+        """Send an owner's records to fallbacks.
+
+        Returns False if there is none for some of them. Then nothing was sent.
+        """
         shares = self._find_fallbacks(batch, pairs)
         if shares is None:
             return False
@@ -148,11 +152,13 @@ class Fallbacks:
     def _find_fallbacks(self, batch: WriteBatch, pairs: list[bytes]) -> dict[NodeId, list[bytes]] | None:
         """Divide records among fallbacks: each goes to the first live node of its preference list that was not asked to take it yet.
 
-        Returns None if there is no such node for some record. A node that stands in for another owner of the same key is passed over,
-        because it would count twice.
+        Returns None if there is no such node for some record. A node that stands in for another owner of the same key
+        is passed over, because it would count twice.
         """
         route, table = batch.route, self.table
-        taken = route.stored_set | {peer for peer, _ in route.fallback_peers} | ({self._me} if route.local_write else set())
+        taken = (
+            route.stored_set | {peer for peer, _ in route.fallback_peers} | ({self._me} if route.local_write else set())
+        )
         asked = [(node, keys) for fallback_set in batch.diverted.values() for node, keys in fallback_set.keys.items()]
         shares: dict[NodeId, list[bytes]] = {}
         items = iter(pairs)

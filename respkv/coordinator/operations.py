@@ -1,7 +1,7 @@
 """Run commands of several rounds: generators that yield steps and are resumed with their results. Pure.
 
-`transport.steps` has the steps. A generator returns its encoded reply. A ClientError that it raises is its reply, too. A step that fails
-raises its ClientError at the yield.
+`transport.steps` has the steps. A generator returns its encoded reply. A ClientError that it raises is its reply, too.
+A step that fails raises its ClientError at the yield.
 """
 
 from __future__ import annotations
@@ -20,7 +20,8 @@ from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.steps import Lead, Pause, Read, Rest, Result, Rpc, RpcRequest, Step, Steps, Until, Write
 
 REST_PATIENCE_S = 0.01
-"""A rest ends after this time even if there was no idle turn. So a node that is never idle still does background work."""
+"""A rest ends after this time even if there was no idle turn. So a node that is never idle still does background
+work."""
 
 
 def _ignore(reply: bytes) -> None:
@@ -84,7 +85,9 @@ class Operation:
 
     __slots__ = ("_gathering", "_runner", "_running", "client", "on_done", "quorum", "steps")
 
-    def __init__(self, runner: Operations, steps: Steps, *, on_done: Callable[[bytes], None], quorum: Quorums | None, client: Any) -> None:
+    def __init__(
+        self, runner: Operations, steps: Steps, *, on_done: Callable[[bytes], None], quorum: Quorums | None, client: Any
+    ) -> None:
         """See `Operations.start`."""
         self._runner = runner
         self.steps = steps
@@ -146,7 +149,10 @@ class Operation:
                 runner.rest(gathering, until)
 
     def _to_load(self, keys: Sequence[bytes]) -> Sequence[bytes]:
-        """Return the keys that have to be in memory first: none, or all. A key must not leave while the others are loaded."""
+        """Return the keys that have to be in memory first: none, or all.
+
+        A key must not leave while the others are loaded.
+        """
         coordinator = self._runner.coordinator
         if coordinator.load_queue.is_unneeded():
             return ()
@@ -184,12 +190,20 @@ class Operations:
     """The operations of a node."""
 
     def __init__(
-        self, coordinator: Coordinator, *, serve: Callable[[RpcRequest], None], internal_error: Callable[[Exception], object]
+        self,
+        coordinator: Coordinator,
+        *,
+        serve: Callable[[RpcRequest], None],
+        internal_error: Callable[[Exception], object],
     ) -> None:
         """`serve` carries out a call that was made of this node."""
         self.coordinator = coordinator
         self.rpc = RpcClient(
-            me=coordinator.me, turn=coordinator.turn, request_stats=coordinator.request_stats, deadlines=coordinator.deadlines, serve=serve
+            me=coordinator.me,
+            turn=coordinator.turn,
+            request_stats=coordinator.request_stats,
+            deadlines=coordinator.deadlines,
+            serve=serve,
         )
         self.internal_error = internal_error
         self.lead: Callable[..., None]
@@ -211,7 +225,10 @@ class Operations:
         Operation(self, steps, on_done=on_done, quorum=quorum, client=client).advance()
 
     def wait_until(self, gathering: _Gathering, condition: Callable[[], bool], deadline: float) -> None:
-        """Resume when a condition is true. `next_due` checks it before the node waits, and asks for another turn once it is."""
+        """Resume when a condition is true.
+
+        `next_due` checks it before the node waits, and asks for another turn once it is.
+        """
         self._conditions.append((gathering, condition, deadline))
 
     def wait_for(self, gathering: _Gathering, result: Result[Any]) -> None:
@@ -228,7 +245,10 @@ class Operations:
         self._resting.append((gathering, until))
 
     def expire(self, *, is_idle: bool) -> None:
-        """Give up whatever is late, and resume operations whose condition is true. `is_idle` tells that nothing arrived in this turn."""
+        """Give up whatever is late, and resume operations whose condition is true.
+
+        `is_idle` tells that nothing arrived in this turn.
+        """
         now = self.coordinator.turn.now
         self.rpc.expire()
         if self._conditions:
@@ -245,7 +265,10 @@ class Operations:
             self._end_rest(now if is_idle else now - REST_PATIENCE_S)
 
     def _end_rest(self, by: float) -> None:
-        """Resume the first operation that was to rest until then. One a turn is enough: others wait for what it does."""
+        """Resume the first operation that was to rest until then.
+
+        One a turn is enough: others wait for what it does.
+        """
         for index, (gathering, until) in enumerate(self._resting):
             if until <= by:
                 del self._resting[index]

@@ -1,10 +1,11 @@
 """Send the newest record to replicas whose answers to a read were stale. Pure.
 
-Rule 1 (`read-repair blocking`): if the answers differ, clients wait until N - R + 1 primaries have the newest record. So no later read
-of R replicas misses it, even if its write reached a minority and timed out. Answers that agree prove this without a repair, if R is a
-majority. A smaller R promises nothing.
-Rule 2: if that cannot be done in time, clients get -TIMEOUT while the quorum is strict. While it is sloppy, fallbacks count as well, and
-clients are answered once nobody is left to wait for, or at the deadline: reads go on although nodes are away.
+Rule 1 (`read-repair blocking`): if the answers differ, clients wait until N - R + 1 primaries have the newest record.
+So no later read of R replicas misses it, even if its write reached a minority and timed out. Answers that agree prove
+this without a repair, if R is a majority. A smaller R promises nothing.
+Rule 2: if that cannot be done in time, clients get -TIMEOUT while the quorum is strict. While it is sloppy, fallbacks
+count as well, and clients are answered once nobody is left to wait for, or at the deadline: reads go on although nodes
+are away.
 Rule 3: a fallback gets no repairs. A copy without a hint would stay there for ever.
 """
 
@@ -41,7 +42,16 @@ _encode = msgspec.msgpack.Encoder().encode
 class ReadRepairs:
     """The repairs that reads have caused."""
 
-    def __init__(self, *, me: NodeId, store: Store, turn: Turn, request_stats: RequestStats, deadlines: Deadlines, take_in: TakeIn) -> None:
+    def __init__(
+        self,
+        *,
+        me: NodeId,
+        store: Store,
+        turn: Turn,
+        request_stats: RequestStats,
+        deadlines: Deadlines,
+        take_in: TakeIn,
+    ) -> None:
         self._me = me
         self._shift = store.shift
         self._turn = turn
@@ -56,7 +66,10 @@ class ReadRepairs:
         return len(self._repairs)
 
     def begin(self, batch: ReadBatch) -> int:
-        """Repair what the answers to a read show. Returns how many clients wait for that. They are no longer in the batch."""
+        """Repair what the answers to a read show.
+
+        Returns how many clients wait for that. They are no longer in the batch.
+        """
         if self.mode == OFF:
             return 0
         stale = {peer: _stale_indices(batch, records) for peer, records in batch.answers}
@@ -76,10 +89,14 @@ class ReadRepairs:
         return held
 
     def _hold_back(self, batch: ReadBatch, stale: list[set[int]]) -> Repair | None:
-        """Let those clients wait whose newest record is on too few nodes. `stale` are the keys that each node lacks, by their indices."""
+        """Let those clients wait whose newest record is on too few nodes.
+
+        `stale` are the keys that each node lacks, by their indices.
+        """
         turn, count = self._turn, batch.route.quorum.n
         quorum = max(min(batch.quorum.r, batch.route.quorum.r), count // 2 + 1)
-        # While partitions move, each replica set has to have the record on so many nodes that none of its quorums misses it.
+        # While partitions move, each replica set has to have the record on so many nodes that none of its quorums
+        # misses it.
         needed = min(count - quorum + 1 + batch.route.spare, batch.quorum.r)
         lacking = Counter(chain.from_iterable(stale))
         held = [
@@ -91,7 +108,11 @@ class ReadRepairs:
             return None
         slow_at = math.inf
         if self._deadlines.speculative_retry_s:
-            slow_at = turn.now + self._deadlines.speculative_retry_s + transfer_s(sum(len(batch.best[index]) for index in held))
+            slow_at = (
+                turn.now
+                + self._deadlines.speculative_retry_s
+                + transfer_s(sum(len(batch.best[index]) for index in held))
+            )
         due = batch.asked_at + self._deadlines.request_timeout_s
         repair = Repair(batch, needed=needed, sequence=turn.next_sequence(), due=due, slow_at=slow_at)
         for index in held:
@@ -144,7 +165,10 @@ class ReadRepairs:
             repair.mine = pairs
 
     def _may_send_long(self, peer: NodeId, body: bytes, *, is_awaited: bool) -> bool:
-        """Return whether to send a long repair. If nobody waits for it and the queue to the replica is long, it may be in there already."""
+        """Return whether to send a long repair.
+
+        If nobody waits for it and the queue to the replica is long, it may be in there already.
+        """
         return peer == self._me or ((is_awaited or peer not in self._turn.backlog) and self._turn.fits(peer, body))
 
     def _repair_own(self, pairs: list[bytes], sequence: int) -> None:
@@ -171,7 +195,10 @@ class ReadRepairs:
             self._end(repair)
 
     def _end(self, repair: Repair) -> None:
-        """Answer the clients. If the newest records are on too few nodes, they get an error while the quorum is strict."""
+        """Answer the clients.
+
+        If the newest records are on too few nodes, they get an error while the quorum is strict.
+        """
         self._repairs.pop(repair.sequence, None)
         request_stats = self._request_stats
         waiting, repair.readers = repair.readers, []
@@ -242,7 +269,10 @@ class ReadRepairs:
 
 
 def _lacks(newest: bytes, held: bytes) -> bool:
-    """Return whether a replica that holds one record of a key lacks something of another. Reads get no whole collections to compare."""
+    """Return whether a replica that holds one record of a key lacks something of another.
+
+    Reads get no whole collections to compare.
+    """
     if newest == held or is_identity(newest):
         return False
     merged = merge(newest, held)

@@ -6,7 +6,16 @@ from collections.abc import Sequence
 from functools import partial
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.batches import LONG_VALUE_BYTES, NOBODY, READS, ReadBatch, Reading, ReplyQueue, ReplySlot, fail_reader
+from respkv.coordinator.batches import (
+    LONG_VALUE_BYTES,
+    NOBODY,
+    READS,
+    ReadBatch,
+    Reading,
+    ReplyQueue,
+    ReplySlot,
+    fail_reader,
+)
 from respkv.coordinator.comparisons import Inequality, completed
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
@@ -25,7 +34,16 @@ from respkv.storage.store import Store
 from respkv.transport import codec, frames
 from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES, MESSAGE_BYTES_MAX
 from respkv.transport.turn import Turn
-from respkv.versions.records import ABSENT, COLLECTION, HEADER_BYTES, STRING, VALUE, context_end, is_visible, newest_stamp_of
+from respkv.versions.records import (
+    ABSENT,
+    COLLECTION,
+    HEADER_BYTES,
+    STRING,
+    VALUE,
+    context_end,
+    is_visible,
+    newest_stamp_of,
+)
 
 _decode_lengths = codec.decoder(list[int])
 
@@ -68,7 +86,10 @@ class Reads:
     # --- What clients ask for.
 
     def get_plain(self, conn: ReplyQueue, key: bytes) -> bytes | None:
-        """Carry out a GET at the default quorum. Returns the reply, or None if it follows in one of the connection's cells."""
+        """Carry out a GET at the default quorum.
+
+        Returns the reply, or None if it follows in one of the connection's cells.
+        """
         partition = key_slot(key) >> self._shift
         route: Route = self.routes[partition]
         if route.local_read:
@@ -83,7 +104,12 @@ class Reads:
                     self._tell_long(record)
                 if record and record[16] == VALUE:
                     return bulk(record[HEADER_BYTES:])
-                if record and record[16] == COLLECTION and record[17] == STRING and is_visible(record, self._turn.wall_ms):
+                if (
+                    record
+                    and record[16] == COLLECTION
+                    and record[17] == STRING
+                    and is_visible(record, self._turn.wall_ms)
+                ):
                     elements = store.packed(record)
                     return bulk(store.open(partition, key).string() if elements is None else value_in(elements))
                 return self._request_stats.reply(record, conn)
@@ -104,7 +130,10 @@ class Reads:
         return None
 
     def get_long(self, conn: ReplyQueue, key: bytes, reply_slot: ReplySlot, size: int) -> None:
-        """Read a long value for a GET that was postponed. It gets a batch of its own, so that the answer is not too long again."""
+        """Read a long value for a GET that was postponed.
+
+        It gets a batch of its own, so that the answer is not too long again.
+        """
         route = self.routes[key_slot(key) >> self._shift]
         try:
             batch = self._open_alone(route, route.quorum)
@@ -115,7 +144,10 @@ class Reads:
         batch.add(key, self._store.get(key) if route.local_read else ABSENT, reply_slot, conn)
 
     def read(self, operation: Reading, keys: list[bytes], quorum: Quorums | None) -> list[ReadBatch]:
-        """Read records for an operation, which receives each with its index. Returns the batches. Keys are in memory if that matters."""
+        """Read records for an operation, which receives each with its index.
+
+        Returns the batches. Keys are in memory if that matters.
+        """
         self.check(keys, quorum)
         batches: dict[int, ReadBatch] = {}
         for index, key in enumerate(keys):
@@ -140,7 +172,8 @@ class Reads:
     def compare(self, operation: Reading, keys: list[bytes], partitions: list[int], quorum: Quorums | None) -> None:
         """Ask the other replicas what they know of some keys that this node lacks. All keys have the same replicas.
 
-        The operation receives a record for each key. It is an identity (see `datatypes.collection`) if nobody knew more of a collection.
+        The operation receives a record for each key. It is an identity (see `datatypes.collection`) if nobody knew more
+        of a collection.
         """
         route = self.routes[partitions[0]]
         chosen = route.quorum_for(quorum)
@@ -180,7 +213,9 @@ class Reads:
         up = len(route.read_peers) + route.local_read
         if up < quorum.r or route.primaries_up < quorum.pr:
             self._request_stats.statistics.reads_refused_total += 1
-            raise refusal("read", n=quorum.n, needed=quorum.r, up=up, primaries_needed=quorum.pr, primaries_up=route.primaries_up)
+            raise refusal(
+                "read", n=quorum.n, needed=quorum.r, up=up, primaries_needed=quorum.pr, primaries_up=route.primaries_up
+            )
 
     def _open(self, route: Route, quorum: Quorums | None) -> ReadBatch:
         """Open a batch for this turn; without a quorum, at that of the cluster. Raises NoQuorumError."""
@@ -196,7 +231,8 @@ class Reads:
         self._check(route, quorum)
         batch = ReadBatch(route, quorum, local=route.local_read)
         if route.local_fallback and quorum.r <= route.spread_count:
-            # Enough primaries are up. So this node, which is a fallback, merges its own copy, but the copy does not count.
+            # Enough primaries are up. So this node, which is a fallback, merges its own copy, but the copy does not
+            # count.
             batch.need += 1
         self._opened.append(batch)
         return batch
@@ -352,7 +388,10 @@ class Reads:
             self._forget(batch)
 
     def _finish(self, batch: ReadBatch) -> None:
-        """Enough nodes have answered. If all of them are fallbacks, wait for a primary to confirm which keys are missing."""
+        """Enough nodes have answered.
+
+        If all of them are fallbacks, wait for a primary to confirm which keys are missing.
+        """
         if not batch.primary_answers and ABSENT in batch.best:
             self._ask_missing(batch)
             if not batch.waiting.isdisjoint(batch.route.primary_set):
@@ -368,7 +407,9 @@ class Reads:
             count = len(batch.keys)
             self._request_stats.end(count)
             if self._request_stats.end_reads(batch.asked_at, count - held):
-                self._request_stats.report_reads(batch.asked_at, zip(batch.keys, batch.reply_slots, batch.conns, strict=True))
+                self._request_stats.report_reads(
+                    batch.asked_at, zip(batch.keys, batch.reply_slots, batch.conns, strict=True)
+                )
         last: ReplyQueue | None = None
         for index, record in enumerate(batch.best):
             reply_slot, conn = batch.reply_slots[index], batch.conns[index]
@@ -378,7 +419,8 @@ class Reads:
             if record and record[16] == VALUE:
                 reply_slot[0] = bulk(record[HEADER_BYTES:])
             elif conn is not NOBODY:
-                # For a counter, this asks its leader. Done for nobody, that question would begin another repair, and so on.
+                # For a counter, this asks its leader. Done for nobody, that question would begin another repair, and so
+                # on.
                 self._request_stats.answer(batch.keys[index], record, reply_slot, conn)
             if conn is not last:
                 if last is not None:
@@ -398,7 +440,10 @@ class Reads:
         batch.answers = batch.answers[:1] if batch.compares and batch.local and batch.waiting else []
 
     def _forget(self, batch: ReadBatch) -> None:
-        """Forget a batch that needs no further answers. Its clients keep it (`ReplyQueue.last`), but it must not keep their long values."""
+        """Forget a batch that needs no further answers.
+
+        Its clients keep it (`ReplyQueue.last`), but it must not keep their long values.
+        """
         self._in_flight.pop(batch.sequence, None)
         if batch.best:
             batch.count, batch.stamp = len(batch.keys), newest_stamp_of(batch.best[-1])
@@ -433,7 +478,10 @@ class Reads:
             self._forget(batch)
 
     def _conclude(self, batch: ReadBatch) -> None:
-        """Nobody is left to ask. If queues were full, ask for each reader's keys alone: a greedy one must not harm the others."""
+        """Nobody is left to ask.
+
+        If queues were full, ask for each reader's keys alone: a greedy one must not harm the others.
+        """
         parts = batch.readers() if batch.queue_was_full else []
         if len(parts) > 1:
             self._divide(batch, parts)
@@ -442,9 +490,13 @@ class Reads:
 
     def _decide(self, batch: ReadBatch) -> None:
         """Answer with what is known if that is enough, or with an error."""
-        error: ClientError = QuorumTimeoutError(f"read needed {batch.quorum.r} answers, got {len(batch.answers)} in time")
+        error: ClientError = QuorumTimeoutError(
+            f"read needed {batch.quorum.r} answers, got {len(batch.answers)} in time"
+        )
         if batch.queue_was_full:
-            error = OverloadedError("the request or its answer exceeds the queue of a node (peer-queue-limit): ask for less at a time")
+            error = OverloadedError(
+                "the request or its answer exceeds the queue of a node (peer-queue-limit): ask for less at a time"
+            )
         if batch.asks_all and len(batch.answers) >= batch.quorum.r:
             batch.need = 0
         if batch.is_reached():
@@ -477,7 +529,10 @@ class Reads:
     # --- Reads that have to be asked in parts.
 
     def on_too_long(self, peer: NodeId, sequence: int, body: bytes) -> None:
-        """The answer would be too long: ask for the keys in parts. Without lengths the queue has no room for any of it."""
+        """The answer would be too long: ask for the keys in parts.
+
+        Without lengths the queue has no room for any of it.
+        """
         lengths, batch = _decode_lengths(body), self._in_flight.get(sequence)
         if batch is None or peer not in batch.waiting:
             return

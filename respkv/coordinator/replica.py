@@ -131,8 +131,13 @@ class Replica:
         items = enumerate(zip(pairs[::2], pairs[1::2], strict=True))
         return [index for index, (key, record) in items if newest_stamp_of(record) < below and not store.get(key)]
 
-    def _acknowledge(self, peer: NodeId, sequence: int, pairs: list[bytes], newer: list[int], *, late: Sequence[int] = ()) -> None:
-        """Acknowledge [key, record, ...] once it is in the log. Name the records that lost to `newer` versions or came too `late`."""
+    def _acknowledge(
+        self, peer: NodeId, sequence: int, pairs: list[bytes], newer: list[int], *, late: Sequence[int] = ()
+    ) -> None:
+        """Acknowledge [key, record, ...] once it is in the log.
+
+        Name the records that lost to `newer` versions or came too `late`.
+        """
         turn = self._turn
         stamps: dict[int, int] = {}
         for index in newer:
@@ -184,9 +189,14 @@ class Replica:
             # Records without a hint are not stored: they would never be handed back.
             for taken in kept:
                 store.merge_pairs(taken)
-            self._refuse(peer, sequence, "no room for hints (max-hints-size), or the owner was away for too long (max-hint-window)")
+            self._refuse(
+                peer,
+                sequence,
+                "no room for hints (max-hints-size), or the owner was away for too long (max-hint-window)",
+            )
             return
-        # This node may be a primary that keeps the hints because no fallback is left. Then its copy counts even without them.
+        # This node may be a primary that keeps the hints because no fallback is left. Then its copy counts even without
+        # them.
         newer = [left[index] for index in store.merge_pairs(pairs)]
         if not fit:
             log.append((LOG_WRITES, _encode(pairs)))
@@ -218,11 +228,13 @@ class Replica:
 
     # --- Reads.
 
-    def read(self, peer: NodeId, sequence: int, body: bytes, *, write_as_fallback: bool = False, compares: bool = False) -> None:
+    def read(
+        self, peer: NodeId, sequence: int, body: bytes, *, write_as_fallback: bool = False, compares: bool = False
+    ) -> None:
         """Answer with the records of some keys. As a `write_as_fallback` this node may not be their primary.
 
-        If it `compares`, the peer sends the identities of its records, and gets only those that differ. Then collections are whole, except
-        for large and long ones.
+        If it `compares`, the peer sends the identities of its records, and gets only those that differ. Then
+        collections are whole, except for large and long ones.
         """
         keys, identities = decode_keys(body), None
         if compares:
@@ -238,11 +250,15 @@ class Replica:
         elif self._load_queue.is_unneeded():
             self._answer(peer, sequence, partitions, keys, identities=identities)
         elif self._load_queue.has_room_for(keys):
-            self._load_queue.when_loaded(keys, lambda: self._answer(peer, sequence, partitions, keys, identities=identities))
+            self._load_queue.when_loaded(
+                keys, lambda: self._answer(peer, sequence, partitions, keys, identities=identities)
+            )
         else:
             self._refuse(peer, sequence, QUEUE_FULL)
 
-    def _answer(self, peer: NodeId, sequence: int, partitions: list[int], keys: list[bytes], *, identities: list[bytes] | None) -> None:
+    def _answer(
+        self, peer: NodeId, sequence: int, partitions: list[int], keys: list[bytes], *, identities: list[bytes] | None
+    ) -> None:
         records = self._store.get_many(partitions, keys)
         if identities is not None:
             for index, key in enumerate(keys):

@@ -74,9 +74,11 @@ class RequestStats:
         self.waiting_count = 0
         """Keys whose reads and writes wait for their quorum."""
         self.long_bytes = 0
-        """Bytes of the long values that clients wait for, or were sent in this turn, as far as their lengths are known."""
+        """Bytes of the long values that clients wait for, or were sent in this turn, as far as their lengths are
+        known."""
         self.last_answered: dict[NodeId, float] = {}
-        """For each peer, when this node made the last request that it has answered. Its next frames were sent after that time."""
+        """For each peer, when this node made the last request that it has answered. Its next frames were sent after
+        that time."""
         self.slow_us = NEVER_SLOW
         """Commands that take this long are reported."""
         self.lead: Callable[[list[bytes], Quorums | None, Callable[[bytes], None], int], None]
@@ -129,7 +131,9 @@ class RequestStats:
     def report_reads(self, asked_at: float, readers: Iterable[tuple[bytes, Any, Any]], error: bytes = b"") -> None:
         """Report the plain GETs among readers that were slow or failed. Each reader is (key, cell, connection)."""
         gets: list[tuple[ReplyQueue | None, list[bytes]]] = [
-            (conn, [b"GET", key]) for key, reply_slot, conn in readers if reply_slot.__class__ is not int and conn is not NOBODY
+            (conn, [b"GET", key])
+            for key, reply_slot, conn in readers
+            if reply_slot.__class__ is not int and conn is not NOBODY
         ]
         if gets or error:
             microseconds = int((self._turn.now - asked_at) * 1_000_000)
@@ -142,12 +146,18 @@ class RequestStats:
             self.report_writes(batch)
 
     def report_writes(self, batch: WriteBatch, error: bytes = b"") -> None:
-        """Report the plain SETs of a batch, which were slow or failed. With several connections it is not known which SET is whose."""
+        """Report the plain SETs of a batch, which were slow or failed.
+
+        With several connections it is not known which SET is whose.
+        """
         items, conns = batch.items, batch.conns
         places = sorted(set(range(0, len(items), 2)).difference(*batch.operation_places)) if conns else []
         if places or error:
             conn = conns[0] if conns and all(other is conns[0] for other in conns) else None
             wall_ms = self._turn.wall_ms
-            lines = [(conn, [b"SET", items[place], value_of(items[place + 1], wall_ms) or b""]) for place in places[:ENDED_SHOWN_MAX]]
+            lines = [
+                (conn, [b"SET", items[place], value_of(items[place + 1], wall_ms) or b""])
+                for place in places[:ENDED_SHOWN_MAX]
+            ]
             microseconds = int((self._turn.now - batch.asked_at) * 1_000_000)
             self.on_ended(Ended("SET", lines, count=len(places), microseconds=microseconds, error=error))

@@ -1,7 +1,7 @@
 """Decide which records have to be sent again, because a replica held a newer version of them. Pure.
 
-A later write must not lose to an earlier one because clocks differ. So a write that lost gets a new stamp, unless the version that won was
-written later, or the same node has written the key again since.
+A later write must not lose to an earlier one because clocks differ. So a write that lost gets a new stamp, unless the
+version that won was written later, or the same node has written the key again since.
 """
 
 from __future__ import annotations
@@ -30,12 +30,16 @@ class Restamping:
         self._deadlines = deadlines
 
     def judge(
-        self, sent: WriteBatch | Share, batch: WriteBatch, newer: dict[int, int], others: Iterable[tuple[list[bytes], WriteBatch]]
+        self,
+        sent: WriteBatch | Share,
+        batch: WriteBatch,
+        newer: dict[int, int],
+        others: Iterable[tuple[list[bytes], WriteBatch]],
     ) -> tuple[set[int], list[bytes]]:
         """Return the indices of the records that need no further care, and [key, record, ...] to send again.
 
-        `newer` maps the index of a record to the stamp of the version that won. `sent` is the batch or a fallback's share of it, and
-        `others` are all records on their way, each list with its batch.
+        `newer` maps the index of a record to the stamp of the version that won. `sent` is the batch or a fallback's
+        share of it, and `others` are all records on their way, each list with its batch.
         """
         keys = sent.items[::2]
         last = {key: index for index, key in enumerate(keys)}
@@ -51,7 +55,8 @@ class Restamping:
                 # The same batch writes the key again further on. With a new stamp, this record would win over that one.
                 settled.add(index)
             elif successor is not None and merge(successor[0], record) != record:
-                # A later batch has written the key again. Until that has its quorum, a reader might still find the version that won here.
+                # A later batch has written the key again. Until that has its quorum, a reader might still find the
+                # version that won here.
                 settled.add(index)
                 if not successor[1].tally.is_reached():
                     batch.wait_for(successor[1])
@@ -64,9 +69,10 @@ class Restamping:
     def _was_earlier(self, sent: WriteBatch | Share, stamp: int, winner: int) -> bool:
         """Return whether a version that won over one of our records counts as written before it.
 
-        If it was, its clock is ahead, and our later write must not lose to it. If it was written after ours was sent, its client may
-        have read ours, and it has to stay. Stamps cannot always tell the two apart. After a quick answer the second is unlikely. After
-        a slow one, a stamp counts as earlier only if it is further ahead than the write has taken, which a correct clock cannot cause.
+        If it was, its clock is ahead, and our later write must not lose to it. If it was written after ours was sent,
+        its client may have read ours, and it has to stay. Stamps cannot always tell the two apart. After a quick answer
+        the second is unlikely. After a slow one, a stamp counts as earlier only if it is further ahead than the write
+        has taken, which a correct clock cannot cause.
         """
         elapsed_s = self._turn.now - sent.sent_at
         return (

@@ -1,7 +1,7 @@
 """Where the reads and writes of each partition go. Pure.
 
-Routes are drawn when the ring, the quorum or the view of the members changes, never for a request. Partitions whose replicas are the
-same share a route, and so a batch in each turn.
+Routes are drawn when the ring, the quorum or the view of the members changes, never for a request. Partitions whose
+replicas are the same share a route, and so a batch in each turn.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ class View:
     suspects: frozenset[NodeId] = frozenset()
     """Nodes that are suspected to be away. Commands that they would lead wait."""
     refusing: frozenset[NodeId] = frozenset()
-    """Nodes that store no writes, because their disks are full or stalled. They lead a key only if no other replica can."""
+    """Nodes that store no writes, because their disks are full or stalled. They lead a key only if no other replica
+    can."""
     forgotten: frozenset[NodeId] = frozenset()
     """Nodes that have been away for longer than `max-hint-window`. They get no hints any more."""
     hint_holders: Mapping[NodeId, frozenset[NodeId]] = field(default_factory=dict)
@@ -40,7 +41,10 @@ class View:
     sloppy: bool = True
 
     def changes_since(self, former: View) -> frozenset[NodeId]:
-        """Return the nodes of which this node believed something else before. Those that may lack hinted writes always belong to them."""
+        """Return the nodes of which this node believed something else before.
+
+        Those that may lack hinted writes always belong to them.
+        """
         return frozenset().union(
             self.usable ^ former.usable,
             self.rebuilding ^ former.rebuilding,
@@ -84,8 +88,13 @@ class Route:
         "writing",
     )
 
-    def __init__(self, placement: Placement, *, view: View, fallbacks: list[NodeId], quorums: Callable[[int], Quorums]) -> None:
-        """Draw a route. `fallbacks` are the nodes that can stand in for primaries, in the order of the preference list."""
+    def __init__(
+        self, placement: Placement, *, view: View, fallbacks: list[NodeId], quorums: Callable[[int], Quorums]
+    ) -> None:
+        """Draw a route.
+
+        `fallbacks` are the nodes that can stand in for primaries, in the order of the preference list.
+        """
         me, primaries = view.me, placement.stored
         self.stored_set = frozenset(primaries)
         """The nodes that writes are sent to."""
@@ -114,7 +123,9 @@ class Route:
         self.counting = frozenset((*counting, *counting_fallbacks))
         """Nodes whose acknowledgements count."""
         self._answering_count = len(self.counting) if view.sloppy else len(core)
-        self.quorum = joint_quorums([quorums(size) for size in self._sizes], n=len(core), answering=self._answering_count)
+        self.quorum = joint_quorums(
+            [quorums(size) for size in self._sizes], n=len(core), answering=self._answering_count
+        )
         self.write_up = len(self.counting)
         self.primaries_up = len(counting)
         self.local_write = me in up or me in owners_of
@@ -135,7 +146,9 @@ class Route:
             return self.quorum
         if not self.spare:
             return wanted
-        return joint_quorums([wanted._replace(n=size).cut() for size in self._sizes], n=self.quorum.n, answering=self._answering_count)
+        return joint_quorums(
+            [wanted._replace(n=size).cut() for size in self._sizes], n=self.quorum.n, answering=self._answering_count
+        )
 
     def quorum_after(self, former: Route, quorum: Quorums) -> Quorums:
         """Return what corresponds to a quorum of the route that these partitions had before."""
@@ -154,9 +167,16 @@ class Route:
         quorum = self.quorum
         readers = self.primaries_up if of_primaries else len(self.read_peers) + self.local_read
         writers = self.primaries_up if of_primaries else self.write_up
-        return quorum.n > 0 and readers >= quorum.r and writers >= quorum.w and self.primaries_up >= max(quorum.pr, quorum.pw)
+        return (
+            quorum.n > 0
+            and readers >= quorum.r
+            and writers >= quorum.w
+            and self.primaries_up >= max(quorum.pr, quorum.pw)
+        )
 
-    def _compute_reads(self, view: View, *, counting: list[NodeId], counting_fallbacks: list[NodeId], last: list[NodeId]) -> None:
+    def _compute_reads(
+        self, view: View, *, counting: list[NodeId], counting_fallbacks: list[NodeId], last: list[NodeId]
+    ) -> None:
         """Decide which nodes reads ask: first primaries that count, then fallbacks that stand in for others, last those that did."""
         me, quorum = view.me, self.quorum
         self.local_read = me in counting or me in counting_fallbacks or me in last
@@ -164,16 +184,22 @@ class Route:
         """Whether this node has its copy only as a fallback."""
         clean = [node for node in counting if node != me and node not in view.stale]
         late = [node for node in counting if node != me and node in view.stale]
-        self.read_peers = tuple(clean + [node for node in counting_fallbacks if node != me] + late + [node for node in last if node != me])
+        self.read_peers = tuple(
+            clean + [node for node in counting_fallbacks if node != me] + late + [node for node in last if node != me]
+        )
         self.spread_count = len(clean)
         """Reads are spread over this many of the first `read_peers`."""
         holders = {holder for node in counting for holder in view.hint_holders.get(node, ()) if holder in view.usable}
         self.consulted = (*self.read_peers, *sorted(holders - {me, *self.read_peers})) if holders else ()
-        """Nodes to ask before a command writes what depends on the answers. Empty unless replicas may lack hinted writes."""
+        """Nodes to ask before a command writes what depends on the answers. Empty unless replicas may lack hinted
+        writes."""
         self.trusted_senders = frozenset(clean if self.local_confirms and not holders else ())
-        """Replicas whose forwarded commands may need no question (rule 6 of `leader.executor`). Empty while a replica may lack hinted writes."""
+        """Replicas whose forwarded commands may need no question (rule 6 of `leader.executor`). Empty while a replica
+        may lack hinted writes."""
         # A fallback does not know what it lacks, so it has to ask a primary.
-        self.instant_read = self.local_read and me in self.primary_set and quorum.r <= 1 and quorum.pr <= 1 and me not in view.stale
+        self.instant_read = (
+            self.local_read and me in self.primary_set and quorum.r <= 1 and quorum.pr <= 1 and me not in view.stale
+        )
         self.turn_peer = 0
         self.reading: ReadBatch | None = None
         self.read_batches: dict[Quorums, ReadBatch] = {}
@@ -196,7 +222,9 @@ class PartitionRoute:
         """Draw the route of the partition, unless one in `shared` is equal."""
         stored = placement.stored
         down = sum(node not in view.usable for node in stored)
-        able = [node for node in preference if node not in stored and node in view.usable and node not in view.rebuilding]
+        able = [
+            node for node in preference if node not in stored and node in view.usable and node not in view.rebuilding
+        ]
         # The route uses one fallback for each owner that is away, so only these have to be equal.
         self.sharing: object = (frozenset(placement.counting), frozenset(stored), placement.sizes, tuple(able[:down]))
         """What partitions with the same route have in common."""
@@ -218,8 +246,13 @@ class PartitionRoute:
 class RouteTable:
     """The routes of all partitions."""
 
-    def __init__(self, ring: Ring, *, view: View, quorums: Callable[[int], Quorums], former: RouteTable | None = None) -> None:
-        """`quorums` returns the quorums among a number of replicas. Of the former table, this one keeps what is still right."""
+    def __init__(
+        self, ring: Ring, *, view: View, quorums: Callable[[int], Quorums], former: RouteTable | None = None
+    ) -> None:
+        """`quorums` returns the quorums among a number of replicas.
+
+        Of the former table, this one keeps what is still right.
+        """
         self.ring = ring
         self._view = view
         self.quorums = quorums
@@ -229,7 +262,8 @@ class RouteTable:
         """Nodes whose acknowledgements and answers count."""
         self._placements = placements = ring.placements
         preferences: list[tuple[NodeId, ...]] = [()] * ring.size
-        # Only replicas that are away need stand-ins. Preference lists take a while to work out, and only matter if there is a choice.
+        # Only replicas that are away need stand-ins. Preference lists take a while to work out, and only matter if
+        # there is a choice.
         if not view.usable.issuperset(ring.holders):
             spares = view.usable.intersection([member.node for member in ring.members if member.weight])
             for partition, placement in enumerate(placements):
@@ -247,12 +281,15 @@ class RouteTable:
             partition_route = by_object.get(key)
             if partition_route is None:
                 value: object = (placement, preference)
-                partition_route = kept.get(value) or PartitionRoute(placement, preference, view=view, quorums=quorums, shared=shared)
+                partition_route = kept.get(value) or PartitionRoute(
+                    placement, preference, view=view, quorums=quorums, shared=shared
+                )
                 by_object[key] = self._partition_routes[value] = partition_route
             found.append(partition_route)
         self.routes = [each.route for each in found]
         self.first_live = [each.leader for each in found]
-        """The first live primary of each partition. It leads commands that read before they write, and clients see it as the master."""
+        """The first live primary of each partition. It leads commands that read before they write, and clients see it
+        as the master."""
         self.places = [each.place for each in found]
         """For each partition the place of this node among its primaries, or 0."""
         self.holds = [each.holds for each in found]
@@ -265,7 +302,9 @@ class RouteTable:
             return {}
         changed = view.changes_since(before)
         return {
-            key: partition_route for key, partition_route in former._partition_routes.items() if changed.isdisjoint(partition_route.nodes)
+            key: partition_route
+            for key, partition_route in former._partition_routes.items()
+            if changed.isdisjoint(partition_route.nodes)
         }
 
     def primaries(self, partition: int) -> Sequence[NodeId]:

@@ -24,8 +24,12 @@ OnAnswer = Callable[[NodeId, Any], None]
 
 TIMED_OUT: Final = b"-TIMEOUT the key's leader did not answer in time; the command may still take effect\r\n"
 TOO_LATE: Final = b"-TIMEOUT the command was on its way for too long; the key's primary did nothing\r\n"
-_TOO_LONG = OverloadedError("the command is too long to be sent to another node (peer-queue-limit); nothing was done").reply()
-_TOO_LONG_RESULT = OverloadedError("the command was carried out, but its reply is too long to be sent (peer-queue-limit)").reply()
+_TOO_LONG = OverloadedError(
+    "the command is too long to be sent to another node (peer-queue-limit); nothing was done"
+).reply()
+_TOO_LONG_RESULT = OverloadedError(
+    "the command was carried out, but its reply is too long to be sent (peer-queue-limit)"
+).reply()
 _decode_request = codec.decoder(tuple[bytes, bytes])
 
 
@@ -47,7 +51,13 @@ class RpcClient:
     """The calls that this node makes and serves."""
 
     def __init__(
-        self, *, me: NodeId, turn: Turn, request_stats: RequestStats, deadlines: Deadlines, serve: Callable[[RpcRequest], None]
+        self,
+        *,
+        me: NodeId,
+        turn: Turn,
+        request_stats: RequestStats,
+        deadlines: Deadlines,
+        serve: Callable[[RpcRequest], None],
     ) -> None:
         """`serve` carries out a call that was made of this node."""
         self._me = me
@@ -63,8 +73,8 @@ class RpcClient:
     def make(self, step: Rpc, on_answer: OnAnswer, *, replies_count: int = 0, wait_s: float = 0.0) -> None:
         """Call the nodes of a step. `on_answer` is called with each node and its answer.
 
-        For commands, it gets lists of replies until there are `replies_count` of them. Their leader may let them wait for `wait_s`. The
-        timeout begins after that.
+        For commands, it gets lists of replies until there are `replies_count` of them. Their leader may let them wait
+        for `wait_s`. The timeout begins after that.
         """
         turn, name, argument = self._turn, step.name, step.argument
         sent_at = turn.now + wait_s
@@ -72,10 +82,20 @@ class RpcClient:
         for node in dict.fromkeys(step.nodes):
             body = argument if isinstance(argument, bytes) else argument[node]
             if node == self._me:
-                self._serve(RpcRequest(node, name, body, lambda answer: on_answer(self._me, _read(step.decode, answer)), came_at=turn.now))
+                self._serve(
+                    RpcRequest(
+                        node,
+                        name,
+                        body,
+                        lambda answer: on_answer(self._me, _read(step.decode, answer)),
+                        came_at=turn.now,
+                    )
+                )
             elif turn.fits(node, body):
                 sequence = turn.next_sequence()
-                self._pending[sequence] = _Pending(node, on_answer, step.decode, sent_at=sent_at, due=due, left=replies_count)
+                self._pending[sequence] = _Pending(
+                    node, on_answer, step.decode, sent_at=sent_at, due=due, left=replies_count
+                )
                 self._due = min(self._due, due)
                 turn.post(node, frames.REQUEST, sequence, msgspec.msgpack.encode([name.encode(), body]))
             else:

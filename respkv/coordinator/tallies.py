@@ -29,7 +29,8 @@ class WriteTally:
         self.acks = 0
         self.primary_acks = 0
         self.outstanding = 0
-        """Other batches that need their quorum first: records that are sent again, and later writes of the same keys."""
+        """Other batches that need their quorum first: records that are sent again, and later writes of the same
+        keys."""
 
     def acknowledge(self, node: NodeId) -> bool:
         """Count a node that has everything in its log. Returns whether the write has its quorum."""
@@ -103,7 +104,9 @@ class ReadTally:
         unasked = [node for node in candidates if node not in self.asked]
         primary_set = self.route.primary_set
         # With enough answers and none of a primary, one has to confirm that missing keys do not exist.
-        primaries_lacking = (self.quorum.pr or int(self.need <= 0)) - self.primary_answers - len(self.waiting & primary_set)
+        primaries_lacking = (
+            (self.quorum.pr or int(self.need <= 0)) - self.primary_answers - len(self.waiting & primary_set)
+        )
         chosen = [node for node in unasked if node in primary_set][: max(primaries_lacking, 0)]
         lacking = self.need - len(self.waiting) - len(chosen)
         return chosen + [node for node in unasked if node not in chosen][: max(lacking, 0)]

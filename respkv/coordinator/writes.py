@@ -1,8 +1,9 @@
 """Write records to their replicas, and answer clients once the quorum has them in its logs. Pure.
 
 Rule 1: a record is merged and on its way to the log before anything about it is sent or answered.
-Rule 2: a later write must not lose to an earlier one because clocks differ. So if a replica holds a newer version, the write gets a
-new stamp and is sent again before it is answered. Once is enough: what is still newer then was written meanwhile.
+Rule 2: a later write must not lose to an earlier one because clocks differ. So if a replica holds a newer version, the
+write gets a new stamp and is sent again before it is answered. Once is enough: what is still newer then was written
+meanwhile.
 """
 
 from __future__ import annotations
@@ -72,12 +73,16 @@ class Writes:
         self.disabled = ""
         """Why this node stores no writes at present (no disk space), or empty."""
         self.doubtful: set[bytes] = set()
-        """The keys of a write while it fails. Commands that have seen it fail too, even if their own write has its quorum."""
+        """The keys of a write while it fails. Commands that have seen it fail too, even if their own write has its
+        quorum."""
         self._skew_ms: int | None = None
         """How far this node's clock is off, once that is too far to stamp writes."""
         self.on_long_hinted: Callable[[NodeId, int, list[bytes]], None] = lambda _peer, _sequence, _pairs: None
-        """Called with a long write that becomes a hint because its owner did not acknowledge in time. The owner may still do so."""
-        self._fallbacks = Fallbacks(me=me, store=store, hints=hints, turn=turn, deadlines=deadlines, take_in=take_in, finish=self.finish)
+        """Called with a long write that becomes a hint because its owner did not acknowledge in time. The owner may
+        still do so."""
+        self._fallbacks = Fallbacks(
+            me=me, store=store, hints=hints, turn=turn, deadlines=deadlines, take_in=take_in, finish=self.finish
+        )
 
     def __len__(self) -> int:
         return len(self._in_flight) + len(self._fallbacks.shares)
@@ -93,9 +98,10 @@ class Writes:
     # --- What clients ask for.
 
     def set_plain(self, conn: ReplyQueue, key: bytes, value: bytes) -> bytes | None:
-        """Carry out a SET without options at the default quorum. Returns the reply, or None if it follows in one of the connection's cells.
+        """Carry out a SET without options at the default quorum.
 
-        The caller has checked that the key is in memory if that matters (`Coordinator.is_ready`).
+        Returns the reply, or None if it follows in one of the connection's cells. The caller has checked that the key
+        is in memory if that matters (`Coordinator.is_ready`).
         """
         partition = key_slot(key) >> self._shift
         route: Route = self.routes[partition]
@@ -152,7 +158,10 @@ class Writes:
         return list(batches.values())
 
     def is_instant(self, route: Route) -> bool:
-        """Return whether a write at the default quorum needs only this node's own log. Raises a ClientError if it is refused."""
+        """Return whether a write at the default quorum needs only this node's own log.
+
+        Raises a ClientError if it is refused.
+        """
         quorum = route.quorum
         self._check(route, quorum)
         return self._needs_nobody(route, quorum)
@@ -162,7 +171,10 @@ class Writes:
         return route.local_confirms and quorum.w <= 1 and quorum.pw <= 1 and not self._turn.sync_each_turn
 
     def add(self, pairs: list[bytes], shared: Route | None) -> None:
-        """Send what commands have changed whose replies need nobody else. The store has it already. All have the `shared` route, if any."""
+        """Send what commands have changed whose replies need nobody else.
+
+        The store has it already. All have the `shared` route, if any.
+        """
         if shared is not None and (size := bytes_in(pairs)) <= MESSAGE_BYTES_MAX:
             self._add(shared, None, pairs, size)
             return
@@ -170,7 +182,9 @@ class Writes:
             route = self.routes[key_slot(pairs[place]) >> self._shift]
             self._add(route, None, pairs[place : place + 2], len(pairs[place + 1]))
 
-    def lead(self, operation: Writing, pairs: list[bytes], quorum: Quorums | None, *, after: list[WriteBatch]) -> WriteBatch:
+    def lead(
+        self, operation: Writing, pairs: list[bytes], quorum: Quorums | None, *, after: list[WriteBatch]
+    ) -> WriteBatch:
         """Send what commands have changed on the same replicas. The store has it already.
 
         The batch has its quorum only once those in `after` have theirs: the commands have seen those changes, too.
@@ -205,7 +219,12 @@ class Writes:
         if route.write_up < quorum.w or route.primaries_up < quorum.pw:
             self._request_stats.statistics.writes_refused_total += 1
             raise refusal(
-                "write", n=quorum.n, needed=quorum.w, up=route.write_up, primaries_needed=quorum.pw, primaries_up=route.primaries_up
+                "write",
+                n=quorum.n,
+                needed=quorum.w,
+                up=route.write_up,
+                primaries_needed=quorum.pw,
+                primaries_up=route.primaries_up,
             )
 
     def _add(self, route: Route, quorum: Quorums | None, pairs: list[bytes], size: int) -> WriteBatch:
@@ -238,7 +257,10 @@ class Writes:
 
     @staticmethod
     def _grow(batch: WriteBatch, size: int) -> None:
-        """Count a record that may be long. A batch that has become long takes no more: the next record opens another one."""
+        """Count a record that may be long.
+
+        A batch that has become long takes no more: the next record opens another one.
+        """
         batch.size += size
         if batch.size > MESSAGE_BYTES_MAX:
             if batch.route.writing is batch:
@@ -311,7 +333,10 @@ class Writes:
                 self._fallbacks.acknowledge(shares[sequence], peer)
 
     def on_newer(self, peer: NodeId, sequence: int, numbers: list[int]) -> None:
-        """A replica has a batch in its log, but held newer versions of some keys. `numbers` is [index, stamp, index, stamp, ...]."""
+        """A replica has a batch in its log, but held newer versions of some keys.
+
+        `numbers` is [index, stamp, index, stamp, ...].
+        """
         sent = self._in_flight.get(sequence) or self._fallbacks.shares.get(sequence)
         if sent is None or peer not in sent.waiting:
             return
@@ -347,7 +372,10 @@ class Writes:
         return [(batch.items, batch) for batch in self._in_flight.values()] + shares
 
     def _merge(self, again: WriteBatch) -> None:
-        """Merge records that are sent again in the turn in which they are logged and sent. Their keys may have left memory before."""
+        """Merge records that are sent again in the turn in which they are logged and sent.
+
+        Their keys may have left memory before.
+        """
         if again.route.local_write:
             self._store.merge_pairs(again.items)
         self._opened.append(again)
@@ -384,7 +412,10 @@ class Writes:
     # --- A new ring.
 
     def reroute(self) -> None:
-        """Send all writes in flight again by the present routes. Nodes with a newer ring refuse what was sent by the old ones."""
+        """Send all writes in flight again by the present routes.
+
+        Nodes with a newer ring refuse what was sent by the old ones.
+        """
         batches, self._in_flight = list(self._in_flight.values()), {}
         for batch in batches:
             route, quorum = batch.route, batch.tally.quorum

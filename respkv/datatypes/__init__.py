@@ -1,32 +1,32 @@
 """Hashes, sets, sorted sets, lists, streams and counters in memory, and the arithmetic of special strings and scores.
 
-`causal_context`      which writes a copy has seen
-`cells`        the entries under one name, and numbers that several leaders have incremented
-`sections`     the cells of one type, which are divided once they are many or long
-`names`        random names of one type, and scans through all of them
-`ranking`      the members of a sorted set in their order
-`entry_ids`    the IDs of the entries of a stream
-`parts`        the elements of one type, with their order
-`consumer_groups`       the consumer groups of a stream
-`collection`   one copy of a key: changes, deltas, merging, and its bytes
-`comparison`   what two copies of a large collection lack of each other
-`folding`      replaces the totals of dead leaders by their sum
-`packed`       the most frequent changes of small collections, without opening them
-`validity`     checks collections that come from other nodes
+`causal_context`   which writes a copy has seen
+`cells`            the entries under one name, and numbers that several leaders have incremented
+`sections`         the cells of one type, which are divided once they are many or long
+`names`            random names of one type, and scans through all of them
+`ranking`          the members of a sorted set in their order
+`entry_ids`        the IDs of the entries of a stream
+`parts`            the elements of one type, with their order
+`consumer_groups`  the consumer groups of a stream
+`collection`       one copy of a key: changes, deltas, merging, and its bytes
+`comparison`       what two copies of a large collection lack of each other
+`folding`          replaces the totals of dead leaders by their sum
+`packed`           the most frequent changes of small collections, without opening them
+`validity`         checks collections that come from other nodes
 
 Values as DUMP returns them:
 
-`rdb/values`        values of each type, to and from bytes
-`rdb/encoding`          lengths, strings and checksums of these bytes
-`rdb/files`    files with many keys
-`rdb/layouts`  where each value in such a file ends
-`rdb/streams`  streams in Redis's own format
-`rdb/listpacks`   the packed forms that Redis uses for small collections
+`rdb/values`     values of each type, to and from bytes
+`rdb/encoding`   lengths, strings and checksums of these bytes
+`rdb/files`      files with many keys
+`rdb/layouts`    where each value in such a file ends
+`rdb/streams`    streams in Redis's own format
+`rdb/listpacks`  the packed forms that Redis uses for small collections
 
 What strings and scores stand for:
 
-`bitmaps`      the bits of strings, and numbers of any size in them
-`hyperloglog`  estimates of how many different elements were added
-`subsequences` what two strings have in common
-`geohash`      places as scores, and the ranges of scores for a search
+`bitmaps`       the bits of strings, and numbers of any size in them
+`hyperloglog`   estimates of how many different elements were added
+`subsequences`  what two strings have in common
+`geohash`       places as scores, and the ranges of scores for a search
 """

@@ -1,6 +1,7 @@
-"""Strings as rows of bits, as SETBIT, BITCOUNT, BITOP and BITFIELD see them. Bit 0 is the highest bit of the first byte.
+"""Strings as rows of bits, as SETBIT, BITCOUNT, BITOP and BITFIELD see them.
 
-Everything is arithmetic on long integers, because a loop over the bytes would take a hundred times as long.
+Bit 0 is the highest bit of the first byte. Everything is arithmetic on long integers, because a loop over the bytes
+would take a hundred times as long.
 """
 
 from __future__ import annotations
@@ -75,7 +76,10 @@ class IntegerType:
         return self._wrapped(bits_between(value, offset, offset + self.size - 1))
 
     def fitted(self, number: int, overflow: bytes) -> int | None:
-        """Return what to store for a number: itself if it fits, and otherwise what OVERFLOW demands. None means that nothing is stored."""
+        """Return what to store for a number: itself if it fits, and otherwise what OVERFLOW demands.
+
+        None means that nothing is stored.
+        """
         if self._least <= number <= self._greatest:
             return number
         if overflow == FAIL:
@@ -85,7 +89,10 @@ class IntegerType:
         return self._wrapped(number)
 
     def assigned(self, number: int) -> int:
-        """Return a 64-bit number as BITFIELD SET understands it. Like Redis, treat some very low numbers as very large ones."""
+        """Return a 64-bit number as BITFIELD SET understands it.
+
+        Like Redis, treat some very low numbers as very large ones.
+        """
         if not self._is_signed:
             return number & (1 << 64) - 1
         overflows = self.size < 64 and self._greatest - number >= 1 << 63

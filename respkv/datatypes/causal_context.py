@@ -1,8 +1,9 @@
 """Which writes a copy of a key has seen. Pure.
 
-A context has a floor and intervals. All versions up to the floor have been seen, and of each actor also the stamps in its intervals:
-(after, last] stands for the stamps above `after`, up to and including `last`. An actor is one life of a node, and only the leader of a key
-changes a collection. So a context usually has one interval for each process that has led the key.
+A context has a floor and intervals. All versions up to the floor have been seen, and of each actor also the stamps in
+its intervals: (after, last] stands for the stamps above `after`, up to and including `last`. An actor is one life of a
+node, and only the leader of a key changes a collection. So a context usually has one interval for each process that has
+led the key.
 
 Rule: Equal contexts have equal bytes. So intervals are sorted and joined, and nothing in them lies below the floor.
 """
@@ -64,7 +65,10 @@ class CausalContext:
         return stamp if actor <= self.floor[8:] else max(stamp - 1, 0)
 
     def extend(self, actor: bytes, stamp: int) -> int:
-        """Add the next write of an actor whose earlier writes have all been seen. Returns the stamp after which it is the first one."""
+        """Add the next write of an actor whose earlier writes have all been seen.
+
+        Returns the stamp after which it is the first one.
+        """
         intervals = self.intervals.get(actor)
         if intervals is None:
             after = max(stamp - 1, self.covered_stamp(actor))
@@ -116,12 +120,17 @@ class CausalContext:
             theirs = other.intervals.get(actor, [])
             for place in range(0, len(mine), 2):
                 after, last = max(mine[place], covered), mine[place + 1]
-                if after < last and not any(theirs[at] <= after and last <= theirs[at + 1] for at in range(0, len(theirs), 2)):
+                if after < last and not any(
+                    theirs[at] <= after and last <= theirs[at + 1] for at in range(0, len(theirs), 2)
+                ):
                     return False
         return True
 
     def is_news_for(self, other: CausalContext) -> bool:
-        """Return whether another copy has seen nothing of this. Then merging need not look at what only that copy has."""
+        """Return whether another copy has seen nothing of this.
+
+        Then merging need not look at what only that copy has.
+        """
         if self.floor != NO_FLOOR:
             return False
         for actor, mine in self.intervals.items():
@@ -148,7 +157,9 @@ class CausalContext:
         """Return what this copy has seen of some actors and another one has not, without a floor."""
         found = CausalContext()
         for actor in actors | self.intervals.keys() | other.intervals.keys():
-            left = _without([0, self.covered_stamp(actor), *self.intervals.get(actor, [])], other.intervals.get(actor, []))
+            left = _without(
+                [0, self.covered_stamp(actor), *self.intervals.get(actor, [])], other.intervals.get(actor, [])
+            )
             left = _without(left, [0, other.covered_stamp(actor)])
             if left:
                 found.intervals[actor] = _joined(left)

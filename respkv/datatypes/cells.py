@@ -8,8 +8,8 @@ After concurrent writes, and for numbers that were incremented, a cell has sever
     sum     a total of the actor FOLDER, which replaces totals of dead leaders (see `folding`; format 3). It has the
             version of its anchor in place of that of the value, and the versions that it replaces in place of the result
 
-Rule 1: A leader keeps one running total in a cell. Its new total replaces its old one, so an increment is never counted twice, and the
-totals of several leaders add up.
+Rule 1: A leader keeps one running total in a cell. Its new total replaces its old one, so an increment is never counted
+twice, and the totals of several leaders add up.
 Rule 2: A total counts only if it began after the latest value was written.
 Rule 3: A sum belongs to its anchor, a total that stays in the cell. Whatever removes the anchor removes the sum.
 """
@@ -27,14 +27,18 @@ from respkv.versions.records import ABSENT, SORTED_SET, VERSION_BYTES, context_e
 Cell = Any
 """One entry (bytes), or [values, totals]."""
 Body = tuple[dict[int, dict[bytes, bytes | list[list[bytes]]]], list[tuple[int, bytes, bytes]]]
-"""The part of a record behind its identity: cells by type and name, and (type, name, version) of what was removed early.
+"""The part of a record behind its identity: cells by type and name, and (type, name, version) of what was removed
+early.
 
-A delta tells what its cells have overwritten without repeating their names, as (-type, b"", a version for each cell, in their order).
-NO_VERSION stands for nothing, and is left out at the end. This comes before the other removals of that type."""
+A delta tells what its cells have overwritten without repeating their names, as (-type, b"", a version for each cell, in
+their order). NO_VERSION stands for nothing, and is left out at the end. This comes before the other removals of that
+type.
+"""
 decode: Final = msgspec.msgpack.Decoder(Body).decode
 _NOTHING_READ: Final[tuple[bytes, Any]] = (ABSENT, None)
 _last_read: Final[list[tuple[bytes, Any]]] = [_NOTHING_READ]
-"""The last record that `read_body` has decoded, with its body. They are replaced in one step, because scripts run in threads."""
+"""The last record that `read_body` has decoded, with its body. They are replaced in one step, because scripts run in
+threads."""
 TOTAL_HEADER_BYTES: Final = 40
 SCORE_TOTAL_BYTES: Final = TOTAL_HEADER_BYTES + 16
 """The numbers in a total of a sorted set are two doubles."""
@@ -164,7 +168,10 @@ def value_of(cell: Cell) -> bytes:
 
 
 def sum_of(numbers: list[bytes]) -> bytes:
-    """Add numbers. If the first one is a text that another node has written meanwhile, the increments cannot be added to it."""
+    """Add numbers.
+
+    If the first one is a text that another node has written meanwhile, the increments cannot be added to it.
+    """
     try:
         return b"%d" % sum(map(int, numbers))
     except ValueError:
@@ -196,8 +203,8 @@ def with_increment(cell: Cell, version: bytes, amount: bytes, result: bytes) -> 
 def next_total(cell: Cell, version: bytes) -> tuple[list[bytes], list[bytes], bytes, bytes]:
     """Prepare an increment by the actor of `version`.
 
-    Returns the values that stay, the totals of other actors that stay, the header of the new total, and the numbers in the total that it
-    replaces (empty if there is none).
+    Returns the values that stay, the totals of other actors that stay, the header of the new total, and the numbers in
+    the total that it replaces (empty if there is none).
     """
     latest, totals = counting(cell)
     others: list[bytes] = []

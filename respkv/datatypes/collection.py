@@ -1,11 +1,11 @@
 """A key that is more than a plain string: its elements, and what is needed to merge them with another copy. Pure.
 
-Rule 1: An entry that only one copy has stays, unless the other copy has seen its write. Then it was removed there. So removed elements
-leave nothing behind.
-Rule 2: Every change, also a removal, takes a new version. So copies that have seen the same writes hold the same elements, and hash trees
-compare only what was seen.
-Rule 3: Only the leader of a key changes it. What it has changed since the last `take_deltas` becomes one delta: a collection with the
-changed elements only, which any copy can merge.
+Rule 1: An entry that only one copy has stays, unless the other copy has seen its write. Then it was removed there. So
+removed elements leave nothing behind.
+Rule 2: Every change, also a removal, takes a new version. So copies that have seen the same writes hold the same
+elements, and hash trees compare only what was seen.
+Rule 3: Only the leader of a key changes it. What it has changed since the last `take_deltas` becomes one delta: a
+collection with the changed elements only, which any copy can merge.
 Rule 4: A collection hides its elements once it has expired. Only the leader removes them, before its next write.
 
 Its bytes are a record of the form COLLECTION (see `versions.records`). The part before the elements is its identity.
@@ -19,7 +19,18 @@ import msgspec
 
 from respkv.datatypes import sections
 from respkv.datatypes.causal_context import ONE_INTERVAL, CausalContext, context_of
-from respkv.datatypes.cells import Cell, anchor_of, entries_of, is_sum, joined, take_body, take_short_body, value_of, versions_in, without
+from respkv.datatypes.cells import (
+    Cell,
+    anchor_of,
+    entries_of,
+    is_sum,
+    joined,
+    take_body,
+    take_short_body,
+    value_of,
+    versions_in,
+    without,
+)
 from respkv.datatypes.parts import COLLECTION_FORMS, ORDER, Changes, Part, delta_of, first_kind, new_part
 from respkv.datatypes.sections import Cells
 from respkv.versions import vectors
@@ -50,7 +61,8 @@ from respkv.versions.records import (
 
 Fields = tuple[CausalContext, bytes, dict[tuple[int, bytes], list[bytes]], bytes, int, bool]
 Mark = tuple[dict[int, Part], Cell | None, Fields, tuple[int, int, int]]
-"""What a collection was: its parts, the string among them, the fields that `go_back` names, and the lengths of its lists."""
+"""What a collection was: its parts, the string among them, the fields that `go_back` names, and the lengths of its
+lists."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -76,14 +88,16 @@ class Collection:
     def __init__(self, context: CausalContext) -> None:
         self.context = context
         self.expiry = NO_EXPIRY
-        """The version of its last change, the stamp of that change again, and its time in unix ms. A later SET removes it.
+        """The version of its last change, the stamp of that change again, and its time in unix ms. A later SET removes
+        it.
 
         The expiry of a plain string has the version of that string instead.
         """
         self.parts: dict[int, Part] = {}
         """By type. There is more than one only after two sides of a cut have written different types."""
         self.gone: dict[tuple[int, bytes], list[bytes]] = {}
-        """(type, name) -> versions that were removed before this copy has seen their writes. Some may have been seen by now."""
+        """(type, name) -> versions that were removed before this copy has seen their writes. Some may have been seen by
+        now."""
         self._changing = b""
         """The actor that has changed it since the last delta, or empty."""
         self._after = 0
@@ -223,7 +237,17 @@ class Collection:
                 if changed:
                     cells[kind] = changed
         stamp, after = pack_stamp(self.context.intervals[actor][-1]), pack_stamp(self._after)
-        head = (stamp, actor, COLLECTION_FORMS[first_kind(cells)], NO_FLOOR, self.expiry, ONE_INTERVAL, actor, after, stamp)
+        head = (
+            stamp,
+            actor,
+            COLLECTION_FORMS[first_kind(cells)],
+            NO_FLOOR,
+            self.expiry,
+            ONE_INTERVAL,
+            actor,
+            after,
+            stamp,
+        )
         self._deltas.append(b"".join([*head, _encode((cells, gone))]))
 
     # --- merging
@@ -255,7 +279,10 @@ class Collection:
         self._drop_old_expiry()
 
     def merge_record(self, record: bytes) -> None:
-        """Do the same with a record of any form. Usually it is the next delta of the leader, which needs no collection of its own."""
+        """Do the same with a record of any form.
+
+        Usually it is the next delta of the leader, which needs no collection of its own.
+        """
         self._end_change()
         is_delta = record[16] == COLLECTION and record[18:68] == NO_FLOOR + self.expiry + ONE_INTERVAL
         seen = self.context.intervals.get(record[68:76]) if is_delta and not self.gone else None
@@ -277,7 +304,10 @@ class Collection:
         self._drop_empty()
 
     def _overwrite(self, kind: int, cells: dict[bytes, Cell], versions: bytes) -> dict[bytes, Cell]:
-        """Replace the entries with these versions by the cells of a delta (see `cells.Body`). Returns the cells that are left to merge."""
+        """Replace the entries with these versions by the cells of a delta (see `cells.Body`).
+
+        Returns the cells that are left to merge.
+        """
         part = self._part_of(kind)
         left: dict[bytes, Cell] = {}
         for place, (name, cell) in enumerate(cells.items()):
@@ -290,7 +320,10 @@ class Collection:
         return left
 
     def had_expired_before(self, other: Collection) -> bool:
-        """Return whether a leader that did not know of this expiry has written the other copy after it. Then only that copy counts."""
+        """Return whether a leader that did not know of this expiry has written the other copy after it.
+
+        Then only that copy counts.
+        """
         if self.expiry <= other.expiry or self.expiry[24:] in NEVER or other.context.is_within(self.context):
             return False
         # If clocks differ, even the stamp of the expiry may be later than its time.
@@ -349,7 +382,9 @@ class Collection:
 
         their_values, their_totals = entries_of(theirs)
         new_totals = [
-            total for total in their_totals if is_new(total) and (not is_sum(total) or anchor_of(total) in held or is_new(anchor_of(total)))
+            total
+            for total in their_totals
+            if is_new(total) and (not is_sum(total) or anchor_of(total) in held or is_new(anchor_of(total)))
         ]
         return joined([*values, *filter(is_new, their_values)], totals + new_totals)
 
@@ -368,10 +403,11 @@ class Collection:
             self.merge(Collection(CausalContext(flushed_floor(below))))
 
     def settle(self, living: frozenset[bytes]) -> None:
-        """Forget which actors have written it. All replicas do this together, when no older copy and no request is left anywhere.
+        """Forget which actors have written it.
 
-        `living` are the actors that may still add to their totals. The new floor is a version that no actor has written, so a copy that was
-        not settled takes over the new values when it is merged.
+        All replicas do this together, when no older copy and no request is left anywhere. `living` are the actors that
+        may still add to their totals. The new floor is a version that no actor has written, so a copy that was not
+        settled takes over the new values when it is merged.
         """
         self._end_change()
         floor = self.context.newest()[:8] + b"\xff" * 8
@@ -404,9 +440,15 @@ class Collection:
         return _encode((cells, self.removed_early()))
 
     def removed_early(self) -> list[tuple[int, bytes, bytes]]:
-        """Return `gone` as it is packed: (type, name, version) for each. What was seen meanwhile is dropped here, not at each change."""
+        """Return `gone` as it is packed: (type, name, version) for each.
+
+        What was seen meanwhile is dropped here, not at each change.
+        """
         if self.gone:
-            kept = {place: [version for version in versions if not self.context.has_seen(version)] for place, versions in self.gone.items()}
+            kept = {
+                place: [version for version in versions if not self.context.has_seen(version)]
+                for place, versions in self.gone.items()
+            }
             self.gone = {place: versions for place, versions in kept.items() if versions}
         return [(kind, name, version) for (kind, name), versions in sorted(self.gone.items()) for version in versions]
 
@@ -426,7 +468,11 @@ class Collection:
             return ABSENT
         floor, expires = self.context.floor, self.expiry != NO_EXPIRY
         if not self.parts:
-            return floor + bytes((VALUE_EXPIRING, STRING)) + self.expiry[VERSION_BYTES:] if expires else floor + bytes((TOMBSTONE, 0))
+            return (
+                floor + bytes((VALUE_EXPIRING, STRING)) + self.expiry[VERSION_BYTES:]
+                if expires
+                else floor + bytes((TOMBSTONE, 0))
+            )
         cell = self.parts[STRING].cells[b""] if list(self.parts) == [STRING] else None
         if not isinstance(cell, bytes) or cell[:VERSION_BYTES] != floor:
             return None
@@ -442,7 +488,10 @@ def identity_of(context: CausalContext, expiry: bytes, kind: int) -> bytes:
 
 
 def open_record(record: bytes, *, is_divisible: bool = True) -> Collection:
-    """Return the collection that a record of any form stands for. One that is not `is_divisible` is only read and merged into others."""
+    """Return the collection that a record of any form stands for.
+
+    One that is not `is_divisible` is only read and merged into others.
+    """
     if not record:
         return Collection(CausalContext())
     form = record[16]
@@ -476,7 +525,10 @@ def _unpack(record: bytes, *, is_divisible: bool) -> Collection:
 
 
 def merge(left: bytes, right: bytes) -> bytes:
-    """Merge two records of any form. The result does not depend on the order in which records are merged, or how often."""
+    """Merge two records of any form.
+
+    The result does not depend on the order in which records are merged, or how often.
+    """
     if left == right or not left or not right:
         return left or right
     if left[16] != COLLECTION and right[16] != COLLECTION:

@@ -1,10 +1,11 @@
 """Find what two copies of a large collection lack of each other, without sending either of them. Pure.
 
-Both sides keep their copies as they are at the beginning. One of them asks the other for digests: of a whole type, then of the ranges in
-which they differ, and at last for the cells of ranges with only a few. What either side lacks becomes ordinary deltas.
+Both sides keep their copies as they are at the beginning. One of them asks the other for digests: of a whole type, then
+of the ranges in which they differ, and at last for the cells of ranges with only a few. What either side lacks becomes
+ordinary deltas.
 
-Rule: Deltas follow one another in the order of their stamps, and each tells exactly what was written between two stamps. So a copy is
-right after each of them, and it does not matter if the rest never arrives.
+Rule: Deltas follow one another in the order of their stamps, and each tells exactly what was written between two
+stamps. So a copy is right after each of them, and it does not matter if the rest never arrives.
 """
 
 from __future__ import annotations
@@ -55,7 +56,10 @@ class Snapshot:
         return list(self._sections)
 
     def prepare(self) -> Iterator[None]:
-        """Compute the digests of all sections in small steps. Those that have not changed since the last time have theirs."""
+        """Compute the digests of all sections in small steps.
+
+        Those that have not changed since the last time have theirs.
+        """
         steps = 0
         for sections in self._sections.values():
             for _, section in sections:
@@ -72,11 +76,15 @@ class Snapshot:
         first = max(bisect_right(starts, start) - 1, 0)
         last = bisect_left(starts, end) if end else len(starts)
         return [
-            (starts[number], starts[number + 1] if number + 1 < len(starts) else b"", sections[number][1]) for number in range(first, last)
+            (starts[number], starts[number + 1] if number + 1 < len(starts) else b"", sections[number][1])
+            for number in range(first, last)
         ]
 
     def cells(self, kind: int, start: bytes, end: bytes) -> dict[bytes, Cell]:
-        """Return the cells from one place up to another, which is not included. An empty end stands for the last one."""
+        """Return the cells from one place up to another, which is not included.
+
+        An empty end stands for the last one.
+        """
         return {
             name: cell
             for _, _, section in self._overlapping(kind, start, end)
@@ -143,9 +151,16 @@ class Comparison:
         for name in mine.keys() | theirs.keys():
             my_cell, their_cell = mine.get(name), theirs.get(name)
             if their_cell is None and isinstance(my_cell, bytes):
-                _sort_out([(my_cell[:VERSION_BYTES], kind, name, VALUE, my_cell)], self._theirs.context, outgoing, incoming)
+                _sort_out(
+                    [(my_cell[:VERSION_BYTES], kind, name, VALUE, my_cell)], self._theirs.context, outgoing, incoming
+                )
             elif my_cell is None and isinstance(their_cell, bytes):
-                _sort_out([(their_cell[:VERSION_BYTES], kind, name, VALUE, their_cell)], self._mine.context, incoming, outgoing)
+                _sort_out(
+                    [(their_cell[:VERSION_BYTES], kind, name, VALUE, their_cell)],
+                    self._mine.context,
+                    incoming,
+                    outgoing,
+                )
             elif my_cell != their_cell:
                 my_entries, their_entries = _entries(kind, name, my_cell), _entries(kind, name, their_cell)
                 taken: list[Entry] = []
@@ -177,7 +192,8 @@ def _placed(kind: int, cells: dict[bytes, Cell]) -> Iterator[tuple[bytes, bytes,
 def _removals(gone: list[tuple[int, bytes, bytes]], reader: Snapshot | Collection, kinds: list[int]) -> list[Entry]:
     """Return what the first delta for a copy removes, given the removals that the other copy remembers and the types that this one has."""
     if not kinds and not reader.context.intervals and reader.expiry != NO_EXPIRY:
-        # This was a string, whose value was dropped when it expired. The log still has it, and would bring it back with a later expiry.
+        # This was a string, whose value was dropped when it expired. The log still has it, and would bring it back with
+        # a later expiry.
         gone = [*gone, (STRING, b"", reader.context.floor)]
     return sorted([(version, kind, name, REMOVED, b"") for kind, name, version in gone])
 
@@ -199,7 +215,10 @@ def _sort_out(extra: Iterable[Entry], seen: CausalContext, news: list[Entry], re
 
 
 def _with_whole_folds(entries: list[Entry]) -> list[Entry]:
-    """Move the removal of what a sum replaces into the delta of that sum. In an earlier one, it would lower the number."""
+    """Move the removal of what a sum replaces into the delta of that sum.
+
+    In an earlier one, it would lower the number.
+    """
     for version, kind, name, what, total in entries:
         if what == TOTAL and is_sum(total):
             replaced = replaced_by(kind, total)
@@ -247,7 +266,11 @@ def _pack(
     cells: dict[int, dict[bytes, tuple[list[bytes], list[bytes]]]],
     gone: set[tuple[int, bytes, bytes]],
 ) -> bytes:
-    packed = {kind: {name: joined(values, totals) for name, (values, totals) in named.items()} for kind, named in cells.items()}
-    # Every delta tells the expiry, because copies that had expired before are dropped. It cannot be later than what the delta has seen.
+    packed = {
+        kind: {name: joined(values, totals) for name, (values, totals) in named.items()}
+        for kind, named in cells.items()
+    }
+    # Every delta tells the expiry, because copies that had expired before are dropped. It cannot be later than what the
+    # delta has seen.
     expiry = min(expiry[:VERSION_BYTES], context.newest()) + expiry[VERSION_BYTES:]
     return identity_of(context, expiry, first_kind(packed)) + _encode((packed, sorted(gone)))

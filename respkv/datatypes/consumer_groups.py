@@ -1,15 +1,17 @@
 """Consumer groups of a stream. Pure.
 
-They are cells of the stream like its entries, so they are merged, stored and repaired in the same way. The name of such a cell is `STATE`,
-a letter, and what the table shows. In all but the first kind, the length of the group's name comes before it.
+They are cells of the stream like its entries, so they are merged, stored and repaired in the same way. The name of such
+a cell is `STATE`, a letter, and what the table shows. In all but the first kind, the length of the group's name comes
+before it.
 
     g group             the last ID that was delivered, how many entries were, and which writes the leader had seen then
     c group, consumer   when it last asked for entries, and when it last got one
     p group, ID         a pending entry: when it was delivered, how often, and to whom
     l group, ID         an entry that has arrived late, and has to be delivered
 
-Rule: A group gets every entry. After a network cut, entries of the other side may have lower IDs than the last one that was delivered. An
-entry is late if the leader had not seen the write of it at that delivery. Late entries are delivered first.
+Rule: A group gets every entry. After a network cut, entries of the other side may have lower IDs than the last one that
+was delivered. An entry is late if the leader had not seen the write of it at that delivery. Late entries are delivered
+first.
 """
 
 from __future__ import annotations
@@ -27,7 +29,8 @@ from respkv.versions.records import INTERVAL_BYTES, VERSION_BYTES
 
 CONSUMER, PENDING, LATE = b"c", b"p", b"l"
 UNKNOWN: Final = -1
-"""Stands for an unknown number of delivered entries, as after XGROUP SETID, and for the time of a consumer that has never got an entry."""
+"""Stands for an unknown number of delivered entries, as after XGROUP SETID, and for the time of a consumer that has
+never got an entry."""
 SEARCHED_MAX: Final = 50_000
 """How many entries before the last delivered one may be late. Looking at them takes about 20 milliseconds."""
 _LENGTH: Final = struct.Struct(">I")
@@ -77,7 +80,10 @@ class Group:
         return GROUP + self.name in self.stream.cells
 
     def _cells(self, letter: bytes, first: bytes = b"", last: bytes = b"") -> Iterator[tuple[bytes, bytes]]:
-        """Yield (name, value) of the cells of one kind. For those with an ID, `first` and `last` may limit the range."""
+        """Yield (name, value) of the cells of one kind.
+
+        For those with an ID, `first` and `last` may limit the range.
+        """
         prefix = self._name(letter)
         for names, _ in self.stream.cells.walk(left=True, start=prefix + first, end=FIRST_ID):
             for name in names:
@@ -153,7 +159,9 @@ class Group:
 
     def has_new(self) -> bool:
         self.note_late()
-        return bool(self.stream.entries(self.position().last_id + b"\0", LAST_ID, count=1) or next(self._cells(LATE), None))
+        return bool(
+            self.stream.entries(self.position().last_id + b"\0", LAST_ID, count=1) or next(self._cells(LATE), None)
+        )
 
     def deliver(self, consumer: bytes, *, count: int, now_ms: int, is_pending: bool) -> list[tuple[bytes, bytes]]:
         """Return (ID, fields) of entries that the group has not got yet, and note that they were delivered."""
@@ -164,7 +172,10 @@ class Group:
         for name in late:
             stream.remove(name)
             found += stream.entries(name[-ID_BYTES:], name[-ID_BYTES:])
-        last_id, read_count = position.last_id, position.read_count + len(found) if position.read_count != UNKNOWN else UNKNOWN
+        last_id, read_count = (
+            position.last_id,
+            position.read_count + len(found) if position.read_count != UNKNOWN else UNKNOWN,
+        )
         if not count or len(found) < count:
             deleted_id, first_id = stream.state().deleted_id, self._first_id()
             for entry_id, fields in stream.entries(last_id + b"\0", LAST_ID, count=count and count - len(found)):
@@ -198,12 +209,19 @@ class Group:
         return state.removed_count + (entry_id == first_id)
 
     def lag(self) -> int | None:
-        """Return how many entries are still to be delivered, or None if that is not known. XGROUP SETID can make it negative."""
+        """Return how many entries are still to be delivered, or None if that is not known.
+
+        XGROUP SETID can make it negative.
+        """
         stream, position = self.stream, self.position()
         state, length, read_count = stream.state(), stream.length(), position.read_count
         if not length:
             return 0
-        if read_count == UNKNOWN or position.last_id < self._first_id() or NO_ID != state.deleted_id >= position.last_id:
+        if (
+            read_count == UNKNOWN
+            or position.last_id < self._first_id()
+            or NO_ID != state.deleted_id >= position.last_id
+        ):
             read_count = self.distance(position.last_id)
         return None if read_count == UNKNOWN else state.removed_count + length - read_count
 
@@ -257,7 +275,10 @@ def groups_of(stream: Stream) -> list[Group]:
 
 
 def keep_late_entries(original: Part, known: CausalContext, *, copy: Part) -> None:
-    """Note the late entries of a stream in a copy of it. There they have new versions, which do not show that they are late."""
+    """Note the late entries of a stream in a copy of it.
+
+    There they have new versions, which do not show that they are late.
+    """
     if isinstance(original, Stream) and isinstance(copy, Stream):
         for group in groups_of(original):
             if late_ids := group.late_ids(known):

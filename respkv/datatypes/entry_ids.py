@@ -1,8 +1,8 @@
 """IDs of the entries of a stream: milliseconds and a sequence number, 8 bytes each. Pure.
 
-Two leaders on both sides of a network cut add entries at the same time. Their IDs must differ, or one entry would replace the other. So
-each replica of a key has its own sequence numbers: the first one uses those below a million, the second one the next million, and so on.
-Usually the first replica leads, and users see IDs like 1700000000000-0.
+Two leaders on both sides of a network cut add entries at the same time. Their IDs must differ, or one entry would
+replace the other. So each replica of a key has its own sequence numbers: the first one uses those below a million, the
+second one the next million, and so on. Usually the first replica leads, and users see IDs like 1700000000000-0.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Shorten what dead actors have left in a collection that is in use: their totals, and their intervals. Pure.
 
 Each restart of a leader adds a total to every number that it increments. A fold leaves the oldest total of the dead
-actors as the *anchor*, and replaces the others by their *sum*. It is an ordinary delta, so the copies need not be at rest.
+actors as the *anchor*, and replaces the others by their *sum*. It is an ordinary delta, so the copies need not be at
+rest.
 
 Clients cannot tell a history with folds from one without, for these reasons:
 
@@ -24,7 +25,17 @@ from math import isnan
 from typing import Final, NamedTuple
 
 from respkv.datatypes.causal_context import FOLDER, CausalContext
-from respkv.datatypes.cells import TOTAL_HEADER_BYTES, Cell, anchor_of, counting, is_sum, joined, replaced_by, sum_of, value_of
+from respkv.datatypes.cells import (
+    TOTAL_HEADER_BYTES,
+    Cell,
+    anchor_of,
+    counting,
+    is_sum,
+    joined,
+    replaced_by,
+    sum_of,
+    value_of,
+)
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.parts import new_part, score_of
 from respkv.versions.records import HASH, NEVER, SORTED_SET, STRING, VERSION_BYTES, stamp_at, stamped
@@ -42,7 +53,10 @@ Place = tuple[int, bytes]
 
 
 class Crowded:
-    """The collections that a leader has changed and that may be worth shortening. What finds no room here is noted at a later change."""
+    """The collections that a leader has changed and that may be worth shortening.
+
+    What finds no room here is noted at a later change.
+    """
 
     __slots__ = ("_count", "places")
 
@@ -155,7 +169,9 @@ def _foldable(kind: int, cell: Cell, survey: Survey) -> list[bytes]:
     replaced = sorted([total for total in dead + sums if total not in anchors])
     if not anchors or not replaced or (len(replaced) == 1 and not replaced_by(kind, replaced[0])):
         return []
-    is_everywhere = all(seen.has_seen(total[:VERSION_BYTES]) for seen in survey.replicas for total in anchors + replaced)
+    is_everywhere = all(
+        seen.has_seen(total[:VERSION_BYTES]) for seen in survey.replicas for total in anchors + replaced
+    )
     return anchors + replaced if is_everywhere else []
 
 

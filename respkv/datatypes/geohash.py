@@ -1,7 +1,8 @@
 """Places on earth as scores of a sorted set, and which scores to look at in a search.
 
-A score has 52 bits: 26 for the longitude and 26 for the latitude, taking turns. So the places inside a cell, whose sides are halved with
-each further pair of bits, have neighbouring scores. All calculations follow Redis digit by digit, because replies show the results.
+A score has 52 bits: 26 for the longitude and 26 for the latitude, taking turns. So the places inside a cell, whose
+sides are halved with each further pair of bits, have neighbouring scores. All calculations follow Redis digit by digit,
+because replies show the results.
 """
 
 from __future__ import annotations
@@ -73,7 +74,10 @@ def distance(one: Place, other: Place) -> float:
 
 
 def _column_and_row(place: Place, steps: int, latitude_max: float) -> tuple[int, int]:
-    """Return the column and the row of the cell that contains a place. Each side of the map has been halved `steps` times."""
+    """Return the column and the row of the cell that contains a place.
+
+    Each side of the map has been halved `steps` times.
+    """
     column = (place.longitude + LONGITUDE_MAX) / (2 * LONGITUDE_MAX)
     row = (place.latitude + latitude_max) / (2 * latitude_max)
     return int(column * (1 << steps)), int(row * (1 << steps))
@@ -121,14 +125,20 @@ class Area:
         """Return how far a place is from the center, or None if it is outside."""
         if self.is_box:
             latitude_m = _EARTH_RADIUS_M * abs(self.center.latitude * _RADIAN - place.latitude * _RADIAN)
-            if latitude_m > self.half_height_m or distance(place, Place(self.center.longitude, place.latitude)) > self.half_width_m:
+            if (
+                latitude_m > self.half_height_m
+                or distance(place, Place(self.center.longitude, place.latitude)) > self.half_width_m
+            ):
                 return None
             return distance(self.center, place)
         found = distance(self.center, place)
         return found if found <= self.half_width_m else None
 
     def scores(self) -> list[tuple[int, int]]:
-        """Return the ranges of scores that cover the area: those of a cell and of its neighbours. The ends are not included."""
+        """Return the ranges of scores that cover the area: those of a cell and of its neighbours.
+
+        The ends are not included.
+        """
         west, south, east, north = self._bounds()
         steps = self._steps()
         column, row = _column_and_row(self.center, steps, LATITUDE_MAX)
@@ -174,7 +184,10 @@ class Area:
             # The way to the middle of the cell may lead over the edge of the map.
             aside = abs((west + east) / 2 - self.center.longitude)
             above = abs((south + north) / 2 - self.center.latitude)
-            if min(aside, 360 - aside) <= width + (east - west) / 2 + _MARGIN and above <= height + (north - south) / 2 + _MARGIN:
+            if (
+                min(aside, 360 - aside) <= width + (east - west) / 2 + _MARGIN
+                and above <= height + (north - south) / 2 + _MARGIN
+            ):
                 found.append((start, start + size))
         return found
 

@@ -1,7 +1,8 @@
 """HyperLogLog: estimates how many different elements were added, in at most 12 KB and with an error of about 0.8%.
 
-Each element has a hash of 64 bits. 14 of them choose one of 16384 registers. In the others, the position of the first set bit counts: each
-register keeps the greatest position of its elements. Here, the registers are a string with one byte for each.
+Each element has a hash of 64 bits. 14 of them choose one of 16384 registers. In the others, the position of the first
+set bit counts: each register keeps the greatest position of its elements. Here, the registers are a string with one
+byte for each.
 
 Clients can read the packed form and load it into a redis-server, so it is the one that Redis uses:
 
@@ -57,7 +58,9 @@ class _Codes(dict[bytes, bytes]):
         return (0x4000 | len(run) - 1).to_bytes(2, "big")
 
 
-_RUNS: Final = tuple([bytes(code + 1) if code < 64 else bytes(((code >> 2 & 31) + 1,)) * ((code & 3) + 1) for code in range(256)])
+_RUNS: Final = tuple(
+    [bytes(code + 1) if code < 64 else bytes(((code >> 2 & 31) + 1,)) * ((code & 3) + 1) for code in range(256)]
+)
 """What each code of one byte stands for."""
 _CODES: Final = _Codes({run: bytes((code,)) for code, run in enumerate(_RUNS) if code & 0xC0 != 0x40})
 _split_at_long_codes: Final = re.compile(rb"([\x40-\x7f].?)", re.DOTALL).split

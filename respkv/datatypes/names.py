@@ -21,7 +21,10 @@ LISTED_PER_NAME: Final = 20
 
 
 def sample(cells: Cells, rng: random.Random, count: int) -> list[bytes]:
-    """Return `count` different names, or all if there are fewer. A negative count asks for names that may be repeated."""
+    """Return `count` different names, or all if there are fewer.
+
+    A negative count asks for names that may be repeated.
+    """
     if count < -REPEATED_MAX:
         raise ClientError(f"value is out of range: at most {REPEATED_MAX} elements may be repeated")
     if abs(count) * LISTED_PER_NAME > len(cells):
@@ -39,7 +42,10 @@ def sample(cells: Cells, rng: random.Random, count: int) -> list[bytes]:
 
 def budget_of_repeated() -> Budget:
     """Return the budget for the names that a negative count asks for, or for their values."""
-    return Budget(REPEATED_BYTES_MAX, f"value is out of range: the repeated elements would have more than {REPEATED_BYTES_MAX} bytes")
+    return Budget(
+        REPEATED_BYTES_MAX,
+        f"value is out of range: the repeated elements would have more than {REPEATED_BYTES_MAX} bytes",
+    )
 
 
 def _short_enough(names: list[bytes]) -> list[bytes]:
@@ -50,7 +56,8 @@ def _short_enough(names: list[bytes]) -> list[bytes]:
 def scan(cells: Cells, position: int, count: int) -> tuple[int, list[bytes]]:
     """Return about `count` names from a position on, and the next position, or 0 at the end.
 
-    Positions are hashes, so they mean the same on every node. A scan finds each name that exists from its beginning to its end.
+    Positions are hashes, so they mean the same on every node. A scan finds each name that exists from its beginning to
+    its end.
     """
     if position >> CURSOR_BITS:
         return 0, []

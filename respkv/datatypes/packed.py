@@ -1,7 +1,8 @@
 """Change small collections in their packed form. Pure.
 
-Opening a `Collection` takes several times as long as the rest of an INCR. So these functions make the same bytes directly in the most
-frequent case: only one actor has changed the key since it was created or written as a whole. They leave all other cases to `Collection`.
+Opening a `Collection` takes several times as long as the rest of an INCR. So these functions make the same bytes
+directly in the most frequent case: only one actor has changed the key since it was created or written as a whole. They
+leave all other cases to `Collection`.
 """
 
 from __future__ import annotations
@@ -13,7 +14,17 @@ from librt.strings import read_u64_be
 
 from respkv.datatypes import sections
 from respkv.datatypes.causal_context import ONE_INTERVAL
-from respkv.datatypes.cells import NO_VERSION, TOTAL_HEADER_BYTES, decode, entries_of, joined, take_body, value_of, versions_in, without
+from respkv.datatypes.cells import (
+    NO_VERSION,
+    TOTAL_HEADER_BYTES,
+    decode,
+    entries_of,
+    joined,
+    take_body,
+    value_of,
+    versions_in,
+    without,
+)
 from respkv.datatypes.parts import COLLECTION_FORMS, first_kind
 from respkv.resp.numbers import digits, end_of_number, read_integer
 from respkv.versions.records import (
@@ -33,7 +44,8 @@ from respkv.versions.records import (
 
 _FORM: Final = bytes((COLLECTION, STRING))
 _STRING_CELL: Final = b"\x92\x81s\x81\xc4\x00\x92"
-"""How the elements of an incremented string begin in MessagePack. They are ({STRING: {b"": [values, totals]}}, versions removed early)."""
+"""How the elements of an incremented string begin in MessagePack. They are ({STRING: {b"": [values, totals]}}, versions
+removed early)."""
 _STRING_CELL_NUMBER: Final = int.from_bytes(_STRING_CELL)
 ALIKE: Final = 2
 _NONE: Final = b"\x90"
@@ -62,7 +74,11 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 def value_in(elements: bytes) -> bytes:
     """Return the value of a string, given the elements of its collection."""
     at = _find_total(elements)
-    if at and (_have_version(elements, at + 24, elements, 10) if at > _TOTAL_AT else _have_version(elements, at + 24, NO_VERSION, 0)):
+    if at and (
+        _have_version(elements, at + 24, elements, 10)
+        if at > _TOTAL_AT
+        else _have_version(elements, at + 24, NO_VERSION, 0)
+    ):
         return elements[end_of_number(elements, at + TOTAL_HEADER_BYTES, _BLANK) + 1 : -1]
     return value_of(decode(elements)[0][STRING][b""])
 
@@ -90,7 +106,9 @@ def _find_total(packed: bytes, start: int = 0) -> int:
     return at + 3
 
 
-def incremented(record: bytes, elements: bytes, version: bytes, *, amount: int, result: int, floor: bytes = NO_FLOOR) -> bytes | None:
+def incremented(
+    record: bytes, elements: bytes, version: bytes, *, amount: int, result: int, floor: bytes = NO_FLOOR
+) -> bytes | None:
     """Add to a string. Returns its new record, which is no longer than a delta, or None if `Collection` has to do it.
 
     `elements` are those of the record, which has not expired. `floor` is that of a key that does not exist.
@@ -115,7 +133,12 @@ def incremented(record: bytes, elements: bytes, version: bytes, *, amount: int, 
 def _incremented_again(record: bytes, elements: bytes, version: bytes, *, amount: int, result: int) -> bytes | None:
     """Do the same with a string that was incremented before."""
     stamp, at = version[:8], _find_total(elements)
-    if not at or intervals_count(record) != 1 or not have_same(record, 68, version, 8) or not have_same(elements, at + 8, version, 8):
+    if (
+        not at
+        or intervals_count(record) != 1
+        or not have_same(record, 68, version, 8)
+        or not have_same(elements, at + 8, version, 8)
+    ):
         return None
     if at > _TOTAL_AT and stamp_at(elements, at + 16) <= stamp_at(elements, 10):
         return None
@@ -128,11 +151,25 @@ def _incremented_again(record: bytes, elements: bytes, version: bytes, *, amount
     if amount != result:
         total = digits(amount)
     size, added_to = _BYTES[TOTAL_HEADER_BYTES + len(total) + 1 + len(text)], elements[at + VERSION_BYTES : first]
-    return b"%b%b%b%b%b%b%b%b %b%b" % (version, record[16:84], stamp, elements[: at - 1], size, version, added_to, total, text, _NONE)
+    return b"%b%b%b%b%b%b%b%b %b%b" % (
+        version,
+        record[16:84],
+        stamp,
+        elements[: at - 1],
+        size,
+        version,
+        added_to,
+        total,
+        text,
+        _NONE,
+    )
 
 
 def is_counter(record: bytes) -> bool:
-    """Return whether `incremented` can have made this. Replicas check so many that decoding them would take too long."""
+    """Return whether `incremented` can have made this.
+
+    Replicas check so many that decoding them would take too long.
+    """
     if len(record) < _ELEMENTS_AT or record[16] != COLLECTION or record[17] != STRING or record[66] or record[67] != 1:
         return False
     at = _find_total(record, _ELEMENTS_AT)
@@ -159,18 +196,36 @@ def expiring(record: bytes, version: bytes, at_ms: int) -> bytes | None:
     if intervals_count(record) != 1 or not have_same(record, 68, version, 8):
         return None
     stamp = version[:8]
-    return b"%b%b%b%b%b%b%b%b" % (version, record[16:34], version, stamp, pack_stamp(at_ms), record[66:84], stamp, record[92:])
+    return b"%b%b%b%b%b%b%b%b" % (
+        version,
+        record[16:34],
+        version,
+        stamp,
+        pack_stamp(at_ms),
+        record[66:84],
+        stamp,
+        record[92:],
+    )
 
 
 def delta_of_expiry(before: bytes, after: bytes) -> bytes:
     """Return the delta for what `expiring` has changed."""
-    return b"%b%b%b%b%b%b%b" % (after[:16], _NOTHING_FORM, after[34:66], before[66:76], before[84:92], after[84:92], _NOTHING)
+    return b"%b%b%b%b%b%b%b" % (
+        after[:16],
+        _NOTHING_FORM,
+        after[34:66],
+        before[66:76],
+        before[84:92],
+        after[84:92],
+        _NOTHING,
+    )
 
 
 def replaces(record: bytes, newer: bytes, *, floor: bytes = NO_FLOOR) -> int:
     """Return whether a record can take the place of the present one, because the only actor made it from that.
 
-    It has seen all that the present record has seen, so what it lacks was removed. `ALIKE` says that type and expiry stay the same.
+    It has seen all that the present record has seen, so what it lacks was removed. `ALIKE` says that type and expiry
+    stay the same.
     """
     if newer[16] != COLLECTION or newer[67] != 1 or newer[66] or newer[-1] != _END or len(newer) > COPIED_BYTES_MAX:
         return 0
@@ -184,9 +239,10 @@ def replaces(record: bytes, newer: bytes, *, floor: bytes = NO_FLOOR) -> int:
 
 
 def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FLOOR) -> bytes | None:
-    """Merge the next delta of the only actor, or its newer record. Returns the new record, or None if `Collection` has to do it.
+    """Merge the next delta of the only actor, or its newer record.
 
-    `elements` are those of the record. `floor` is that of a key that does not exist.
+    Returns the new record, or None if `Collection` has to do it. `elements` are those of the record. `floor` is that of
+    a key that does not exist.
     """
     if replaces(record, delta, floor=floor):
         return delta
@@ -201,7 +257,12 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
             return None
         parts, began = changed, delta[76:84]
     else:
-        if record[16:17] != COLLECTION_FORM or record[66:76] != delta[66:76] or record[84:92] != delta[76:84] or record[34:66] > expiry:
+        if (
+            record[16:17] != COLLECTION_FORM
+            or record[66:76] != delta[66:76]
+            or record[84:92] != delta[76:84]
+            or record[34:66] > expiry
+        ):
             return None
         parts, unseen = decode(elements)
         if unseen or not _are_small(parts) or not _are_small(changed) or not _change(parts, changed, gone):
@@ -212,7 +273,16 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
     if not all(parts.values()):
         parts = {kind: cells for kind, cells in parts.items() if cells}
     form = COLLECTION_FORMS[first_kind(parts)]
-    return b"%b%b%b%b%b%b%b%b" % (delta[:VERSION_BYTES], form, floor, expiry, delta[66:76], began, delta[84:92], _encode((parts, [])))
+    return b"%b%b%b%b%b%b%b%b" % (
+        delta[:VERSION_BYTES],
+        form,
+        floor,
+        expiry,
+        delta[66:76],
+        began,
+        delta[84:92],
+        _encode((parts, [])),
+    )
 
 
 def _are_small(parts: dict[int, Any]) -> bool:

@@ -1,6 +1,6 @@
-"""The elements of one type in a collection: hashes, sets and strings as dictionaries, the others also in their order. Pure.
+"""The elements of one type in a collection: hashes, sets and strings as dictionaries, the others also in their order.
 
-type         name of a cell                                    value
+Pure. type         name of a cell                                    value
 string       empty                                             the string
 hash         field                                             the value
 set          member                                            nothing
@@ -35,7 +35,19 @@ from respkv.datatypes.cells import (
 from respkv.datatypes.entry_ids import FIRST_ID, NO_ID
 from respkv.datatypes.ranking import Ranking, ranked_as
 from respkv.datatypes.sections import Cells
-from respkv.versions.records import COLLECTION, HASH, LIST, ORDERED, SET, SORTED_SET, STREAM, STRING, VERSION_BYTES, have_same, stamp_at
+from respkv.versions.records import (
+    COLLECTION,
+    HASH,
+    LIST,
+    ORDERED,
+    SET,
+    SORTED_SET,
+    STREAM,
+    STRING,
+    VERSION_BYTES,
+    have_same,
+    stamp_at,
+)
 
 ORDER: Final = (LIST, SET, SORTED_SET, HASH, STREAM, STRING)
 """If a key holds several types after a cut, clients see the first of them."""
@@ -53,7 +65,8 @@ RANKED_BYTES: Final = 75
 STATE: Final = NO_ID
 """The name of a cell in a stream. The names that begin with it come before those of the entries."""
 GROUP: Final = STATE + b"g"
-"""The first bytes in the names of groups. Their values have a position and, from `SEEN_AT` on, which writes the leader had seen then."""
+"""The first bytes in the names of groups. Their values have a position and, from `SEEN_AT` on, which writes the leader
+had seen then."""
 SEEN_AT: Final = 24
 _STATE: Final = struct.Struct(">16s16sQ")
 STATE_BYTES: Final = _STATE.size
@@ -102,7 +115,10 @@ class Part:
         return self.cells.remove(name) if cell is None else self.cells.put(name, cell)
 
     def replace_if(self, name: bytes, cell: Cell | None, versions: bytes, at: int) -> bool:
-        """Do the same if the old cell is only the entry whose version begins at `at`. It nearly always is, so this looks only once."""
+        """Do the same if the old cell is only the entry whose version begins at `at`.
+
+        It nearly always is, so this looks only once.
+        """
         old = self.replace(name, cell)
         if isinstance(old, bytes) and have_same(old, 0, versions, at) and have_same(old, 8, versions, at + 8):
             return True
@@ -268,8 +284,8 @@ def score_of(cell: Cell) -> float:
 class List(Part):
     """Elements in the order of their places.
 
-    The place of a pushed element comes from its version, so concurrent pushes stand in the order of their time. Between two places there
-    is always room for another one, because places may become longer.
+    The place of a pushed element comes from its version, so concurrent pushes stand in the order of their time. Between
+    two places there is always room for another one, because places may become longer.
     """
 
     __slots__ = ()
@@ -389,7 +405,10 @@ class Stream(Part):
         return max(self.state().last_id, last) if STATE in self.cells else last
 
     def entries(self, first: bytes, last: bytes, *, count: int = 0, left: bool = True) -> list[tuple[bytes, bytes]]:
-        """Return (ID, fields) of the entries in a range of IDs, from its left or its right end. A count of 0 means all of them."""
+        """Return (ID, fields) of the entries in a range of IDs, from its left or its right end.
+
+        A count of 0 means all of them.
+        """
         found: list[tuple[bytes, bytes]] = []
         for names, cells in self.cells.walk(left=left, start=max(first, FIRST_ID), end=last + b"\0"):
             for name in names[: count - len(found)] if count else names:
@@ -481,8 +500,9 @@ def first_kind(parts: dict[int, Any]) -> int:
 def between(before: bytes, after: bytes) -> bytes:
     """Return bytes that stand between two places, whatever is appended to them. An empty place stands for no limit.
 
-    Many insertions at the same place should not make places long. So this takes a small step from one of the two neighbours and leaves
-    the rest of the gap to the next insertions. It changes between the two from digit to digit, because insertions may go either way.
+    Many insertions at the same place should not make places long. So this takes a small step from one of the two
+    neighbours and leaves the rest of the gap to the next insertions. It changes between the two from digit to digit,
+    because insertions may go either way.
     """
     found = b""
     has_limit = bool(after)

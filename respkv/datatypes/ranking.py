@@ -1,7 +1,7 @@
 """The members of a sorted set in their order: by score, then by name. Pure.
 
-Each member is one text whose order is that of score and name (`ranked`). Comparing these is several times as fast as comparing pairs. They
-are kept in blocks, so a new member moves only those behind it in its block.
+Each member is one text whose order is that of score and name (`ranked`). Comparing these is several times as fast as
+comparing pairs. They are kept in blocks, so a new member moves only those behind it in its block.
 """
 
 from __future__ import annotations
@@ -86,7 +86,10 @@ class Ranking:
             del self._blocks[number]
 
     def pop(self, count: int, *, is_last: bool) -> list[tuple[float, bytes]]:
-        """Remove the first or the last members, and return their scores and names. The first or the last one comes first."""
+        """Remove the first or the last members, and return their scores and names.
+
+        The first or the last one comes first.
+        """
         blocks = self._blocks
         self._ends = []
         found: list[tuple[float, bytes]] = []

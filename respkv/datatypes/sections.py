@@ -1,10 +1,11 @@
 """The cells of one type, which are divided into sections once they are many or long. Pure.
 
-The cells of a section follow one another in the order of their places: the place of an element of a list or a stream is its name, that
-of any other cell is the hash of its name. So a section can be packed, written to the tables and copied alone, and a change of a collection
-with a million cells costs no more than a change of a small one.
+The cells of a section follow one another in the order of their places: the place of an element of a list or a stream is
+its name, that of any other cell is the hash of its name. So a section can be packed, written to the tables and copied
+alone, and a change of a collection with a million cells costs no more than a change of a small one.
 
-Rule: The cells of a shared section never change. A change copies it first, so `share` takes the same time for any number of cells.
+Rule: The cells of a shared section never change. A change copies it first, so `share` takes the same time for any
+number of cells.
 """
 
 from __future__ import annotations
@@ -22,10 +23,11 @@ from xxhash import xxh64_digest, xxh64_intdigest
 from respkv.datatypes.cells import Cell
 
 CELLS_MAX = 256
-"""With more cells a section is split. When a quarter of it is left in all sections, they become a single one. It is not `Final`, because
-the simulator changes it in compiled files, too."""
+"""With more cells a section is split. When a quarter of it is left in all sections, they become a single one. It is not
+`Final`, because the simulator changes it in compiled files, too."""
 BYTES_MAX = 1 << 20
-"""A longer section of divided cells is split, unless it has a single cell. A longer collection is repaired in pieces."""
+"""A longer section of divided cells is split, unless it has a single cell. A longer collection is repaired in
+pieces."""
 UNDIVIDED_SECTIONS: Final = 64
 """Few cells stay together until they would fill so many sections, because divided collections cannot leave memory."""
 FRAMING_BYTES: Final = 4
@@ -45,7 +47,9 @@ class Section:
 
     __slots__ = ("cells", "count", "digest", "is_shared", "is_used", "names", "packed", "packed_bytes", "row")
 
-    def __init__(self, cells: dict[bytes, Cell] | None = None, *, packed: bytes = b"", count: int = 0, row: int = 0) -> None:
+    def __init__(
+        self, cells: dict[bytes, Cell] | None = None, *, packed: bytes = b"", count: int = 0, row: int = 0
+    ) -> None:
         self.row = row
         """The number of the row that has these cells in the tables, or 0."""
         self.digest = 0
@@ -110,8 +114,13 @@ class Cells:
 
     __slots__ = ("_count", "_hashes", "_is_ordered", "_sections", "_starts")
 
-    def __init__(self, cells: dict[bytes, Cell] | None = None, *, is_ordered: bool = False, is_divisible: bool = True) -> None:
-        """`is_ordered` says that the order of the names matters, as in lists and streams. Cells that are not divisible are only read."""
+    def __init__(
+        self, cells: dict[bytes, Cell] | None = None, *, is_ordered: bool = False, is_divisible: bool = True
+    ) -> None:
+        """`is_ordered` says that the order of the names matters, as in lists and streams.
+
+        Cells that are not divisible are only read.
+        """
         cells = {} if cells is None else cells
         self._is_ordered = is_ordered
         self._count = len(cells)
@@ -120,7 +129,9 @@ class Cells:
         """The place at which each section begins."""
         self._hashes = b""
         """Those places joined, if they are hashes. Searching a single object causes fewer cache misses."""
-        if is_divisible and (self._count > CELLS_MAX or self._is_too_long(self._sections[0].packed_bytes, count=self._count)):
+        if is_divisible and (
+            self._count > CELLS_MAX or self._is_too_long(self._sections[0].packed_bytes, count=self._count)
+        ):
             self._split(0)
 
     # --- single cells
@@ -294,7 +305,10 @@ class Cells:
         return self._sections[0].view() if len(self._sections) == 1 else dict(self.items())
 
     def close_unused(self) -> Iterator[int]:
-        """Pack the sections that were not used since the last time. Yields for each one how many cells it has packed."""
+        """Pack the sections that were not used since the last time.
+
+        Yields for each one how many cells it has packed.
+        """
         for section in list(self._sections):
             if section.is_used:
                 section.is_used = False
@@ -351,7 +365,9 @@ class Cells:
     def last(self) -> bytes:
         return self._sections[-1].order()[-1]
 
-    def walk(self, *, left: bool, start: bytes = b"", end: bytes = b"") -> Iterator[tuple[list[bytes], dict[bytes, Cell]]]:
+    def walk(
+        self, *, left: bool, start: bytes = b"", end: bytes = b""
+    ) -> Iterator[tuple[list[bytes], dict[bytes, Cell]]]:
         """Yield (names in order, cells) of each section, if the names are in order, beginning at their left or their right end.
 
         They are the names from `start` up to `end`, which is not included. An empty end stands for the last one.
@@ -366,7 +382,9 @@ class Cells:
     def rank(self, name: bytes) -> int:
         """Return how many names come before this one, if they are in order."""
         index = self._index(name)
-        return sum([section.count for section in self._sections[:index]]) + bisect_left(self._sections[index].order(), name)
+        return sum([section.count for section in self._sections[:index]]) + bisect_left(
+            self._sections[index].order(), name
+        )
 
     def ranges(self, start: int, stop: int) -> list[tuple[list[bytes], dict[bytes, Cell]]]:
         """Find the elements of a list from the index `start` up to `stop`, which is not included: (names in order, cells) by section."""

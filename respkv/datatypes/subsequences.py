@@ -1,7 +1,8 @@
 """The longest common subsequence of two strings, with the matches that Redis chooses among equally long ones.
 
-A table of all pairs of characters would take a loop for each. Instead, one long integer holds a row of the table: its bits mark where the
-length grows by one (Hyyrö, "Bit-parallel LCS-length computation revisited"). The rows belong to the characters of the shorter string.
+A table of all pairs of characters would take a loop for each. Instead, one long integer holds a row of the table: its
+bits mark where the length grows by one (Hyyrö, "Bit-parallel LCS-length computation revisited"). The rows belong to the
+characters of the shorter string.
 """
 
 from __future__ import annotations
@@ -25,8 +26,8 @@ def common_length(left: bytes, right: bytes) -> int:
 def common_matches(left: bytes, right: bytes) -> list[Match]:
     """Return the longest common subsequence as matches, from the last to the first.
 
-    It is found from the ends of both strings. Where two characters differ, Redis goes on with a shorter left string if this keeps more of
-    the subsequence than a shorter right one, and otherwise with a shorter right string.
+    It is found from the ends of both strings. Where two characters differ, Redis goes on with a shorter left string if
+    this keeps more of the subsequence than a shorter right one, and otherwise with a shorter right string.
     """
     is_left_short = len(left) <= len(right)
     short, long = (left, right) if is_left_short else (right, left)

@@ -10,7 +10,16 @@ from typing import Any, Final
 import msgspec
 
 from respkv.datatypes.causal_context import ONE_INTERVAL, CausalContext, unpack_context
-from respkv.datatypes.cells import SCORE_TOTAL_BYTES, TOTAL_HEADER_BYTES, Cell, anchor_of, entries_of, is_sum, read_body, replaced_by
+from respkv.datatypes.cells import (
+    SCORE_TOTAL_BYTES,
+    TOTAL_HEADER_BYTES,
+    Cell,
+    anchor_of,
+    entries_of,
+    is_sum,
+    read_body,
+    replaced_by,
+)
 from respkv.datatypes.consumer_groups import is_of_group
 from respkv.datatypes.packed import is_counter
 from respkv.datatypes.parts import ORDER, STATE, STATE_BYTES, first_kind
@@ -87,9 +96,13 @@ def _is_collection(record: bytes) -> bool:
             return False
         if not _are_new_values(kind, cells, record):
             for cell in cells.values():
-                if not (_is_value(kind, cell, context) if isinstance(cell, bytes) else _are_entries(kind, cell, context)):
+                if not (
+                    _is_value(kind, cell, context) if isinstance(cell, bytes) else _are_entries(kind, cell, context)
+                ):
                     return False
-        if kind == STREAM and not all(_is_of_stream(name, entry[VERSION_BYTES:]) for name in cells for entry in entries_of(cells[name])[0]):
+        if kind == STREAM and not all(
+            _is_of_stream(name, entry[VERSION_BYTES:]) for name in cells for entry in entries_of(cells[name])[0]
+        ):
             return False
     return _are_removals(gone, parts, record)
 
@@ -121,7 +134,10 @@ def _are_versions(versions: bytes, record: bytes, *, count_max: int) -> bool:
 
 
 def _are_new_values(kind: int, cells: dict[bytes, Cell], record: bytes) -> bool:
-    """Return whether each cell has a single value, written by the only actor of this record. Most deltas are like this."""
+    """Return whether each cell has a single value, written by the only actor of this record.
+
+    Most deltas are like this.
+    """
     if record[34:68] != _PLAIN_DELTA:
         return False
     after, last = stamp_at(record, 76), stamp_at(record, 84)
@@ -178,7 +194,9 @@ def _is_total(kind: int, entry: bytes, context: CausalContext) -> bool:
     if len(entry) < TOTAL_HEADER_BYTES or not context.has_seen(entry[:VERSION_BYTES]):
         return False
     if is_sum(entry):
-        return _are_numbers(kind, entry[:SCORE_TOTAL_BYTES] if kind == SORTED_SET else entry) and _names_older_totals(kind, entry)
+        return _are_numbers(kind, entry[:SCORE_TOTAL_BYTES] if kind == SORTED_SET else entry) and _names_older_totals(
+            kind, entry
+        )
     return _are_numbers(kind, entry)
 
 
@@ -200,4 +218,6 @@ def _are_scores(packed: bytes, *, count: int) -> bool:
         return False
     if count == 1 and packed[0] & 127 != 127:  # Most numbers are neither infinite nor NaN.
         return True
-    return not isnan(_DOUBLE.unpack_from(packed)[0]) and (count == 1 or not isnan(_DOUBLE.unpack_from(packed, _DOUBLE.size)[0]))
+    return not isnan(_DOUBLE.unpack_from(packed)[0]) and (
+        count == 1 or not isnan(_DOUBLE.unpack_from(packed, _DOUBLE.size)[0])
+    )

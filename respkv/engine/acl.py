@@ -55,7 +55,9 @@ def _check(context: Context, user: User, command: Command, words: list[bytes], *
         # Its patterns may name any key.
         options = [word.upper() for word in words[2:]]
         if b"GET" in options or command.where_of(words) is Where.COPIES:
-            raise ClientError(f"{'BY' if b'BY' in options else 'GET'} option of SORT denied due to insufficient ACL permissions.")
+            raise ClientError(
+                f"{'BY' if b'BY' in options else 'GET'} option of SORT denied due to insufficient ACL permissions."
+            )
 
 
 def note_refusal(context: Context, reason: str, name: bytes, *, user: bytes, client: Client | None) -> None:
@@ -69,7 +71,14 @@ def note_refusal(context: Context, reason: str, name: bytes, *, user: bytes, cli
             del log[index]
             break
     else:
-        entry = {"count": 0, **event, "age-seconds": 0, "client-info": "", "entry-id": context.refusals_total, "timestamp-created": now_ms}
+        entry = {
+            "count": 0,
+            **event,
+            "age-seconds": 0,
+            "client-info": "",
+            "entry-id": context.refusals_total,
+            "timestamp-created": now_ms,
+        }
         context.refusals_total += 1
     shown = "" if client is None else describe(client, now=context.turn.now)
     log.insert(0, entry | {"count": entry["count"] + 1, "client-info": shown, "timestamp-last-updated": now_ms})

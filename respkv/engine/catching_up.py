@@ -1,11 +1,12 @@
 """Keeps commands running while the copies of a large collection differ. Pure.
 
-A leader that has returned may need minutes to get what it has missed. Meanwhile it passes the commands on to a replica that has it (its
-deputy). All nodes still send them to the leader, so there is one order, and nobody has to agree on when the leader has caught up.
+A leader that has returned may need minutes to get what it has missed. Meanwhile it passes the commands on to a replica
+that has it (its deputy). All nodes still send them to the leader, so there is one order, and nobody has to agree on
+when the leader has caught up.
 
 Rule 1: The partition runs nothing else until the deputy has replied. Then the next group asks the replicas again.
-Rule 2: Nothing waits at the deputy, because later commands may run here. A wait that finds nothing there waits here, and a command that
-reserves a key waits until this node has caught up.
+Rule 2: Nothing waits at the deputy, because later commands may run here. A wait that finds nothing there waits here,
+and a command that reserves a key waits until this node has caught up.
 Rule 3: Commands wait for a replica that is behind only if there is no read quorum without it.
 """
 
@@ -38,7 +39,9 @@ _NOT_SENT: Final = "a replica did not send what it knows of a large collection; 
 class CatchingUp:
     """Decides what becomes of a group whose question has found unequal copies."""
 
-    def __init__(self, local: LocalNode, executor: Executor, collection_syncs: CollectionSyncs, forwarding: Forwarding) -> None:
+    def __init__(
+        self, local: LocalNode, executor: Executor, collection_syncs: CollectionSyncs, forwarding: Forwarding
+    ) -> None:
         self._local = local
         self._turn = local.turn
         self._executor = executor
@@ -48,7 +51,10 @@ class CatchingUp:
         """By partition."""
 
     def repair(self, unequal: dict[bytes, Inequality]) -> None:
-        """Make copies equal while commands go on. This is left to hints if there may be some, or all would be sent twice."""
+        """Make copies equal while commands go on.
+
+        This is left to hints if there may be some, or all would be sent twice.
+        """
         local = self._local
         for key, found in unequal.items():
             if not local.table.routes[local.store.partition(key)].consulted:
@@ -102,7 +108,9 @@ class CatchingUp:
     def _deputy(self, batch: CommandBatch, ahead: dict[bytes, Inequality]) -> NodeId | None:
         """Return the replica that can run the commands. A deputy has none of its own."""
         local = self._local
-        if local.table.first_live[batch.queues[0].partition] != local.me or any(job.hops_count >= HOPS_MAX for job in batch.jobs):
+        if local.table.first_live[batch.queues[0].partition] != local.me or any(
+            job.hops_count >= HOPS_MAX for job in batch.jobs
+        ):
             return None
         able = self._in_order(batch, {node for found in ahead.values() for node in found.ahead})
         return next((node for node in able if node in local.live.links), None)

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 
 _LOOPBACK: Final = ("127.", "[::1]:")
 MEASURED_MAX: Final = 16
-"""How many waiting commands are measured, to estimate the size of all. ACL LOG describes the client for each command that it refuses."""
+"""How many waiting commands are measured, to estimate the size of all. ACL LOG describes the client for each command
+that it refuses."""
 
 
 class Client(ReplyQueue):
@@ -115,7 +116,8 @@ class Client(ReplyQueue):
         self.unblock: Callable[[bytes], None] | None = None
         """While a command like BLPOP waits: ends it with this reply. An empty one means that the client is gone."""
         self.closing = self.is_dismissed = False
-        """Whether the connection is closed after the replies that are pending, and whether that is because the node stops."""
+        """Whether the connection is closed after the replies that are pending, and whether that is because the node
+        stops."""
         self.has_ended = False
         """Whether the client has sent all that it will send. It may still read its replies."""
         self.has_hung_up = False
@@ -146,7 +148,9 @@ class Client(ReplyQueue):
         assert self.transaction is not None
         self.transaction_bytes += sum(map(len, words))
         if self.transaction_bytes > context.settings.client_query_buffer_limit:
-            context.turn.events.append(("warning", f"closing client {self.address}: its transaction exceeds client-query-buffer-limit"))
+            context.turn.events.append(
+                ("warning", f"closing client {self.address}: its transaction exceeds client-query-buffer-limit")
+            )
             context.close_client(self.id)
             return
         self.transaction.append((command, words))
@@ -186,7 +190,13 @@ class Client(ReplyQueue):
         The session calls this after each command on the general path, because it may have changed the client.
         """
         self.nil = null(self.resp)
-        is_plain = self.authenticated and not self.is_restricted and self.transaction is None and self.quorum is None and not self.readonly
+        is_plain = (
+            self.authenticated
+            and not self.is_restricted
+            and self.transaction is None
+            and self.quorum is None
+            and not self.readonly
+        )
         is_usual = self.tracking is None and not self.is_only_subscriber
         self.has_fast_path = is_plain and is_usual and self.reply_mode == "on" and not self.closing
 

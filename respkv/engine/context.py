@@ -98,7 +98,8 @@ class Context:
     slowlog_total: int = 0
     """The number of the next entry."""
     facts: dict[str, Any]
-    """What only the process knows, such as its id, its memory use and the state of its disk. Kept current by `commands.server.basic`."""
+    """What only the process knows, such as its id, its memory use and the state of its disk. Kept current by
+    `commands.server.basic`."""
     changed_directives: set[str] = field(default_factory=set)
     """The directives that CONFIG SET has changed since the start. CONFIG REWRITE writes them to the file."""
     cache: dict[str, tuple[object, Any]] = field(default_factory=dict)
@@ -111,7 +112,8 @@ class Context:
     run_in_thread: Callable[[Callable[[], None], Callable[[], object]], None]
     """Run the first function in a thread of its own, and then the second one in a turn of this node."""
     shut_down: Callable[[Client, bool], None]
-    """Stop the node for a client: at once if the second argument is true, otherwise after it has handed over what it leads."""
+    """Stop the node for a client: at once if the second argument is true, otherwise after it has handed over what it
+    leads."""
     is_stopping: Callable[[], bool]
     save_file: Callable[[str, bytes], None]
     """Write a small file in the node's directory."""
@@ -147,7 +149,9 @@ class Request:
 
     __slots__ = ("client", "context", "may_wait", "quorum", "resp", "words")
 
-    def __init__(self, context: Context, words: list[bytes], *, client: Client | None, resp: int, quorum: Quorums | None) -> None:
+    def __init__(
+        self, context: Context, words: list[bytes], *, client: Client | None, resp: int, quorum: Quorums | None
+    ) -> None:
         """`client` is None if another node has passed the command on to this one."""
         self.context = context
         self.words = words

@@ -36,9 +36,10 @@ def command(
 ) -> Callable[[AnyHandler], AnyHandler]:
     """Add a handler to the table. Its docstring describes the command: the first line is the summary (see `text_of`).
 
-    `syntax` is the name with the arguments (see `syntax`). A name like "CONFIG|SET" makes a subcommand. `arity` is for commands that accept
-    other words, too. Subcommands have the `group` of their container. `flags` are shown by COMMAND. `keys`
-    is for commands whose syntax does not tell where their keys are. See `Command` for the other arguments.
+    `syntax` is the name with the arguments (see `syntax`). A name like "CONFIG|SET" makes a subcommand. `arity` is for
+    commands that accept other words, too. Subcommands have the `group` of their container. `flags` are shown by
+    COMMAND. `keys` is for commands whose syntax does not tell where their keys are. See `Command` for the other
+    arguments.
     """
     name, _, arguments = syntax.partition(" ")
     container_name, bar, subname = name.partition("|")
@@ -89,7 +90,10 @@ def key_command(
     across: Across = run_across,
     script_check: Callable[[list[bytes]], None] | None = None,
 ) -> Callable[[AnyRun], AnyRun]:
-    """Add a function that runs on the leader of its keys (see `leader.keyspace`). `across` runs it if there is no single leader."""
+    """Add a function that runs on the leader of its keys (see `leader.keyspace`).
+
+    `across` runs it if there is no single leader.
+    """
     name = syntax.partition(" ")[0]
 
     def add(run: AnyRun) -> AnyRun:
@@ -112,7 +116,9 @@ read_command = partial(key_command, where=Where.HERE, across=run_on_records)
 """Add a function that only reads. It runs on the leader of its keys if it is a part of a script or a transaction."""
 
 
-def internal(name: bytes, *, keys: KeyPositions = FIRST, flags: str = "write", where: Where = Where.LEADER) -> Callable[[AnyRun], AnyRun]:
+def internal(
+    name: bytes, *, keys: KeyPositions = FIRST, flags: str = "write", where: Where = Where.LEADER
+) -> Callable[[AnyRun], AnyRun]:
     """Add a function that runs on the leader of its keys for another node."""
 
     def unreachable(request: Request) -> bytes:
@@ -120,7 +126,14 @@ def internal(name: bytes, *, keys: KeyPositions = FIRST, flags: str = "write", w
 
     def add(run: AnyRun) -> AnyRun:
         INTERNAL[name] = Command(
-            name.decode(), arity=-2, flags=frozenset((flags,)), keys=keys, group="internal", handler=unreachable, where=where, run=run
+            name.decode(),
+            arity=-2,
+            flags=frozenset((flags,)),
+            keys=keys,
+            group="internal",
+            handler=unreachable,
+            where=where,
+            run=run,
         )
         return run
 
@@ -128,7 +141,10 @@ def internal(name: bytes, *, keys: KeyPositions = FIRST, flags: str = "write", w
 
 
 def at_leader(name: str) -> Callable[[AnyRun], AnyRun]:
-    """Add what a command does on the leader of its keys. Its handler is for arguments that need no leader, or for several of them."""
+    """Add what a command does on the leader of its keys.
+
+    Its handler is for arguments that need no leader, or for several of them.
+    """
 
     def add(run: AnyRun) -> AnyRun:
         entry = find_shown(name.encode())

@@ -1,8 +1,8 @@
 """Brings commands to the leaders of their keys, and runs those that other nodes send here. Pure.
 
 Rule 1: The commands of a turn for one leader travel in one call, in order. Their replies come back as they are ready.
-Rule 2: A command that was sent is never sent again, because the leader may have carried it out. So it is not sent while the leader is
-suspected to be away: soon the leader is heard again, or another node leads.
+Rule 2: A command that was sent is never sent again, because the leader may have carried it out. So it is not sent while
+the leader is suspected to be away: soon the leader is heard again, or another node leads.
 Rule 3: A node that does not lead the key, as it sees the cluster, passes a command on once.
 """
 
@@ -47,8 +47,9 @@ NOT_KNOWN: Final = b"-ERR this node does not know the command that was passed on
 
 
 Passed = tuple[list[bytes], list[list[bytes]], int, Quorums | None, bytes | None, int, bytes | None]
-"""A command on its way to the leader of its keys: words, joined calls (see `Job.joined`), version of the protocol, quorum, what the client
-has read of a key that keeps siblings, how many nodes have passed it on, and the `Executor.version_to_forward` of the last one."""
+"""A command on its way to the leader of its keys: words, joined calls (see `Job.joined`), version of the protocol,
+quorum, what the client has read of a key that keeps siblings, how many nodes have passed it on, and the
+`Executor.version_to_forward` of the last one."""
 _decode_commands: Final = codec.decoder(tuple[int, list[Passed]])
 """The epoch of the sender's ring, and commands."""
 _decode_answers: Final = codec.decoder(list[tuple[int, bool, bytes]])
@@ -76,7 +77,8 @@ class Forwarding:
         self._answers: defaultdict[RpcRequest, list[tuple[int, bool, bytes]]] = defaultdict(list)
         """The replies of this turn to the commands in each call of another node."""
         self.divert: Callable[[Job, NodeId], bool] | None = None
-        """While this node starts or stops: gets each command with its leader, and returns whether it takes it (see `node.membership.handover`)."""
+        """While this node starts or stops: gets each command with its leader, and returns whether it takes it (see
+        `node.membership.handover`)."""
 
     def start(self, job: Job) -> None:
         """Run a command on the leader of its keys, which are in one partition. Raises ClientError before any effect."""
@@ -86,7 +88,8 @@ class Forwarding:
             self.tick()
         job.partition = self._executor.keyspace.partition(job.keys[0])
         leader = coordinator.table.first_live[job.partition]
-        # A leader that sends a command to its deputy waits for the reply. So the deputy must neither hold it nor send it back.
+        # A leader that sends a command to its deputy waits for the reply. So the deputy must neither hold it nor send
+        # it back.
         if self.divert is not None and job.hops_count <= HOPS_MAX and self.divert(job, leader):
             return
         if leader == coordinator.me or job.hops_count >= HOPS_MAX:
@@ -130,7 +133,10 @@ class Forwarding:
             job.fail(error)
 
     def redirect(self, jobs: list[Job]) -> None:
-        """Run commands elsewhere that have waited here, while another node became the leader of their keys. They have done nothing."""
+        """Run commands elsewhere that have waited here, while another node became the leader of their keys.
+
+        They have done nothing.
+        """
         now, timeout_s = self._turn.now, PASSED_ON_TIMEOUTS * self._coordinator.request_timeout_s
         for job in jobs:
             job.hops_count += 1
@@ -156,20 +162,34 @@ class Forwarding:
         return True
 
     def send_to_deputy(self, deputy: NodeId, jobs: list[Job]) -> list[Result[None]]:
-        """Let a replica with an open link run commands that this node leads. Each result is set when a job has its reply."""
+        """Let a replica with an open link run commands that this node leads.
+
+        Each result is set when a job has its reply.
+        """
         passed = [_DeputyJob(job) for job in jobs]
         self._send(deputy, [*passed], wait_s=0.0)
         return [each.ended for each in passed]
 
     def _send(self, leader: NodeId, jobs: list[Job], *, wait_s: float) -> None:
         executor, table = self._executor, self._coordinator.table
-        if leader not in self.live.links and (leader in table.suspects or table.first_live[jobs[0].partition] != leader):
+        if leader not in self.live.links and (
+            leader in table.suspects or table.first_live[jobs[0].partition] != leader
+        ):
             # The link broke in this turn. Nothing would end the call before its timeout.
             for job in jobs:
                 self.run(job)
             return
         passed = [
-            (job.words, job.joined, job.resp, job.quorum, job.seen, job.hops_count + 1, executor.version_to_forward(job)) for job in jobs
+            (
+                job.words,
+                job.joined,
+                job.resp,
+                job.quorum,
+                job.seen,
+                job.hops_count + 1,
+                executor.version_to_forward(job),
+            )
+            for job in jobs
         ]
         body = _encode((table.ring.epoch, passed))
         # Commands that have waited for a leader do not get their whole time once more.
@@ -197,19 +217,30 @@ class Forwarding:
             job.finish()
 
     def run_words(
-        self, words: list[bytes], quorum: Quorums | None, on_reply: Callable[[bytes], None], resp: int, *, client: Client | None = None
+        self,
+        words: list[bytes],
+        quorum: Quorums | None,
+        on_reply: Callable[[bytes], None],
+        resp: int,
+        *,
+        client: Client | None = None,
     ) -> None:
         """Run a command for an operation (see `transport.steps.Lead`), perhaps on behalf of a client."""
         command = _find(words)
         assert command is not None
-        job = _StepJob(command, words, command.keys.of(words), resp=resp, quorum=quorum, client=client, now=self._turn.now)
+        job = _StepJob(
+            command, words, command.keys.of(words), resp=resp, quorum=quorum, client=client, now=self._turn.now
+        )
         job.on_reply = on_reply
         self.run(job)
 
     # --- leaders that do not answer
 
     def tick(self) -> None:
-        """Send the commands whose leader is heard again, or has changed. Give up those that have waited for too long."""
+        """Send the commands whose leader is heard again, or has changed.
+
+        Give up those that have waited for too long.
+        """
         if not self._held or self.next_due() > self._turn.now:
             return
         self._table = self._coordinator.table
@@ -241,7 +272,12 @@ class Forwarding:
         for place, passed in enumerate(commands):
             words, joined, _, _, seen, _, version_to_forward = passed
             command = _find(words)
-            if command is None or command.run is None or (seen and not is_well_formed(seen)) or not _can_join(command, joined):
+            if (
+                command is None
+                or command.run is None
+                or (seen and not is_well_formed(seen))
+                or not _can_join(command, joined)
+            ):
                 self.reply(request, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
                 continue
             job = _PassedJob(self, command, passed, request=request, place=place)
@@ -284,7 +320,9 @@ class CommandJob(Job):
         """`client` is None if the command is not on behalf of a client of this node."""
         assert command.run is not None
         is_blind = command.is_blind(words)
-        super().__init__(command.run, words, keys, is_write=command.is_write, is_blind=is_blind, resp=resp, quorum=quorum)
+        super().__init__(
+            command.run, words, keys, is_write=command.is_write, is_blind=is_blind, resp=resp, quorum=quorum
+        )
         self._client = client
         if is_blind and client is not None:
             # Other commands read the key themselves.
@@ -310,7 +348,9 @@ class _PassedJob(CommandJob):
 
     __slots__ = ("call", "forwarding", "place")
 
-    def __init__(self, forwarding: Forwarding, command: Command, passed: Passed, *, request: RpcRequest, place: int) -> None:
+    def __init__(
+        self, forwarding: Forwarding, command: Command, passed: Passed, *, request: RpcRequest, place: int
+    ) -> None:
         words, joined, resp, quorum, seen, hops_count, _ = passed
         super().__init__(command, words, command.keys.of(words), resp=resp, quorum=quorum)
         self.joined = joined
@@ -348,7 +388,9 @@ class _DeputyJob(Job):
         words = job.words
         if words[0] == WAIT:
             words = msgspec.structs.replace(decode_wait(words[1]), milliseconds=0, is_renewed=False).words()
-        super().__init__(job.run, words, job.keys, is_write=job.is_write, is_blind=job.is_blind, resp=job.resp, quorum=job.quorum)
+        super().__init__(
+            job.run, words, job.keys, is_write=job.is_write, is_blind=job.is_blind, resp=job.resp, quorum=job.quorum
+        )
         self.partition, self.joined, self.seen, self.held_since = job.partition, job.joined, job.seen, job.held_since
         self.hops_count = HOPS_MAX
         self._job = job

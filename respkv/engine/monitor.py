@@ -17,12 +17,19 @@ WORD_BYTES_MAX: Final = 16 << 10
 def show(context: Context, client: Client, command: Command, words: list[bytes]) -> None:
     """Show a command of a client, unless only administrators may run it."""
     if "admin" not in command.flags:
-        show_line(context, line_of(without_secrets(words), source=client.address.encode(), wall_ms=context.turn.wall_ms))
+        show_line(
+            context, line_of(without_secrets(words), source=client.address.encode(), wall_ms=context.turn.wall_ms)
+        )
 
 
 def line_of(words: list[bytes], *, source: bytes, wall_ms: int) -> bytes:
     seconds, milliseconds = divmod(wall_ms, 1000)
-    return b"+%d.%03d000 [0 %b] %b\r\n" % (seconds, milliseconds, source, b" ".join([in_quotes(word[:WORD_BYTES_MAX]) for word in words]))
+    return b"+%d.%03d000 [0 %b] %b\r\n" % (
+        seconds,
+        milliseconds,
+        source,
+        b" ".join([in_quotes(word[:WORD_BYTES_MAX]) for word in words]),
+    )
 
 
 def show_line(context: Context, line: bytes) -> None:

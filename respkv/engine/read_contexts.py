@@ -1,6 +1,7 @@
 """What a connection has read of keys that keep siblings. Its next SET of such a key replaces exactly that.
 
-Rule 1: only a successful write forgets what was read. A SET that was refused or timed out can be repeated and replaces the same.
+Rule 1: only a successful write forgets what was read. A SET that was refused or timed out can be repeated and replaces
+the same.
 Rule 2: reads are forgotten after some time, and the oldest first when there are too many.
 """
 
@@ -51,9 +52,10 @@ class CausalContexts:
         return context
 
     def forget(self, key: bytes, context: bytes | None) -> None:
-        """Forget a context that a write has replaced. If the client has read the key again since, that newer context stays.
+        """Forget a context that a write has replaced.
 
-        Without a context, forget whatever the client has read.
+        If the client has read the key again since, that newer context stays. Without a context, forget whatever the
+        client has read.
         """
         found = self._seen.get(key)
         if found is not None and (not context or found[1] == context):

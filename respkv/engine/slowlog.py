@@ -51,7 +51,9 @@ def without_secrets(words: list[bytes]) -> list[bytes]:
             last = first + 2
         case [b"CONFIG", b"SET"]:
             directives = [(place, lookup(as_text(words[place]))) for place in range(2, first, 2)]
-            first = next((place + 1 for place, directive in directives if directive is None or directive.sensitive), first)
+            first = next(
+                (place + 1 for place, directive in directives if directive is None or directive.sensitive), first
+            )
         case _:
             pass
     return [*words[:first], *[HIDDEN] * len(words[first:last]), *words[last:]]

@@ -36,7 +36,10 @@ WhereOf = Callable[[list[bytes]], Where]
 
 @dataclass(frozen=True, slots=True)
 class KeyPositions:
-    """Positions of keys among the arguments, as in COMMAND: first, last (negative: from the end), step. A first of 0 means no such keys."""
+    """Positions of keys among the arguments, as in COMMAND: first, last (negative: from the end), step.
+
+    A first of 0 means no such keys.
+    """
 
     first: int = 0
     last: int = 0
@@ -108,11 +111,13 @@ class Command:
     immediate: bool = False
     """Whether it runs at once inside MULTI instead of being queued."""
     waits: bool = False
-    """Whether it waits until all earlier commands of its connection are answered, because it depends on them or changes their replies."""
+    """Whether it waits until all earlier commands of its connection are answered, because it depends on them or changes
+    their replies."""
     run: Run | None = None
     """For commands on keys, what to call instead of `handler`."""
     quick: Run | None = None
-    """The same if the command always runs on the leader of its keys. Either the first argument is the only key, or it runs a script."""
+    """The same if the command always runs on the leader of its keys. Either the first argument is the only key, or it
+    runs a script."""
     script_check: Callable[[list[bytes]], None] | None = None
     """Raises a ClientError if a script may not run it with these words."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
@@ -125,14 +130,17 @@ class Command:
     blocks: bool = field(init=False)
     """Whether it may wait until a key holds something."""
     needs_others: bool = field(init=False)
-    """Whether it reads or writes keys, or is about messages. All other commands are answered even while the node starts."""
+    """Whether it reads or writes keys, or is about messages. All other commands are answered even while the node
+    starts."""
 
     def __post_init__(self) -> None:
         self.shown_name = self.name.lower()
         self.is_write = "write" in self.flags or self.name in UNFLAGGED_WRITERS
         self.is_tracked = "readonly" in self.flags or self.name in UNFLAGGED_WRITERS
         self.blocks = "blocking" in self.flags
-        self.needs_others = self.is_write or not self.flags.isdisjoint(("readonly", "pubsub")) or self.name in UNFLAGGED_READERS
+        self.needs_others = (
+            self.is_write or not self.flags.isdisjoint(("readonly", "pubsub")) or self.name in UNFLAGGED_READERS
+        )
 
     def may_write(self, queued: Queued | None) -> bool:
         """Return whether it may change data. `queued` are the commands that EXEC would run."""

@@ -1,11 +1,11 @@
 """Reads the syntax with which a command is declared, such as `SETEX key seconds:integer value`.
 
-It is written as in Redis's manual: `[...]` is optional, `<a | b>` is a choice, `(...)` is a group, and `...` means that the part
-before it may be repeated. Words in capitals are typed as they are. Other names are strings, or have the type after the colon, as in
-`count:integer`. `key` is a key.
+It is written as in Redis's manual: `[...]` is optional, `<a | b>` is a choice, `(...)` is a group, and `...` means that
+the part before it may be repeated. Words in capitals are typed as they are. Other names are strings, or have the type
+after the colon, as in `count:integer`. `key` is a key.
 
-HELP shows the syntax, and redis-cli gives hints from COMMAND DOCS. The arity of a command and the positions of its keys follow from it,
-too.
+HELP shows the syntax, and redis-cli gives hints from COMMAND DOCS. The arity of a command and the positions of its keys
+follow from it, too.
 """
 
 from __future__ import annotations
@@ -47,12 +47,17 @@ def words_count(arguments: list[Argument]) -> tuple[int, bool]:
         is_choice = argument["type"] == "oneof"
         least += min(counts) if is_choice else sum(counts)
         least += "token" in argument and argument["type"] != "pure-token"
-        is_open = is_open or "multiple" in flags or any(each for _, each in inner) or (is_choice and len(set(counts)) > 1)
+        is_open = (
+            is_open or "multiple" in flags or any(each for _, each in inner) or (is_choice and len(set(counts)) > 1)
+        )
     return least, is_open
 
 
 def key_positions(arguments: list[Argument], start: int) -> KeyPositions:
-    """Return where the keys of a command are whose first argument has the position `start`. Keys behind words in capitals are left out."""
+    """Return where the keys of a command are whose first argument has the position `start`.
+
+    Keys behind words in capitals are left out.
+    """
     first = last = step = 0
     for position, argument in enumerate(arguments, start):
         if argument["name"] == "numkeys":
@@ -60,7 +65,11 @@ def key_positions(arguments: list[Argument], start: int) -> KeyPositions:
         inner = argument.get("arguments", [argument])
         if inner[0]["type"] == "key" and "token" not in argument:
             is_last = "multiple" in argument.get("flags", ())
-            first, last, step = first or position, position - start - len(arguments) if is_last else position, len(inner)
+            first, last, step = (
+                first or position,
+                position - start - len(arguments) if is_last else position,
+                len(inner),
+            )
     return FIRST if (first, last, step) == (1, 1, 1) else KeyPositions(first, last, step)
 
 
@@ -101,14 +110,20 @@ def _bracket(opening: str, words: list[str]) -> tuple[Argument, list[str]]:
         if bar != "|":
             break
     assert bar == _CLOSING[opening], f"{opening} is closed by {bar}"
-    argument = choices[0] if len(choices) == 1 else {"name": _joined_names(choices), "type": "oneof", "arguments": choices}
+    argument = (
+        choices[0] if len(choices) == 1 else {"name": _joined_names(choices), "type": "oneof", "arguments": choices}
+    )
     if opening == "[":
         _flags(argument).append("optional")
     return argument, words
 
 
 def _together(arguments: list[Argument]) -> Argument:
-    return arguments[0] if len(arguments) == 1 else {"name": _joined_names(arguments), "type": "block", "arguments": arguments}
+    return (
+        arguments[0]
+        if len(arguments) == 1
+        else {"name": _joined_names(arguments), "type": "block", "arguments": arguments}
+    )
 
 
 def _joined_names(arguments: list[Argument]) -> str:

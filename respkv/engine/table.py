@@ -32,7 +32,10 @@ COMMANDS: dict[str, Command] = {}
 
 
 def text_of(entry: Command) -> str:
-    """Return the description of a command. Functions that mypyc has compiled lack their docstrings, which are read from the source then."""
+    """Return the description of a command.
+
+    Functions that mypyc has compiled lack their docstrings, which are read from the source then.
+    """
     handler = entry.handler
     return inspect.cleandoc(handler.__doc__ or _docstrings(handler.__module__).get(handler.__name__, ""))
 

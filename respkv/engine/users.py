@@ -90,7 +90,11 @@ _ACCESS: Final = {
             "OBJECT|FREQ SISMEMBER SCARD STRLEN WATCH",
             EITHER,
         ),
-        ("BITOP GEOSEARCHSTORE SINTERSTORE SUNIONSTORE SDIFFSTORE ZUNIONSTORE ZINTERSTORE ZDIFFSTORE ZRANGESTORE", WRITE, READ),
+        (
+            "BITOP GEOSEARCHSTORE SINTERSTORE SUNIONSTORE SDIFFSTORE ZUNIONSTORE ZINTERSTORE ZDIFFSTORE ZRANGESTORE",
+            WRITE,
+            READ,
+        ),
         ("RENAME RENAMENX LMOVE BLMOVE BRPOPLPUSH RPOPLPUSH SMOVE", BOTH, WRITE),
         ("COPY SORT GEORADIUS GEORADIUSBYMEMBER", READ, WRITE),
         ("PFMERGE", BOTH, READ),
@@ -98,8 +102,8 @@ _ACCESS: Final = {
     )
     for name in names.split()
 }
-"""What a command does with its first key, and with the others if that differs. For all other commands, the flags tell it. As in Redis, who
-may either read or write a key may ask whether it exists, and how long it is."""
+"""What a command does with its first key, and with the others if that differs. For all other commands, the flags tell
+it. As in Redis, who may either read or write a key may ask whether it exists, and how long it is."""
 
 
 def access_of(command: Command, words: list[bytes]) -> list[str]:
@@ -131,7 +135,8 @@ _USELESS: Final = (
 )
 
 Denial = tuple[int, int, bytes]
-"""Why a command is refused: the index of the reason in `REASONS`, the place of the key or channel, and the name of what is refused."""
+"""Why a command is refused: the index of the reason in `REASONS`, the place of the key or channel, and the name of what
+is refused."""
 REASONS: Final = ("command", "key", "channel")
 
 
@@ -172,7 +177,9 @@ class Selector:
         if self.commands is None and is_added:
             return
         held = frozenset(entry.name for entry in all_entries()) if self.commands is None else self.commands
-        kept = [each for each in self.command_rules if each[1:] != rule[1:] and not each[1:].startswith(rule[1:] + b"|")]
+        kept = [
+            each for each in self.command_rules if each[1:] != rule[1:] and not each[1:].startswith(rule[1:] + b"|")
+        ]
         self.command_rules, self.commands = (*kept, rule), held | named if is_added else held - named
 
     def _add_pattern(self, rule: bytes) -> None:
@@ -193,7 +200,10 @@ class Selector:
         """Return the rules about keys, as ACL LIST shows them."""
         if self.keys is None:
             return [b"~*"]
-        return [(b"" if access == BOTH else b"%" + access.encode()) + b"~" + pattern for pattern, access in self.keys.items()]
+        return [
+            (b"" if access == BOTH else b"%" + access.encode()) + b"~" + pattern
+            for pattern, access in self.keys.items()
+        ]
 
     def channel_rules(self) -> list[bytes]:
         return [b"&*"] if self.channels is None else [b"&" + pattern for pattern in self.channels]
@@ -220,7 +230,9 @@ class Selector:
         return None
 
     def may_use(self, key: bytes, access: str) -> bool:
-        return self.keys is None or any(access in allowed and matches(pattern, key) for pattern, allowed in self.keys.items())
+        return self.keys is None or any(
+            access in allowed and matches(pattern, key) for pattern, allowed in self.keys.items()
+        )
 
     def may_hear(self, channel: bytes, *, is_pattern: bool) -> bool:
         """Return whether a channel may be used. A pattern of channels has to be allowed literally."""
@@ -256,7 +268,9 @@ class User:
                 else:
                     user._apply(rule)
             except ClientError as error:
-                raise ClientError(f"Error in ACL SETUSER modifier '{as_text(_PASSWORD.sub(_HIDDEN, rule))}': {error}") from None
+                raise ClientError(
+                    f"Error in ACL SETUSER modifier '{as_text(_PASSWORD.sub(_HIDDEN, rule))}': {error}"
+                ) from None
         return user
 
     def _apply(self, rule: bytes) -> None:
@@ -285,7 +299,9 @@ class User:
     def _apply_password(self, rule: bytes) -> None:
         hashed = hash_of(rule[1:]) if rule[:1] in {b">", b"<"} else rule[1:]
         if not _HASH.fullmatch(hashed):
-            raise ClientError("The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters")
+            raise ClientError(
+                "The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters"
+            )
         if rule[:1] in {b">", b"#"}:
             self.passwords[hashed], self.needs_password = None, True
         elif hashed in self.passwords:
@@ -315,7 +331,10 @@ class User:
         return not any(each.commands is None and each.keys is None and each.channels is None for each in self.selectors)
 
     def denial(self, command: Command, words: list[bytes]) -> Denial | None:
-        """Return why a command may not run, or None if it may. Of several selectors, the one that comes closest counts."""
+        """Return why a command may not run, or None if it may.
+
+        Of several selectors, the one that comes closest counts.
+        """
         keys = command.keys.of(words) if command.group != "pubsub" else []
         denials: list[Denial] = []
         for selector in self.selectors:
@@ -334,7 +353,10 @@ class User:
 
 
 def _joined(rules: Iterable[bytes]) -> list[bytes]:
-    """Join the words of each selector, which may be several arguments. Raises ClientError if a parenthesis is missing."""
+    """Join the words of each selector, which may be several arguments.
+
+    Raises ClientError if a parenthesis is missing.
+    """
     joined: list[list[bytes]] = []
     is_open = False
     for rule in rules:
@@ -388,7 +410,9 @@ class Users:
 
         `requirepass` counts unless the cluster has a password for the default user.
         """
-        by_name = {DEFAULT: DEFAULT_USER} | {name.encode(): read_user(name.encode(), text) for name, text in rules.items()}
+        by_name = {DEFAULT: DEFAULT_USER} | {
+            name.encode(): read_user(name.encode(), text) for name, text in rules.items()
+        }
         self._requirepass = hash_of(requirepass.encode("utf-8", "surrogateescape")) if requirepass else b""
         if requirepass and not by_name[DEFAULT].needs_password:
             by_name[DEFAULT] = replace(by_name[DEFAULT], needs_password=True, passwords={self._requirepass: None})
@@ -398,7 +422,10 @@ class Users:
         return has_changed
 
     def rules_for_all(self, user: User) -> bytes:
-        """Return the rules of a user for the whole cluster. The password of this node's configuration is not one of them."""
+        """Return the rules of a user for the whole cluster.
+
+        The password of this node's configuration is not one of them.
+        """
         if user.name == DEFAULT and user.passwords == {self._requirepass: None}:
             user = replace(user, needs_password=False, passwords={})
         return user.rules()
@@ -417,7 +444,10 @@ def read_file(text: str, *, source: str) -> dict[str, User]:
 
 
 def read_lines(lines: Iterable[list[bytes]], *, source: str) -> dict[str, User]:
-    """Return the users in lines like `user NAME RULES`, which are given as words. Raises ClientError with the first errors."""
+    """Return the users in lines like `user NAME RULES`, which are given as words.
+
+    Raises ClientError with the first errors.
+    """
     found: dict[str, User] = {}
     errors: list[str] = []
     selectors_count = 0

@@ -1,6 +1,7 @@
 """The commands that a leader runs together. Pure.
 
-Commands on one partition wait in a lane. Those in lanes with the same replicas form a group, which has one question and one write.
+Commands on one partition wait in a lane. Those in lanes with the same replicas form a group, which has one question and
+one write.
 """
 
 from __future__ import annotations
@@ -20,7 +21,18 @@ from respkv.versions.records import is_identity
 class CommandBatch:
     """Commands that share a question and a write."""
 
-    __slots__ = ("_doubtful", "_publish", "_writes_left", "jobs", "keys", "partitions", "queues", "quorum", "routes", "syncs_count")
+    __slots__ = (
+        "_doubtful",
+        "_publish",
+        "_writes_left",
+        "jobs",
+        "keys",
+        "partitions",
+        "queues",
+        "quorum",
+        "routes",
+        "syncs_count",
+    )
 
     def __init__(
         self,
@@ -89,12 +101,17 @@ class CommandBatch:
         batches = []
         for queue in self.queues:
             later, queue.waiting = queue.waiting, jobs[queue.partition]
-            batches.append(CommandBatch([queue], self.quorum, routes=self.routes, doubtful=self._doubtful, publish=self._publish))
+            batches.append(
+                CommandBatch([queue], self.quorum, routes=self.routes, doubtful=self._doubtful, publish=self._publish)
+            )
             queue.waiting = later
         return batches
 
     def follow(self, write: WriteBatch) -> None:
-        """Note the write with the changes of these commands. Until it has its quorum, later groups of the same lanes wait for it, too."""
+        """Note the write with the changes of these commands.
+
+        Until it has its quorum, later groups of the same lanes wait for it, too.
+        """
         for job in self.jobs:
             job.last = write
         if write.instant:
@@ -153,7 +170,10 @@ class VersionCheck:
             self._answered(self._batch, self._found)
 
     def failed(self, error: ClientError) -> None:
-        """Too few replicas have answered. This is called for each key that could not be read, and the group fails once."""
+        """Too few replicas have answered.
+
+        This is called for each key that could not be read, and the group fails once.
+        """
         if self._is_open:
             self._is_open = False
             self._failed(self._batch, error)
@@ -177,5 +197,8 @@ class PartitionQueue:
         """The last write that needed other nodes."""
 
     def is_idle(self) -> bool:
-        """Return whether a new command has nothing to wait for. While commands wait, the lane is ready or has a group."""
+        """Return whether a new command has nothing to wait for.
+
+        While commands wait, the lane is ready or has a group.
+        """
         return not self.is_ready and self.batch is None and (self.last is None or not self.last.open)

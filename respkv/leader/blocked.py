@@ -1,17 +1,18 @@
 """Commands that wait at the leader of their keys. Pure.
 
-Some wait until a key holds something: BLPOP and the like. Others wait because a command with keys of several partitions has reserved their
-key for a moment.
+Some wait until a key holds something: BLPOP and the like. Others wait because a command with keys of several partitions
+has reserved their key for a moment.
 
-Rule 1: Waiting commands are served in the order in which they began to wait. Repeated waits (rule 3) arrive in any order. So a new leader
-collects them before it serves any: until all nodes see it as the leader, and a moment longer. A wait that is being renewed keeps its place
-for such a moment.
+Rule 1: Waiting commands are served in the order in which they began to wait. Repeated waits (rule 3) arrive in any
+order. So a new leader collects them before it serves any: until all nodes see it as the leader, and a moment longer. A
+wait that is being renewed keeps its place for such a moment.
 Rule 2: Only the leader ends a wait, because it may have taken an element for it already.
-Rule 3: A leader ends a wait with AGAIN after some time, and with ELSEWHERE when another node may lead the key. The node of the client then
-repeats it, unless the client is gone. So no wait is forgotten.
-Rule 4: A reservation ends after a timeout, because the node that made it may have died, or may send the release to a new leader.
-Rule 5: Several commands like LMOVE can move elements of one key at the same time. Each reserves its own. They join only as long as no other
-command waits for the key.
+Rule 3: A leader ends a wait with AGAIN after some time, and with ELSEWHERE when another node may lead the key. The node
+of the client then repeats it, unless the client is gone. So no wait is forgotten.
+Rule 4: A reservation ends after a timeout, because the node that made it may have died, or may send the release to a
+new leader.
+Rule 5: Several commands like LMOVE can move elements of one key at the same time. Each reserves its own. They join only
+as long as no other command waits for the key.
 """
 
 from __future__ import annotations
@@ -25,7 +26,18 @@ from typing import Final
 import msgspec
 
 from respkv.errors import BusyScriptError, ClientError, QuorumTimeoutError
-from respkv.leader.internal_names import AGAIN, BUSY, BUSY_FUNCTION, ELSEWHERE, INSIDE, ISOLATE, MOVE, NOTHING, RELEASE, WAIT
+from respkv.leader.internal_names import (
+    AGAIN,
+    BUSY,
+    BUSY_FUNCTION,
+    ELSEWHERE,
+    INSIDE,
+    ISOLATE,
+    MOVE,
+    NOTHING,
+    RELEASE,
+    WAIT,
+)
 from respkv.leader.jobs import Job
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.writer import NULL_2
@@ -40,14 +52,16 @@ LOOK_S: Final = 0.1
 COLLECT_S: Final = 0.4
 """How long a leader waits for the repetition of waits that are on their way."""
 _TAKING: Final = frozenset((b"XREADGROUP", b"XACK"))
-"""Commands that write, but give nothing to those that wait. Each of a thousand consumers would make all others look again."""
+"""Commands that write, but give nothing to those that wait. Each of a thousand consumers would make all others look
+again."""
 
 
 class Wait(msgspec.Struct, array_like=True, frozen=True):
     """A command that waits until one of its keys holds something."""
 
     commands: dict[bytes, list[bytes]]
-    """What to run for each key, in the order in which they are tried. XREAD has one command for all, at the first key."""
+    """What to run for each key, in the order in which they are tried. XREAD has one command for all, at the first
+    key."""
     kind: int
     """The type that the keys must have."""
     token: bytes
@@ -80,7 +94,8 @@ class _Waiting:
         self.wait = wait
         self.due = math.inf
         self.is_away = False
-        """Whether this only keeps the place for a job that runs again, or for the repetition of one that has ended with AGAIN."""
+        """Whether this only keeps the place for a job that runs again, or for the repetition of one that has ended with
+        AGAIN."""
 
     def __lt__(self, other: _Waiting) -> bool:
         return self.wait.since < other.wait.since
@@ -89,7 +104,9 @@ class _Waiting:
 class BlockedCommands:
     """The commands that wait at this node."""
 
-    def __init__(self, *, turn: Turn, keyspace: Keyspace, execute: Callable[[Job], None], resume: Callable[[list[Job]], None]) -> None:
+    def __init__(
+        self, *, turn: Turn, keyspace: Keyspace, execute: Callable[[Job], None], resume: Callable[[list[Job]], None]
+    ) -> None:
         """`execute` runs a command now. `resume` runs commands before those that have arrived after them."""
         self._turn = turn
         self._keyspace = keyspace
@@ -140,7 +157,10 @@ class BlockedCommands:
         self._lost_until = until
 
     def give_up(self, jobs: list[Job], error: ClientError) -> None:
-        """Reply to commands that have done nothing. After a timeout, waits are repeated instead, and later ones wait for that."""
+        """Reply to commands that have done nothing.
+
+        After a timeout, waits are repeated instead, and later ones wait for that.
+        """
         for job in jobs:
             if job.words[0] == WAIT and isinstance(error, QuorumTimeoutError):
                 self._keyspace.is_followed = True
@@ -156,7 +176,11 @@ class BlockedCommands:
         if job.words[0] == WAIT and self._is_queued(job):
             return True
         reserved, held_keys = self._keyspace.reserved, self._held_keys
-        if job.words[0] in {INSIDE, RELEASE} or not any(key in reserved or key in held_keys for key in job.keys) or self._may_join(job):
+        if (
+            job.words[0] in {INSIDE, RELEASE}
+            or not any(key in reserved or key in held_keys for key in job.keys)
+            or self._may_join(job)
+        ):
             return False
         busy = self._keyspace.busy
         if busy:
@@ -168,7 +192,10 @@ class BlockedCommands:
         return True
 
     def _is_queued(self, job: Job) -> bool:
-        """Let a wait begin without looking at its keys if older ones may still arrive (rule 1). Returns whether they may."""
+        """Let a wait begin without looking at its keys if older ones may still arrive (rule 1).
+
+        Returns whether they may.
+        """
         self._keyspace.is_followed = True
         wait = decode_wait(job.words[1])
         if wait.token in self._by_token:
@@ -201,7 +228,10 @@ class BlockedCommands:
         return words[:1] == [MOVE] and key not in self._held_keys and None not in moving
 
     def after(self, job: Job) -> list[Job]:
-        """Let a command begin to wait if it has found nothing. Otherwise return the waiting commands that have ended because of it."""
+        """Let a command begin to wait if it has found nothing.
+
+        Otherwise return the waiting commands that have ended because of it.
+        """
         if job.words[0] == WAIT and job.reply in NOTHING:
             wait = decode_wait(job.words[1])
             if wait.milliseconds or wait.is_renewed:
@@ -226,7 +256,11 @@ class BlockedCommands:
             for waiting in [] if key in self._collecting else list(self._by_key.get(key, ())):
                 kind, wait = self._keyspace.kind(key), waiting.wait
                 is_reserved = key in self._keyspace.reserved
-                if (not kind and wait.kind != STREAM) or (is_reserved and not self._may_join(waiting.job)) or waiting.is_away:
+                if (
+                    (not kind and wait.kind != STREAM)
+                    or (is_reserved and not self._may_join(waiting.job))
+                    or waiting.is_away
+                ):
                     break
                 if (kind == wait.kind or wait.needs_keys) and self._serve(waiting, key):
                     served.append(waiting.job)
@@ -237,7 +271,10 @@ class BlockedCommands:
         return served
 
     def after_deputy(self, jobs: list[Job]) -> list[Job]:
-        """Do the same for commands that another replica has run. Returns those that have ended. Waits for their keys have to run again."""
+        """Do the same for commands that another replica has run.
+
+        Returns those that have ended. Waits for their keys have to run again.
+        """
         for job in jobs:
             if job.words[0] == WAIT and job.reply == AGAIN:
                 self._keyspace.is_followed = True
@@ -331,8 +368,11 @@ class BlockedCommands:
             self._is_released = False
             held, self._held = self._held, []
             self._held_keys.clear()
-            # After a takeover, waits arrive in any order. Sort them by age, and leave the other commands in their places.
-            waits = iter(sorted([job for job in held if job.words[0] == WAIT], key=lambda job: decode_wait(job.words[1]).since))
+            # After a takeover, waits arrive in any order. Sort them by age, and leave the other commands in their
+            # places.
+            waits = iter(
+                sorted([job for job in held if job.words[0] == WAIT], key=lambda job: decode_wait(job.words[1]).since)
+            )
             self._resume([next(waits) if job.words[0] == WAIT else job for job in held])
         keyspace = self._keyspace
         keyspace.is_followed = bool(self._by_token or self._held or self._collecting or keyspace.reserved)
@@ -393,7 +433,9 @@ class BlockedCommands:
             self._run_again([each for each in waiting if not gone.isdisjoint(each.wait.commands)])
 
     def _run_again_on(self, keys: set[bytes]) -> None:
-        self._run_again(list({each: None for key in sorted(keys) for each in self._by_key.get(key, ()) if not each.is_away}))
+        self._run_again(
+            list({each: None for key in sorted(keys) for each in self._by_key.get(key, ()) if not each.is_away})
+        )
 
     def _run_again(self, waiting: list[_Waiting]) -> None:
         """Run commands as if they had just arrived, the one that has waited longest first."""
@@ -405,9 +447,12 @@ class BlockedCommands:
 
     def follow_leaders(self, leads: Callable[[bytes], bool]) -> None:
         """End the waits for keys that other nodes lead now, and those whose link has broken: it may be open again when they are served."""
-        for waiting in [each for each in self._by_token.values() if not (leads(each.job.keys[0]) and each.job.is_wanted())]:
+        for waiting in [
+            each for each in self._by_token.values() if not (leads(each.job.keys[0]) and each.job.is_wanted())
+        ]:
             for job in self._end(waiting, ELSEWHERE):
                 job.finish()
-        # Run the held commands again, so that waits among them move, too. The release that they wait for goes to the new leader.
+        # Run the held commands again, so that waits among them move, too. The release that they wait for goes to the
+        # new leader.
         self._is_released = self._is_released or bool(self._held)
         self.end_run()

@@ -1,18 +1,21 @@
 """Run commands on the keys that this node leads. Pure.
 
-The leader of a key is its first live replica. Commands that arrive while others wait form a group. A group asks the other replicas once
-whether they know more of its keys, runs all its commands in order, and sends what they have changed in one write.
+The leader of a key is its first live replica. Commands that arrive while others wait form a group. A group asks the
+other replicas once whether they know more of its keys, runs all its commands in order, and sends what they have changed
+in one write.
 
-Rule 1: A command waits for the next question to the replicas, never for one that was sent before it arrived. In between, another node may
-have led the key and changed it.
-Rule 2: A reply leaves when every change that the command has made or seen has its quorum. So a write waits for the one before it.
+Rule 1: A command waits for the next question to the replicas, never for one that was sent before it arrived. In
+between, another node may have led the key and changed it.
+Rule 2: A reply leaves when every change that the command has made or seen has its quorum. So a write waits for the one
+before it.
 Rule 3: The next group does not wait for the acknowledgements of this one.
 Rule 4: Only a replica leads a collection. A node that stands in for a replica may lack elements.
-Rule 5: While a script runs, it may turn out that its text or further keys are needed. Then it and the commands behind it wait for the next
-question.
-Rule 6: A replica that forwards a command (a witness) adds the identity of its record (its testimony). If this node has the same record and
-R is at most 2, the two are a read quorum, and no question is sent. The witness must have answered a request of the last `FORWARDED_VERSION_S`.
-Otherwise the testimony may be old, or the replicas may no longer hear this node.
+Rule 5: While a script runs, it may turn out that its text or further keys are needed. Then it and the commands behind
+it wait for the next question.
+Rule 6: A replica that forwards a command (a witness) adds the identity of its record (its testimony). If this node has
+the same record and R is at most 2, the two are a read quorum, and no question is sent. The witness must have answered a
+request of the last `FORWARDED_VERSION_S`. Otherwise the testimony may be old, or the replicas may no longer hear this
+node.
 """
 
 from __future__ import annotations
@@ -57,14 +60,17 @@ from respkv.versions.records import identity, is_collection
 WAITING_MAX: Final = 100_000
 """The most commands that may wait for one partition."""
 RUN_BYTES_MAX: Final = 1 << 20
-"""After this many bytes of replies, the rest of a group waits for another turn. A long turn would look like a dead node."""
+"""After this many bytes of replies, the rest of a group waits for another turn. A long turn would look like a dead
+node."""
 WRITTEN_RATIO: Final = 32
-"""This many bytes of written values count as one byte of replies: what a group writes has to fit into the queues to the replicas."""
+"""This many bytes of written values count as one byte of replies: what a group writes has to fit into the queues to the
+replicas."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 FORWARDED_VERSION_S: Final = 0.02
 """The maximum age of a testimony (rule 6). A command may miss writes that other nodes have made in this time."""
 SYNCS_MAX: Final = 5
-"""How often a group waits for this node and a replica to agree on a collection. While other nodes write to it, they might never agree."""
+"""How often a group waits for this node and a replica to agree on a collection. While other nodes write to it, they
+might never agree."""
 
 
 class Executor:
@@ -79,7 +85,10 @@ class Executor:
         growing: frozenset[Run],
         internal_error: Callable[[Exception], object],
     ) -> None:
-        """`fetch` gets scripts from other nodes. `growing` are the functions of the commands that may add to a collection."""
+        """`fetch` gets scripts from other nodes.
+
+        `growing` are the functions of the commands that may add to a collection.
+        """
         store, turn = coordinator.store, coordinator.turn
         self._coordinator = coordinator
         self._me = coordinator.me
@@ -103,7 +112,8 @@ class Executor:
         self.redirect: Callable[[list[Job]], None]
         """Brings commands to another leader. Set by the owner."""
         self.hold: Callable[[CommandBatch, dict[bytes, Inequality]], None]
-        """Takes over a group that cannot run because copies of large collections differ (see `engine.catching_up`). Set by the owner."""
+        """Takes over a group that cannot run because copies of large collections differ (see `engine.catching_up`). Set
+        by the owner."""
         self.repair: Callable[[dict[bytes, Inequality]], None] = lambda _: None
         """Makes such copies equal while commands go on. Set by the owner."""
         self._queues = [PartitionQueue(partition) for partition in range(store.ring_size)]
@@ -194,14 +204,18 @@ class Executor:
             self._ready.append(queue)
 
     def run_now(self, run: Run, words: list[bytes], key: bytes, *, is_write: bool, resp: int) -> bytes | None:
-        """Run a command on one key at once, if its reply needs no other node. Returns None if it does. Raises a ClientError.
+        """Run a command on one key at once, if its reply needs no other node.
 
-        All keys are in memory, and the command is at the default quorum.
+        Returns None if it does. Raises a ClientError. All keys are in memory, and the command is at the default quorum.
         """
         keyspace = self.keyspace
         partition = keyspace.partition(key)
         route = self._routes[partition]
-        if not route.instant_read or not self._queues[partition].is_idle() or (keyspace.is_followed and self.waits.concern(key)):
+        if (
+            not route.instant_read
+            or not self._queues[partition].is_idle()
+            or (keyspace.is_followed and self.waits.concern(key))
+        ):
             return None
         if is_write:
             if self._leaders[partition] != self._me or not self._writes.is_instant(route):
@@ -256,7 +270,10 @@ class Executor:
             shared.setdefault(self._sharing_key(queue), []).append(queue)
         # All groups are formed before one runs, because that may add commands to the other lanes.
         batches = [
-            (CommandBatch(queues, quorum, routes=self._routes, doubtful=self._writes.doubtful, publish=self.publish), is_confirmed)
+            (
+                CommandBatch(queues, quorum, routes=self._routes, doubtful=self._writes.doubtful, publish=self.publish),
+                is_confirmed,
+            )
             for (_, quorum, _, is_confirmed), queues in shared.items()
         ]
         for batch, is_confirmed in batches:
@@ -272,8 +289,9 @@ class Executor:
     def _sharing_key(self, queue: PartitionQueue) -> tuple[Any, Quorums | None, tuple[bool, bool, bool], bool]:
         """Return what partitions have in common if their commands can share a group: (replicas, quorum, kind, needs no question).
 
-        The quorum is enough for each command. Reads do not wait for the writes of others, keys in memory not for the disk, and nobody for
-        a script of others. Blind commands run even if the question fails, so they share it only with each other.
+        The quorum is enough for each command. Reads do not wait for the writes of others, keys in memory not for the
+        disk, and nobody for a script of others. Blind commands run even if the question fails, so they share it only
+        with each other.
         """
         jobs, route, is_alone = queue.waiting, self._routes[queue.partition], queue.is_alone
         queue.is_alone = is_write = has_quorum = is_cold = False
@@ -284,9 +302,16 @@ class Executor:
             is_write = is_write or job.is_write
             is_alone = is_alone or job.is_blind != is_blind or len(job.script) > 0
             has_quorum = has_quorum or job.quorum is not None
-            is_cold = is_cold or (may_be_cold and not all(self._load_queue.is_clear(key, queue.partition) for key in job.keys))
+            is_cold = is_cold or (
+                may_be_cold and not all(self._load_queue.is_clear(key, queue.partition) for key in job.keys)
+            )
         quorum = strictest({job.quorum for job in jobs}, route.quorum) if has_quorum else None
-        return queue.partition if is_alone else route, quorum, (is_write, is_blind, is_cold), is_confirmed and not is_alone
+        return (
+            queue.partition if is_alone else route,
+            quorum,
+            (is_write, is_blind, is_cold),
+            is_confirmed and not is_alone,
+        )
 
     def _is_confirmed_by_sender(self, job: Job, route: Route) -> bool:
         """Return whether the node that has passed a command on has given the only answer that is needed (rule 6)."""
@@ -296,7 +321,9 @@ class Executor:
         if self._turn.now - sender.told_after > FORWARDED_VERSION_S:
             return False
         quorum = route.quorum_for(job.quorum)
-        return max(quorum.r, quorum.pr) <= 2 and len(job.keys) == 1 and job.sender_version == self.version_to_forward(job)
+        return (
+            max(quorum.r, quorum.pr) <= 2 and len(job.keys) == 1 and job.sender_version == self.version_to_forward(job)
+        )
 
     def version_to_forward(self, job: Job) -> bytes | None:
         """Return the identity of this node's record of a command's first key, or None if it cannot answer as a replica at once."""
@@ -318,7 +345,12 @@ class Executor:
             self.go_on(batch)
             return
         try:
-            self._reads.compare(VersionCheck(batch, answered=self.answered, failed=self.fail), batch.keys, batch.partitions, batch.quorum)
+            self._reads.compare(
+                VersionCheck(batch, answered=self.answered, failed=self.fail),
+                batch.keys,
+                batch.partitions,
+                batch.quorum,
+            )
         except ClientError as error:
             self.fail(batch, error)
 
@@ -386,7 +418,9 @@ class Executor:
             batch.jobs = [job for job in dict.fromkeys(batch.jobs + served) if job.reply]
             self.waits.end_run()
         pairs = self._take_changes()
-        before = list(dict.fromkeys([queue.last for queue in batch.queues if queue.last is not None and queue.last.open]))
+        before = list(
+            dict.fromkeys([queue.last for queue in batch.queues if queue.last is not None and queue.last.open])
+        )
         if pairs:
             batch.follow(self._writes.lead(batch, pairs, batch.quorum, after=before))
         elif before:
@@ -450,11 +484,15 @@ class Executor:
             store.merge_pairs(news)
             self._turn.log.append((LOG_WRITES, _encode(news)))
             if self.keyspace.has_fragments:
-                # Nobody would remove what this node has taken in for the replicas, unless it is written for them, with hints.
+                # Nobody would remove what this node has taken in for the replicas, unless it is written for them, with
+                # hints.
                 self.keyspace.pairs += news
 
     def _write_error(self, batch: CommandBatch, partition: int) -> ClientError | None:
-        """Return the error for writes if they are not possible now. The replicas may have changed since the commands arrived."""
+        """Return the error for writes if they are not possible now.
+
+        The replicas may have changed since the commands arrived.
+        """
         if any(job.is_write for job in batch.jobs):
             try:
                 self._writes.check_partition(partition, batch.quorum)
@@ -511,7 +549,8 @@ class Executor:
         batch.jobs = blind
         self.waits.give_up(jobs[:first], error)
         if blind:
-            # The routes may have changed with the timeout. Partitions that ran together would then ask again, and wait as long again.
+            # The routes may have changed with the timeout. Partitions that ran together would then ask again, and wait
+            # as long again.
             for part in batch.split():
                 self._load_queue.when_loaded(part.keys, partial(self._run, part, []))
         else:

@@ -1,6 +1,6 @@
-"""The names and fixed replies of the commands that only nodes send to a leader. `commands.internal` has their functions.
+"""The names and fixed replies of the commands that only nodes send to a leader.
 
-They travel between nodes, so their bytes never change.
+`commands.internal` has their functions. They travel between nodes, so their bytes never change.
 """
 
 from __future__ import annotations

@@ -13,11 +13,13 @@ from respkv.leader.keyspace import Run
 from respkv.pubsub.messages import Message
 
 RESTARTS_MAX: Final = 10
-"""How often a script starts again because it uses further keys. It might invent new names for ever. Then it sees what this node holds."""
+"""How often a script starts again because it uses further keys. It might invent new names for ever. Then it sees what
+this node holds."""
 JOINED_MAX: Final = 64
 """How many calls one job can have. The leader runs them without a pause."""
 NO_ITEMS: Final[list[Any]] = []
-"""Stands for a list that most jobs do not need. Nobody changes it. Three new lists for each command would take longer."""
+"""Stands for a list that most jobs do not need. Nobody changes it. Three new lists for each command would take
+longer."""
 HOPS_MAX: Final = 3
 """How often a command is passed on while nodes disagree about the leader. The last one runs it or refuses it."""
 _TOO_LONG: Final = ClientError(
@@ -26,12 +28,18 @@ _TOO_LONG: Final = ClientError(
 
 
 class Sender:
-    """A node that has sent commands to their leader. If it is a replica of their keys, it has told what it holds of them."""
+    """A node that has sent commands to their leader.
+
+    If it is a replica of their keys, it has told what it holds of them.
+    """
 
     __slots__ = ("epoch", "node", "told_after")
 
     def __init__(self, node: NodeId, *, epoch: int, told_after: float) -> None:
-        """`epoch` is that of its ring. `told_after` is the earliest time at which it can have read its copies, by the leader's clock."""
+        """`epoch` is that of its ring.
+
+        `told_after` is the earliest time at which it can have read its copies, by the leader's clock.
+        """
         self.node = node
         self.epoch = epoch
         self.told_after = told_after
@@ -40,8 +48,8 @@ class Sender:
 class Job:
     """A command on its way to the leader of its keys, and back.
 
-    A pipeline often calls the same command on the same key many times. These calls are one job with one reply, which saves most of the work
-    for each of them.
+    A pipeline often calls the same command on the same key many times. These calls are one job with one reply, which
+    saves most of the work for each of them.
     """
 
     __slots__ = (
@@ -72,7 +80,15 @@ class Job:
     )
 
     def __init__(
-        self, run: Run, words: list[bytes], keys: list[bytes], *, is_write: bool, is_blind: bool, resp: int, quorum: Quorums | None
+        self,
+        run: Run,
+        words: list[bytes],
+        keys: list[bytes],
+        *,
+        is_write: bool,
+        is_blind: bool,
+        resp: int,
+        quorum: Quorums | None,
     ) -> None:
         """`keys` are in one partition."""
         self.run = run
@@ -131,7 +147,10 @@ class Job:
         return max(len(self.joined), 1)
 
     def split(self, replies: list[bytes], *, bytes_max: int) -> list[Job]:
-        """Return a job for each call, because they cannot run without a pause. The first ones have run and have these replies."""
+        """Return a job for each call, because they cannot run without a pause.
+
+        The first ones have run and have these replies.
+        """
         calls: list[Job] = [_Call(self, words) for words in self.calls()]
         for call, reply in zip(calls, replies, strict=False):
             call.reply = reply
@@ -173,7 +192,9 @@ class _Call(Job):
     __slots__ = ("_whole",)
 
     def __init__(self, whole: Job, words: list[bytes]) -> None:
-        super().__init__(whole.run, words, whole.keys, is_write=whole.is_write, is_blind=False, resp=whole.resp, quorum=whole.quorum)
+        super().__init__(
+            whole.run, words, whole.keys, is_write=whole.is_write, is_blind=False, resp=whole.resp, quorum=whole.quorum
+        )
         self.partition = whole.partition
         self.write_by, self.held_since, self.hops_count = whole.write_by, whole.held_since, whole.hops_count
         self._whole = whole

@@ -1,7 +1,7 @@
 """The keys that this node leads, as commands read and change them. Pure.
 
-A command is a plain function of a `Keyspace` and the words of the request. It finds everything in memory, and nothing else happens while
-it runs. `executor` calls it, and sends what it has changed to the other replicas.
+A command is a plain function of a `Keyspace` and the words of the request. It finds everything in memory, and nothing
+else happens while it runs. `executor` calls it, and sends what it has changed to the other replicas.
 
 Rule 1: A command raises its errors before it changes anything.
 Rule 2: A key that has expired does not exist. Its elements are removed before the next write, never by reading.
@@ -34,14 +34,29 @@ from respkv.storage.store import ENTRY_OVERHEAD_BYTES, Store
 from respkv.transport.turn import Turn
 from respkv.versions import records
 from respkv.versions.clock import HybridClock
-from respkv.versions.records import ABSENT, COLLECTION, FOREVER, HEADER_BYTES, LIST, NEVER, NO_FLOOR, SORTED_SET, STRING, VALUE, stamped
+from respkv.versions.records import (
+    ABSENT,
+    COLLECTION,
+    FOREVER,
+    HEADER_BYTES,
+    LIST,
+    NEVER,
+    NO_FLOOR,
+    SORTED_SET,
+    STRING,
+    VALUE,
+    stamped,
+)
 
 Run = Callable[["Keyspace", list[bytes]], bytes]
 """Runs a command, which it gets as words, and returns the reply."""
 
 
 class Keyspace:
-    """The keys. The owner sets `scripts`. The caller of a command sets `asked`, `resp`, `seen` and `has_replaced` before it."""
+    """The keys.
+
+    The owner sets `scripts`. The caller of a command sets `asked`, `resp`, `seen` and `has_replaced` before it.
+    """
 
     def __init__(
         self,
@@ -61,7 +76,8 @@ class Keyspace:
         self.asked: list[bytes] | None = None
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
         self.usable: set[bytes] | None = None
-        """The same, to find them quickly: scripts may have thousands. The first script of a command or a transaction makes this set."""
+        """The same, to find them quickly: scripts may have thousands. The first script of a command or a transaction
+        makes this set."""
         self.has_fragments = False
         """Whether this node stands in for the replicas of these keys, so that it may lack elements of collections."""
         self.resp = 2
@@ -76,27 +92,33 @@ class Keyspace:
         """(partition, key, collection): those that the current command has changed."""
         self._key = b""
         self._part: Part | None = None
-        """One more collection that it has changed, under `_key`. Its record in the store stays valid unless no element is left."""
+        """One more collection that it has changed, under `_key`. Its record in the store stays valid unless no element
+        is left."""
         self._outdated: dict[bytes, None] = {}
         """Keys in `collections` whose records in the store lack the latest changes. Commands see no difference."""
         self._taken = 0
         """The latest stamp at the last `take`. Records with later ones were written since."""
         self.reserved: dict[bytes, dict[bytes, tuple[float, bytes | None]]] = {}
-        """Keys that only some commands may use now. For each token: until when, and the element that the command moves. See `blocked`."""
+        """Keys that only some commands may use now. For each token: until when, and the element that the command moves.
+        See `blocked`."""
         self.busy: dict[bytes, bool] = {}
-        """Reserved keys on which commands get -BUSY instead of waiting, because a script has used them for long, or a function (true)."""
+        """Reserved keys on which commands get -BUSY instead of waiting, because a script has used them for long, or a
+        function (true)."""
         self.located, self.located_in = b"", 0
-        """The key that was looked up last, and its partition. A command and its caller ask for the same one several times."""
+        """The key that was looked up last, and its partition. A command and its caller ask for the same one several
+        times."""
         self.is_followed = False
         """Whether commands wait, or keys are reserved, so that `blocked` has to follow each command."""
         self.places: Sequence[int] = ()
         """For each partition the place of this node among its replicas."""
         self.missing: set[bytes] | None = None
-        """If this keyspace holds copies of some keys (see `engine.plans.cross_partition`): other keys that a command has looked for."""
+        """If this keyspace holds copies of some keys (see `engine.plans.cross_partition`): other keys that a command
+        has looked for."""
         self.observer: Observer | None = None
         """Set while keyspace notifications are on."""
         self.events: list[Event | Message] = []
-        """The events that the observer has found, and what scripts have published. The caller of a command takes them from here."""
+        """The events that the observer has found, and what scripts have published. The caller of a command takes them
+        from here."""
 
     @property
     def now_ms(self) -> int:
@@ -112,11 +134,20 @@ class Keyspace:
 
     def changed_since(self, pairs_count: int) -> set[bytes]:
         """Return the keys that the current command has changed. `pairs_count` is the length of `pairs` before it."""
-        return {*self.pairs[pairs_count::2], *(key for _, key, _ in self._changed), *([] if self._part is None else [self._key])}
+        return {
+            *self.pairs[pairs_count::2],
+            *(key for _, key, _ in self._changed),
+            *([] if self._part is None else [self._key]),
+        }
 
     def new_undo(self) -> Undo:
-        """Return what can undo later changes until the next `take`. It has to be told of each key before it is changed."""
-        return Undo(self._store, pairs=self.pairs, events=self.events, collections=self.collections, outdated=self._outdated)
+        """Return what can undo later changes until the next `take`.
+
+        It has to be told of each key before it is changed.
+        """
+        return Undo(
+            self._store, pairs=self.pairs, events=self.events, collections=self.collections, outdated=self._outdated
+        )
 
     # --- keys of any type
 
@@ -150,7 +181,9 @@ class Keyspace:
         if not records.is_collection(record):
             changed = records.without_expired_value(record, self._turn.wall_ms)
             self._write(key, records.with_expiry(changed, stamp=self._clock.next(), expire_at_ms=at_ms))
-        elif self._packed(key, record) is not None and (made := expiring(record, self._version(partition, record), at_ms)):
+        elif self._packed(key, record) is not None and (
+            made := expiring(record, self._version(partition, record), at_ms)
+        ):
             self._store.replace(partition, key, made)
             if self.pairs and self.pairs[-1] is record and self.observer is None:
                 self.pairs[-1] = made  # An INCR has just written the whole record.
@@ -191,7 +224,10 @@ class Keyspace:
         self._changed.append((partition, key, collection))
 
     def version(self, key: bytes) -> bytes:
-        """Return a value that changes with each write to a key, and with FLUSHALL. It begins with the stamp of the last one."""
+        """Return a value that changes with each write to a key, and with FLUSHALL.
+
+        It begins with the stamp of the last one.
+        """
         if key in self._outdated and records.is_collection(self._store.get(key)):
             self._store.update(self.partition(key), key, self.collections[key])
         return max(records.identity(self._store.get(key)), self._store.floor)
@@ -289,7 +325,10 @@ class Keyspace:
 
     def set_string(self, key: bytes, value: bytes, expire_at_ms: int | None = None) -> None:
         """Write a string over whatever the key holds."""
-        self._put(key, records.string(value, stamp=self._clock.next(), actor=self._local_actor.actor, expire_at_ms=expire_at_ms))
+        self._put(
+            key,
+            records.string(value, stamp=self._clock.next(), actor=self._local_actor.actor, expire_at_ms=expire_at_ms),
+        )
 
     def add_to_string(self, key: bytes, amount: bytes, total: bytes) -> None:
         """Add to the number in a string, which is `total` afterwards. Increments on both sides of a cut add up."""
@@ -299,7 +338,9 @@ class Keyspace:
         part = self._write_again(key, STRING)
         if part is None:
             partition, record = self._locate(key)
-            part = self._write_part(partition, key, record, kind=STRING, is_new=not records.is_visible(record, self._turn.wall_ms))
+            part = self._write_part(
+                partition, key, record, kind=STRING, is_new=not records.is_visible(record, self._turn.wall_ms)
+            )
         part.add(b"", amount, total)
 
     def add_integer(self, key: bytes, amount: int) -> int:
@@ -313,7 +354,9 @@ class Keyspace:
             raise ClientError("increment or decrement would overflow")
         if elements is not None and (value is not None or not record):
             floor = records.flushed_floor(self._store.floor) if self._store.floor else NO_FLOOR
-            made = incremented(record, elements, self._version(partition, record), amount=amount, result=total, floor=floor)
+            made = incremented(
+                record, elements, self._version(partition, record), amount=amount, result=total, floor=floor
+            )
             if made is not None:
                 self._store.replace(partition, key, made, is_alike=records.is_collection(record))
                 self.pairs += (key, made)
@@ -322,7 +365,10 @@ class Keyspace:
         return total
 
     def _packed(self, key: bytes, record: bytes) -> bytes | None:
-        """Return the elements of a key to change them in packed form, if possible. One that changes often in a turn is opened instead."""
+        """Return the elements of a key to change them in packed form, if possible.
+
+        One that changes often in a turn is opened instead.
+        """
         if key in self.collections or (len(self.pairs) > 5 and self.pairs[-6] == key) or self.keeps_siblings(key):
             return None
         return self._store.packed(record) if records.is_collection(record) else b""
@@ -342,7 +388,13 @@ class Keyspace:
     def _write(self, key: bytes, record: bytes) -> None:
         self._store.merge(self.partition(key), key, record)
         pairs = self.pairs
-        if pairs and pairs[-2] == key and self.observer is None and records.is_plain(record) and records.is_plain(pairs[-1]):
+        if (
+            pairs
+            and pairs[-2] == key
+            and self.observer is None
+            and records.is_plain(record)
+            and records.is_plain(pairs[-1])
+        ):
             del pairs[-2:]  # It is newer. A pipeline of SETBIT would send a long string again and again.
         pairs += (key, record)
 
@@ -365,7 +417,10 @@ class Keyspace:
         return self.located_in
 
     def _has(self, record: bytes, kind: int) -> bool:
-        """Return whether clients see the record of a collection. Raises WrongTypeError if they see one of another type."""
+        """Return whether clients see the record of a collection.
+
+        Raises WrongTypeError if they see one of another type.
+        """
         if not record or not records.is_visible(record, self._turn.wall_ms):
             return False
         if not records.is_collection_of(record, kind):
@@ -386,12 +441,18 @@ class Keyspace:
         return cast("SortedSet | None", self.read(key, SORTED_SET))
 
     def write(self, key: bytes, kind: int) -> Part:
-        """Return the elements of a collection to change them. It is created if the key does not exist. Raises WrongTypeError."""
+        """Return the elements of a collection to change them.
+
+        It is created if the key does not exist. Raises WrongTypeError.
+        """
         part = self.write_existing(key, kind)
         return self.overwrite(key, kind) if part is None else part
 
     def write_existing(self, key: bytes, kind: int) -> Part | None:
-        """Return the elements of a collection to change them, or None if the key does not exist. Raises WrongTypeError."""
+        """Return the elements of a collection to change them, or None if the key does not exist.
+
+        Raises WrongTypeError.
+        """
         part = self._write_again(key, kind)
         if part is not None:
             return part

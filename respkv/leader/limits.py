@@ -28,7 +28,9 @@ class Limits:
 
     def apply_settings(self, settings: Settings) -> None:
         self.bulk_bytes_max = settings.proto_max_bulk_len
-        self.reply_bytes_max = settings.client_output_buffer_limit.normal.hard_bytes or settings.maxmemory_clients or sys.maxsize
+        self.reply_bytes_max = (
+            settings.client_output_buffer_limit.normal.hard_bytes or settings.maxmemory_clients or sys.maxsize
+        )
 
     def check_length(self, size: int) -> None:
         """Raise ClientError if a string would become longer than clients may send, before it takes memory."""

@@ -1,7 +1,7 @@
 """Keyspace notifications: messages about what commands do to keys (`notify-keyspace-events`). Pure.
 
-The leader of a key runs the commands on it, and publishes their events once the changes have a quorum. Subscribers on all nodes get them.
-While notifications are on, every write runs on the leader, even a plain SET.
+The leader of a key runs the commands on it, and publishes their events once the changes have a quorum. Subscribers on
+all nodes get them. While notifications are on, every write runs on the leader, even a plain SET.
 """
 
 from __future__ import annotations
@@ -69,7 +69,8 @@ _EXPIRIES: Final = frozenset((b"EX", b"PX", b"EXAT", b"PXAT"))
 _ZADD_OPTIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"))
 _SCORING: Final = frozenset((b"ZADD", b"ZINCRBY", b"GEOADD"))
 _ONLY_DEL: Final = frozenset((b"BITOP", b"SORT", b"GEORADIUS", b"GEORADIUSBYMEMBER", b"GETEX"))
-"""Commands that have only the event `del` if they leave no key. The same holds for EXPIRE, and for commands whose names end with STORE."""
+"""Commands that have only the event `del` if they leave no key. The same holds for EXPIRE, and for commands whose names
+end with STORE."""
 
 
 _PUSHES_FIRST: Final = frozenset((b"LMOVE", b"BLMOVE", b"RPOPLPUSH", b"BRPOPLPUSH"))
@@ -139,7 +140,9 @@ class Notifications:
                 if key in expired:
                     db.events.append(("expired", key))
                 db.events += _events_on(name, key, event, existed=before[key], exists=db.exists(key))
-                if name in {b"SETEX", b"PSETEX"} or (name == b"SET" and not _EXPIRIES.isdisjoint(word.upper() for word in words[3:])):
+                if name in {b"SETEX", b"PSETEX"} or (
+                    name == b"SET" and not _EXPIRIES.isdisjoint(word.upper() for word in words[3:])
+                ):
                     db.events.append(("expire", key))
         db.events += further
         return reply
@@ -162,7 +165,10 @@ def _events_on(name: bytes, key: bytes, event: str, *, existed: bool, exists: bo
 
 
 def _events_of(name: bytes, words: list[bytes]) -> list[str]:
-    """Return the event for each key of a command that has changed something. The last one is also for all further keys."""
+    """Return the event for each key of a command that has changed something.
+
+    The last one is also for all further keys.
+    """
     match name:
         case b"LMOVE" | b"BLMOVE":
             return [words[3].decode().lower()[0] + "pop", words[4].decode().lower()[0] + "push"]

@@ -2,9 +2,12 @@
 
 A text is identified by its SHA1. So a copy is never out of date, and it can come from any node.
 
-Rule 1: A node keeps the texts that it has run in a small file. Like the log, it may lack the last second after a power failure.
-Rule 2: A node that lacks a text asks all live nodes before it replies NOSCRIPT. So a node that is new, or was down, needs no copies first.
-Rule 3: The shared value of the cluster says which libraries exist. Their texts are sent to all live nodes before it changes.
+Rule 1: A node keeps the texts that it has run in a small file. Like the log, it may lack the last second after a power
+failure.
+Rule 2: A node that lacks a text asks all live nodes before it replies NOSCRIPT. So a node that is new, or was down,
+needs no copies first.
+Rule 3: The shared value of the cluster says which libraries exist. Their texts are sent to all live nodes before it
+changes.
 """
 
 from __future__ import annotations
@@ -51,10 +54,12 @@ FIXED_S_MAX: Final = 0.5
 SHOWN_MAX: Final = 128
 """FUNCTION STATS shows so many words of a running command, and so many bytes of each."""
 ABANDONED_S: Final = 60.0
-"""A script that has run for this long is ended if its client has left. The scripts of a transaction have this time together."""
+"""A script that has run for this long is ended if its client has left. The scripts of a transaction have this time
+together."""
 LOG_LINES_MAX: Final = 1000
 LOG_LINE_BYTES_MAX: Final = 4096
-"""What scripts log waits in memory until the turn ends, or for a second if they run beside the node. The rest is dropped."""
+"""What scripts log waits in memory until the turn ends, or for a second if they run beside the node. The rest is
+dropped."""
 LEVELS: Final = ("debug", "verbose", "notice", "warning")
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = codec.decoder(list[bytes])
@@ -92,7 +97,10 @@ class ScriptThread:
         return [word[:SHOWN_MAX] for word in self.words[:SHOWN_MAX]]
 
     def kill(self) -> None:
-        """End the script. Nobody waits for its thread: a single call of a function like `string.find` can take minutes."""
+        """End the script.
+
+        Nobody waits for its thread: a single call of a function like `string.find` can take minutes.
+        """
         self.is_killed = True
         self.ended.set(None)
 
@@ -203,7 +211,10 @@ class Texts:
         return OK
 
     def share(self, sources: list[bytes]) -> Steps:
-        """Keep texts here and on all live nodes. They are on the disk before anything that is saved later, such as a list of libraries."""
+        """Keep texts here and on all live nodes.
+
+        They are on the disk before anything that is saved later, such as a list of libraries.
+        """
         self._take_in(sources)
         self._write()
         yield Rpc(self._peers(), SHARE, _encode(sources))
@@ -227,7 +238,9 @@ class Texts:
         return {FETCH: self._serve_fetch, SHARE: self._serve_share, FORGET: self._serve_forget}
 
     def _serve_fetch(self, request: RpcRequest) -> None:
-        request.answer(_encode([text.source for sha1 in dict.fromkeys(_decode(request.argument)) if (text := self._get(sha1))]))
+        request.answer(
+            _encode([text.source for sha1 in dict.fromkeys(_decode(request.argument)) if (text := self._get(sha1))])
+        )
 
     def _serve_share(self, request: RpcRequest) -> None:
         self._take_in(_decode(request.argument))
@@ -241,7 +254,10 @@ class Texts:
     # --- the file
 
     def restore(self, data: bytes) -> None:
-        """Read the texts that an earlier process has saved. A damaged file counts as empty, because other nodes have them, too."""
+        """Read the texts that an earlier process has saved.
+
+        A damaged file counts as empty, because other nodes have them, too.
+        """
         try:
             self._take_in(_decode(data) if data else [])
         except PeerProtocolError as error:
@@ -271,7 +287,8 @@ class Scripts:
         self._turn, self.texts, self.host = turn, texts, host
         self._machine: Machine | None = None
         self.caller = b""
-        """The name and the rights of the user for whom scripts run now. Empty if there is nothing that the user may not do."""
+        """The name and the rights of the user for whom scripts run now. Empty if there is nothing that the user may not
+        do."""
         self.clock: Callable[[], float] = _no_time
         """Tells how long a script has run. The process sets it. In the simulator, turns and scripts take no time."""
         self._timed_turn = 0
@@ -298,7 +315,9 @@ class Scripts:
     def machine(self) -> Machine:
         """Return the interpreter. Most nodes never need one."""
         if self._machine is None:
-            self._machine = Machine(memory_bytes_max=LUA_BYTES_MAX, redis_version=self.host.redis_version, log=self._log)
+            self._machine = Machine(
+                memory_bytes_max=LUA_BYTES_MAX, redis_version=self.host.redis_version, log=self._log
+            )
         return self._machine
 
     def _log(self, level: int, text: bytes) -> None:
@@ -306,7 +325,10 @@ class Scripts:
             self._turn.events.append((LEVELS[level], as_text(text[:LOG_LINE_BYTES_MAX])))
 
     def may_move(self, keys: list[bytes]) -> bool:
-        """Return whether a script can run beside the node. Copying a large collection would stop the node for longer than the script."""
+        """Return whether a script can run beside the node.
+
+        Copying a large collection would stop the node for longer than the script.
+        """
         return self.may_restart and not any(self.host.elements.is_divided(key) for key in keys)
 
     # --- time
@@ -350,7 +372,10 @@ class Scripts:
     # --- scripts that take long
 
     def in_thread(self, turn: Turn, clock: Callable[[], float]) -> Scripts:
-        """Return the same scripts with an interpreter of their own, for a thread. It must not use what the node changes."""
+        """Return the same scripts with an interpreter of their own, for a thread.
+
+        It must not use what the node changes.
+        """
         host = replace(self.host, ask_node=_refuse, elements=OpenCollections(Garbage()))
         others = Scripts(turn=turn, texts=self.texts.copy(), host=host)
         others.clock, others.may_restart, others._is_in_thread = clock, False, True
@@ -434,4 +459,6 @@ def _no_time() -> float:
 
 
 def _refuse(words: list[bytes], _: int) -> bytes:
-    raise ClientError(f"{as_text(words[0])} is not allowed from a script that takes longer than {SCRIPT_S_MAX * 1000:.0f} ms")
+    raise ClientError(
+        f"{as_text(words[0])} is not allowed from a script that takes longer than {SCRIPT_S_MAX * 1000:.0f} ms"
+    )

@@ -1,10 +1,12 @@
 """Keeps blocked clients in their order while this node takes partitions over. Pure.
 
-Nodes give up a silent leader up to seconds apart, and each one then repeats the waits of its clients at the next leader. So each node
-publishes which leaders it sees. Until all see the same, the partitions are *disputed*: their waits are collected, and none is served.
+Nodes give up a silent leader up to seconds apart, and each one then repeats the waits of its clients at the next
+leader. So each node publishes which leaders it sees. Until all see the same, the partitions are *disputed*: their waits
+are collected, and none is served.
 
-When a cut heals, the leader on this side has taken nothing over, but the waits of the other side come to it. So waits that have lost their
-leader are also collected after a node has returned. Other waits are not delayed, because a link may be flapping.
+When a cut heals, the leader on this side has taken nothing over, but the waits of the other side come to it. So waits
+that have lost their leader are also collected after a node has returned. Other waits are not delayed, because a link
+may be flapping.
 """
 
 from __future__ import annotations
@@ -22,7 +24,8 @@ from respkv.ids import NodeId
 from respkv.leader.blocked import COLLECT_S, BlockedCommands
 
 DISPUTE_MAX_S: Final = SLACK_MAX_S + 1.0
-"""How long a new leader waits for the agreement of all nodes. If some links are cut and others are not, they never agree."""
+"""How long a new leader waits for the agreement of all nodes. If some links are cut and others are not, they never
+agree."""
 
 
 class Takeovers:
@@ -32,7 +35,8 @@ class Takeovers:
         self._membership = membership
         self._waits = waits
         self._led: frozenset[int] = frozenset()
-        """The partitions that this node leads. A node that is alone has none, because the others have leaders of their own."""
+        """The partitions that this node leads. A node that is alone has none, because the others have leaders of their
+        own."""
         self._disputes: list[tuple[float, frozenset[int]]] = []
         """(deadline, partitions) for each takeover that is disputed. The oldest is first."""
         self._disagreed_at = 0.0
@@ -43,7 +47,9 @@ class Takeovers:
     def use_leaders(self, leaders: Sequence[NodeId], view: View, now: float) -> None:
         """Take note of the leader of each partition."""
         self._membership.publish(published.LEADERS, zlib.crc32("".join([*leaders, *sorted(view.usable)]).encode()))
-        led = frozenset(partition for partition, leader in enumerate(leaders) if leader == view.me and len(view.usable) > 1)
+        led = frozenset(
+            partition for partition, leader in enumerate(leaders) if leader == view.me and len(view.usable) > 1
+        )
         if led - self._led:
             self._dispute(led - self._led, now)
         if view.usable - self._usable and now >= self._returned_at + DISPUTE_MAX_S:

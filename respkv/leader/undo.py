@@ -1,7 +1,7 @@
 """Undo what a script or a transaction has changed, and measure the memory that these changes take. Pure.
 
-This is possible because nothing is sent or logged before it has ended. A script is undone if it uses a key that the other replicas were not
-asked about, or takes long. Both are undone if they write too much.
+This is possible because nothing is sent or logged before it has ended. A script is undone if it uses a key that the
+other replicas were not asked about, or takes long. Both are undone if they write too much.
 """
 
 from __future__ import annotations
@@ -49,7 +49,8 @@ class Undo:
         self._counted_pairs = max(len(pairs) - 2, 0)
         self._counted_cells: dict[bytes, tuple[Changes, int]] = {}
         self._counted_bytes = -len(pairs[-1]) if pairs else 0
-        """What `written_bytes` has seen: so many items of `pairs`, so many changes of each collection, and the size of both."""
+        """What `written_bytes` has seen: so many items of `pairs`, so many changes of each collection, and the size of
+        both."""
 
     def keep(self, partition: int, key: bytes) -> None:
         """Remember a key before a command changes it."""
@@ -63,7 +64,10 @@ class Undo:
         self._kept[key] = record, opened, self._collections.get(key)
 
     def written_bytes(self, keys: list[bytes]) -> int:
-        """Return about how much memory all changes and messages take. Call it after each command that writes, with its keys."""
+        """Return about how much memory all changes and messages take.
+
+        Call it after each command that writes, with its keys.
+        """
         for key in keys:
             collection = self._collections.get(key)
             if collection is not None:
@@ -73,7 +77,11 @@ class Undo:
         for place in range(self._counted_pairs, len(pairs) - 2, 2):
             self._counted_bytes += len(pairs[place]) + len(pairs[place + 1]) + PART_BYTES
         self._counted_pairs = max(len(pairs) - 2, 0)
-        return self._counted_bytes + (len(pairs[-1]) if pairs else 0) + (len(self._events) - self._events_count) * PART_BYTES
+        return (
+            self._counted_bytes
+            + (len(pairs[-1]) if pairs else 0)
+            + (len(self._events) - self._events_count) * PART_BYTES
+        )
 
     def _count_cells(self, key: bytes, collection: Collection) -> None:
         part = collection.parts.get(collection.kind())

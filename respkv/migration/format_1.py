@@ -9,8 +9,9 @@ The commit log, the tables, the records and the hints have the same bytes in bot
     resized         this node's progress in a change of N
     node-id         the SHA1 of "host:cluster port". The addresses were not saved, because `cluster-nodes` named all members
 
-Rule: Each node converts its files alone, and format 2 assumes that rings of one epoch are equal. But the replicas depend on N, and a
-node that was down may know an older N. So the epoch says how far a node's N can be trusted, and the highest epoch wins.
+Rule: Each node converts its files alone, and format 2 assumes that rings of one epoch are equal. But the replicas
+depend on N, and a node that was down may know an older N. So the epoch says how far a node's N can be trusted, and the
+highest epoch wins.
 """
 
 from __future__ import annotations
@@ -34,8 +35,8 @@ from respkv.placement.ring import RING_SIZE_MAX, RING_SIZE_MIN, Member, ReplicaS
 RESIZED_FILE = "resized"
 
 PREPARING, SWITCHED = 1, 2
-"""The first stages of a change of N. Each began when all members had finished the one before. While PREPARING, only the old replicas
-had all data. From SWITCHED on, the new ones had."""
+"""The first stages of a change of N. Each began when all members had finished the one before. While PREPARING, only the
+old replicas had all data. From SWITCHED on, the new ones had."""
 
 DOUBTFUL_EPOCH = 1
 """This node may have missed a whole change of N: the others did not wait for it, or it has lost its shared value."""
@@ -100,7 +101,9 @@ def convert_value(old: OldValue, configured: Settings, *, given: Collection[str]
     """
     from_file = shared_config.founding_config(configured, {})
     saved = {name: text for name, text in legacy.translate(old.settings).items() if name in _SHARED_NAMES}
-    value = SharedConfig(old.stamp, old.actor, from_file.settings | saved, old.flush_floor, old.transition, old.rebuilds)
+    value = SharedConfig(
+        old.stamp, old.actor, from_file.settings | saved, old.flush_floor, old.transition, old.rebuilds
+    )
     # Until the first CONFIG SET or FLUSHALL, the configuration competed with the saved value.
     defaults = {name: text for name, text in _CHANGED_DEFAULTS.items() if name not in given and name in saved}
     return shared_config.merge(value, msgspec.structs.replace(from_file, settings=from_file.settings | defaults))

@@ -1,9 +1,9 @@
 """Turns a directory of format 1 into one of format 2.
 
-Rule 1: Each step replaces or deletes one small file atomically, and the content of a file tells its format. So the next start goes on
-where a migration was interrupted. The log and the tables are not touched.
-Rule 2: The ring is replaced before the shared value, because converting it needs the old value. The steps before it only add files that
-format 1 ignores. From the ring on, format 1 refuses the directory.
+Rule 1: Each step replaces or deletes one small file atomically, and the content of a file tells its format. So the next
+start goes on where a migration was interrupted. The log and the tables are not touched.
+Rule 2: The ring is replaced before the shared value, because converting it needs the old value. The steps before it
+only add files that format 1 ignores. From the ring on, format 1 refuses the directory.
 Rule 3: The file that names the format comes last. `node.startup` writes it, as for any directory that lacks it.
 """
 
@@ -28,7 +28,8 @@ from respkv.storage.files import read_checked
 from respkv.storage.small_files import COMPLETE_NAME
 
 INHERITED_FILE = "inherited-settings"
-"""Directives of this node that CONFIG SET made for all nodes in format 1. JSON: name -> [that value, the configured value].
+"""Directives of this node that CONFIG SET made for all nodes in format 1. JSON: name -> [that value, the configured
+value].
 
 Each applies until its configured value changes.
 """
@@ -55,17 +56,25 @@ def migrate(directory: DataDirectory, settings: Settings, *, given: Collection[s
         try:
             _convert(directory, ring, value, settings=settings, given=given)
         except StorageError as error:
-            raise StorageError(f"the migration from format 1 goes on at the next start, and nothing is lost: {error}") from error
+            raise StorageError(
+                f"the migration from format 1 goes on at the next start, and nothing is lost: {error}"
+            ) from error
     # The start reports files that no release has written.
     with suppress(msgspec.DecodeError, PeerProtocolError):
         _doubt_ring_if_marked(directory)
     _apply_inherited(directory, settings, log)
 
 
-def _convert(directory: DataDirectory, ring: OldRing | None, old: OldValue, *, settings: Settings, given: Collection[str]) -> None:
+def _convert(
+    directory: DataDirectory, ring: OldRing | None, old: OldValue, *, settings: Settings, given: Collection[str]
+) -> None:
     """`ring` is None if it was converted before an interruption, or is damaged."""
     value = format_1.convert_value(old, settings, given=given)
-    inherited = {name: (text, settings.show(name)) for name, text in format_1.node_settings(old).items() if settings.show(name) != text}
+    inherited = {
+        name: (text, settings.show(name))
+        for name, text in format_1.node_settings(old).items()
+        if settings.show(name) != text
+    }
     if inherited:
         directory.keep(INHERITED_FILE, msgspec.json.encode(inherited))
     if ring is not None:
@@ -75,7 +84,9 @@ def _convert(directory: DataDirectory, ring: OldRing | None, old: OldValue, *, s
             directory.keep(ADDRESSES_FILE, encode_addresses(addresses))
         may_have_lost_value = old is NO_VALUE and (COMPLETE_NAME not in directory.small_files or bool(directory.losses))
         replication_factor = int(value.settings["replication-factor"])
-        converted = format_1.convert_ring(ring, replication_factor=replication_factor, resize=old.resize, is_doubtful=may_have_lost_value)
+        converted = format_1.convert_ring(
+            ring, replication_factor=replication_factor, resize=old.resize, is_doubtful=may_have_lost_value
+        )
         directory.keep(RING_FILE, converted.encoded)
     if old is not NO_VALUE:
         directory.forget(format_1.RESIZED_FILE)

@@ -1,7 +1,8 @@
 """The node: takes the time and what has arrived, and returns what has to be sent and written. Pure.
 
 Rule 1: Nothing here waits, reads a clock, draws random numbers on its own, or uses a socket or a file.
-Rule 2: Bytes that have arrived come before timers. A process that was stopped reads them before it suspects other nodes.
+Rule 2: Bytes that have arrived come before timers. A process that was stopped reads them before it suspects other
+nodes.
 Rule 3: The log records of a turn are written before anything of that turn is sent.
 """
 
@@ -25,7 +26,9 @@ LOOK_S: Final = 0.002
 class Node(Wiring):
     """A node without sockets, files and clocks."""
 
-    def turn(self, now: float, wall_ms: int, arrivals: Sequence[turns.Arrival], *, late_s: float = 0.0) -> turns.Departures:
+    def turn(
+        self, now: float, wall_ms: int, arrivals: Sequence[turns.Arrival], *, late_s: float = 0.0
+    ) -> turns.Departures:
         """Handle what has arrived, and return what the caller has to do. It may have waited for `late_s`."""
         turn, out, unanswered = self._turn, self._out, self.framing.unanswered
         turn.now, turn.wall_ms = now, self.clock_watch.wall.read(now, wall_ms)
@@ -165,7 +168,9 @@ class Node(Wiring):
             header = frames.pack_header(self.clock.last, self.cluster.ring.epoch, self.cluster.config_hash)
             self.framing.frame(out, header, links)
             out.control = [
-                (peer, header + frames.pack_message(frames.GOSSIP, 0, payload)) for peer, payload in out.control if peer in links
+                (peer, header + frames.pack_message(frames.GOSSIP, 0, payload))
+                for peer, payload in out.control
+                if peer in links
             ]
         else:
             self.framing.held_until = math.inf  # The link may have closed while a frame was held.

@@ -1,9 +1,10 @@
 """Rebuilds a node's memory from its commit log and its tables. Pure.
 
-Rule 1: Replaying merges, so it does not matter how much of the log the tables hold already. Only deletions do not merge: the last
-entry in the log about a hint or about a copy that was given away overrules the tables.
-Rule 2: A write that the log does not confirm may be on no other replica, so the node keeps a hint for each of them. These hints
-must be in the log before the node runs, because the next confirmation in the log covers everything before it.
+Rule 1: Replaying merges, so it does not matter how much of the log the tables hold already. Only deletions do not
+merge: the last entry in the log about a hint or about a copy that was given away overrules the tables.
+Rule 2: A write that the log does not confirm may be on no other replica, so the node keeps a hint for each of them.
+These hints must be in the log before the node runs, because the next confirmation in the log covers everything before
+it.
 """
 
 from __future__ import annotations
@@ -18,7 +19,15 @@ from respkv.errors import DamageError
 from respkv.ids import NodeId, is_node_id
 from respkv.storage.freeze import HINTS_PARTITION, REAPED_PARTITION, SECTIONS_PARTITION
 from respkv.storage.hints import HintBook
-from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED, LOG_HINTS, LOG_HINTS_DROPPED, LOG_KEYS_DROPPED, LOG_REAPED, LOG_WRITES
+from respkv.storage.log_format import (
+    LOG_CHECKPOINT,
+    LOG_CONFIRMED,
+    LOG_HINTS,
+    LOG_HINTS_DROPPED,
+    LOG_KEYS_DROPPED,
+    LOG_REAPED,
+    LOG_WRITES,
+)
 from respkv.storage.section_rows import read_sections, refers_to_rows, section_of
 from respkv.storage.store import Store
 from respkv.versions.clock import HybridClock
@@ -46,7 +55,9 @@ def _owned(body: bytes) -> tuple[NodeId, list[bytes]]:
 class Restoration:
     """The memory of a node that starts. Call `replay`, then `read_tables`, then `owe_tail`."""
 
-    def __init__(self, *, ring_size: int, flush_floor: int, hints_bytes_max: int, memory_bytes_max: int, now: float) -> None:
+    def __init__(
+        self, *, ring_size: int, flush_floor: int, hints_bytes_max: int, memory_bytes_max: int, now: float
+    ) -> None:
         """`flush_floor` is the stamp of the last FLUSHALL, or 0."""
         self.store = Store(ring_size=ring_size, floor=flush_floor.to_bytes(8) if flush_floor else b"")
         self.store.bound(memory_bytes_max)
@@ -58,7 +69,8 @@ class Restoration:
         self._tail: deque[tuple[int, list[bytes]]] = deque()
         """(position, keys) of the writes that are not confirmed."""
         self._checkpoints: dict[int, int] = {}
-        """The position of each checkpoint by its number. Every process counts from 1, so a later one replaces an earlier one."""
+        """The position of each checkpoint by its number. Every process counts from 1, so a later one replaces an
+        earlier one."""
         self._forgotten: set[bytes] = set()
         self._sections: dict[tuple[int, bytes], dict[int, bytes]] = {}
         """(partition, key) -> the sections of a large collection by number."""
@@ -149,7 +161,8 @@ class Restoration:
             if collection is not None:
                 self.store.warm_divided(partition, key, collection, set(rows))
             elif key not in self.store.records(partition):
-                # Without all its rows it is lost, like every other key whose row was damaged. Its own row must not be loaded later.
+                # Without all its rows it is lost, like every other key whose row was damaged. Its own row must not be
+                # loaded later.
                 self.store.forget(partition, key, in_tables=True)
         for (partition, key), rows in self._sections.items():
             if key not in self.store.elements.rows:

@@ -1,6 +1,7 @@
 """Decides how a node starts. Pure: the server and the simulator read the directory and write what is decided here.
 
-1. `Startup(...)` takes the small files. If `set_aside_reason` is not empty, the caller moves log and tables away, and deletes
+1. `Startup(...)` takes the small files. If `set_aside_reason` is not empty, the caller moves log and tables away, and
+deletes
    `obsolete_files`. Then it writes `new_files`.
 2. `restore` takes the log and the tables. After a DamageError the caller may repair the tables and call it again.
 3. `build_node` takes the result, and what was found damaged.
@@ -50,9 +51,10 @@ class Startup:
         users: Mapping[str, bytes] | None = None,
         newest_format: int = formats.NEWEST,
     ) -> None:
-        """The id in `address` is for a new directory. `given` names the configured directives. `users` has the rules of each.
+        """The id in `address` is for a new directory.
 
-        With a lower `newest_format`, the node acts like an earlier release. Raises ConfigurationError if the directory is newer.
+        `given` names the configured directives. `users` has the rules of each. With a lower `newest_format`, the node
+        acts like an earlier release. Raises ConfigurationError if the directory is newer.
         """
         self.new_files: dict[str, bytes] = {}
         self.obsolete_files: tuple[str, ...] = FILES_ABOUT_DATA
@@ -63,7 +65,8 @@ class Startup:
         has_left = files.get(RING_FILE) == b""
         if has_left:
             self.obsolete_files += FILES_ABOUT_CLUSTER
-            # It also takes a new id. With its former one, a node that has founded a cluster alone would found the same one again.
+            # It also takes a new id. With its former one, a node that has founded a cluster alone would found the same
+            # one again.
             files = {}
         self.me = files.get(NODE_FILE, address.node.encode()).decode()
         """The id belongs to the directory. It stays the same when the address of the node changes."""
@@ -119,13 +122,18 @@ class Startup:
             config = shared_config.merge(founding, shared_config.decode(files[SHARED_CONFIG_FILE]))
             for name, in_file, in_force in shared_config.differences(founding, config):
                 if name in given:
-                    self._events.append(("notice", f"{name} is {in_force}, as CONFIG SET made it, not {in_file} as the file says"))
+                    self._events.append(
+                        ("notice", f"{name} is {in_force}, as CONFIG SET made it, not {in_file} as the file says")
+                    )
             if settings.restore_users:
                 config = shared_config.with_other_users(config, self._users)
                 self.new_files[SHARED_CONFIG_FILE] = shared_config.encode(config)
             elif self._users and self._users != shared_config.users_in(config):
                 self._events.append(
-                    ("notice", "the users are those of the cluster, not those of the configuration; ACL LOAD replaces them")
+                    (
+                        "notice",
+                        "the users are those of the cluster, not those of the configuration; ACL LOAD replaces them",
+                    )
                 )
             settings.update(shared_config.shared_settings(config))
         return config
@@ -155,15 +163,18 @@ class Startup:
         wall_ms: int,
         facts: dict[str, Any] | None = None,
     ) -> Node:
-        """Return the running node. `files` are the small files as they are by now, `damages` says what durable data is missing.
+        """Return the running node.
 
-        `listed` are the addresses in `cluster-nodes`.
+        `files` are the small files as they are by now, `damages` says what durable data is missing. `listed` are the
+        addresses in `cluster-nodes`.
 
         Raises DamageError if data is missing and there is no replica to copy it from.
         """
         settings, ring = self._settings, self._ring
         if damages and ring.replica_count < 2 and not settings.accept_data_loss:
-            raise DamageError("there is no other replica to copy it from; `--accept-data-loss yes` starts with what is left")
+            raise DamageError(
+                "there is no other replica to copy it from; `--accept-data-loss yes` starts with what is left"
+            )
         owed = restoration.owe_tail(me=self.me, replicas=lambda partition: ring.placements[partition].stored)
         node = Node(
             address=self._address,

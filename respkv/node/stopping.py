@@ -4,8 +4,10 @@ A node that is told to stop goes through these steps, all within `shutdown-timeo
 
 1. It hands over what it leads (see `handover`). It still serves its clients, and shows them the new leaders.
 2. It closes its clients, each between two commands.
-3. It sends its scripts and hints to the nodes that stay, and waits until its writes are acknowledged by all replicas or have hints.
-4. It answers the last commands that other nodes have sent. If these stop as well, it stays until they have answered their clients.
+3. It sends its scripts and hints to the nodes that stay, and waits until its writes are acknowledged by all replicas or
+have hints.
+4. It answers the last commands that other nodes have sent. If these stop as well, it stays until they have answered
+their clients.
 """
 
 from __future__ import annotations
@@ -28,7 +30,8 @@ STEP_S: Final = 0.005
 HANDOVER_RATIO: Final = 0.5
 """The part of `shutdown-timeout` that step 1 may take."""
 DISMISSAL_S: Final = 0.25
-"""How long a client may go on with a pipeline or a transaction. Waits of blocked clients are ended again at this interval."""
+"""How long a client may go on with a pipeline or a transaction. Waits of blocked clients are ended again at this
+interval."""
 LAST_COMMANDS_S: Final = 2.0
 """The limit of step 4. Commands keep coming for partitions that no other replica can lead."""
 
@@ -37,7 +40,14 @@ class Stopping:
     """Whether and how the node is stopping."""
 
     def __init__(
-        self, local: LocalNode, handover: Handover, *, executor: Executor, admission: Admission, forwarding: Forwarding, handoff: Handoff
+        self,
+        local: LocalNode,
+        handover: Handover,
+        *,
+        executor: Executor,
+        admission: Admission,
+        forwarding: Forwarding,
+        handoff: Handoff,
     ) -> None:
         self._executor = executor
         self._local = local
@@ -73,7 +83,10 @@ class Stopping:
             self._local.operations.start(self._leave(), on_done=self._end)
 
     def abandon(self, code: int) -> None:
-        """Refuse new requests, and stop once the pending ones are answered. For a node that cannot go on with its data or its id."""
+        """Refuse new requests, and stop once the pending ones are answered.
+
+        For a node that cannot go on with its data or its id.
+        """
         if self.code is None:
             self.code, self._deadline = code, self._turn.now + self._settings.shutdown_timeout
         self._admission.is_closed = True
@@ -100,11 +113,15 @@ class Stopping:
         self._kill_busy_scripts()
         has_peers = len(self._local.live.usable()) > 1
         if has_peers:
-            has_agreed = yield from self._handover.hand_over(until=started + HANDOVER_RATIO * self._settings.shutdown_timeout)
+            has_agreed = yield from self._handover.hand_over(
+                until=started + HANDOVER_RATIO * self._settings.shutdown_timeout
+            )
             if has_agreed:
                 self._log(f"handed over its partitions in {(turn.now - started) * 1000:.0f} ms")
             else:
-                turn.events.append(("warning", "not all nodes agree on the new leaders, so some of their commands may fail"))
+                turn.events.append(
+                    ("warning", "not all nodes agree on the new leaders, so some of their commands may fail")
+                )
         yield from self._close_clients()
         self._handover.needs_replicas = False
         if has_peers:
@@ -123,7 +140,9 @@ class Stopping:
     def _has_undelivered(self) -> bool:
         local = self._local
         owners = self._handoff.usable.intersection(local.hints.rows)
-        return bool(local.coordinator.writes) or any(not local.membership.application_value(node, published.REFUSES) for node in owners)
+        return bool(local.coordinator.writes) or any(
+            not local.membership.application_value(node, published.REFUSES) for node in owners
+        )
 
     def _answer_peers(self) -> Generator[Step, Any, None]:
         until = self._turn.now + LAST_COMMANDS_S

@@ -1,7 +1,7 @@
 """What goes into a turn of the node, and what comes out of it.
 
-An arrival is a tuple that begins with one of the kinds below. The departures have a list for each kind of effect. The caller carries
-them out in this order: log records, then frames and replies, then everything else.
+An arrival is a tuple that begins with one of the kinds below. The departures have a list for each kind of effect. The
+caller carries them out in this order: log records, then frames and replies, then everything else.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ SIGNALLED: Final = 12  # (kind, name): "TERM", "INT", ...
 PRESSURE: Final = 13  # (kind, free_disk_bytes): without the bytes that a compaction needs
 CLIENT_ENDED: Final = 14  # (kind, connection_id): it sends nothing more, but may still read
 PEER_BACKLOG: Final = 15  # (kind, node_id, bytes): what waits to be sent to this peer, or 0 if it is little
-CLIENT_HELD: Final = 16  # (kind, connection_id, is_held): whether it does not read its replies, so that its commands have to wait
+CLIENT_HELD: Final = (
+    16  # (kind, connection_id, is_held): whether it does not read its replies, so that its commands have to wait
+)
 ID_TAKEN: Final = 17  # (kind,): another running process has the id of this node, and precedes it
 THREAD_ENDED: Final = 18  # (kind, done): see `Departures.threads`
 OTHER_CLUSTER: Final = 19  # (kind, address): the node there belongs to another cluster
@@ -62,10 +64,11 @@ class Departures:
         self.loads: list[tuple[int, list[tuple[int, bytes]]]] = []
         """(token, [(partition, key), ...]): read these records from the tables, then report LOADED."""
         self.scans: list[tuple[int, int, int, int]] = []
-        """(token, partition, first_hash, limit): read rows of the tables in the order of their hash, then report SCANNED."""
+        """(token, partition, first_hash, limit): read rows of the tables in the order of their hash, then report
+        SCANNED."""
         self.freeze: Any = None
-        """Begin a new log segment now. Write what `freeze.batches()` yields to the tables: lists of (partition, key, record or None for a
-        deletion). Flush them, report FLUSHED, and delete the older log segments."""
+        """Begin a new log segment now. Write what `freeze.batches()` yields to the tables: lists of (partition, key,
+        record or None for a deletion). Flush them, report FLUSHED, and delete the older log segments."""
         self.purge_below: bytes | None = None
         """Delete all records from the tables whose first 8 bytes are less than this stamp."""
         self.threads: list[tuple[Callable[[], None], Callable[[], object]]] = []

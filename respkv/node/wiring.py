@@ -124,7 +124,10 @@ class Wiring:
         directory_format: int = formats.BASE,
         newest_format: int = formats.NEWEST,
     ) -> None:
-        """`store`, `hints` and `clock` were restored from the disk. `listed` is `cluster-nodes`. `facts` are shown by INFO."""
+        """`store`, `hints` and `clock` were restored from the disk.
+
+        `listed` is `cluster-nodes`. `facts` are shown by INFO.
+        """
         me = self.me = address.node
         self.settings = settings
         self.store, self.hints, self.clock = store, hints, clock
@@ -155,9 +158,13 @@ class Wiring:
             serve=lambda call: self.rpc_server.serve(call),  # noqa: PLW0108 - it is built later
             internal_error=partial(report_bug, self.statistics, turn),
         )
-        self.upgrades = Upgrades(self.cluster, self.ring_paxos, self.membership, start=self._start, newest=newest_format)
+        self.upgrades = Upgrades(
+            self.cluster, self.ring_paxos, self.membership, start=self._start, newest=newest_format
+        )
         self.replica = Replica(store=store, turn=turn, hints=hints, load_queue=self.load_queue)
-        self.persistence = Persistence(coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics)
+        self.persistence = Persistence(
+            coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics
+        )
         self.freeze_soon = self.persistence.freeze_soon
         self._build_background(rng)
         self._build_executor()
@@ -171,7 +178,14 @@ class Wiring:
         self._apply_changes()
 
     def _build_cluster(
-        self, address: MemberAddress, *, actor: bytes, ring: Ring, config: SharedConfig, rng: random.Random, directory_format: int
+        self,
+        address: MemberAddress,
+        *,
+        actor: bytes,
+        ring: Ring,
+        config: SharedConfig,
+        rng: random.Random,
+        directory_format: int,
     ) -> None:
         turn = self._turn
         self.membership = Membership(
@@ -228,7 +242,9 @@ class Wiring:
     def _build_executor(self) -> None:
         """Build what runs the commands of the keys that this node leads, and what it publishes to."""
         self.clients: dict[int, Session] = {}
-        self.subscriptions = Subscriptions(live=self.live, rpc=self.operations.rpc, on_new_link=lambda: self.tracking.forget_all())  # noqa: PLW0108
+        self.subscriptions = Subscriptions(
+            live=self.live, rpc=self.operations.rpc, on_new_link=lambda: self.tracking.forget_all()
+        )  # noqa: PLW0108
         self.messages = Messages(self.subscriptions, turn=self._turn)
         self.notifications = Notifications(self.messages, show_line=lambda line: show_line(self.context, line))
         self.tracking = Tracking(self.subscriptions, clients=self.clients, settings=self.settings, turn=self._turn)
@@ -237,7 +253,9 @@ class Wiring:
             self.coordinator,
             publish=self.notifications.publish,
             fetch=self._fetch_scripts,
-            growing=frozenset(each.run for each in COMMANDS.values() if "denyoom" in each.flags and each.run is not None),
+            growing=frozenset(
+                each.run for each in COMMANDS.values() if "denyoom" in each.flags and each.run is not None
+            ),
             internal_error=self.operations.internal_error,
         )
 
@@ -275,13 +293,17 @@ class Wiring:
             members=self.reaper.members,
             ripe_age_ms=self.reaper.ripe_age_ms,
         )
-        self.rebuild = Rebuild(local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=self._start_again)
+        self.rebuild = Rebuild(
+            local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=self._start_again
+        )
         self.moving = Moving(local, self.anti_entropy)
         self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
         self.ring_changes = RingChanges(local, self.ring_paxos)
         self.downtime = Downtime(local, rebuild=self.rebuild, save_file=self._save)
 
-    def _build_joining(self, me: MemberAddress, *, listed: Sequence[MemberAddress], saved: bytes | None, config: SharedConfig) -> None:
+    def _build_joining(
+        self, me: MemberAddress, *, listed: Sequence[MemberAddress], saved: bytes | None, config: SharedConfig
+    ) -> None:
         cluster, live = self.cluster, self.live
         self.addresses = Addresses(
             me, saved=saved, listed=listed, cluster=cluster, live=live, membership=self.membership, save_file=self._save
@@ -328,7 +350,9 @@ class Wiring:
             statistics=self.statistics,
             facts=facts,
             close_client=lambda client_id: self.admission.close(self._out, client_id),
-            run_transaction=lambda client, queued, on_done: run_transaction(self.dispatcher, client, queued, on_done=on_done),
+            run_transaction=lambda client, queued, on_done: run_transaction(
+                self.dispatcher, client, queued, on_done=on_done
+            ),
             run_in_thread=lambda work, done: self._out.threads.append((work, done)),
             shut_down=lambda client, is_hurried: self.stopping.on_command(client, is_hurried=is_hurried),
             is_stopping=lambda: self.stopping.code is not None,
@@ -339,7 +363,9 @@ class Wiring:
             has_left=self.joining.has_left,
             why_outside=self.joining.problem,
             mark_node=self.downtime.mark,
-            repair_figures=lambda: self.anti_entropy.info() | self.background.info() | self.reaper.figures() | self.expiry.figures(),
+            repair_figures=lambda: (
+                self.anti_entropy.info() | self.background.info() | self.reaper.figures() | self.expiry.figures()
+            ),
         )
 
     def _build_service(self) -> None:
@@ -348,15 +374,28 @@ class Wiring:
         self.command_stats = CommandStats(context)
         self.schedule = Schedule(self.coordinator, self.executor.keyspace.limits, self.clients, context.pause)
         self.forwarding = Forwarding(self.operations, self.executor, self.live)
-        self.dispatcher = Dispatcher(context, command_stats=self.command_stats, schedule=self.schedule, forwarding=self.forwarding)
+        self.dispatcher = Dispatcher(
+            context, command_stats=self.command_stats, schedule=self.schedule, forwarding=self.forwarding
+        )
         self.admission = Admission(self.dispatcher)
         self.handover = Handover(
-            self.operations, executor=self.executor, forwarding=self.forwarding, membership=self.membership, topology=self.topology
+            self.operations,
+            executor=self.executor,
+            forwarding=self.forwarding,
+            membership=self.membership,
+            topology=self.topology,
         )
         self.stopping = Stopping(
-            self.local, self.handover, executor=self.executor, admission=self.admission, forwarding=self.forwarding, handoff=self.handoff
+            self.local,
+            self.handover,
+            executor=self.executor,
+            admission=self.admission,
+            forwarding=self.forwarding,
+            handoff=self.handoff,
         )
-        self.rpc_server = RpcServer(self.operations, self.command_stats, statistics=self.statistics, handlers=self._calls())
+        self.rpc_server = RpcServer(
+            self.operations, self.command_stats, statistics=self.statistics, handlers=self._calls()
+        )
         self.peers = FrameHandlers(
             cluster=self.cluster,
             handoff=self.handoff,
@@ -373,7 +412,9 @@ class Wiring:
     def _build_upkeep(self) -> None:
         """Build the background work that only concerns this node."""
         self.clock_watch = ClockWatch(coordinator=self.coordinator, membership=self.membership, settings=self.settings)
-        self.pressure = Pressure(coordinator=self.coordinator, replica=self.replica, settings=self.settings, freeze_soon=self.freeze_soon)
+        self.pressure = Pressure(
+            coordinator=self.coordinator, replica=self.replica, settings=self.settings, freeze_soon=self.freeze_soon
+        )
         self.expiry = Expiry(
             executor=self.executor,
             operations=self.operations,
@@ -423,7 +464,15 @@ class Wiring:
         )
         """The background work, in the order in which it runs."""
         self.waiting: tuple[Waiting, ...] = (
-            *(self.executor, self.operations, self.forwarding, self.handoff, self.expiry, self.persistence, self.schedule),
+            *(
+                self.executor,
+                self.operations,
+                self.forwarding,
+                self.handoff,
+                self.expiry,
+                self.persistence,
+                self.schedule,
+            ),
             *self.machines,
             self.stopping,
         )
@@ -434,7 +483,10 @@ class Wiring:
         """Return the handlers of the calls that nodes make of each other."""
         local, anti_entropy = self.local, self.anti_entropy
         exchange_server = ExchangeServer(
-            local, is_busy_for=anti_entropy.is_busy_for, on_complete=anti_entropy.completed_with, figures=anti_entropy.figures
+            local,
+            is_busy_for=anti_entropy.is_busy_for,
+            on_complete=anti_entropy.completed_with,
+            figures=anti_entropy.figures,
         )
         return {
             forwarding.CALL: self.forwarding.serve,

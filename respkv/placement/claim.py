@@ -6,9 +6,10 @@ Each partition has a replica set: the nodes that hold a copy of it. These are th
 2. Balance: each node holds replicas in proportion to its weight.
 3. Few moves: as few replicas as possible move, because each move copies data.
 
-`first_sets` divides the partitions of a new ring. `Plan` finds the next replica sets after nodes have come or gone. It moves one replica at
-a time. Each node has bounds for the number of its replicas. While a node is outside its bounds, a replica moves from a node that has too
-many, or can spare one, to a node that has room. If zones rule out the direct way, other nodes pass replicas on between the two.
+`first_sets` divides the partitions of a new ring. `Plan` finds the next replica sets after nodes have come or gone. It
+moves one replica at a time. Each node has bounds for the number of its replicas. While a node is outside its bounds, a
+replica moves from a node that has too many, or can spare one, to a node that has room. If zones rule out the direct
+way, other nodes pass replicas on between the two.
 
 Places without a node belong to an imaginary node that may not hold anything.
 """
@@ -106,7 +107,10 @@ class Plan:
         """The partitions of which each zone holds as many replicas as it may."""
 
     def steps(self) -> Iterator[None]:
-        """Move replicas until all nodes are within their bounds. Each step takes less than half a millisecond in small clusters."""
+        """Move replicas until all nodes are within their bounds.
+
+        Each step takes less than half a millisecond in small clusters.
+        """
         for partition, replicas in enumerate(self._present):
             if partition % PARTITIONS_PER_STEP == 0:
                 yield
@@ -130,7 +134,10 @@ class Plan:
         return self.result()
 
     def _begin(self, partition: int, replicas: list[int]) -> None:
-        """Take in a partition with those of its replicas that can stay. Vacate a place where a zone or the partition has too many."""
+        """Take in a partition with those of its replicas that can stay.
+
+        Vacate a place where a zone or the partition has too many.
+        """
         for place in replicas:
             self._held[place].add(partition)
             self._held_before[place].add(partition)
@@ -167,7 +174,8 @@ class Plan:
     def _find_chain(self, givers: list[int], takers: list[int]) -> list[int]:
         """Return a chain of nodes from a giver to a taker, or an empty list if there is none.
 
-        In the chain [a, b, c], a hands one partition to b, and b hands another one to c. Nearly all chains have two nodes.
+        In the chain [a, b, c], a hands one partition to b, and b hands another one to c. Nearly all chains have two
+        nodes.
         """
         emptiest_first = sorted(takers, key=self._fullness)
         for giver in sorted(givers, key=self._fullness, reverse=True):
@@ -254,10 +262,13 @@ class Plan:
                     changed = True
 
 
-def first_sets(members: Sequence[tuple[str, int]], *, ring_size: int, replica_count: int) -> tuple[tuple[int, ...], ...]:
+def first_sets(
+    members: Sequence[tuple[str, int]], *, ring_size: int, replica_count: int
+) -> tuple[tuple[int, ...], ...]:
     """Divide the partitions of a new ring among its members, given as (zone, weight).
 
-    Each partition goes to the nodes that have the smallest part of their share so far. That is fast, and `Plan` corrects the rest.
+    Each partition goes to the nodes that have the smallest part of their share so far. That is fast, and `Plan`
+    corrects the rest.
     """
     nodes = [Candidate(*member) for member in members]
     replica_count = min(replica_count, len(nodes))

@@ -1,7 +1,8 @@
 """The ring: its members, and which of them hold copies of each partition.
 
-The partitions never change, only the nodes that hold them (Dynamo section 6.2, strategy 3). A ring is a value. Every change makes a new
-ring with the next epoch, and a majority of the nodes that hold partitions has to choose it (see `cluster.ring_paxos`).
+The partitions never change, only the nodes that hold them (Dynamo section 6.2, strategy 3). A ring is a value. Every
+change makes a new ring with the next epoch, and a majority of the nodes that hold partitions has to choose it (see
+`cluster.ring_paxos`).
 
 A partition moves from its present replica set to the next one in stages. Each stage is an epoch of its own:
 
@@ -118,7 +119,9 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def newcomers(self) -> frozenset[NodeId]:
         """The nodes that get partitions which they do not hold yet."""
-        return self.nodes({place for present, following in self.transfers for place in following if place not in present})
+        return self.nodes(
+            {place for present, following in self.transfers for place in following if place not in present}
+        )
 
     @cached_property
     def voters(self) -> frozenset[NodeId]:
@@ -140,9 +143,10 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return self.holders.union(member.node for member in self.members if member.weight)
 
     def is_outsider(self, node: NodeId) -> bool:
-        """Return whether a node is no member, or has held no partition since it joined. It may have been a member before, and forgotten.
+        """Return whether a node is no member, or has held no partition since it joined.
 
-        Only nodes that hold partitions vote, so the ring names no disk of an outsider.
+        It may have been a member before, and forgotten. Only nodes that hold partitions vote, so the ring names no disk
+        of an outsider.
         """
         if node not in self.places:
             return True
@@ -208,8 +212,14 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def _owners(self) -> list[int]:
-        """The owner of each partition, twice, because the first partition follows the last one. NOBODY: it is to leave."""
-        owners = {replicas: replicas[0] if replicas and self.members[replicas[0]].weight else NOBODY for replicas in self.different_sets}
+        """The owner of each partition, twice, because the first partition follows the last one.
+
+        NOBODY: it is to leave.
+        """
+        owners = {
+            replicas: replicas[0] if replicas and self.members[replicas[0]].weight else NOBODY
+            for replicas in self.different_sets
+        }
         return [owners[replicas] for replicas in self.sets] * 2
 
     @cached_property
@@ -222,7 +232,10 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     def copied_counts(self) -> Mapping[NodeId, int]:
         """The number of partitions that each newcomer gets."""
         return Counter(
-            self.members[place].node for partition, following in self.moves for place in following if place not in self.sets[partition]
+            self.members[place].node
+            for partition, following in self.moves
+            for place in following
+            if place not in self.sets[partition]
         )
 
     @cached_property
@@ -237,7 +250,10 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return self._encode_with(*([] if self.format == formats.BASE else [self.format]))
 
     def marked(self, number: int) -> bytes:
-        """Return the ring as bytes for a directory of some format. Releases that do not read this format refuse them."""
+        """Return the ring as bytes for a directory of some format.
+
+        Releases that do not read this format refuse them.
+        """
         return self.encoded if number <= self.format else self._encode_with(self.format, number)
 
     def _encode_with(self, *optional: int) -> bytes:
@@ -291,8 +307,13 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         )
 
     def with_weights(self, weights: Mapping[NodeId, int]) -> Ring:
-        """Return the next ring with other shares for some members. If they have a part in the present change, it begins anew."""
-        members = [msgspec.structs.replace(member, weight=weights.get(member.node, member.weight)) for member in self.members]
+        """Return the next ring with other shares for some members.
+
+        If they have a part in the present change, it begins anew.
+        """
+        members = [
+            msgspec.structs.replace(member, weight=weights.get(member.node, member.weight)) for member in self.members
+        ]
         start = msgspec.structs.replace(self, stage=0, moves=()) if self.holders & weights.keys() else self
         return start.with_members(members)
 
@@ -305,9 +326,14 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return msgspec.structs.replace(self, members=tuple(members))
 
     def moving_to(self, sets: Sequence[ReplicaSet]) -> Ring:
-        """Return the next ring, which begins to move partitions. If none has to move, nothing but the owners changes."""
+        """Return the next ring, which begins to move partitions.
+
+        If none has to move, nothing but the owners changes.
+        """
         moves = {
-            partition: new for partition, (old, new) in enumerate(zip(self.sets, sets, strict=True)) if old != new and set(old) != set(new)
+            partition: new
+            for partition, (old, new) in enumerate(zip(self.sets, sets, strict=True))
+            if old != new and set(old) != set(new)
         }
         if not moves:
             return self._next(sets=tuple(sets), is_due=False)
@@ -315,14 +341,24 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return self._next(sets=reordered, stage=COPY, moves=tuple(moves.items()), is_due=False)
 
     def at_stage(self, stage: int) -> Ring:
-        """Return the next ring, with another stage of the present change. After the last one, the next replica sets are the only ones."""
+        """Return the next ring, with another stage of the present change.
+
+        After the last one, the next replica sets are the only ones.
+        """
         if stage <= BOTH:
             return self._next(stage=stage)
         moves = dict(self.moves)
-        return self._next(sets=tuple(moves.get(partition, replicas) for partition, replicas in enumerate(self.sets)), stage=0, moves=())
+        return self._next(
+            sets=tuple(moves.get(partition, replicas) for partition, replicas in enumerate(self.sets)),
+            stage=0,
+            moves=(),
+        )
 
     def without(self, lost: Collection[NodeId]) -> Ring:
-        """Return the ring after a recovery: nodes that are lost for ever hold nothing. The partitions are to be divided anew."""
+        """Return the ring after a recovery: nodes that are lost for ever hold nothing.
+
+        The partitions are to be divided anew.
+        """
         gone = {place for node, place in self.places.items() if node in lost}
         staying = [place for place in range(len(self.members)) if place not in gone]
         # If all others were told to leave, they have to stay.
@@ -340,8 +376,13 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         )
 
     def unmoved(self) -> Ring:
-        """Return the next ring, without the present change. Members that hold nothing leave, and those that were to leave stay."""
-        return self._next(members=self._members_keeping(set().union(*self.different_sets)), stage=0, moves=(), is_due=False)
+        """Return the next ring, without the present change.
+
+        Members that hold nothing leave, and those that were to leave stay.
+        """
+        return self._next(
+            members=self._members_keeping(set().union(*self.different_sets)), stage=0, moves=(), is_due=False
+        )
 
 
 class _Packed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
@@ -391,7 +432,8 @@ def _unpack(data: bytes, *, count: int) -> tuple[ReplicaSet, ...]:
 def decode_ring(data: bytes) -> Ring:
     """Read a ring from another node or a file. Raises msgspec.DecodeError if it is not valid.
 
-    A node gets each ring several times: when it votes, when the ring is chosen, and from peers. What it works out is kept in the ring.
+    A node gets each ring several times: when it votes, when the ring is chosen, and from peers. What it works out is
+    kept in the ring.
     """
     packed = _decode_packed(data)
     if not formats.BASE <= packed.format <= formats.NEWEST:
@@ -405,7 +447,8 @@ def decode_ring(data: bytes) -> Ring:
     if problem:
         raise msgspec.ValidationError(problem)
     if not packed.mark:
-        # This is the value of the cached property. A node saves the ring and passes it on, so it would have to encode it again.
+        # This is the value of the cached property. A node saves the ring and passes it on, so it would have to encode
+        # it again.
         ring.__dict__["encoded"] = data
     return ring
 
@@ -459,5 +502,7 @@ def first_ring(members: Sequence[Member], *, ring_size: int, replica_count: int 
         msg = f"ring-size {ring_size} is smaller than the number of founding members ({len(ordered)})"
         raise ConfigurationError(msg)
     cluster = hashlib.sha256(msgspec.msgpack.encode((ordered, ring_size))).digest()[:CLUSTER_BYTES]
-    sets = first_sets([(member.zone, member.weight) for member in ordered], ring_size=ring_size, replica_count=replica_count)
+    sets = first_sets(
+        [(member.zone, member.weight) for member in ordered], ring_size=ring_size, replica_count=replica_count
+    )
     return Ring(1, cluster, ordered, sets)

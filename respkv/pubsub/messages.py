@@ -1,9 +1,11 @@
 """Delivers messages to subscribers. Pure.
 
-Rule 1: A message is encoded once for all subscribers of one protocol version, and sent once to each node that has subscribers.
-Rule 2: Messages of one publisher arrive in order. Clients of this node get them at once, and another node gets all of them over one link.
-Rule 3: Nothing waits for a slow node or client. What does not fit into the queue of a link is dropped and counted, and a client that does
-not read is disconnected (`client-output-buffer-limit`).
+Rule 1: A message is encoded once for all subscribers of one protocol version, and sent once to each node that has
+subscribers.
+Rule 2: Messages of one publisher arrive in order. Clients of this node get them at once, and another node gets all of
+them over one link.
+Rule 3: Nothing waits for a slow node or client. What does not fit into the queue of a link is dropped and counted, and
+a client that does not read is disconnected (`client-output-buffer-limit`).
 """
 
 from __future__ import annotations
@@ -51,7 +53,10 @@ class Messages:
         return count
 
     def _deliver(self, kind: int, channel: bytes, text: bytes) -> int:
-        """Send a message to the subscribers of this node. A client gets it once for each of its subscriptions that match."""
+        """Send a message to the subscribers of this node.
+
+        A client gets it once for each of its subscriptions that match.
+        """
         here = self._subscriptions.here
         clients = here[kind].get(channel)
         count = 0
@@ -77,7 +82,9 @@ class Messages:
     def _send(self, node: NodeId, messages: list[Message]) -> None:
         lengths = [len(channel) + len(text) for _, channel, text in messages]
         for part in frames.parts(lengths, bytes_max=MESSAGE_BYTES_MAX):
-            if self._turn.backlog.get(node, 0) <= BACKLOG_BYTES_MAX and self._turn.make_room(node, sum(lengths[part.start : part.stop])):
+            if self._turn.backlog.get(node, 0) <= BACKLOG_BYTES_MAX and self._turn.make_room(
+                node, sum(lengths[part.start : part.stop])
+            ):
                 self._turn.post(node, frames.MESSAGES, 0, msgspec.msgpack.encode(messages[part.start : part.stop]))
             else:
                 self.dropped_total += len(part)
@@ -88,7 +95,10 @@ class Messages:
 
 
 def _push(clients: Iterable[Subscriber], count: int, head: bytes, body: bytes) -> None:
-    """Send an array to clients of both protocol versions. A long body is not copied, because it may match any number of patterns."""
+    """Send an array to clients of both protocol versions.
+
+    A long body is not copied, because it may match any number of patterns.
+    """
     is_long = len(body) > SHARED_BYTES_MIN
     parts = head if is_long else head + body
     forms = {2: b"", 3: b""}

@@ -1,10 +1,11 @@
 """Knows the subscribers of all nodes. Pure.
 
-Each node tells all others how many subscribers each of its channels and patterns has: all of them when a link opens, then the changes of
-each turn. A link keeps the order, so the other node knows the present numbers as long as the link exists.
+Each node tells all others how many subscribers each of its channels and patterns has: all of them when a link opens,
+then the changes of each turn. A link keeps the order, so the other node knows the present numbers as long as the link
+exists.
 
-Rule 1: A client gets the confirmation of its subscription when the other nodes know of it. It receives every message that is published
-after that, on whichever node.
+Rule 1: A client gets the confirmation of its subscription when the other nodes know of it. It receives every message
+that is published after that, on whichever node.
 Rule 2: A node that has not yet told its subscriptions gets all messages.
 """
 
@@ -117,14 +118,18 @@ class Subscriptions:
     """The subscribers of all nodes."""
 
     def __init__(self, *, live: LiveNodes, rpc: RpcClient, on_new_link: Callable[[], None]) -> None:
-        """`on_new_link` is called when another node has opened a link to this one. Some of what it sent before may be lost."""
+        """`on_new_link` is called when another node has opened a link to this one.
+
+        Some of what it sent before may be lost.
+        """
         self._on_new_link = on_new_link
         self._live = live
         self._rpc = rpc
         self.here: tuple[dict[bytes, dict[Any, None]], ...] = ({}, {}, {}, {})
         """For each kind: the clients of this node by channel or pattern."""
         self.elsewhere: dict[NodeId, tuple[dict[bytes, int], ...]] = {}
-        """For each node that has told its subscriptions, and each kind: the number of subscribers by channel or pattern."""
+        """For each node that has told its subscriptions, and each kind: the number of subscribers by channel or
+        pattern."""
         self.is_tracked = False
         """Whether any node has tracking clients."""
         self._changed: dict[Topic, None] = {}
@@ -139,7 +144,10 @@ class Subscriptions:
             self._announcement.hold(client)
 
     def track(self, client: Subscriber, *, is_on: bool) -> None:
-        """Add or remove a client that is told when keys change. Nodes report changes to each other only while there is one."""
+        """Add or remove a client that is told when keys change.
+
+        Nodes report changes to each other only while there is one.
+        """
         clients = self.here[TRACKING].setdefault(b"", {})
         if is_on:
             clients[client] = None
@@ -181,7 +189,9 @@ class Subscriptions:
         """Return how many clients get a message on this channel, as far as this node knows."""
         count = len(self.here[kind].get(channel, ())) + sum([number for _, number in self.nodes_for(kind, channel)])
         if kind == CHANNEL:
-            count += sum([len(clients) for pattern, clients in list(self.here[PATTERN].items()) if matches(pattern, channel)])
+            count += sum(
+                [len(clients) for pattern, clients in list(self.here[PATTERN].items()) if matches(pattern, channel)]
+            )
         return count
 
     def _told(self) -> list[tuple[dict[bytes, int], ...]]:

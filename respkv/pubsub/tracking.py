@@ -1,10 +1,10 @@
 """Client-side caching (CLIENT TRACKING): tells clients when keys change that they have read. Pure.
 
-Every replica reports the keys that it changes to the nodes with tracking clients, and these tell their clients. Whatever changes a key,
-the change is in the log. So the log of a turn says what to report.
+Every replica reports the keys that it changes to the nodes with tracking clients, and these tell their clients.
+Whatever changes a key, the change is in the log. So the log of a turn says what to report.
 
-Rule 1: A replica reports a change over the same link as its answers to reads. So the report arrives after any answer with the old value,
-and no cached value stays outdated.
+Rule 1: A replica reports a change over the same link as its answers to reads. So the report arrives after any answer
+with the old value, and no cached value stays outdated.
 Rule 2: An invalidation is sent after the pending replies, because one of them may have the old value.
 Rule 3: If reports may be lost, because a link was broken or its queue is full, clients are told to forget everything.
 """
@@ -68,7 +68,9 @@ class TrackingClient(Protocol):
 class Tracking:
     """The keys that clients of this node may have cached."""
 
-    def __init__(self, subscriptions: Subscriptions, *, clients: Mapping[int, Any], settings: Settings, turn: Turn) -> None:
+    def __init__(
+        self, subscriptions: Subscriptions, *, clients: Mapping[int, Any], settings: Settings, turn: Turn
+    ) -> None:
         """All `clients` are `TrackingClient`s."""
         self._subscriptions = subscriptions
         self._clients = clients
@@ -170,7 +172,10 @@ class Tracking:
                 self._tell(client, changed)
 
     def _tell(self, client: Any, keys: list[bytes] | None) -> None:
-        """Send an invalidation to a client, or to the one that it has chosen (REDIRECT). Without `keys`, any key may have changed."""
+        """Send an invalidation to a client, or to the one that it has chosen (REDIRECT).
+
+        Without `keys`, any key may have changed.
+        """
         mode = client.tracking
         if mode is None:
             return

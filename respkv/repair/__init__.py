@@ -1,28 +1,28 @@
 """Make the copies of a key equal again, in the background. Pure.
 
 Hints (Dynamo section 4.6):
-`handoff`       delivers them to the nodes that they are for.
-`hint_survey`   finds out which nodes may hold hints for a node that has returned.
+`handoff`      delivers them to the nodes that they are for.
+`hint_survey`  finds out which nodes may hold hints for a node that has returned.
 `checkpoints`  records how much of the log other replicas have, so that a restarted node sends them only the rest.
 
 Comparing replicas by hash trees:
-`anti_entropy`  decides with which replica to compare, and when.
-`exchange`      compares two replicas: the node that starts, and the one that answers. `differences` finds the keys.
-`collection_sync`     makes two copies of a large collection equal. Everything in this room uses it for those.
+`anti_entropy`     decides with which replica to compare, and when.
+`exchange`         compares two replicas: the node that starts, and the one that answers. `differences` finds the keys.
+`collection_sync`  makes two copies of a large collection equal. Everything in this room uses it for those.
 
 Moving partitions to other nodes:
 `ring_changes`  decides when partitions move, and when each stage of a move begins.
 `moving`        does this node's part of each stage: it copies the partitions that it gets, and compares them.
-`cleanup`     deletes the copies of partitions that this node does not hold any more.
+`cleanup`       deletes the copies of partitions that this node does not hold any more.
 
 Refilling a node:
-`partition_transfer`   copies whole partitions from their replicas, for `moving` and `rebuild`.
-`rebuild`   refills a node that lost its data, before it counts again.
-`downtime`  marks nodes that were away for too long, so that they are rebuilt.
+`partition_transfer`  copies whole partitions from their replicas, for `moving` and `rebuild`.
+`rebuild`             refills a node that lost its data, before it counts again.
+`downtime`            marks nodes that were away for too long, so that they are rebuilt.
 
 Deleting tombstones:
 `reaper`  deletes them once all replicas have them; `tombstones` explains when that is safe. `reap_messages` has its calls.
-`calm`     counts the time in which all members are up, for which tombstones wait.
+`calm`    counts the time in which all members are up, for which tombstones wait.
 
 Shortening collections:
 `shortening`  removes what former leaders have left in collections that are still in use.

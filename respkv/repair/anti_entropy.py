@@ -1,12 +1,14 @@
-"""Decide with which replica this node starts an exchange, and when. Pure. `exchange` describes how two nodes compare their data.
+"""Decide with which replica this node starts an exchange, and when.
 
-Rule 1: of each pair of replicas, the node with the lower id starts the exchanges. Either of them may start one if it noticed that the
-other was away, or if an operator asks for it.
-Rule 2: a pair is compared every `anti-entropy-interval`, and when a node has returned. Hints are delivered first, because after a short
-absence they repair everything at a lower cost.
+Pure. `exchange` describes how two nodes compare their data.
+
+Rule 1: of each pair of replicas, the node with the lower id starts the exchanges. Either of them may start one if it
+noticed that the other was away, or if an operator asks for it.
+Rule 2: a pair is compared every `anti-entropy-interval`, and when a node has returned. Hints are delivered first,
+because after a short absence they repair everything at a lower cost.
 Rule 3: a node takes part in one exchange at a time.
-Rule 4: while partitions move, each pair that shares them is compared at once, because the change waits for it. So data can move away from
-a node whose disk is nearly full.
+Rule 4: while partitions move, each pair that shares them is compared at once, because the change waits for it. So data
+can move away from a node whose disk is nearly full.
 """
 
 from __future__ import annotations
@@ -38,14 +40,18 @@ BUSY_S = 0.5
 HINTS_PATIENCE_S = 30.0
 ANSWER_S = 5.0
 BACKOFF_MAX = 8
-"""Limits the timeout to 40 s, because this node can start no other exchange while it waits, and the answer may be lost."""
+"""Limits the timeout to 40 s, because this node can start no other exchange while it waits, and the answer may be
+lost."""
 CHANGES_MAX: Final = 1 << 18
-"""With more changed keys than this, the trees take in changes even if clients are waiting. Overwriting the same keys does not count."""
+"""With more changed keys than this, the trees take in changes even if clients are waiting. Overwriting the same keys
+does not count."""
 CHANGES_PER_TURN = 200
 SPARING_CHANGES, SPARING_PAUSE_S = 50, 0.005
-"""The pace of the trees while partitions move and there are clients. An exchange takes in what is left when it begins."""
+"""The pace of the trees while partitions move and there are clients. An exchange takes in what is left when it
+begins."""
 EXCESS_SHARE = 32
-"""Each turn takes in this part of the changes above `CHANGES_MAX`, because a turn can bring more than `CHANGES_PER_TURN`."""
+"""Each turn takes in this part of the changes above `CHANGES_MAX`, because a turn can bring more than
+`CHANGES_PER_TURN`."""
 ROWS_PER_STEP = 500
 READINGS_MAX = 10
 """How many times to read leaves that change meanwhile."""
@@ -87,7 +93,8 @@ class _Pair:
     returns: int = -1
     """How many times the other node had returned at the last look."""
     is_urgent: bool = False
-    """Whether the other node was away since the last exchange, or stored nothing then. It may not know it, if its process was stopped."""
+    """Whether the other node was away since the last exchange, or stored nothing then. It may not know it, if its
+    process was stopped."""
     is_behind: bool = False
     """Whether the other node has missed writes without hints since the last exchange."""
     compared_returns: int = -1
@@ -105,7 +112,10 @@ class AntiEntropy:
         is_flushing: Callable[[], bool],
         rng: random.Random,
     ) -> None:
-        """`returns` counts how many times each node has returned. `is_flushing` tells whether FLUSHALL still removes records."""
+        """`returns` counts how many times each node has returned.
+
+        `is_flushing` tells whether FLUSHALL still removes records.
+        """
         self._local = local
         self._returns = returns
         self._is_flushing = is_flushing
@@ -125,7 +135,8 @@ class AntiEntropy:
         self._is_sparing = True
         """Whether any node has clients."""
         self._follow_at = math.inf
-        """When the hash trees take in the next changes. While there are clients, they only do so for a change of the ring."""
+        """When the hash trees take in the next changes. While there are clients, they only do so for a change of the
+        ring."""
         self.figures = ExchangeStats()
         self._compared: dict[NodeId, int] = {}
         """The epoch of the ring at the beginning of the last complete exchange with each node."""
@@ -134,9 +145,10 @@ class AntiEntropy:
         self._publish()
 
     def follow(self) -> None:
-        """Let the hash trees take in some changes, if it is time. Call it in idle turns, and in every turn above `CHANGES_MAX`.
+        """Let the hash trees take in some changes, if it is time.
 
-        Waiting saves work: a key that is written again costs nothing more.
+        Call it in idle turns, and in every turn above `CHANGES_MAX`. Waiting saves work: a key that is written again
+        costs nothing more.
         """
         store, now = self._local.store, self._local.turn.now
         excess = store.changes.count() - CHANGES_MAX
@@ -172,7 +184,10 @@ class AntiEntropy:
         return min(self._follow_at, self._look_at)
 
     def is_busy_for(self, peer: NodeId) -> bool:
-        """Return whether another node has to wait with its exchange. If two nodes want each other, the lower id goes first."""
+        """Return whether another node has to wait with its exchange.
+
+        If two nodes want each other, the lower id goes first.
+        """
         exchange = self._exchange
         return exchange is not None and (exchange.has_begun or (exchange.peer == peer and self._local.me < peer))
 
@@ -196,7 +211,9 @@ class AntiEntropy:
         table, interval = self._local.table, self._local.cluster.settings.anti_entropy_interval
         if self._table is None or table.ring is not self._table.ring:
             me = self._local.me
-            peers = {peer for placement, _ in table.ring.groups if me in placement.counting for peer in placement.counting} - {me}
+            peers = {
+                peer for placement, _ in table.ring.groups if me in placement.counting for peer in placement.counting
+            } - {me}
             self._pairs = {peer: self._pairs.get(peer) or self._new_pair(now) for peer in sorted(peers)}
         self._table = table
         missed = self._local.hints.take_missed()
@@ -204,7 +221,8 @@ class AntiEntropy:
             pair.is_behind = pair.is_behind or peer in missed
             returns = self._returns.get(peer, 0)
             if returns != pair.returns:
-                # The wait for hints begins again, but only once for each exchange. Otherwise a flapping node would postpone it for ever.
+                # The wait for hints begins again, but only once for each exchange. Otherwise a flapping node would
+                # postpone it for ever.
                 pair.due = min(pair.due, now + RETURN_S) if pair.is_urgent else now + RETURN_S
                 pair.returns = returns
                 pair.is_urgent = True
@@ -213,7 +231,9 @@ class AntiEntropy:
     def _publish(self) -> None:
         """Tell which replicas are known to differ from this one, and which may."""
         publish, usable, pairs = self._local.membership.publish, self._local.live.usable(), self._pairs.items()
-        uncompared = [peer for peer, pair in pairs if peer not in usable or pair.compared_returns != self._returns.get(peer, 0)]
+        uncompared = [
+            peer for peer, pair in pairs if peer not in usable or pair.compared_returns != self._returns.get(peer, 0)
+        ]
         publish(published.UNCOMPARED, published.encode_or_all(uncompared) if self._table is not None else published.ALL)
         publish(published.BEHIND, published.encode_away([peer for peer, pair in pairs if pair.is_behind]))
 
@@ -222,7 +242,10 @@ class AntiEntropy:
         return _Pair(due, PeerBackoffs(self._local.turn, ANSWER_S, factor_max=BACKOFF_MAX))
 
     def _obstacle(self, peer: NodeId, *, must_store: bool = True) -> str:
-        """Return why this node cannot be compared with another one now, or an empty string. Usually both `must_store` what they lack."""
+        """Return why this node cannot be compared with another one now, or an empty string.
+
+        Usually both `must_store` what they lack.
+        """
         if self._local.replica.rebuilding:
             return f"{self._local.me[:8]} lacks data and is being rebuilt"
         if peer not in self._pairs:
@@ -250,7 +273,11 @@ class AntiEntropy:
         ring = self._local.table.ring
         if ring.stage == BOTH:
             for peer, pair in sorted(self._pairs.items(), key=lambda item: item[1].not_before):
-                if self._compared.get(peer) != ring.epoch and pair.not_before <= now and not self._obstacle(peer, must_store=False):
+                if (
+                    self._compared.get(peer) != ring.epoch
+                    and pair.not_before <= now
+                    and not self._obstacle(peer, must_store=False)
+                ):
                     pair.not_before = now + RETURN_S
                     self._start(peer, None, is_requested=False)
                     return
@@ -261,7 +288,10 @@ class AntiEntropy:
             if not may_start or max(pair.due, pair.not_before) > now or self._obstacle(peer):
                 continue
             # Any live node may still hold hints for one of the two.
-            if self._local.live.hints_outstanding().keys().isdisjoint((self._local.me, peer)) or now - pair.due > HINTS_PATIENCE_S:
+            if (
+                self._local.live.hints_outstanding().keys().isdisjoint((self._local.me, peer))
+                or now - pair.due > HINTS_PATIENCE_S
+            ):
                 self._start(peer, None, is_requested=False)
                 return
 
@@ -282,7 +312,9 @@ class AntiEntropy:
                 return
             if not exchange.failure:
                 # What was missed during the exchange remains to be repaired.
-                pair.is_urgent = not exchange.gives or (pair.is_urgent and (partition is not None or pair.returns != returns))
+                pair.is_urgent = not exchange.gives or (
+                    pair.is_urgent and (partition is not None or pair.returns != returns)
+                )
             self._take_stock(exchange, pair)
 
         self._local.operations.start(exchange.run(), on_done=ended)
@@ -357,7 +389,9 @@ class AntiEntropy:
         if self._progress.pairs_done >= self._progress.pairs:
             self._progress = Progress()
         for peer in self._pairs:
-            is_wanted = request.node in {None, self._local.me, peer} and self._local.shared_with(peer, request.partition)
+            is_wanted = request.node in {None, self._local.me, peer} and self._local.shared_with(
+                peer, request.partition
+            )
             if self._local.me < peer and is_wanted and (peer, request.partition) not in self._requests:
                 self._requests.append((peer, request.partition))
                 self._progress.pairs += 1

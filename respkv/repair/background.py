@@ -1,13 +1,16 @@
 """Run background work in small steps, as fast as clients do not notice it. Pure.
 
-A step takes about half a millisecond and runs in a turn in which nothing arrived. While any node has clients, each step is followed by
-a pause of four times its length, but at most 5 ms. A node that is never idle still runs a step every 10 ms.
+A step takes about half a millisecond and runs in a turn in which nothing arrived. While any node has clients, each step
+is followed by a pause of four times its length, but at most 5 ms. A node that is never idle still runs a step every 10
+ms.
 After each piece of work its owner rests for as long as the common pace of all nodes demands.
 
-`Foreground` finds out whether clients wait longer than usual, and `Pace` is a rate that follows from it. A beat is about one second.
-One request in a hundred may be slow, as with any 99th percentile. This allowance is what background work can spend.
+`Foreground` finds out whether clients wait longer than usual, and `Pace` is a rate that follows from it. A beat is
+about one second. One request in a hundred may be slow, as with any 99th percentile. This allowance is what background
+work can spend.
 
-Work that clients make all the time, expiry and reaping, cannot always yield to them. `Arrears` tells when it has to go on.
+Work that clients make all the time, expiry and reaping, cannot always yield to them. `Arrears` tells when it has to go
+on.
 """
 
 from __future__ import annotations
@@ -43,7 +46,8 @@ SLOW_SHARE_MAX = 1 - PERCENT / 100
 SLOW_BEATS = 5
 """How long slow requests are remembered."""
 CALM_BEATS, BUSY_BEATS, WORKING_BEATS = 10, 120, 1200
-"""How long it takes until a lower latency is the usual one, a higher one, and a higher one while background work is running."""
+"""How long it takes until a lower latency is the usual one, a higher one, and a higher one while background work is
+running."""
 GROWTH = 1.1
 """How much the rate can rise from one beat to the next."""
 KEEPING_UP = 2
@@ -78,7 +82,9 @@ class Foreground:
             fresh.add(histogram.since(seen))
         self._seen = [histogram.counts() for histogram in self._histograms]
         self.has_clients = fresh.count > 0
-        slow_share = fresh.count_above(int(self.usual_us * SLOW_RATIO)) / fresh.count if fresh.count and self.usual_us else 0.0
+        slow_share = (
+            fresh.count_above(int(self.usual_us * SLOW_RATIO)) / fresh.count if fresh.count and self.usual_us else 0.0
+        )
         self._slow_share += (slow_share - self._slow_share) / SLOW_BEATS
         self.is_strained = loop_is_late or self._slow_share > SLOW_SHARE_MAX
         self._adapt_usual(fresh, is_working=is_working)
@@ -90,7 +96,8 @@ class Foreground:
             fresh = self._pooled
         self.recent_us = fresh.percentile(PERCENT) if fresh.count >= REQUESTS_MIN else 0
         if self.recent_us:
-            # After a bulk load the usual latency can be a hundred times too high, and an average would forget that only slowly.
+            # After a bulk load the usual latency can be a hundred times too high, and an average would forget that only
+            # slowly.
             self.usual_us = min(self.usual_us or float(self.recent_us), 2.0 * self.recent_us)
             beats = CALM_BEATS if self.recent_us < self.usual_us else WORKING_BEATS if is_working else BUSY_BEATS
             self.usual_us += (self.recent_us - self.usual_us) * min(self._pooled_beats / beats, 1.0)
@@ -111,7 +118,8 @@ class Pace:
     def beat(self, foreground: Foreground, *, is_working: bool) -> int:
         """Return the highest rate that this node's clients can bear; 0 without clients.
 
-        It rises only while background work is running, because only then this node sees what the work does to its clients.
+        It rises only while background work is running, because only then this node sees what the work does to its
+        clients.
         """
         if not foreground.has_clients:
             self._own = 0.0
@@ -177,13 +185,13 @@ class Background:
         yield Rest(self._turn.now + self.pause_s(size, since, is_prompt=is_prompt, sharers=sharers))
 
     def pause_s(self, size: int, since: float, *, is_prompt: bool = True, sharers: int = 1) -> float:
-        """Return how long to pause after a piece of `size` bytes that began at `since` (monotonic seconds). `sharers` tasks share the pace.
+        """Return how long to pause after a piece of `size` bytes that began at `since` (monotonic seconds).
 
-        A node that answers slowly is busy with its clients, so the pause is longer then. Pass `is_prompt=False` if the answer takes
-        many turns in any case.
+        `sharers` tasks share the pace. A node that answers slowly is busy with its clients, so the pause is longer
+        then. Pass `is_prompt=False` if the answer takes many turns in any case.
 
-        The length of pauses varies. Several nodes begin such work at the same moment, when the ring changes. With equal pauses they would
-        go on working at the same moments, and delay the same requests.
+        The length of pauses varies. Several nodes begin such work at the same moment, when the ring changes. With equal
+        pauses they would go on working at the same moments, and delay the same requests.
         """
         now = self._turn.now
         self.has_worked = True
@@ -223,8 +231,8 @@ class Background:
 class Arrears:
     """How much background work of one kind is owed to clients, whose writes make more of it all the time.
 
-    A backlog that stays the same is worked off in steps of the least size, with pauses. While clients add to it, the steps grow and the
-    pauses end, until the work is done `KEEPING_UP` times as fast as they add it.
+    A backlog that stays the same is worked off in steps of the least size, with pauses. While clients add to it, the
+    steps grow and the pauses end, until the work is done `KEEPING_UP` times as fast as they add it.
     """
 
     def __init__(self, made_total: Callable[[], int], *, step_min: int) -> None:

@@ -1,7 +1,8 @@
 """Count the time in which all members of the cluster are up. Pure.
 
-Tombstones wait for this time and not for the clock, because a stalled node finishes its old requests only when it runs again. An absence
-stops the count but does not reset it. Otherwise one short stall in each `tombstone-grace` would keep all tombstones for ever.
+Tombstones wait for this time and not for the clock, because a stalled node finishes its old requests only when it runs
+again. An absence stops the count but does not reset it. Otherwise one short stall in each `tombstone-grace` would keep
+all tombstones for ever.
 """
 
 from __future__ import annotations
@@ -50,7 +51,10 @@ class Calm:
         return self._seconds + (min(now - self._observed_at, UNOBSERVED_S) if self._is_calm else 0.0)
 
     def age_s(self, calm_s: float, now: float) -> float:
-        """Return how old something has to be so that the cluster has been calm for `calm_s` since. Infinite if nothing is so old."""
+        """Return how old something has to be so that the cluster has been calm for `calm_s` since.
+
+        Infinite if nothing is so old.
+        """
         shown_s = self.seconds(now) - calm_s
         if shown_s < 0 or not self._spans:
             return math.inf

@@ -1,7 +1,8 @@
 """Record how much of the log other replicas have: a restarted node sends them only the rest. Pure.
 
-Once a second, a checkpoint goes into the log. It is confirmed when all writes that were in flight then have been acknowledged or have
-become hints. After a crash, the writes behind the last confirmed checkpoint may be known to this node alone.
+Once a second, a checkpoint goes into the log. It is confirmed when all writes that were in flight then have been
+acknowledged or have become hints. After a crash, the writes behind the last confirmed checkpoint may be known to this
+node alone.
 """
 
 from __future__ import annotations

@@ -2,12 +2,14 @@
 
 They are left over when partitions have moved to other nodes.
 
-Rule 1: a copy is only deleted when a node that holds the partition has the same version, or one that replaces it. What that node lacks, it
-is sent first.
+Rule 1: a copy is only deleted when a node that holds the partition has the same version, or one that replaces it. What
+that node lacks, it is sent first.
 Rule 2: a copy with a hint stays until the hint was delivered.
-Rule 3: a deleted value must not return. So a version that the other node may have deleted and forgotten counts as replaced.
-Rule 4: tombstones are reaped without a node that was removed from the ring, and their keys may be used again. So a copy from such a node is
-dropped if it has any write below the reaped stamp that the other node has not seen, whether the key exists there or not.
+Rule 3: a deleted value must not return. So a version that the other node may have deleted and forgotten counts as
+replaced.
+Rule 4: tombstones are reaped without a node that was removed from the ring, and their keys may be used again. So a copy
+from such a node is dropped if it has any write below the reaped stamp that the other node has not seen, whether the key
+exists there or not.
 """
 
 from __future__ import annotations
@@ -35,7 +37,15 @@ from respkv.repair.partition_transfer import keep
 from respkv.repair.rows import Rows
 from respkv.transport import codec
 from respkv.transport.steps import Pause, RpcRequest, Step, Steps
-from respkv.versions.records import NO_EXPIRY, VERSION_BYTES, identity, is_collection, is_identity, is_plain, newest_stamp_of
+from respkv.versions.records import (
+    NO_EXPIRY,
+    VERSION_BYTES,
+    identity,
+    is_collection,
+    is_identity,
+    is_plain,
+    newest_stamp_of,
+)
 from respkv.versions.vectors import take_apart
 
 LOOK_S = 0.5
@@ -53,14 +63,18 @@ _decode_indices = codec.decoder(list[int])
 def may_be_reaped(record: bytes, *, held: bytes, below: bytes) -> bool:
     """Return whether a record has a write that may have been deleted, given the record that a replica holds and its reaped stamp."""
     if held and is_plain(held) and is_plain(record):
-        # Only a later version replaces the one that is held, and a deletion of that version would have replaced it as well.
+        # Only a later version replaces the one that is held, and a deletion of that version would have replaced it as
+        # well.
         return False
     seen = context_of(held) if is_collection(held) or is_collection(record) else take_apart(held)
     return any(version < below and not seen.has_seen(version) for version in _writes_in(record))
 
 
 def _writes_in(record: bytes) -> Iterator[bytes]:
-    """Yield the versions of the values and the expiry in a record. A total stands for the first increment that it includes."""
+    """Yield the versions of the values and the expiry in a record.
+
+    A total stands for the first increment that it includes.
+    """
     if not is_collection(record):
         yield from take_apart(record).siblings
         return
@@ -86,7 +100,8 @@ class Cleanup:
         self._clean_epoch = -1
         """The epoch of the ring for which nothing is left over."""
         self._cleared: dict[int, int] = {}
-        """For each partition, the last epoch for which nothing is left over. The store does not count what is only on disk."""
+        """For each partition, the last epoch for which nothing is left over. The store does not count what is only on
+        disk."""
 
     def next_due(self) -> float:
         return math.inf if self._is_running or self._clean_epoch == self._local.cluster.ring.epoch else self._look_at
@@ -112,9 +127,14 @@ class Cleanup:
 
     def _report(self, partitions: list[int], epoch: int) -> None:
         """Tell the others how many of these partitions have to be cleared before the ring changes."""
-        # The only replicas of the others are lost. A change of the ring has to give them to nodes that can take these copies.
+        # The only replicas of the others are lost. A change of the ring has to give them to nodes that can take these
+        # copies.
         lost, primaries = self._local.live.lost, self._local.table.primaries
-        awaited = [number for number in partitions if self._cleared.get(number) != epoch and not lost.issuperset(primaries(number))]
+        awaited = [
+            number
+            for number in partitions
+            if self._cleared.get(number) != epoch and not lost.issuperset(primaries(number))
+        ]
         self._local.membership.publish(CLEANUP, f"{epoch}.{len(awaited)}")
 
     def _end(self, epoch: int) -> None:
@@ -143,14 +163,18 @@ class Cleanup:
                 return b""
             self._cleared.update(dict.fromkeys(held[holder], epoch))
         if local.replica.writes_disabled:
-            # Deletions free no disk space before they reach the tables. A node whose disk is full gets no writes that would cause that.
+            # Deletions free no disk space before they reach the tables. A node whose disk is full gets no writes that
+            # would cause that.
             self._freeze_soon()
         self._end(epoch)
         self._backoff.reset()
         return b""
 
     def _clear(self, holder: NodeId, partitions: list[int]) -> Generator[Step, Any, bool]:
-        """Delete all copies of these partitions. Returns False if this node holds one again, or if the other node cannot take its data."""
+        """Delete all copies of these partitions.
+
+        Returns False if this node holds one again, or if the other node cannot take its data.
+        """
         local = self._local
         rows: Rows = []
         for partition in partitions:
@@ -211,7 +235,9 @@ class Cleanup:
         dropped = [
             key
             for key, record in rows
-            if identity(store.get(key)) == identity(record) and not hints.is_held(key) and not holds[store.partition(key)]
+            if identity(store.get(key)) == identity(record)
+            and not hints.is_held(key)
+            and not holds[store.partition(key)]
         ]
         delete_copies(dropped, store=store, turn=self._local.turn)
 
@@ -235,7 +261,11 @@ class Cleanup:
         found = []
         for each in differences([(key, record) for key in listing.keys if (record := store.get(key))], listing):
             record = store.get(each.key)
-            is_replaced = is_plain(record) and newest_stamp_of(record) >= each.their_stamp if record else each.their_stamp < reaped_below
+            is_replaced = (
+                is_plain(record) and newest_stamp_of(record) >= each.their_stamp
+                if record
+                else each.their_stamp < reaped_below
+            )
             if not is_replaced:
                 found.append(places[each.key])
         return found
@@ -245,7 +275,11 @@ class Cleanup:
         local = self._local
         pairs = decode_pairs(request.argument, wall_ms=local.turn.wall_ms)
         replica, partition = local.replica, local.store.partition
-        if request.source in replica.distrusted or replica.writes_disabled or not all(replica.holds[partition(key)] for key in pairs[::2]):
+        if (
+            request.source in replica.distrusted
+            or replica.writes_disabled
+            or not all(replica.holds[partition(key)] for key in pairs[::2])
+        ):
             request.answer(b"-ERR this node cannot keep these records\r\n")
         elif local.cluster.ring.is_outsider(request.source):
             local.load_queue.when_loaded(pairs[::2], lambda: self._keep_unreaped(request, pairs))
@@ -255,7 +289,12 @@ class Cleanup:
     def _keep_unreaped(self, request: RpcRequest, pairs: list[bytes]) -> None:
         store = self._local.store
         rows = zip(pairs[::2], pairs[1::2], strict=True)
-        kept = [word for row in rows if not may_be_reaped(row[1], held=store.get(row[0]), below=store.reaped_below) for word in row]
+        kept = [
+            word
+            for row in rows
+            if not may_be_reaped(row[1], held=store.get(row[0]), below=store.reaped_below)
+            for word in row
+        ]
         if kept:
             keep(self._local.coordinator, kept, lambda: request.answer(KEPT))
         else:

@@ -1,20 +1,21 @@
-"""Bring a large or long collection to the same state on two replicas, by sending only what they lack of each other. Pure.
+"""Bring a large or long collection to the same state on two replicas, by sending only what they lack of each other.
 
-Replica A has found that its copy is not the same as that of replica B:
+Pure. Replica A has found that its copy is not the same as that of replica B:
 
     large          a key, and whether B may lack data      ->  what B has seen of it
     large-ranges   ranges in which the copies may differ   ->  digests of their parts, or the cells of ranges with only a few
     keep           the deltas that B lacks (see `partition_transfer`)
     large-equal    what A has seen                             B raises its floor, now that it has everything below
 
-`datatypes.comparison` finds the differences. B keeps its copy as it was at the first call until nobody has asked for a while.
+`datatypes.comparison` finds the differences. B keeps its copy as it was at the first call until nobody has asked for a
+while.
 
 Usually the node that has more gives it to the other one. In two cases it lets the other one take instead:
 
     large-take   a key   ->  +OK, once the other node has taken and logged all that it lacked
 
-A stand-in would have to read the owner's whole collection only to compare it with its fragment. And what one command has written is one
-delta, which may be too long for a frame, while a node that takes reads it range by range.
+A stand-in would have to read the owner's whole collection only to compare it with its fragment. And what one command
+has written is one delta, which may be too long for a frame, while a node that takes reads it range by range.
 """
 
 from __future__ import annotations
@@ -63,13 +64,18 @@ class Seen(msgspec.Struct, array_like=True):
     """What B has seen of a collection."""
 
     identity: bytes
-    gone: list[tuple[Annotated[int, msgspec.Meta(gt=0)], bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]]
+    gone: list[
+        tuple[Annotated[int, msgspec.Meta(gt=0)], bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]
+    ]
     """(type, name, version) of what was removed early."""
     kinds: list[int]
 
 
 class Range(msgspec.Struct, array_like=True):
-    """The cells of one type from one place up to another, which is not included. An empty end stands for the last one."""
+    """The cells of one type from one place up to another, which is not included.
+
+    An empty end stands for the last one.
+    """
 
     kind: int
     start: bytes
@@ -97,12 +103,19 @@ class SyncFailedError(Exception):
 
 
 def sync_collection(
-    local: LocalNode, peer: NodeId, key: bytes, *, gives: bool = True, may_lack_data: bool = False, until: float = math.inf
+    local: LocalNode,
+    peer: NodeId,
+    key: bytes,
+    *,
+    gives: bool = True,
+    may_lack_data: bool = False,
+    until: float = math.inf,
 ) -> Generator[Any, Any, bool]:
-    """Take over what a peer has of a large collection, and give it what it lacks. Returns whether both have the same now.
+    """Take over what a peer has of a large collection, and give it what it lacks.
 
-    Without `gives`, this node only takes. A peer that is being rebuilt refuses, unless it `may_lack_data`. Raises AlignmentFailedError if
-    this node could not even take everything by the time `until`. It takes nothing before it has compared all.
+    Returns whether both have the same now. Without `gives`, this node only takes. A peer that is being rebuilt refuses,
+    unless it `may_lack_data`. Raises AlignmentFailedError if this node could not even take everything by the time
+    `until`. It takes nothing before it has compared all.
     """
     ask = partial(_ask, local, peer, until)
     theirs: Seen = yield from ask("large", _encode((key, may_lack_data)), _decode_seen)
@@ -140,7 +153,8 @@ def sync_collection(
         try:
             for delta in comparison.outgoing():
                 yield from ask("keep", _encode([key, delta]))
-            # The peer may drop some deltas of a node that does not count (rule 4 of `cleanup`). Then it must not adopt this floor.
+            # The peer may drop some deltas of a node that does not count (rule 4 of `cleanup`). Then it must not adopt
+            # this floor.
             if not local.replica.rebuilding:
                 yield from ask("large-equal", _encode((key, mine.identity)))
         except SyncFailedError:
@@ -203,14 +217,22 @@ def _take_in(local: LocalNode, key: bytes, delta: bytes) -> bool:
 
 
 def _raise_floor(local: LocalNode, key: bytes, other: Collection) -> None:
-    """Adopt the floor of a copy whose elements this node has. It need not be logged: without it, the copies are compared again."""
+    """Adopt the floor of a copy whose elements this node has.
+
+    It need not be logged: without it, the copies are compared again.
+    """
     store, partition = local.store, local.store.partition(key)
     if not local.replica.holds[partition]:
         return
     collection = store.open(partition, key)
     floor = other.context.floor
-    # Settling gives the expiry the version of the floor. No delta can tell that version, and a lower one would be dropped.
-    lacks_expiry = other.expiry[:VERSION_BYTES] == floor and other.expiry > collection.expiry and not other.had_expired_before(collection)
+    # Settling gives the expiry the version of the floor. No delta can tell that version, and a lower one would be
+    # dropped.
+    lacks_expiry = (
+        other.expiry[:VERSION_BYTES] == floor
+        and other.expiry > collection.expiry
+        and not other.had_expired_before(collection)
+    )
     if lacks_expiry or collection.context.floor < floor:
         if lacks_expiry:
             collection.expiry = other.expiry
@@ -226,8 +248,13 @@ class CollectionSyncs:
         self._repairing: set[tuple[NodeId, bytes]] = set()
         self._taking: set[bytes] = set()
 
-    def sync_collection(self, peer: NodeId, key: bytes, *, gives: bool, until: float = math.inf) -> Generator[Any, Any, bool]:
-        """Take what a peer has, and perhaps give it what it lacks. Returns whether all that was done by the time `until`."""
+    def sync_collection(
+        self, peer: NodeId, key: bytes, *, gives: bool, until: float = math.inf
+    ) -> Generator[Any, Any, bool]:
+        """Take what a peer has, and perhaps give it what it lacks.
+
+        Returns whether all that was done by the time `until`.
+        """
         try:
             return (yield from sync_collection(self._local, peer, key, gives=gives, until=until)) or not gives
         except (SyncFailedError, PeerProtocolError):
@@ -295,7 +322,8 @@ class CollectionSyncServer:
         self._snapshots: dict[tuple[NodeId, bytes], tuple[Snapshot, float]] = {}
         """(node, key) -> the copy as that node has found it, and when it asked last."""
         self._shared: set[tuple[NodeId, bytes]] = set()
-        """The copies that a node may use for several comparisons at once. The first one that ends must not release them."""
+        """The copies that a node may use for several comparisons at once. The first one that ends must not release
+        them."""
         self._look_at = 0.0
 
     def table(self) -> dict[str, Callable[[RpcRequest], None]]:
@@ -314,7 +342,11 @@ class CollectionSyncServer:
     def _begin(self, request: RpcRequest) -> None:
         local = self._local
         key, may_lack_data = _decode_begin(request.argument)
-        if self._may_set_aside() or request.source in local.replica.distrusted or (local.replica.rebuilding and not may_lack_data):
+        if (
+            self._may_set_aside()
+            or request.source in local.replica.distrusted
+            or (local.replica.rebuilding and not may_lack_data)
+        ):
             request.answer(b"-ERR it lacks data\r\n")
         else:
             local.load_queue.when_loaded([key], partial(self._keep, request, key))
@@ -345,7 +377,9 @@ class CollectionSyncServer:
         divisions: list[Division] = []
         size = 0
         for each in ranges:
-            starts, cells = snapshot.divide(each.kind, each.start, each.end, cells_max=min(each.cells_max, CELLS_LISTED_TO_EMPTY))
+            starts, cells = snapshot.divide(
+                each.kind, each.start, each.end, cells_max=min(each.cells_max, CELLS_LISTED_TO_EMPTY)
+            )
             divisions.append(Division(starts, snapshot.digests(each.kind, starts, each.end) if starts else [], cells))
             size += 20 * len(starts) + bytes_in(cells)
             if size >= ANSWER_BYTES:
@@ -361,5 +395,7 @@ class CollectionSyncServer:
             return
         if (request.source, key) not in self._shared:
             del self._snapshots[request.source, key]
-        self._local.load_queue.when_loaded([key], partial(_raise_floor, self._local, key, open_record(identity + _NOTHING)))
+        self._local.load_queue.when_loaded(
+            [key], partial(_raise_floor, self._local, key, open_record(identity + _NOTHING))
+        )
         request.answer(OK)

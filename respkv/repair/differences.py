@@ -8,9 +8,9 @@ Replica A starts an exchange, and replica B answers its calls:
     tree-meet     keys that differ, with A's records unless B's are newer
                                              ->  the records that A lacks
 
-Rule 1: a write that is still on its way is no difference. A version younger than a second is compared again later, and a key that has
-a new plain record by then is left alone. Otherwise a busy cluster would send its hot keys back and forth. Collections and siblings are
-sent all the same: their writes do not carry what was written before.
+Rule 1: a write that is still on its way is no difference. A version younger than a second is compared again later, and
+a key that has a new plain record by then is left alone. Otherwise a busy cluster would send its hot keys back and
+forth. Collections and siblings are sent all the same: their writes do not carry what was written before.
 Rule 2: a replica merges what it receives. So any message may be lost, repeated or overtaken.
 Rule 3: every answer has a size limit. A asks again for what did not fit.
 """
@@ -148,7 +148,10 @@ def differences(rows: Iterable[tuple[bytes, bytes]], listing: Listing) -> list[D
 
 
 def offer_of(difference: Difference, record: bytes, *, gives: bool = True) -> Offer | None:
-    """Return what A sends to B for a key, or None if A has a new plain record (rule 1). Unless it `gives`, A only asks."""
+    """Return what A sends to B for a key, or None if A has a new plain record (rule 1).
+
+    Unless it `gives`, A only asks.
+    """
     if is_plain(record) and record_hash(difference.key, record) != difference.mine:
         return None
     # Of two plain records, B can rarely use the one with the lower stamp: see `still_differs`.
@@ -159,8 +162,8 @@ def offer_of(difference: Difference, record: bytes, *, gives: bool = True) -> Of
 def still_differs(key: bytes, merged: bytes, received: bytes) -> Difference | None:
     """Return the difference that is left once A has merged B's record. Usually there is none.
 
-    A's record may hold siblings that B lacks. Or it is a later version with an earlier stamp than B's record: setting an expiry raises the
-    stamp of an old version.
+    A's record may hold siblings that B lacks. Or it is a later version with an earlier stamp than B's record: setting
+    an expiry raises the stamp of an old version.
     """
     if not merged or (is_plain(merged) and newest_stamp_of(merged) >= newest_stamp_of(received)):
         return None

@@ -2,13 +2,13 @@
 
 Such a node may hold values whose tombstones were deleted everywhere else. Merging its data would bring them back.
 
-Rule 1: a node only counts the absence of others while it reaches more than half of those that choose the ring, and while no node that it
-reaches can reach them either. So nobody is marked because the whole cluster slept, because a minority was cut off, or because one link is
-broken.
-Rule 2: only the node with the lowest id of a majority marks, also when an operator asks another one. If two nodes decided at the same
-time, each could mark the other one that has acknowledged the same writes.
-Rule 3: a small file keeps the counts, and when this node was last with the majority. A node that starts after a long time first asks
-whether it was marked (see `rebuild`).
+Rule 1: a node only counts the absence of others while it reaches more than half of those that choose the ring, and
+while no node that it reaches can reach them either. So nobody is marked because the whole cluster slept, because a
+minority was cut off, or because one link is broken.
+Rule 2: only the node with the lowest id of a majority marks, also when an operator asks another one. If two nodes
+decided at the same time, each could mark the other one that has acknowledged the same writes.
+Rule 3: a small file keeps the counts, and when this node was last with the majority. A node that starts after a long
+time first asks whether it was marked (see `rebuild`).
 """
 
 from __future__ import annotations
@@ -33,8 +33,8 @@ STEP_MAX_S = 5.0
 SAVE_S = 60.0
 LOST_S = 60.0
 DISPLACED_S = 10.0
-"""How long a member that was told to leave has to be away before it is lost, and the same if another one has its address. Until then it may
-just be restarting, perhaps at another address."""
+"""How long a member that was told to leave has to be away before it is lost, and the same if another one has its
+address. Until then it may just be restarting, perhaps at another address."""
 
 
 class Seen(msgspec.Struct, array_like=True):
@@ -123,14 +123,20 @@ class Downtime:
         self._is_marking = False
 
     def mark(self, member: NodeId) -> Steps:
-        """Ask the node that decides to mark a member, for an operator. Raises ClientError if this node does not see a majority."""
+        """Ask the node that decides to mark a member, for an operator.
+
+        Raises ClientError if this node does not see a majority.
+        """
         if not self._local.live.has_majority():
             msg = "this node cannot reach more than half of the members, and the others may mark another node meanwhile"
             raise ClientError(f"{msg}; nothing was done")
         decider = min(self._local.live.usable())
         timeout_s = 2 * self._local.operations.coordinator.request_timeout_s
         answers = yield Rpc([decider], "mark", member.encode(), timeout_s, _decode_ok)
-        return answers[decider] or b"-TIMEOUT node %b did not answer in time, and may still mark the node\r\n" % decider[:8].encode()
+        return (
+            answers[decider]
+            or b"-TIMEOUT node %b did not answer in time, and may still mark the node\r\n" % decider[:8].encode()
+        )
 
     def serve_mark(self, request: RpcRequest) -> None:
         """The call "mark". Raises ClientError if acknowledged writes could be lost."""

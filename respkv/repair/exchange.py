@@ -1,9 +1,9 @@
 """Compare this node with another replica, and bring both to the same state. Pure. `differences` describes the calls.
 
-Rule 1: a call covers many partitions, leaves or keys, but is worked off in small steps. After each call the exchange rests as long as the
-pace demands.
-Rule 2: a node that lacks data does not take part, and neither does one with another ring. One that stores no writes, because its disk is
-nearly full, only gives.
+Rule 1: a call covers many partitions, leaves or keys, but is worked off in small steps. After each call the exchange
+rests as long as the pace demands.
+Rule 2: a node that lacks data does not take part, and neither does one with another ring. One that stores no writes,
+because its disk is nearly full, only gives.
 Rule 3: records that this side merges are in the log of the same turn. What the other side has answered is in its log.
 """
 
@@ -133,7 +133,8 @@ class Exchange:
         self.failure = "internal error"
         """Why the exchange ended early; empty if it is complete."""
         self.has_begun = False
-        """Whether the other node takes part. Until then this node may take part in an exchange that another node has started."""
+        """Whether the other node takes part. Until then this node may take part in an exchange that another node has
+        started."""
         self.figures = ExchangeStats(exchanges=1)
 
     def run(self) -> Steps:
@@ -198,7 +199,9 @@ class Exchange:
         while True:
             mine, self.epoch = local.packed_roots(partitions), local.table.ring.epoch
             try:
-                theirs = yield from self._call("tree-roots", RootsRequest(local.table.ring.epoch, digest(mine), self.only), _decode_roots)
+                theirs = yield from self._call(
+                    "tree-roots", RootsRequest(local.table.ring.epoch, digest(mine), self.only), _decode_roots
+                )
             except NotYetError:
                 if self._local.turn.now >= give_up_at:
                     raise
@@ -258,7 +261,9 @@ class Exchange:
         """Exchange the records of the keys that were found to differ."""
         while self._found:
             found = self._found[:OFFERS_PER_CALL]
-            used, offers = yield from self._local.when_loaded([each.key for each in found], partial(self._offers, found))
+            used, offers = yield from self._local.when_loaded(
+                [each.key for each in found], partial(self._offers, found)
+            )
             del self._found[:used]
             while offers:
                 offers = yield from self._send(offers)
@@ -334,9 +339,10 @@ class ExchangeServer:
         on_complete: Callable[[NodeId, int], None],
         figures: ExchangeStats,
     ) -> None:
-        """`is_busy_for` tells whether this node has started an exchange that goes first. `figures` counts what the calls repair.
+        """`is_busy_for` tells whether this node has started an exchange that goes first.
 
-        `on_complete` is called with the other node, and with the epoch of the ring when the exchange began.
+        `figures` counts what the calls repair. `on_complete` is called with the other node, and with the epoch of the
+        ring when the exchange began.
         """
         self._local = local
         self._is_busy_for = is_busy_for
@@ -347,7 +353,8 @@ class ExchangeServer:
         self._asked_at = 0.0
         self._epoch = 0
         self._look: int | None = None
-        """The trees have to take in all changes up to this look before the roots are sent. Later ones would never end."""
+        """The trees have to take in all changes up to this look before the roots are sent. Later ones would never
+        end."""
 
     def table(self) -> dict[str, Callable[[RpcRequest], None]]:
         return {
@@ -438,7 +445,9 @@ class ExchangeServer:
         local = self._local
         self._asked_at = local.turn.now
         offers = _decode_offers(request.argument)
-        check_pairs([word for offer in offers if offer.record for word in (offer.key, offer.record)], wall_ms=local.turn.wall_ms)
+        check_pairs(
+            [word for offer in offers if offer.record for word in (offer.key, offer.record)], wall_ms=local.turn.wall_ms
+        )
         if self._is_unable(request.source) or (local.replica.writes_disabled and any(offer.record for offer in offers)):
             request.answer(b"-ERR it lacks data or disk space\r\n")
             return

@@ -2,10 +2,11 @@
 
 A batch goes through `_prepare` (load its records), `_send`, `on_ack` (load them again) and `_settle` (drop its hints).
 
-Rule 1: a hint goes when its owner has acknowledged the record that was hinted, or a newer one. Later writes do not matter: the owner took
-them itself, or their coordinator has added a new hint.
-Rule 2: an owner gets one batch at a time, and a growing pause after each timeout. Otherwise links and queues would fill up just when a
-node returns (the hint storms of Scylla). No batch times out while the link has much to send. A late acknowledgement still counts.
+Rule 1: a hint goes when its owner has acknowledged the record that was hinted, or a newer one. Later writes do not
+matter: the owner took them itself, or their coordinator has added a new hint.
+Rule 2: an owner gets one batch at a time, and a growing pause after each timeout. Otherwise links and queues would fill
+up just when a node returns (the hint storms of Scylla). No batch times out while the link has much to send. A late
+acknowledgement still counts.
 Rule 3: between two batches it rests as long as all background work does after a piece of this size (see `background`).
 """
 
@@ -42,7 +43,8 @@ REST_AFTER_FAILURE_S = 1.0
 UNANSWERED_MAX = 16
 """How many batches are remembered for late acknowledgements."""
 REST_BEFORE_UNSENDABLE_S = 30.0
-"""The pause if all records left are too long for a frame. Somebody has to write them again, or to resolve their siblings."""
+"""The pause if all records left are too long for a frame. Somebody has to write them again, or to resolve their
+siblings."""
 _encode = msgspec.msgpack.Encoder().encode
 
 
@@ -96,8 +98,8 @@ class Handoff:
     ) -> None:
         """`replicas` returns the replicas of a partition.
 
-        `pause_s` returns how long to rest after a number of bytes that were sent at some time. `sync_collection` gives a node what it lacks of a
-        large or long collection, and tells whether that was possible.
+        `pause_s` returns how long to rest after a number of bytes that were sent at some time. `sync_collection` gives
+        a node what it lacks of a large or long collection, and tells whether that was possible.
         """
         self._me = me
         self._pause_s = pause_s
@@ -164,7 +166,8 @@ class Handoff:
             if size >= BATCH_BYTES_MAX:
                 break
         flow.wake_at = math.inf
-        # Each write that has a hint by now is merged, or waits for the disk before this batch. So the batch will contain it.
+        # Each write that has a hint by now is merged, or waits for the disk before this batch. So the batch will
+        # contain it.
         batch = _Batch(self._hints.begin_delivery(owner, keys), {})
         self._load_queue.when_loaded(keys, lambda: self._send(owner, flow, batch, keys))
 
@@ -305,21 +308,27 @@ class Handoff:
             return True
         if batch.may_be_outdated:
             return False
-        # The copy of a stand-in goes with its last hint. That hint has to deliver exactly this copy, which may hold a write that this
-        # node took while it was still a replica.
+        # The copy of a stand-in goes with its last hint. That hint has to deliver exactly this copy, which may hold a
+        # write that this node took while it was still a replica.
         is_kept = self._is_replica(self._me, key)
         return is_kept or any(key in rows for other, rows in self._hints.rows.items() if other != owner)
 
     def release(self) -> None:
         """Drop all hints but keep the copies, because this node was removed from the ring.
 
-        The copies may be older than tombstones that were deleted everywhere. So `cleanup` offers them to the replicas, which can tell.
+        The copies may be older than tombstones that were deleted everywhere. So `cleanup` offers them to the replicas,
+        which can tell.
         """
         for owner, rows in list(self._hints.rows.items()):
-            self._turn.log.append((LOG_HINTS_DROPPED, _encode([owner, self._hints.drop(owner, list(rows), reason="moved")])))
+            self._turn.log.append(
+                (LOG_HINTS_DROPPED, _encode([owner, self._hints.drop(owner, list(rows), reason="moved")]))
+            )
 
     def _pass_on(self, owner: NodeId, keys: list[bytes]) -> bool:
-        """Turn hints for a node that is no replica of these keys any more into hints for the replicas. Returns whether all could move."""
+        """Turn hints for a node that is no replica of these keys any more into hints for the replicas.
+
+        Returns whether all could move.
+        """
         store, hints, turn = self._store, self._hints, self._turn
         excluded = self.set_aside | hints.closed
         passed: list[bytes] = []
@@ -338,8 +347,11 @@ class Handoff:
     def _drop(self, owner: NodeId, keys: list[bytes], *, reason: str | None) -> None:
         """Drop hints, and the copies that this node held only for them."""
         dropped = self._hints.drop(owner, keys, reason=reason)
-        fallback_copies = [key for key in dropped if not self._is_replica(self._me, key) and not self._hints.is_held(key)]
-        # The copies go first. A power cut may leave only one of the two entries, and a copy without a hint would stay for ever.
+        fallback_copies = [
+            key for key in dropped if not self._is_replica(self._me, key) and not self._hints.is_held(key)
+        ]
+        # The copies go first. A power cut may leave only one of the two entries, and a copy without a hint would stay
+        # for ever.
         delete_copies(fallback_copies, store=self._store, turn=self._turn)
         if dropped:
             self._turn.log.append((LOG_HINTS_DROPPED, _encode([owner, dropped])))

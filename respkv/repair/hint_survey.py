@@ -1,11 +1,12 @@
 """Find out which nodes may hold hints for replicas that have returned. Pure.
 
-After a start or a cut, a replica lacks the writes that other nodes keep for it as hints. Until they are delivered, R replicas may all
-lack an acknowledged write. A command that reads a key before it writes it therefore also asks the nodes that may hold such hints.
+After a start or a cut, a replica lacks the writes that other nodes keep for it as hints. Until they are delivered, R
+replicas may all lack an acknowledged write. A command that reads a key before it writes it therefore also asks the
+nodes that may hold such hints.
 
 Rule 1: nodes are asked directly, because gossip is late and shortens long lists.
-Rule 2: as long as any node cannot reach a replica, new hints for it may be stored anywhere. So all nodes count as holders until two
-rounds in a row found the replica reachable from everywhere.
+Rule 2: as long as any node cannot reach a replica, new hints for it may be stored anywhere. So all nodes count as
+holders until two rounds in a row found the replica reachable from everywhere.
 """
 
 from __future__ import annotations
@@ -42,7 +43,9 @@ _decode = codec.decoder(HintsHeld)
 class HintSurvey:
     """Asks all live nodes for their hints, from the return of a node until no hints for live nodes are left."""
 
-    def __init__(self, *, me: NodeId, turn: Turn, operations: Operations, hints: HintBook, on_change: Callable[[], None]) -> None:
+    def __init__(
+        self, *, me: NodeId, turn: Turn, operations: Operations, hints: HintBook, on_change: Callable[[], None]
+    ) -> None:
         """`on_change` is called when `holders` has changed."""
         self._me = me
         self._turn = turn
@@ -87,7 +90,8 @@ class HintSurvey:
         unreachable = frozenset(node for answer in held.values() for node in answer.unreachable) & self._usable
         doubted, self._doubted = self._doubted | unreachable, unreachable
         holders = {
-            owner: others if owner in doubted else silent | {node for node in held if owner in held[node].owners} for owner in self._usable
+            owner: others if owner in doubted else silent | {node for node in held if owner in held[node].owners}
+            for owner in self._usable
         }
         self.holders = {owner: nodes for owner, nodes in holders.items() if nodes}
         if self.holders:

@@ -1,8 +1,10 @@
-"""This node as background work sees it: its parts, and how to read its records and their hash trees in small steps. Pure.
+"""This node as background work sees it: its parts, and how to read its records and their hash trees in small steps.
+
+Pure.
 
 Rule 1: a step reads about a hundred records, or takes in a few hundred changes. Then clients have their turn.
-Rule 2: a leaf is corrected only if none of its keys changed while they were read. If all keys are in memory, they are read within one
-turn. Otherwise the tree shows whether anything has changed.
+Rule 2: a leaf is corrected only if none of its keys changed while they were read. If all keys are in memory, they are
+read within one turn. Otherwise the tree shows whether anything has changed.
 """
 
 from __future__ import annotations
@@ -41,7 +43,8 @@ CHANGES_PER_STEP = 200
 CHANGES_PER_READ = 500
 """How many changes the trees take in to check a leaf that is read anyway. It takes half a millisecond."""
 CHANGES_PER_CHECK = 5000
-"""The same if the leaf is read in order to be checked. It must be more than a turn of full load brings, or the tree never catches up."""
+"""The same if the leaf is read in order to be checked. It must be more than a turn of full load brings, or the tree
+never catches up."""
 ROWS_MIN = 16
 ROWS_MAX = 500
 COST_PER_STEP = 100
@@ -54,7 +57,10 @@ Leaves = tuple[int, int, int]
 
 
 def is_sendable(turn: Turn, peer: NodeId, key: bytes, record: bytes) -> bool:
-    """Return whether a record fits into a frame. One that does not fit must be left out, so that the others can be sent."""
+    """Return whether a record fits into a frame.
+
+    One that does not fit must be left out, so that the others can be sent.
+    """
     size, size_max = len(key) + len(record), turn.record_bytes_max
     if size > size_max:
         text = f"cannot send {key[:100]!r} to {peer[:8]}: it has {size} bytes, and the limit is {size_max}"
@@ -96,7 +102,9 @@ class LocalNode:
     def shared_with(self, peer: NodeId, only: int | None) -> list[int]:
         """Return the partitions that both nodes are replicas of, or just one partition if `only` names it."""
         both = {self.me, peer}
-        shared = chain.from_iterable(partitions for placement, partitions in self.table.ring.groups if both.issubset(placement.counting))
+        shared = chain.from_iterable(
+            partitions for placement, partitions in self.table.ring.groups if both.issubset(placement.counting)
+        )
         return [partition for partition in sorted(shared) if only in {None, partition}]
 
     def packed_roots(self, partitions: Sequence[int]) -> bytes:
@@ -104,9 +112,10 @@ class LocalNode:
         return pack_hashes(roots[partition] for partition in partitions)
 
     def follow_changes(self, *, look: int | None = None, until: float = math.inf) -> Generator[Rest, None, bool]:
-        """Let the trees take in all changes up to now, or up to an earlier look at them. Returns False if `until` came first.
+        """Let the trees take in all changes up to now, or up to an earlier look at them.
 
-        Later changes are left out, because under load they never end. All they cost is that equal keys are compared.
+        Returns False if `until` came first. Later changes are left out, because under load they never end. All they
+        cost is that equal keys are compared.
         """
         store = self.store
         if look is None:
@@ -144,7 +153,9 @@ class LocalNode:
             found += self.store.trees.parted(rows, first, end)
         return found
 
-    def read(self, partition: int, first: int, end: int, *, must_check: bool = False) -> Generator[Step, Any, tuple[Rows, bool]]:
+    def read(
+        self, partition: int, first: int, end: int, *, must_check: bool = False
+    ) -> Generator[Step, Any, tuple[Rows, bool]]:
         """Return the rows of some leaves, and whether the leaves are known to be right.
 
         Without `must_check`, leaves are only checked while the trees have few changes to take in.
@@ -188,7 +199,10 @@ class LocalNode:
         """
         is_long = self.store.elements.travels_in_pieces
         keys = [key for key, record in rows if is_identity(record) and not is_long(key, record)]
-        rows = [(key, identity(record) if is_collection(record) and is_long(key, record) else record) for key, record in rows]
+        rows = [
+            (key, identity(record) if is_collection(record) and is_long(key, record) else record)
+            for key, record in rows
+        ]
         if not keys:
             return rows
         found = yield from self.when_loaded(keys, lambda: {key: self._sendable(key) for key in keys})

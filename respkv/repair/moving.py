@@ -2,10 +2,12 @@
 
 `placement.ring` has the stages. In each stage a node publishes how far it is, and `ring_changes` starts the next one.
 
-Rule 1: a newcomer reads each partition once, from one replica. Comparing hash trees finds what that replica lacked, and what nodes have
-written meanwhile that did not know the newcomer yet.
-Rule 2: a comparison counts only if both nodes knew of the stage when it began. From then on they refuse writes of nodes that do not.
-Rule 3: progress is published when the copies are on the disk. After a restart it begins again, and hash trees show what is missing.
+Rule 1: a newcomer reads each partition once, from one replica. Comparing hash trees finds what that replica lacked, and
+what nodes have written meanwhile that did not know the newcomer yet.
+Rule 2: a comparison counts only if both nodes knew of the stage when it began. From then on they refuse writes of nodes
+that do not.
+Rule 3: progress is published when the copies are on the disk. After a restart it begins again, and hash trees show what
+is missing.
 """
 
 from __future__ import annotations
@@ -59,9 +61,13 @@ class Moving:
         self._local.membership.publish(MOVES, "")
         if ring.stage == COPY:
             me = ring.places.get(self._local.me)
-            gained = [partition for partition, following in ring.moves if me in following and me not in ring.sets[partition]]
+            gained = [
+                partition for partition, following in ring.moves if me in following and me not in ring.sets[partition]
+            ]
             # If some data is there already, comparing it is cheaper than copying everything again.
-            self._transfer = PartitionTransfer(self._local, [each for each in gained if not self._local.store.size(each)], sources_needed=1)
+            self._transfer = PartitionTransfer(
+                self._local, [each for each in gained if not self._local.store.size(each)], sources_needed=1
+            )
             self._local.membership.publish(MOVES_SINCE, self._local.turn.wall_ms // 1000)
 
     def _end(self, epoch: int) -> None:
@@ -81,8 +87,12 @@ class Moving:
         """Return whether this node was compared with enough of the present replicas of each partition that moves to it, or stays on it."""
         local = self._local
         me = ring.places.get(local.me)
-        live = {ring.places[node] for node in local.live.usable() if node in ring.places and not local.live.lacks_data(node)}
-        compared = {ring.places[node] for node in self._anti_entropy.compared_in(ring.epoch) if node in ring.places} | {me}
+        live = {
+            ring.places[node] for node in local.live.usable() if node in ring.places and not local.live.lacks_data(node)
+        }
+        compared = {ring.places[node] for node in self._anti_entropy.compared_in(ring.epoch) if node in ring.places} | {
+            me
+        }
         needed = sources_needed(local.coordinator.quorum)
         lost = {ring.places[node] for node in local.live.lost if node in ring.places}
         groups = {frozenset(present) - lost for present, following in ring.transfers if me in following}

@@ -1,10 +1,10 @@
 """Copy whole partitions from their replicas: for a node that lost its data, and for one that becomes a replica. Pure.
 
-Rule 1: a partition is complete once enough replicas were read from end to end, and none of these lacks data itself. If all replicas
-that are not lost were read, there is nothing more to copy.
+Rule 1: a partition is complete once enough replicas were read from end to end, and none of these lacks data itself. If
+all replicas that are not lost were read, there is nothing more to copy.
 Rule 2: copies are merged, so writes that arrive meanwhile are safe.
-Rule 3: a node that may have to set aside its own data sends none of it: it may be older than tombstones that were deleted everywhere, and
-a copy would bring deleted values back.
+Rule 3: a node that may have to set aside its own data sends none of it: it may be older than tombstones that were
+deleted everywhere, and a copy would bring deleted values back.
 """
 
 from __future__ import annotations
@@ -99,13 +99,15 @@ class PartitionTransfer:
         """The partitions that are not complete yet."""
         self._total = len(self._left)
         self._read: defaultdict[int, set[NodeId]] = defaultdict(set)
-        """For each partition the sources that were read from end to end. Their records are in the log, but perhaps not on the disk yet."""
+        """For each partition the sources that were read from end to end. Their records are in the log, but perhaps not
+        on the disk yet."""
         self._whole: defaultdict[int, set[NodeId]] = defaultdict(set)
         """Those of them that had all their data."""
         self._backoffs: dict[NodeId, PeerBackoffs] = {}
         self._running: set[NodeId] = set()
         self._assigned_by: tuple[RouteTable, frozenset[NodeId]] | None = None
-        """The routes and the lost nodes when partitions were last assigned to sources. None after a source was read, or has failed."""
+        """The routes and the lost nodes when partitions were last assigned to sources. None after a source was read, or
+        has failed."""
         self.keys_total = 0
         self.is_over = False
         """Set by the owner to cancel the copying."""
@@ -131,8 +133,8 @@ class PartitionTransfer:
     def _assign(self) -> dict[NodeId, list[int]]:
         """Return what to read from whom now, and forget the partitions that are complete.
 
-        Nodes that lack data are only read if there are not enough others. What they still have may be older than tombstones that were
-        deleted everywhere.
+        Nodes that lack data are only read if there are not enough others. What they still have may be older than
+        tombstones that were deleted everywhere.
         """
         local, table = self._local, self._local.table
         usable = local.live.usable()
@@ -203,7 +205,10 @@ class PartitionTransfer:
         return piece
 
     def _merge(self, pairs: list[bytes]) -> Generator[Result[None], Any, None]:
-        """Merge the records, and wait until they are merged. Otherwise a slow disk would have an endless queue in front of it."""
+        """Merge the records, and wait until they are merged.
+
+        Otherwise a slow disk would have an endless queue in front of it.
+        """
         if pairs:
             self.keys_total += len(pairs) >> 1
             keep(self._local.coordinator, pairs, lambda: None)
@@ -224,7 +229,10 @@ class TransferServer:
         """Return rows of the partitions that the caller wants."""
         wanted, local = _decode_wanted(request.argument), self._local
         ring, table = local.cluster.ring, local.table
-        if not all(0 <= partition < ring.size for partition in wanted.partitions) or not 0 <= wanted.first_hash <= HASH_MAX:
+        if (
+            not all(0 <= partition < ring.size for partition in wanted.partitions)
+            or not 0 <= wanted.first_hash <= HASH_MAX
+        ):
             raise PeerProtocolError("an impossible position to copy from")
         if (wanted.epoch, wanted.cluster) != (ring.epoch, ring.cluster):
             request.answer(b"-ERR this node has another ring\r\n")
@@ -244,8 +252,15 @@ class TransferServer:
         size = done = 0
         first_hash = wanted.first_hash
         is_whole = True
-        while done < len(wanted.partitions) and size < PIECE_BYTES and len(pairs) < 2 * rows_max and local.turn.now < give_up_at:
-            rows, next_hash = yield from local.rows.fetch(wanted.partitions[done], first_hash, rows_max - len(pairs) // 2)
+        while (
+            done < len(wanted.partitions)
+            and size < PIECE_BYTES
+            and len(pairs) < 2 * rows_max
+            and local.turn.now < give_up_at
+        ):
+            rows, next_hash = yield from local.rows.fetch(
+                wanted.partitions[done], first_hash, rows_max - len(pairs) // 2
+            )
             for key, record in (yield from local.whole(rows)):
                 if size >= PIECE_BYTES and (place := xxh64_intdigest(key)) != xxh64_intdigest(pairs[-2]):
                     next_hash = place
@@ -261,4 +276,6 @@ class TransferServer:
             first_hash = next_hash or 0
         if self._may_set_aside():
             return b"-ERR this node may have to set aside its data\r\n"
-        return _encode(Piece(pairs, done, first_hash, is_whole and not local.replica.rebuilding, local.store.reaped_below, large))
+        return _encode(
+            Piece(pairs, done, first_hash, is_whole and not local.replica.rebuilding, local.store.reaped_below, large)
+        )

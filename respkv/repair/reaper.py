@@ -1,7 +1,8 @@
 """Delete tombstones and other remains once all replicas have them. `reapable` explains when that is safe. Pure.
 
-A leader reaps only while the cluster is calm: all members are up and have their data. Members that were away for too long do not count,
-because they are rebuilt when they return. `tombstone-grace` and the rest between two steps are measured in calm time (see `calm`).
+A leader reaps only while the cluster is calm: all members are up and have their data. Members that were away for too
+long do not count, because they are rebuilt when they return. `tombstone-grace` and the rest between two steps are
+measured in calm time (see `calm`).
 
 All replicas delete only what is still exactly what the leader asked about, and log each deletion.
 """
@@ -43,7 +44,8 @@ ASKING_MAX: Final = 32
 """Batches about which the members are being asked."""
 LOADING_MIN: Final = 2
 OWED_PER_BATCH: Final = 2000
-"""Under `maxmemory` the members have to load the keys, and clients wait behind that. So more batches begin only as the arrears grow."""
+"""Under `maxmemory` the members have to load the keys, and clients wait behind that. So more batches begin only as the
+arrears grow."""
 UNDER_WAY_BYTES_MAX: Final = 256 << 20
 KEY_OVERHEAD_BYTES: Final = 200
 """Most batches under way are resting. These limits let a leader reap 200,000 short keys a second."""
@@ -89,7 +91,9 @@ class Reaper:
         """How many times hints were seen in the cluster."""
         self._sharers_count = 1
         """This node leads about one in so many of the partitions that it holds."""
-        self._arrears = Arrears(lambda: local.store.key_counts.reapable_total // self._sharers_count, step_min=KEYS_PER_BATCH)
+        self._arrears = Arrears(
+            lambda: local.store.key_counts.reapable_total // self._sharers_count, step_min=KEYS_PER_BATCH
+        )
         self._step_left = 0
         self._pass_began: float | None = None
         """When the present pass through the partitions began."""
@@ -171,7 +175,9 @@ class Reaper:
         members, me = self.members(), self._local.me
         if not self._local.live.usable().issuperset(members):
             return "a node is away"
-        if self._local.replica.rebuilding or any(self._local.live.lacks_data(member) for member in members if member != me):
+        if self._local.replica.rebuilding or any(
+            self._local.live.lacks_data(member) for member in members if member != me
+        ):
             return "a node lacks data"
         if self._local.cluster.ring.stage:
             return "partitions are moving"
@@ -254,7 +260,10 @@ class Reaper:
     def _led_partitions(self) -> list[int]:
         """Return the partitions whose first primary is this node, not counting members that will be rebuilt."""
         table, members = self._local.table, set(self.members())
-        leaders = [next((node for node in table.primaries(number) if node in members), None) for number in range(len(table.holds))]
+        leaders = [
+            next((node for node in table.primaries(number) if node in members), None)
+            for number in range(len(table.holds))
+        ]
         return [number for number, leader in enumerate(leaders) if leader == self._local.me]
 
     def _select(self, keys: Iterable[bytes]) -> None:
@@ -275,7 +284,9 @@ class Reaper:
         """Return what to do with a record now: KEEP, REAP or SETTLE."""
         wall_ms = self._local.turn.wall_ms
         decided = tombstones.plan(record, wall_ms=wall_ms)
-        if decided != KEEP and tombstones.is_ripe(record, clock=self._local.coordinator.clock.last, wall_ms=wall_ms, grace_ms=age_ms):
+        if decided != KEEP and tombstones.is_ripe(
+            record, clock=self._local.coordinator.clock.last, wall_ms=wall_ms, grace_ms=age_ms
+        ):
             return decided
         return KEEP
 
@@ -290,7 +301,11 @@ class Reaper:
             rows, first_hash = yield from local.rows.fetch_tables(partition, first_hash, SCAN_ROWS)
             age_ms = yield from self._wait_for_calm()
             shard = store.records(partition)
-            cold = [(key, record) for key, record in rows if key not in shard and record >= store.floor and is_reapable(record)]
+            cold = [
+                (key, record)
+                for key, record in rows
+                if key not in shard and record >= store.floor and is_reapable(record)
+            ]
             ripe = [key for key, record in cold if self._decide(record, age_ms) != KEEP]
             has_left_some |= len(ripe) < len(cold)
             # Load them before they are judged, because the tables may lack later writes.
@@ -350,7 +365,9 @@ class Reaper:
         agreements = list(answers.values())
         for node, answer in answers.items():
             if answer is None or is_error(answer) or len(answer) != len(candidates) + ACTOR_BYTES:
-                self._obstacle = f"node {node[:8]} " + ("does not answer" if answer is None else "lacks data or disk space")
+                self._obstacle = f"node {node[:8]} " + (
+                    "does not answer" if answer is None else "lacks data or disk space"
+                )
                 return False
         living = [answer[-ACTOR_BYTES:] for answer in agreements]
         if batch.living is not None and batch.living != living:
@@ -374,7 +391,9 @@ class Reaper:
         agreed = [each for each in batch.candidates if record_hash(each.key, records[each.key]) == each.hash]
         if agreed:
             below = max(tombstones.stamp_above(records[each.key]) for each in agreed)
-            yield Rpc(batch.members, "reap", _encode(Reap(batch.epoch, below, agreed, batch.living or [])), timeout_s=ANSWER_S)
+            yield Rpc(
+                batch.members, "reap", _encode(Reap(batch.epoch, below, agreed, batch.living or [])), timeout_s=ANSWER_S
+            )
         return b""
 
     # --- the part of all members
@@ -388,7 +407,11 @@ class Reaper:
         It answers when its log is durable.
         """
         look = _decode_look(request.argument)
-        if look.epoch != self._local.cluster.ring.epoch or self._local.replica.rebuilding or self._local.replica.writes_disabled:
+        if (
+            look.epoch != self._local.cluster.ring.epoch
+            or self._local.replica.rebuilding
+            or self._local.replica.writes_disabled
+        ):
             request.answer(b"-ERR this node has another ring, or lacks data or disk space\r\n")
             return
 
@@ -405,7 +428,10 @@ class Reaper:
             return False
         if not local.replica.holds[local.store.partition(key)]:
             return not record
-        return record_hash(key, record) == candidate.hash and tombstones.plan(record, wall_ms=local.turn.wall_ms) == candidate.plan
+        return (
+            record_hash(key, record) == candidate.hash
+            and tombstones.plan(record, wall_ms=local.turn.wall_ms) == candidate.plan
+        )
 
     def _serve_reap(self, request: RpcRequest) -> None:
         """The call "reap": delete or shorten the records that have not changed."""
@@ -440,7 +466,8 @@ class Reaper:
                     store.update(partition, key, collection)
                 else:
                     store.replace(partition, key, settled(record))
-                # A large collection is not logged. If the tables do not get it either, it is compared with the others again.
+                # A large collection is not logged. If the tables do not get it either, it is compared with the others
+                # again.
                 shortened += (key, store.get_for_log(key))
         delete_copies(dropped, store=store, turn=self._local.turn, by_all=True)
         self._local.log_writes(shortened)

@@ -1,13 +1,14 @@
 """Copy all data from the other replicas to a node that lacks data, before it counts again. Pure.
 
-A node lacks data if its directory is new or was emptied, if its log was damaged, or if it is marked: it was away for too long (see
-`downtime`), or an operator asked for it. In a new cluster nobody has data, so its members are done as soon as they have met.
+A node lacks data if its directory is new or was emptied, if its log was damaged, or if it is marked: it was away for
+too long (see `downtime`), or an operator asked for it. In a new cluster nobody has data, so its members are done as
+soon as they have met.
 
 Rule 1: until the copy is complete, this node stores writes, but its acknowledgements and answers do not count.
-Rule 2: a marked node restarts, and the start sets aside its directory. A small file keeps the stamp of the mark, so that this happens
-once. When the copy is complete, the node removes its mark from the cluster's value.
-Rule 3: a damaged node marks itself if the other replicas have everything that was acknowledged, because its own records may be older than
-tombstones that were deleted everywhere. Otherwise it keeps them, and merges what the others have.
+Rule 2: a marked node restarts, and the start sets aside its directory. A small file keeps the stamp of the mark, so
+that this happens once. When the copy is complete, the node removes its mark from the cluster's value.
+Rule 3: a damaged node marks itself if the other replicas have everything that was acknowledged, because its own records
+may be older than tombstones that were deleted everywhere. Otherwise it keeps them, and merges what the others have.
 Rule 4: the copy is complete when it is on the disk, because nobody checks it again.
 Rule 5: a node that was perhaps away for too long is held: it does not count until it has the same value as a majority.
 """
@@ -41,7 +42,10 @@ class Rebuild:
         on_complete: Callable[[], None],
         restart: Callable[[], None],
     ) -> None:
-        """Start with a node that has all its data. `on_change` is called when `lacks_data` or `is_held` may have changed."""
+        """Start with a node that has all its data.
+
+        `on_change` is called when `lacks_data` or `is_held` may have changed.
+        """
         self._local = local
         self._on_change = on_change
         self._on_complete = on_complete
@@ -85,7 +89,9 @@ class Rebuild:
         self._others_are_whole_since = None
         self._cancel()
         self._on_change()
-        self._local.turn.events.append(("warning", f"rebuilding from the other replicas, and not counting until that is done: {reason}"))
+        self._local.turn.events.append(
+            ("warning", f"rebuilding from the other replicas, and not counting until that is done: {reason}")
+        )
 
     def hold(self, reason: str) -> None:
         """Do not count until it is known whether this node is marked."""
@@ -118,7 +124,9 @@ class Rebuild:
             self._on_change()
         if self._local.cluster.is_saved() and not self._is_restarting:
             self._is_restarting = True
-            self._local.turn.events.append(("warning", "this node must be rebuilt, so it restarts and sets aside its data"))
+            self._local.turn.events.append(
+                ("warning", "this node must be rebuilt, so it restarts and sets aside its data")
+            )
             self._restart()
 
     def _judge(self) -> None:
@@ -134,7 +142,10 @@ class Rebuild:
         return live.has_majority() and len({value_of(node, name) for node in live.usable()}) == 1
 
     def _marks_itself(self) -> bool:
-        """Return whether the other live replicas have all acknowledged writes. If they do for a while, mark this node."""
+        """Return whether the other live replicas have all acknowledged writes.
+
+        If they do for a while, mark this node.
+        """
         now = self._local.turn.now
         if self.objection(self._local.me, among=self._local.live.usable()):
             self._others_are_whole_since = None
@@ -142,14 +153,17 @@ class Rebuild:
         if self._others_are_whole_since is None:
             self._others_are_whole_since = now
         # Others that lack data as well need some time to publish that.
-        elif now - self._others_are_whole_since >= max(DAMAGE_PATIENCE_S, 5 * self._local.cluster.settings.gossip_interval / 1000):
+        elif now - self._others_are_whole_since >= max(
+            DAMAGE_PATIENCE_S, 5 * self._local.cluster.settings.gossip_interval / 1000
+        ):
             self._local.operations.start(self._local.cluster.mark(self._local.me))
         return True
 
     def objection(self, member: NodeId, *, among: frozenset[NodeId] | None = None) -> str:
-        """Return why a node must not be marked, or "". Of the other nodes, only those in `among` count, or all if it is None.
+        """Return why a node must not be marked, or "".
 
-        A marked node sets aside all its data. It must not have the last copy of an acknowledged write.
+        Of the other nodes, only those in `among` count, or all if it is None. A marked node sets aside all its data. It
+        must not have the last copy of an acknowledged write.
         """
 
         def lacks_data(node: NodeId) -> bool:
@@ -176,9 +190,16 @@ class Rebuild:
             self._cancel()
             self._epoch = ring.epoch
             held = [partition for partition in range(ring.size) if self._local.me in table.primaries(partition)]
-            self._transfer = PartitionTransfer(self._local, held, sources_needed=sources_needed(self._local.coordinator.quorum))
+            self._transfer = PartitionTransfer(
+                self._local, held, sources_needed=sources_needed(self._local.coordinator.quorum)
+            )
         # With a single replica there is nothing to copy, but the cluster may have another ring by now.
-        if self._transfer.tick() and may_finish and not self._is_finishing and self._agrees_with_majority(published.RING_EPOCH):
+        if (
+            self._transfer.tick()
+            and may_finish
+            and not self._is_finishing
+            and self._agrees_with_majority(published.RING_EPOCH)
+        ):
             self._is_finishing = True
             self._local.turn.when_durable(partial(self._finish, self._transfer))
 

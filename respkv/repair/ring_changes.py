@@ -1,15 +1,21 @@
 """Decide when the ring changes: which partitions move, and when each stage begins. Pure.
 
-Operators and new nodes only change the list of members. What follows from it is decided here, on the live voter with the lowest id. If that
-node dies, the next one goes on, because everything that has to be known is in the ring and in what the nodes publish.
+Operators and new nodes only change the list of members. What follows from it is decided here, on the live voter with
+the lowest id. If that node dies, the next one goes on, because everything that has to be known is in the ring and in
+what the nodes publish.
 
-Rule 1: one change at a time. Members that come meanwhile are planned together afterwards, because ten single changes copy much more.
-Rule 2: a stage waits for every newcomer, and for every other live node that will hold the partitions. It does not wait for nodes that are
-away or whose disks are full, as long as the others have every acknowledged write, nor for nodes that are lost.
-Rule 3: no change begins while a member is away, unless it is to leave. Where its data belongs is not known before it returns or leaves.
-Nor does one begin while a node that stays has old copies of partitions: it could get one back, with values that were deleted meanwhile.
-Rule 4: a member whose disk was lost does not come back: another node runs at its address. It leaves the ring without being told.
-Rule 5: after a newcomer was away for some time, its copies are no longer waited for by writes: the change goes back to its first stage.
+Rule 1: one change at a time. Members that come meanwhile are planned together afterwards, because ten single changes
+copy much more.
+Rule 2: a stage waits for every newcomer, and for every other live node that will hold the partitions. It does not wait
+for nodes that are away or whose disks are full, as long as the others have every acknowledged write, nor for nodes that
+are lost.
+Rule 3: no change begins while a member is away, unless it is to leave. Where its data belongs is not known before it
+returns or leaves. Nor does one begin while a node that stays has old copies of partitions: it could get one back, with
+values that were deleted meanwhile.
+Rule 4: a member whose disk was lost does not come back: another node runs at its address. It leaves the ring without
+being told.
+Rule 5: after a newcomer was away for some time, its copies are no longer waited for by writes: the change goes back to
+its first stage.
 """
 
 from __future__ import annotations
@@ -108,21 +114,32 @@ class RingChanges:
     def _without_displaced(self, ring: Ring, *, after_s: float) -> Ring | None:
         """Return the next ring if a new node runs at the address of a member that is away, or None if there is no such member.
 
-        The member may have moved, and be about to return. So it has to be away for some time, and is only forgotten once it holds nothing.
-        A node that holds partitions is not new: containers that restart may get each other's addresses.
+        The member may have moved, and be about to return. So it has to be away for some time, and is only forgotten
+        once it holds nothing. A node that holds partitions is not new: containers that restart may get each other's
+        addresses.
         """
         local = self._local
         if local.turn.now - self._since < after_s:
             return None
         displaced = local.membership.displaced()
-        leaving = {node: other for node, other in displaced.items() if ring.members[ring.places[node]].weight and other not in ring.holders}
+        leaving = {
+            node: other
+            for node, other in displaced.items()
+            if ring.members[ring.places[node]].weight and other not in ring.holders
+        }
         for node, other in leaving.items():
             advice = f"If that returns and is to stay: RESPKV WEIGHT {node[:8]} 1"
-            self._tell("notice", f"{other[:8]} takes the place of {node[:8]}, which is away and had the same address. {advice}")
+            self._tell(
+                "notice", f"{other[:8]} takes the place of {node[:8]}, which is away and had the same address. {advice}"
+            )
         if leaving:
             return ring.with_weights(dict.fromkeys(leaving, 0))
         gone = displaced.keys() - ring.active
-        return ring.with_members([member for member in ring.members if member.node not in gone], is_due=False) if gone else None
+        return (
+            ring.with_members([member for member in ring.members if member.node not in gone], is_due=False)
+            if gone
+            else None
+        )
 
     def _must_wait(self, ring: Ring) -> bool:
         """Return whether a node is away that is to hold data, or still has old copies from an earlier change."""
@@ -130,7 +147,10 @@ class RingChanges:
         staying = {member.node for member in ring.members if member.weight}
         away = staying - live
         for node in sorted(away):
-            self._tell("warning", f"no partitions move while {node[:8]} is away. If it does not come back, let it leave: RESPKV LEAVE")
+            self._tell(
+                "warning",
+                f"no partitions move while {node[:8]} is away. If it does not come back, let it leave: RESPKV LEAVE",
+            )
         return bool(away) or any(published(node, CLEANUP) != f"{ring.epoch}.0" for node in live & staying)
 
     def _tell(self, level: str, text: str) -> None:
@@ -155,17 +175,28 @@ class RingChanges:
         return (yield from self._ring_paxos.choose(following))
 
     def _new_disks(self, ring: Ring) -> dict[NodeId, str]:
-        """Return the new directories of nodes that have lost theirs. Their votes count again once the ring names these."""
+        """Return the new directories of nodes that have lost theirs.
+
+        Their votes count again once the ring names these.
+        """
         membership = self._local.membership
         changed = {}
         for member in ring.members:
             disk = membership.application_value(member.node, DISK)
-            if member.disk and isinstance(disk, str) and disk not in {"", member.disk} and not self._local.live.lacks_data(member.node):
+            if (
+                member.disk
+                and isinstance(disk, str)
+                and disk not in {"", member.disk}
+                and not self._local.live.lacks_data(member.node)
+            ):
                 changed[member.node] = disk
         return changed
 
     def _name(self, disks: Mapping[NodeId, str], ring: Ring) -> Steps:
-        """Have a ring chosen that names new directories. If the other voters are no majority, all other members have to agree."""
+        """Have a ring chosen that names new directories.
+
+        If the other voters are no majority, all other members have to agree.
+        """
         is_majority = 2 * len(ring.voters - disks.keys()) > len(ring.voters)
         named = ring.with_members(ring.with_disks(disks).members, is_due=False)
         return self._ring_paxos.choose(named, lost=frozenset() if is_majority else frozenset(disks))

@@ -1,12 +1,13 @@
 """Read a partition piece by piece, from memory and tables together. Pure.
 
-SCAN, KEYS, copying and hash trees all read this way. Rows come in the order of their keys' hashes, which is the same on every node, so a
-reader can go on from a position (a partition and a 64-bit hash) on another node.
+SCAN, KEYS, copying and hash trees all read this way. Rows come in the order of their keys' hashes, which is the same on
+every node, so a reader can go on from a position (a partition and a 64-bit hash) on another node.
 
-Rule 1: a walk through a partition meets every key that exists from its beginning to its end. So new keys are added to the sorted ones
-before each step. They are the last ones of the dictionary, unless a key was removed from it: then the order is built again.
-Rule 2: no step takes long, however many keys there are. Keys are added in portions, and a bucket of a few hundred keys is sorted when
-the walk reaches it.
+Rule 1: a walk through a partition meets every key that exists from its beginning to its end. So new keys are added to
+the sorted ones before each step. They are the last ones of the dictionary, unless a key was removed from it: then the
+order is built again.
+Rule 2: no step takes long, however many keys there are. Keys are added in portions, and a bucket of a few hundred keys
+is sorted when the walk reaches it.
 """
 
 from __future__ import annotations
@@ -53,7 +54,9 @@ class HashOrder:
         self._unsorted: set[int] = set()
 
     def is_of(self, shard: Mapping[bytes, bytes], *, removals: int) -> bool:
-        return self._shard is shard and self.removals == removals and len(shard) <= GROWTH_MAX * BUCKET_KEYS << self._bits
+        return (
+            self._shard is shard and self.removals == removals and len(shard) <= GROWTH_MAX * BUCKET_KEYS << self._bits
+        )
 
     def absorb(self, keys_max: int) -> bool:
         """Add up to `keys_max` keys. Returns whether none are missing now."""
@@ -69,7 +72,10 @@ class HashOrder:
         return missing <= keys_max
 
     def take(self, first_hash: int, limit: int) -> tuple[list[bytes], int | None]:
-        """Return about `limit` keys with hashes from `first_hash` up, and the hash to continue with. Equal hashes stay together."""
+        """Return about `limit` keys with hashes from `first_hash` up, and the hash to continue with.
+
+        Equal hashes stay together.
+        """
         number = first_hash >> 64 - self._bits
         start = bisect_left(self._sorted(number), (first_hash, b""))
         keys: list[bytes] = []
@@ -103,7 +109,8 @@ class RowReader:
         self._scans: dict[int, Result[Scanned]] = {}
         """What receives the rows of each scan, by token."""
         self._orders: dict[int, HashOrder] = {}
-        """Sorted keys of partitions that are being read, least recently used first. Sorting them for each piece would be too slow."""
+        """Sorted keys of partitions that are being read, least recently used first. Sorting them for each piece would
+        be too slow."""
 
     def fetch(self, partition: int, first_hash: int, limit: int) -> Generator[Step, Any, Scanned]:
         """Return about `limit` rows from `first_hash` on. Rows whose keys have the same hash are never separated.

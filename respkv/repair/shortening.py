@@ -9,8 +9,10 @@ The leader of a key notes which ones need it, and does it while the cluster is c
 Rule 1: The leader shortens a key only if it has seen all that any member has, and nobody holds a hint for the key.
 Rule 2: A floor is older than `tombstone-grace`, so that no request can still bring a write below it.
 Rule 3: A replica that misses either step differs from the others, and is repaired like any other.
-Rule 4: A fold has a stamp from before the look. So it cannot outlive a FLUSHALL or an expiry that the members get after they have answered.
-Rule 5: From its look to its fold, a node lets no other one shorten the key. So of two leaders, one knows the other's fold.
+Rule 4: A fold has a stamp from before the look. So it cannot outlive a FLUSHALL or an expiry that the members get after
+they have answered.
+Rule 5: From its look to its fold, a node lets no other one shorten the key. So of two leaders, one knows the other's
+fold.
 Rule 6: Folds need format 3. The switch ends the way back to earlier releases, so a few totals do not begin it.
 """
 
@@ -74,7 +76,10 @@ class Shortening:
         members: Callable[[], list[NodeId]],
         ripe_age_ms: Callable[[], int | None],
     ) -> None:
-        """`members` have to agree. `ripe_age_ms` tells how old a write must be so that no older one is under way, or None during unrest."""
+        """`members` have to agree.
+
+        `ripe_age_ms` tells how old a write must be so that no older one is under way, or None during unrest.
+        """
         self._local = local
         self._crowded = crowded
         self._flush = flush
@@ -107,7 +112,9 @@ class Shortening:
         folded: dict[bytes, int] = {}
         self._is_switching = False
         for step in _steps(crowded):
-            led = {key: places for key, places in step.items() if table.first_live[local.store.partition(key)] == local.me}
+            led = {
+                key: places for key, places in step.items() if table.first_live[local.store.partition(key)] == local.me
+            }
             self._surveyed = frozenset(led)
             try:
                 is_done = yield from self._shorten(led, table, folded)
@@ -123,7 +130,9 @@ class Shortening:
                     self._crowded.add(key, place)
         return b""
 
-    def _shorten(self, places: dict[bytes, list[Place]], table: RouteTable, folded: dict[bytes, int]) -> Generator[Step, Any, bool]:
+    def _shorten(
+        self, places: dict[bytes, list[Place]], table: RouteTable, folded: dict[bytes, int]
+    ) -> Generator[Step, Any, bool]:
         """Ask the members about some keys, and shorten them. Returns whether the cluster is still calm."""
         local, keys = self._local, list(places)
         stamp = local.coordinator.clock.next()
@@ -144,7 +153,9 @@ class Shortening:
                 replicas = [answers[node] for node in table.stored(local.store.partition(key)) if node in answers]
                 surveys[key] = Survey(stamp, living, ripe, [context_of(seen.contexts[index]) for seen in replicas])
         self._raise_floors(list(surveys), ripe)
-        pairs = [(key, delta) for key, survey in surveys.items() if (delta := self._fold(key, places[key], survey, folded))]
+        pairs = [
+            (key, delta) for key, survey in surveys.items() if (delta := self._fold(key, places[key], survey, folded))
+        ]
         if pairs:
             yield Write(pairs)
         return True
@@ -208,7 +219,10 @@ class Shortening:
 
         def answer() -> None:
             taken = frozenset() if request.source == local.me else self._surveyed
-            contexts = [None if key in taken or local.hints.is_held(key) else _context_only(local.store.get(key)) for key in keys]
+            contexts = [
+                None if key in taken or local.hints.is_held(key) else _context_only(local.store.get(key))
+                for key in keys
+            ]
             request.answer(_encode(Seen(local.coordinator.actor, contexts)))
 
         if local.replica.rebuilding:

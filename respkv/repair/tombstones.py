@@ -1,7 +1,8 @@
 """When the remains of old writes can be deleted: tombstones, expired records, and the vectors of siblings. Pure.
 
-Rule 1: a tombstone may go when all replicas have it, and when nothing older is left anywhere: no hint, no copy on a stand-in, no request
-under way. Age alone is never enough: a replica that was away for longer would bring the deleted value back.
+Rule 1: a tombstone may go when all replicas have it, and when nothing older is left anywhere: no hint, no copy on a
+stand-in, no request under way. Age alone is never enough: a replica that was away for longer would bring the deleted
+value back.
 Rule 2: this takes three steps:
 
     look   The leader of the partition (its first primary) asks all members. Each primary says whether it has exactly this record on its
@@ -9,11 +10,14 @@ Rule 2: this takes three steps:
     rest   The leader waits until messages that were sent before have arrived. A link that is silent for longer is closed.
     reap   All replicas delete the record if they still have exactly this one.
 
-If a node was away during the rest, or hints were held, an old write may have become a hint since the look. Then the look is repeated.
+If a node was away during the rest, or hints were held, an old write may have become a hint since the look. Then the
+look is repeated.
 
-Rule 3: a replica that missed the last step, or forgot it in a power cut, brings the tombstone back by anti-entropy. It is reaped again.
-Rule 4: in the same way, all replicas shorten the vectors of siblings and the contexts of collections to what is still needed. The leader
-shortens its own copy in the turn in which it asks the others. So its next write reaches them after that.
+Rule 3: a replica that missed the last step, or forgot it in a power cut, brings the tombstone back by anti-entropy. It
+is reaped again.
+Rule 4: in the same way, all replicas shorten the vectors of siblings and the contexts of collections to what is still
+needed. The leader shortens its own copy in the turn in which it asks the others. So its next write reaches them after
+that.
 """
 
 from __future__ import annotations

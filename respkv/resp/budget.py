@@ -1,7 +1,7 @@
 """Counts the memory of a reply or a result while it is built, so that a short command cannot ask for more than a node has.
 
-Rule 1: A command needs a budget if it can repeat a value, or gather the values of any number of keys. One that returns each part of a key
-at most once needs none: `client-output-buffer-limit` applies to its reply.
+Rule 1: A command needs a budget if it can repeat a value, or gather the values of any number of keys. One that returns
+each part of a key at most once needs none: `client-output-buffer-limit` applies to its reply.
 Rule 2: A command spends before it allocates much, and before it changes anything.
 """
 
@@ -14,7 +14,8 @@ from respkv.errors import ClientError
 
 Name = TypeVar("Name")
 PART_BYTES: Final = 128
-"""About what an element takes in lists and dictionaries beside its own bytes. It counts where the request does not bound their number."""
+"""About what an element takes in lists and dictionaries beside its own bytes. It counts where the request does not
+bound their number."""
 
 
 class Budget:
@@ -38,7 +39,10 @@ class Budget:
         return part
 
     def look_up(self, names: Iterable[Name], find: Callable[[Name], bytes | None]) -> list[bytes | None]:
-        """Return the value of each name. A repeated one counts each time, but is found only once, so that a refusal takes no time."""
+        """Return the value of each name.
+
+        A repeated one counts each time, but is found only once, so that a refusal takes no time.
+        """
         known: dict[Name, bytes] = {}
         values: list[bytes | None] = []
         for name in names:

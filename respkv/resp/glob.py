@@ -1,8 +1,9 @@
 r"""Matches Redis's patterns: ``*`` ``?`` ``[a-z]`` ``[^a-z]`` and ``\x``.
 
-A pattern is split at its stars into segments of fixed length. The first and the last segment must match at the ends of the text. Each
-segment in between takes the first place where it matches, because a later place is never better. One pass over the text finds it,
-with `bytes.find` or with the shift-and algorithm. So no pattern takes exponential time, as regular expressions can.
+A pattern is split at its stars into segments of fixed length. The first and the last segment must match at the ends of
+the text. Each segment in between takes the first place where it matches, because a later place is never better. One
+pass over the text finds it, with `bytes.find` or with the shift-and algorithm. So no pattern takes exponential time, as
+regular expressions can.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from respkv.errors import ClientError
 
 PATTERN_BYTES_MAX = 4096
 PATTERNS_KEPT = 1000
-"""How many patterns are kept in the form in which they match. A message is compared with all patterns that have subscribers."""
+"""How many patterns are kept in the form in which they match. A message is compared with all patterns that have
+subscribers."""
 
 _ANY = frozenset(range(256))
 _SINGLE = tuple(frozenset((byte,)) for byte in range(256))
@@ -79,7 +81,9 @@ def matches(pattern: bytes, text: bytes) -> bool:
     if position > end or not _fits(first, text, 0) or not _fits(last, text, end):
         return False
     for segment in segments[1:-1]:
-        found = text.find(segment, position, end) if isinstance(segment, bytes) else segment.find(text, position, end=end)
+        found = (
+            text.find(segment, position, end) if isinstance(segment, bytes) else segment.find(text, position, end=end)
+        )
         if found < 0:
             return False
         position = found + len(segment)

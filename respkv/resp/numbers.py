@@ -1,8 +1,8 @@
 """Parses numbers from clients. Python's `int` and `float` also accept `1_0`, blanks and other alphabets.
 
-`parse_float`, `add_floats` and `format_float` are the arithmetic of INCRBYFLOAT. Redis uses C's `long double`, which has 64 bits of
-mantissa on x86, and its replies show this: 1234567890.1 + 0.1 is 1234567890.19999999995343387. Fractions that are rounded to 64 bits
-give the same results here.
+`parse_float`, `add_floats` and `format_float` are the arithmetic of INCRBYFLOAT. Redis uses C's `long double`, which
+has 64 bits of mantissa on x86, and its replies show this: 1234567890.1 + 0.1 is 1234567890.19999999995343387. Fractions
+that are rounded to 64 bits give the same results here.
 """
 
 from __future__ import annotations
@@ -39,7 +39,10 @@ _is_infinity = re.compile(rb"([+-]?)inf(?:inity)?", re.IGNORECASE).fullmatch
 
 
 def plain_number(data: bytes) -> int:
-    """Return the number for up to 18 digits in canonical form, or -1 for all else. Compiled, this takes a third of the time of `int`."""
+    """Return the number for up to 18 digits in canonical form, or -1 for all else.
+
+    Compiled, this takes a third of the time of `int`.
+    """
     length, number = len(data), 0
     if not 0 < length < 19 or (data[0] == 48 and length > 1):
         return -1
@@ -70,7 +73,10 @@ def end_of_number(data: bytes, place: int, end: int) -> int:
 
 
 def parse_integer(data: bytes, text: str = "") -> int:
-    """Parse a 64-bit integer in Redis's canonical form: no plus sign, no leading zeros, no `-0`. `text` is the error otherwise."""
+    """Parse a 64-bit integer in Redis's canonical form: no plus sign, no leading zeros, no `-0`.
+
+    `text` is the error otherwise.
+    """
     number = plain_number(data)
     if number >= 0:
         return number
@@ -115,7 +121,10 @@ def parse_cursor(data: bytes) -> int:
 
 
 def parse_float(data: bytes) -> LongDouble:
-    """Parse a decimal number or an infinity, rounded to a long double. Unlike Redis, refuse hexadecimal notation (`0x1p3`)."""
+    """Parse a decimal number or an infinity, rounded to a long double.
+
+    Unlike Redis, refuse hexadecimal notation (`0x1p3`).
+    """
     if len(data) > _FLOAT_TEXT_MAX:
         raise NotAFloatError
     if infinity := _is_infinity(data):
@@ -136,7 +145,10 @@ def parse_float(data: bytes) -> LongDouble:
 
 
 def parse_double(data: bytes, text: str = "") -> float:
-    """Parse a score: a decimal number or an infinity. Refuse what is too great or too small for a double. `text` is as above."""
+    """Parse a score: a decimal number or an infinity.
+
+    Refuse what is too great or too small for a double. `text` is as above.
+    """
     if data.isdigit() and len(data) < 300:
         return float(data)
     if _is_float(data):
@@ -151,7 +163,10 @@ def parse_double(data: bytes, text: str = "") -> float:
 
 
 def parse_bound(data: bytes) -> float | None:
-    """Parse the end of a range of scores like C's `strtod`: an empty text is 0, and what is too great is infinite. None is no number."""
+    """Parse the end of a range of scores like C's `strtod`: an empty text is 0, and what is too great is infinite.
+
+    None is no number.
+    """
     text = data.lstrip(b" \t\n\v\f\r")
     return float(data or b"0") if not data or _is_float(text) or _is_infinity(text) else None
 

@@ -1,7 +1,8 @@
-"""The fast path for small, complete commands. Unusual headers, long values and incomplete commands are left to the parser in `reader`.
+"""The fast path for small, complete commands.
 
-It reads headers byte by byte. Compiled, that creates no objects but the words. hiredis parses replies, so it would need a search for huge
-headers first (it would reserve the memory) and a check of all types afterwards, and still accept some malformed requests.
+Unusual headers, long values and incomplete commands are left to the parser in `reader`. It reads headers byte by byte.
+Compiled, that creates no objects but the words. hiredis parses replies, so it would need a search for huge headers
+first (it would reserve the memory) and a check of all types afterwards, and still accept some malformed requests.
 """
 
 from __future__ import annotations

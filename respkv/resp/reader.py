@@ -4,12 +4,12 @@ Rule 1: the commands do not depend on how the bytes are cut into chunks.
 Rule 2: memory is used for bytes that have arrived, never for a length that a header announces.
 Rule 3: each byte of an argument is read a bounded number of times, even if the bytes arrive one by one.
 
-Small, complete commands are nearly all traffic and take the fast path in `pipeline`. The parser here handles the rest: inline and
-empty requests, long values, incomplete commands and errors.
+Small, complete commands are nearly all traffic and take the fast path in `pipeline`. The parser here handles the rest:
+inline and empty requests, long values, incomplete commands and errors.
 
-It is stricter than Redis in four places: headers must end with CRLF (Redis accepts any byte instead of LF), the two bytes after a
-value must be CRLF (Redis skips them), and a NUL in a header, or the first byte of a TLS connection, is an error at once (Redis waits
-forever).
+It is stricter than Redis in four places: headers must end with CRLF (Redis accepts any byte instead of LF), the two
+bytes after a value must be CRLF (Redis skips them), and a NUL in a header, or the first byte of a TLS connection, is an
+error at once (Redis waits forever).
 """
 
 from __future__ import annotations
@@ -38,8 +38,8 @@ _empty_lines: Final = re.compile(rb"[\r\n]*\n").match
 class RequestReader:
     """The request parser of one connection.
 
-    After each `feed`, run the commands that it returned and check `error`, `awaits_authentication` and `pending_bytes`. The limits may
-    change at any time.
+    After each `feed`, run the commands that it returned and check `error`, `awaits_authentication` and `pending_bytes`.
+    The limits may change at any time.
     """
 
     __slots__ = (
@@ -65,7 +65,8 @@ class RequestReader:
         self.error: ProtocolError | None = None
         """If set, reply to the commands, then with this error, and close the connection. Nothing more is parsed."""
         self.awaits_authentication = False
-        """If true, run the commands, which may include AUTH, then call `feed(b"")`: what follows is too long without authentication."""
+        """If true, run the commands, which may include AUTH, then call `feed(b"")`: what follows is too long without
+        authentication."""
         self.pending_bytes = 0
         """The received bytes of an incomplete command. The caller limits them."""
         self.authenticated = authenticated
@@ -168,7 +169,10 @@ class RequestReader:
         return line_end + 2
 
     def _read_arguments(self, buffer: bytes, position: int) -> int:
-        """Parse the remaining arguments of the command, as far as they have arrived. Returns the position after them."""
+        """Parse the remaining arguments of the command, as far as they have arrived.
+
+        Returns the position after them.
+        """
         start = position
         received = len(buffer)
         arguments = self._arguments

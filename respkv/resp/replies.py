@@ -28,7 +28,8 @@ def are_replies(data: bytes, *, count: int = 1) -> bool:
             return True
         if numbers.count(b"\r\n:") == count - 1 and all(map(bytes.isdigit, numbers.split(b"\r\n:"))):
             return True
-    # Most long replies are arrays of strings without line ends. Packing their strings again takes a fifth of the time of the loop below.
+    # Most long replies are arrays of strings without line ends. Packing their strings again takes a fifth of the time
+    # of the loop below.
     if count == 1 and data[:1] == b"*" and bulks(data.split(b"\r\n")[2::2]) == data:
         return True
     return _end_of(data, 0, count) == len(data)

@@ -1,5 +1,6 @@
-"""Encodes replies. Types that RESP2 lacks are replaced as in Redis: maps become flat arrays, and floating point numbers become strings.
+"""Encodes replies.
 
+Types that RESP2 lacks are replaced as in Redis: maps become flat arrays, and floating point numbers become strings.
 `resp` is the protocol version of the connection, 2 or 3. Parts of arrays, maps and sets are already encoded.
 """
 

@@ -1,14 +1,16 @@
-"""Runs Lua scripts and functions as redis-server does. Pure: it knows neither keys nor nodes, and commands are run by its caller.
+"""Runs Lua scripts and functions as redis-server does.
 
-`machine`    compiles and runs scripts, and bounds their memory and time
-`shebang`    the first line of scripts and libraries, such as `#!lua name=mylib`
-`bytecode`   keeps line numbers for error messages
+Pure: it knows neither keys nor nodes, and commands are run by its caller.
+
+`machine`   compiles and runs scripts, and bounds their memory and time
+`shebang`   the first line of scripts and libraries, such as `#!lua name=mylib`
+`bytecode`  keeps line numbers for error messages
 
 The other files are in Lua and are loaded in this order. They share the table `respkv`, which scripts cannot reach.
 
-`errors`     errors with the position of the script's line that raised them
-`limits`     stops scripts, even those that catch errors
-`binary`     numbers as bytes
+`errors`  errors with the position of the script's line that raised them
+`limits`  stops scripts, even those that catch errors
+`binary`  numbers as bytes
 `bits`, `json`, `msgpack`, `struct`   the libraries `bit`, `cjson`, `cmsgpack` and `struct`
 `random`     `math.random` as in Redis
 `guards`     safe versions of Lua functions that could damage the process

@@ -1,9 +1,11 @@
 """Keeps line numbers for error messages.
 
-`return f()` is a tail call: Lua forgets the line, unless `f` is written in C. In Redis, `redis.call` is written in C, so the error of
-`return redis.call("foo")` names the line. Here it is written in Lua. Therefore such tail calls are replaced by normal ones.
+`return f()` is a tail call: Lua forgets the line, unless `f` is written in C. In Redis, `redis.call` is written in C,
+so the error of `return redis.call("foo")` names the line. Here it is written in Lua. Therefore such tail calls are
+replaced by normal ones.
 
-Inside functions, tail calls of the script's own functions stay, because a script may use them for recursion without a limit.
+Inside functions, tail calls of the script's own functions stay, because a script may use them for recursion without a
+limit.
 """
 
 from __future__ import annotations
@@ -27,7 +29,10 @@ _TAIL_CALL: Final = 29
 
 
 def without_tail_calls(bytecode: bytes) -> bytes:
-    """Replace tail calls by normal calls. After each of them, Lua has already put an instruction that returns the results."""
+    """Replace tail calls by normal calls.
+
+    After each of them, Lua has already put an instruction that returns the results.
+    """
     if not bytecode.startswith(_HEADER):
         return bytecode
     writer = _Rewriter(bytearray(bytecode), len(_HEADER))

@@ -1,9 +1,9 @@
 """Compiles and runs scripts, and bounds their memory and time.
 
-Rule 1: Python hands Lua only bytes, numbers, booleans, None, and compiled functions that it got from Lua. Anything else would give
-scripts a Python object.
-Rule 2: Before Python hands bytes to Lua, it checks that there is memory for them. When Lua runs out of memory, it jumps out of the C
-function that has asked for some. If that is a function of lupa, the process hangs or crashes.
+Rule 1: Python hands Lua only bytes, numbers, booleans, None, and compiled functions that it got from Lua. Anything else
+would give scripts a Python object.
+Rule 2: Before Python hands bytes to Lua, it checks that there is memory for them. When Lua runs out of memory, it jumps
+out of the C function that has asked for some. If that is a function of lupa, the process hangs or crashes.
 Rule 3: Functions that Lua calls raise no exceptions, because scripts could catch them.
 """
 
@@ -28,8 +28,8 @@ from respkv.scripting.shebang import FLAGS, library_name, script_flags
 _ARGUMENTS_MAX: Final = 1000
 """Lua refuses calls with more than 8,000 arguments."""
 _RESERVED_BYTES: Final = 4 * 1024 * 1024
-"""What a call may need besides its arguments. Lua keeps a table of the objects that Python holds, and doubles it when it is full. This is
-enough for 100,000 scripts."""
+"""What a call may need besides its arguments. Lua keeps a table of the objects that Python holds, and doubles it when
+it is full. This is enough for 100,000 scripts."""
 _BYTES_PER_VALUE: Final = 64
 """What a value takes besides its own bytes."""
 _SHORT_REPLY_BYTES: Final = 64 * 1024
@@ -59,7 +59,10 @@ class Caller:
         raise NotImplementedError
 
     def is_over(self) -> bool:
-        """Return whether the script has to end. Lua asks after every 10,000 instructions and each error that was caught."""
+        """Return whether the script has to end.
+
+        Lua asks after every 10,000 instructions and each error that was caught.
+        """
         return self.clock() > self.end
 
 
@@ -70,7 +73,8 @@ class Script:
     name: str
     """The SHA1 of a script, or the name of a function."""
     flags: frozenset[bytes] | None
-    """From the first line, or from `redis.register_function`. None for a script without such a line, which Redis treats differently."""
+    """From the first line, or from `redis.register_function`. None for a script without such a line, which Redis treats
+    differently."""
     runner: Callable[..., Any]
     compiled: Any
 
@@ -104,7 +108,12 @@ class Machine:
         self._resp = 2
         self._staged_words: list[Any] = []
         self._lua: Any = LuaRuntime(
-            encoding=None, register_eval=False, register_builtins=False, attribute_filter=_refuse, unpack_returned_tuples=True, max_memory=0
+            encoding=None,
+            register_eval=False,
+            register_builtins=False,
+            attribute_filter=_refuse,
+            unpack_returned_tuples=True,
+            max_memory=0,
         )
         self._own: Any = self._load(redis_version.encode())
         self._memory_used: Callable[[], int] = self._lua.get_memory_used
@@ -139,8 +148,8 @@ class Machine:
     def run(self, script: Script, keys: list[bytes], arguments: list[bytes], caller: Caller, *, resp: int) -> bytes:
         """Run a script and return its reply.
 
-        If the caller raises a ClientError for a command, the script gets it as an error. Any other exception ends the script, and is raised
-        again here.
+        If the caller raises a ClientError for a command, the script gets it as an error. Any other exception ends the
+        script, and is raised again here.
         """
         assert self._caller is None, "one script at a time"
         words = keys + arguments
@@ -174,7 +183,10 @@ class Machine:
         return result[1] if result[0] else _error_reply(script.name, *result[1:])
 
     def close(self) -> None:
-        """Make it unusable, so that its memory is freed without the garbage collector. It and Lua refer to each other."""
+        """Make it unusable, so that its memory is freed without the garbage collector.
+
+        It and Lua refer to each other.
+        """
         nothing: Any = None
         self._lua = self._own = self._memory_used = self._log = nothing
         self._stage = self._forget_staged = self._run_script = self._run_function = nothing
@@ -212,11 +224,13 @@ class Machine:
             "sandbox": (),
             "libraries": (b" ".join(FLAGS),),
         }
-        # The name has to exist before the files are compiled. Otherwise Lua's collector could free it meanwhile (CVE-2025-49844).
+        # The name has to exist before the files are compiled. Otherwise Lua's collector could free it meanwhile
+        # (CVE-2025-49844).
         own = self._lua.execute(b"respkv = {name = '=respkv'} return respkv")
         for name, parts in files.items():
             self._lua.execute(pkgutil.get_data(__package__, f"{name}.lua"), *parts, name=b"=respkv")
-        # lupa looks for `debug.traceback` before each call. The name has to remain, because a new string would need memory.
+        # lupa looks for `debug.traceback` before each call. The name has to remain, because a new string would need
+        # memory.
         self._lua.execute(b"debug, python = false, nil")
         return own
 

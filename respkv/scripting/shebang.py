@@ -14,7 +14,10 @@ _is_name = re.compile(rb"[A-Za-z0-9_]+").fullmatch
 
 
 def script_flags(source: bytes) -> tuple[frozenset[bytes] | None, bytes]:
-    """Return the flags of a script and its text without the first line. The flags are None if it does not begin with `#!`."""
+    """Return the flags of a script and its text without the first line.
+
+    The flags are None if it does not begin with `#!`.
+    """
     if not source.startswith(b"#!"):
         return None, source
     line, newline, text = source.partition(b"\n")
@@ -54,5 +57,7 @@ def library_name(source: bytes) -> tuple[str, bytes]:
     if name is None:
         raise ClientError("Library name was not given")
     if not _is_name(name):
-        raise ClientError("Library names can only contain letters, numbers, or underscores(_) and must be at least one character long")
+        raise ClientError(
+            "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long"
+        )
     return name.decode(), newline + text

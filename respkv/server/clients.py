@@ -20,7 +20,8 @@ CLIENT_READ_BYTES: Final = 65536
 UNREAD_BYTES_MAX: Final = 1 << 20
 """A client with more unsent replies than this is held: its commands do not begin, unless even more input waits."""
 UNAUTHENTICATED_UNREAD_BYTES_MAX: Final = 17 << 10
-"""How many bytes of replies a client may leave unread before it gives the password. Redis allows 1 KB after a first buffer of 16 KB."""
+"""How many bytes of replies a client may leave unread before it gives the password. Redis allows 1 KB after a first
+buffer of 16 KB."""
 HOARDING_CHECKS: Final = 8
 """How often `maxmemory-clients` is checked at least while that many bytes of replies are left unread."""
 
@@ -34,9 +35,10 @@ def unacknowledged_bytes(connection: socket.socket) -> int:
 class ClientChannel(Channel):
     """A client's socket.
 
-    A client that does not read its replies is held: its commands do not begin. Its input is still read and kept, because many clients
-    send a whole pipeline before they read anything. Once more input than replies is waiting, commands begin again. So no client gets
-    stuck, and a client that never reads costs little more than twice the memory of what it has sent.
+    A client that does not read its replies is held: its commands do not begin. Its input is still read and kept,
+    because many clients send a whole pipeline before they read anything. Once more input than replies is waiting,
+    commands begin again. So no client gets stuck, and a client that never reads costs little more than twice the memory
+    of what it has sent.
     """
 
     __slots__ = (
@@ -201,7 +203,10 @@ class ClientChannel(Channel):
         self._watch()
 
     def unpause(self) -> bool:
-        """Give the node some of the input that was kept. Returns True if there was none, so that the client is no longer paused."""
+        """Give the node some of the input that was kept.
+
+        Returns True if there was none, so that the client is no longer paused.
+        """
         if self._in:
             data = bytes(self._in[:CLIENT_READ_BYTES])
             del self._in[:CLIENT_READ_BYTES]
@@ -237,7 +242,9 @@ class Clients:
         channel = ClientChannel(self, accepted, client_id=self._last_id)
         self.by_id[channel.client_id] = channel
         self.sockets.add(channel)
-        self.sockets.arrivals.append((turns.CLIENT_OPENED, channel.client_id, address, host_and_port(*accepted.getsockname()[:2])))
+        self.sockets.arrivals.append(
+            (turns.CLIENT_OPENED, channel.client_id, address, host_and_port(*accepted.getsockname()[:2]))
+        )
 
     def close(self, channel: ClientChannel) -> None:
         if self.by_id.pop(channel.client_id, None) is not None:
@@ -249,9 +256,14 @@ class Clients:
     def close_when_delivered(self, channel: ClientChannel) -> None:
         """Close a client whose replies are all in the kernel.
 
-        The clients of a stopping node go on sending. That resets a closed connection, and the kernel drops the replies that it still has.
+        The clients of a stopping node go on sending. That resets a closed connection, and the kernel drops the replies
+        that it still has.
         """
-        if self.sockets.node.admission.is_draining and channel.client_id in self.by_id and unacknowledged_bytes(channel.socket):
+        if (
+            self.sockets.node.admission.is_draining
+            and channel.client_id in self.by_id
+            and unacknowledged_bytes(channel.socket)
+        ):
             self.lingering.add(channel)
         else:
             self.close(channel)
@@ -264,7 +276,12 @@ class Clients:
         for client in self.read:
             session = sessions.get(client.client_id)
             # A client that was just closed because of its unread replies still has a session.
-            if session is not None and not client.is_held and len(session.backlog) > IN_FLIGHT_MAX and client.client_id in self.by_id:
+            if (
+                session is not None
+                and not client.is_held
+                and len(session.backlog) > IN_FLIGHT_MAX
+                and client.client_id in self.by_id
+            ):
                 client.pause()
                 self.paused.add(client)
         self.read.clear()
@@ -274,7 +291,10 @@ class Clients:
                 self.paused.discard(client)
 
     def note_hang_ups(self) -> None:
-        """Tell the sessions of paused clients if these have closed their connections. Nobody reads up to the end of their input."""
+        """Tell the sessions of paused clients if these have closed their connections.
+
+        Nobody reads up to the end of their input.
+        """
         for client in self.paused:
             poll = select.poll()
             poll.register(client.socket, select.POLLRDHUP)
@@ -294,7 +314,10 @@ class Clients:
                     self.close(client)
 
     def note_unread(self, size: int) -> None:
-        """Count replies that a socket has not taken. One long message to many subscribers can fill the memory within a turn."""
+        """Count replies that a socket has not taken.
+
+        One long message to many subscribers can fill the memory within a turn.
+        """
         self._unread_bytes += size
         if self._unread_bytes > max(self.sockets.settings.maxmemory_clients // HOARDING_CHECKS, UNREAD_BYTES_MAX):
             self.close_hoarders()
@@ -314,5 +337,7 @@ class Clients:
             if total <= limit:
                 return
             total -= held[client_id]
-            self.sockets.on_event("warning", f"closing client {client_id}, which holds {held[client_id]} bytes (maxmemory-clients)")
+            self.sockets.on_event(
+                "warning", f"closing client {client_id}, which holds {held[client_id]} bytes (maxmemory-clients)"
+            )
             self.close(self.by_id[client_id])

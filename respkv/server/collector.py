@@ -1,9 +1,11 @@
 """Runs Python's garbage collector in short steps, between turns.
 
-Left to itself, it runs after a number of allocations and follows every item of every list: 100 ms for a sorted set of a million members.
-Here it runs by the clock, and what has survived a slow run is frozen. So a run has little more to do than to look at what is new.
+Left to itself, it runs after a number of allocations and follows every item of every list: 100 ms for a sorted set of a
+million members. Here it runs by the clock, and what has survived a slow run is frozen. So a run has little more to do
+than to look at what is new.
 
-Rule: What lasts longer than a turn must not end in a reference cycle. If it was frozen, its memory would never be freed.
+Rule: What lasts longer than a turn must not end in a reference cycle. If it was frozen, its memory would never be
+freed.
 """
 
 from __future__ import annotations
@@ -15,7 +17,8 @@ import trio
 
 INTERVAL_S = 0.1
 SLOW_S = 0.002
-"""A run that takes longer is followed by a freeze. So the collector takes at most 2 % of the time of a node whose data does not grow."""
+"""A run that takes longer is followed by a freeze. So the collector takes at most 2 % of the time of a node whose data
+does not grow."""
 
 
 def take_over_collector() -> None:

@@ -1,10 +1,11 @@
 """Carries out the disk work of each turn and reports the results as arrivals.
 
-Rule 1: `obey` writes the log before the frames and replies of the turn are sent. All other work is done by the tasks of `run`.
-Rule 2: Calls that hold the GIL (writing and scanning tables) run on the event loop in short batches. Calls that release it (sync, reads
-of single keys, flush) run in threads.
-Rule 3: FLUSHED is reported after the results of all reads that began before the flush ended. The node may then drop the records from
-memory, and an older read may not have seen them in the tables.
+Rule 1: `obey` writes the log before the frames and replies of the turn are sent. All other work is done by the tasks of
+`run`.
+Rule 2: Calls that hold the GIL (writing and scanning tables) run on the event loop in short batches. Calls that release
+it (sync, reads of single keys, flush) run in threads.
+Rule 3: FLUSHED is reported after the results of all reads that began before the flush ended. The node may then drop the
+records from memory, and an older read may not have seen them in the tables.
 Rule 4: Errors are not handled: they end the process.
 """
 
@@ -38,8 +39,9 @@ SCAN_BYTES_MAX: Final = 4 << 20
 """A scan returns fewer rows than requested once they have this size."""
 STALL_PAUSE_S: Final = 0.01
 FREEZE_REST: Final = 4
-"""After each batch, a freeze rests for this many times the processor time that writing it took. Nodes with equal load freeze at the same
-moment. If all of them wrote without a pause, clients on a small machine would wait longer for seconds."""
+"""After each batch, a freeze rests for this many times the processor time that writing it took. Nodes with equal load
+freeze at the same moment. If all of them wrote without a pause, clients on a small machine would wait longer for
+seconds."""
 PRESSURE_INTERVAL_S: Final = 0.2
 
 
@@ -102,7 +104,10 @@ class Disk:
         post: Callable[[Arrival], None],
         crash_hook: Callable[[str], None] = _no_crash,
     ) -> None:
-        """`post` receives the arrivals. Tests can end the process in `crash_hook`, which is called with the name of each step."""
+        """`post` receives the arrivals.
+
+        Tests can end the process in `crash_hook`, which is called with the name of each step.
+        """
         self._log = log
         self._tables = tables
         self._directory = directory
@@ -238,7 +243,10 @@ class Disk:
         self._begin(self._drops, segment)
 
     async def _write(self, write: Callable[[], bool]) -> float:
-        """Write as soon as RocksDB accepts it, then let other tasks run. Returns how much processor time writing took."""
+        """Write as soon as RocksDB accepts it, then let other tasks run.
+
+        Returns how much processor time writing took.
+        """
         began = time.thread_time()
         while not write():
             self._write_stalls_total += 1
@@ -257,7 +265,8 @@ class Disk:
                 await trio.sleep(STALL_PAUSE_S)
             first = following
             await trio.lowlevel.checkpoint()
-        # Deletions free no space before they are flushed, and while the disk is full no writes arrive that would cause a flush.
+        # Deletions free no space before they are flushed, and while the disk is full no writes arrive that would cause
+        # a flush.
         await trio.to_thread.run_sync(self._tables.flush, limiter=self._threads)
 
     # --- from the tables
@@ -296,13 +305,17 @@ class Disk:
         self._post((SCANNED, token, rows, next_hash))
         self._end_read(read)
 
-    async def _scan_in_batches(self, partition: int, first_hash: int, limit: int) -> tuple[list[tuple[bytes, bytes]], int | None]:
+    async def _scan_in_batches(
+        self, partition: int, first_hash: int, limit: int
+    ) -> tuple[list[tuple[bytes, bytes]], int | None]:
         """Read rows, and let others use the loop after each batch."""
         rows: list[tuple[bytes, bytes]] = []
         size = 0
         next_hash: int | None = first_hash
         while next_hash is not None and len(rows) < limit and size < SCAN_BYTES_MAX:
-            batch, next_hash = self._tables.scan(partition, first_hash=next_hash, rows_max=min(limit - len(rows), BATCH_ROWS))
+            batch, next_hash = self._tables.scan(
+                partition, first_hash=next_hash, rows_max=min(limit - len(rows), BATCH_ROWS)
+            )
             rows += batch
             size += sum(len(key) + len(record) for key, record in batch)
             await trio.lowlevel.checkpoint()

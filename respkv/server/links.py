@@ -1,6 +1,7 @@
 """Keeps a link to each known address: connects, authenticates, hands over the socket, and connects again when the link breaks.
 
-Rule 1: attempts overlap. An attempt has enough time for a far node, and new ones begin often enough to find a node soon after its return.
+Rule 1: attempts overlap. An attempt has enough time for a far node, and new ones begin often enough to find a node soon
+after its return.
 Rule 2: only one attempt sends its proof, because the listener replaces the link of a node with each newer one.
 """
 
@@ -26,16 +27,19 @@ from respkv.transport.backoff import Backoff
 from respkv.transport.handshake import CHALLENGE_BYTES, NONCE_BYTES, Dialler, DuplicateIdError, OtherClusterError
 
 ATTEMPT_INTERVAL_S = 0.9
-"""The kernel repeats a lost SYN after a second, then ever more slowly. A new attempt notices sooner that the network works again."""
+"""The kernel repeats a lost SYN after a second, then ever more slowly. A new attempt notices sooner that the network
+works again."""
 FIRST_ADDRESSES_MAX = 4
 PAUSE_MIN_S = 0.05
 PAUSE_MAX_S = 0.3
 REFUSALS_SHOWN = 20
-"""Nodes that start or restart refuse connections for a moment. After so many in a row, about 6 seconds, the log names the address."""
+"""Nodes that start or restart refuse connections for a moment. After so many in a row, about 6 seconds, the log names
+the address."""
 LOOK_S = 0.2
 """How soon new addresses are dialled."""
 ALIAS_S = 2.0
-"""When to try again an address that led to this node itself, or to one with another link. It may belong to a new node soon."""
+"""When to try again an address that led to this node itself, or to one with another link. It may belong to a new node
+soon."""
 IP_BIND_ADDRESS_NO_PORT = 24
 """From <linux/in.h>: choose the port when connecting, so that connections to different places can share one."""
 _FAILURES = (OSError, PeerProtocolError, trio.TooSlowError)
@@ -167,7 +171,10 @@ class _Target:
         return outcome
 
     async def _connect(self, hosts: list[str]) -> socket.socket:
-        """Return a connection to the first of these addresses that accepts one. It is a refusal only if all of them refuse."""
+        """Return a connection to the first of these addresses that accepts one.
+
+        It is a refusal only if all of them refuse.
+        """
         errors: list[OSError] = []
         for host in hosts:
             try:
@@ -179,14 +186,17 @@ class _Target:
     async def _connect_to(self, host: str) -> socket.socket:
         source, announced = self._origin
         with trio.socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as opened:
-            # Nodes on one machine can be told apart by their loopback addresses. Such a source reaches no other kind of address.
+            # Nodes on one machine can be told apart by their loopback addresses. Such a source reaches no other kind of
+            # address.
             if all(each.startswith("127.") and is_loopback(each) for each in (source, host)):
                 opened.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
                 await opened.bind((source, 0))
             await opened.connect((host, self.address.cluster_port))
             if is_loopback(announced) and not is_loopback(host) and opened.getsockname()[0] != opened.getpeername()[0]:
                 # The cluster would add a member that it cannot reach, and move no data until that one is removed.
-                raise PeerProtocolError(f"this node announces {announced}, which other machines cannot reach: set cluster-announce-ip")
+                raise PeerProtocolError(
+                    f"this node announces {announced}, which other machines cannot reach: set cluster-announce-ip"
+                )
             opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             # The reactor's epoll will watch the socket instead of trio.
             connection = socket.socket(fileno=opened.detach())
@@ -203,7 +213,12 @@ class _Target:
                     await trio.lowlevel.wait_readable(encrypted)
             nonce = os.urandom(NONCE_BYTES)
             dialler = Dialler(
-                secret=peers.secret, cluster=node.cluster.id, me=node.me, nonce=nonce, process=peers.process(), format=node.upgrades.in_use
+                secret=peers.secret,
+                cluster=node.cluster.id,
+                me=node.me,
+                nonce=nonce,
+                process=peers.process(),
+                format=node.upgrades.in_use,
             )
             challenge = await _exchange(connection, dialler)
             if dialler.must_begin_again(challenge):
@@ -224,7 +239,11 @@ async def _exchange(connection: socket.socket, dialler: Dialler) -> bytes:
         with contextlib.suppress(BlockingIOError):
             data = connection.recv(CHALLENGE_BYTES - len(challenge))
             if not data:
-                release = f", or its release does not read format {dialler.format}" if dialler.format > formats.BASE else ""
-                raise PeerProtocolError(f"refused in the handshake: the nodes differ in cluster-secret or tls-cluster{release}")
+                release = (
+                    f", or its release does not read format {dialler.format}" if dialler.format > formats.BASE else ""
+                )
+                raise PeerProtocolError(
+                    f"refused in the handshake: the nodes differ in cluster-secret or tls-cluster{release}"
+                )
             challenge += data
     return challenge

@@ -57,7 +57,9 @@ class LogFile:
                 self._line("notice", f"{self._held_back} repeated lines were left out in the last {WINDOW_S:g} s")
                 self._held_back = 0
         kind = "".join(character for character in text[:200] if not character.isdigit())
-        count = self._seen[kind] = self._seen.get(kind, 0) + 1 if len(self._seen) < KINDS_MAX else SAME_LINES_PER_WINDOW + 1
+        count = self._seen[kind] = (
+            self._seen.get(kind, 0) + 1 if len(self._seen) < KINDS_MAX else SAME_LINES_PER_WINDOW + 1
+        )
         if count > SAME_LINES_PER_WINDOW:
             self._held_back += 1
             return

@@ -101,7 +101,9 @@ def _listen(settings: Settings, port: int) -> list[socket.socket]:
         except OSError as error:
             if address.startswith("-"):
                 continue
-            raise ConfigurationError(f"cannot listen on {host}:{port}: {str(error.strerror).partition(' (')[0]}") from None
+            raise ConfigurationError(
+                f"cannot listen on {host}:{port}: {str(error.strerror).partition(' (')[0]}"
+            ) from None
         port = listener.getsockname()[1]
         listeners.append(listener)
     if not listeners:
@@ -110,7 +112,10 @@ def _listen(settings: Settings, port: int) -> list[socket.socket]:
 
 
 def _usable(path: Path) -> Path:
-    """Create the directory if necessary. Missing permissions are a ConfigurationError, and a failing disk is a StorageError."""
+    """Create the directory if necessary.
+
+    Missing permissions are a ConfigurationError, and a failing disk is a StorageError.
+    """
     try:
         make_directory(path)
     except StorageError as error:
@@ -135,9 +140,10 @@ def _clients_max(settings: Settings) -> int:
 
 
 def _share_one_heap() -> None:
-    """Let all threads use the same heap, so that memory which one thread frees can be used by another. Call this before threads start.
+    """Let all threads use the same heap, so that memory which one thread frees can be used by another.
 
-    Measured with a million keys and `maxmemory 100mb`: 235 MB resident with one heap, 324 MB with the default of eight per core.
+    Call this before threads start. Measured with a million keys and `maxmemory 100mb`: 235 MB resident with one heap,
+    324 MB with the default of eight per core.
     """
     with contextlib.suppress(OSError, AttributeError):
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
@@ -163,7 +169,9 @@ def _run(start: Start, logfile: LogFile) -> int:
         migrate(directory, settings, given=start.given, log=logfile.write)
         node, log, tables = build(start, logfile, directory, me)
         facts = node.context.facts
-        facts.update(process_facts(), rss_startup_bytes=startup_bytes, certificates=certificates, clients_max=clients_max)
+        facts.update(
+            process_facts(), rss_startup_bytes=startup_bytes, certificates=certificates, clients_max=clients_max
+        )
         sockets = Sockets(node=node, settings=settings, on_event=logfile.write)
         disk = Disk(log=log, tables=tables, directory=directory.path, post=sockets.post)
         reactor = Reactor(sockets, Clients(sockets), Peers(sockets, secret=secret, certificates=certificates), disk)

@@ -9,11 +9,15 @@ import trio
 from respkv.config.founders import is_ip_address
 
 PATIENCE_S = 0.1
-"""How long to wait for a look-up if an earlier one has found addresses. After that they are used, and the look-up goes on."""
+"""How long to wait for a look-up if an earlier one has found addresses. After that they are used, and the look-up goes
+on."""
 
 
 class Host:
-    """A name or an address. At most one look-up runs for it, because each takes a thread until the resolver gives up."""
+    """A name or an address.
+
+    At most one look-up runs for it, because each takes a thread until the resolver gives up.
+    """
 
     def __init__(self, name: str, nursery: trio.Nursery) -> None:
         """Look-ups run in `nursery`."""
@@ -59,4 +63,8 @@ def resolve(name: str) -> list[str]:
     # As text, a malformed name would raise a UnicodeError.
     found = socket.getaddrinfo(name.encode(), None, type=socket.SOCK_STREAM)
     # This adds the interface to a link-local address, and asks nobody.
-    return list(dict.fromkeys(socket.getnameinfo(place, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0] for *_, place in found))
+    return list(
+        dict.fromkeys(
+            socket.getnameinfo(place, socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0] for *_, place in found
+        )
+    )

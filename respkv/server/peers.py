@@ -49,7 +49,12 @@ class PeerChannel(Channel):
         node = peers.sockets.node
         nonce = os.urandom(NONCE_BYTES)
         self.handshake = Listener(
-            peers.secret, cluster=node.cluster.id, me=node.me, nonce=nonce, must_yield=peers.must_yield, format_in_use=node.upgrades.in_use
+            peers.secret,
+            cluster=node.cluster.id,
+            me=node.me,
+            nonce=nonce,
+            must_yield=peers.must_yield,
+            format_in_use=node.upgrades.in_use,
         )
         self._reader = PacketReader(peers.frame_bytes_max())
 
@@ -136,7 +141,10 @@ class OutgoingLink(Channel):
         """How many control packets follow the first packet of the queue, which may be partly sent."""
 
     def round_trip_us(self) -> int:
-        """Return the shortest round trip that the kernel has measured lately. Others contain delayed acknowledgements."""
+        """Return the shortest round trip that the kernel has measured lately.
+
+        Others contain delayed acknowledgements.
+        """
         info = self.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, MIN_RTT_OFFSET + 4)
         return int.from_bytes(info[MIN_RTT_OFFSET:], sys.byteorder)
 
@@ -240,7 +248,10 @@ class Peers:
         return Process(is_new=self.sockets.node.rebuild.is_new, started_ms=self.started_ms)
 
     def must_yield(self, node: NodeId, process: Process) -> bool:
-        """Return whether a node must be refused, because another process with its id runs and has precedence. That may be this node."""
+        """Return whether a node must be refused, because another process with its id runs and has precedence.
+
+        That may be this node.
+        """
         if node != self.sockets.node.me:
             return self.duplicate_ids.must_yield(node, process)
         own = self.process()
@@ -285,7 +296,10 @@ class Peers:
         return self.sockets.node.context.ignored.get(peer, 0.0) > time.monotonic()
 
     def hear(self) -> None:
-        """Read from all peers but those that are ignored, whose packets wait in the buffers of the kernel. Apply a changed limit."""
+        """Read from all peers but those that are ignored, whose packets wait in the buffers of the kernel.
+
+        Apply a changed limit.
+        """
         for peer, channel in self.incoming.items():
             channel.apply_limit()
             self.sockets.modify(channel, 0 if self.is_ignored(peer) else READ)
@@ -298,7 +312,8 @@ class Peers:
     def close_link(self, link: OutgoingLink, reason: str) -> None:
         if self.links.get(link.peer) is link:
             del self.links[link.peer]
-            # The node has hints for what the peer did not receive. So the kernel must drop the unsent bytes, not deliver them later.
+            # The node has hints for what the peer did not receive. So the kernel must drop the unsent bytes, not
+            # deliver them later.
             link.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
             self.sockets.remove(link)
             self.sockets.post((turns.PEER_CLOSED, link.peer, reason))

@@ -1,7 +1,7 @@
 """Runs the turns of a node, in one task.
 
-A turn reads from every ready socket, hands the bytes to the node and carries out what it returns. A task switch, a system call and a
-log write are needed once per turn, and not once per request.
+A turn reads from every ready socket, hands the bytes to the node and carries out what it returns. A task switch, a
+system call and a log write are needed once per turn, and not once per request.
 
 Rule 1: The log is written before any frame or reply of its turn is sent.
 Rule 2: The node decides. The classes of the sockets only limit how much is read and buffered.
@@ -63,8 +63,8 @@ class Reactor:
                 await trio.lowlevel.checkpoint()
                 await trio.lowlevel.checkpoint()
             if not events and not sockets.arrivals and (wake_at := sockets.node.wake_at()) > now:
-                # Under load, the next bytes arrive within microseconds, and waiting in trio costs as much as a turn. So the first
-                # milliseconds are spent in `poll`, if no other task has work.
+                # Under load, the next bytes arrive within microseconds, and waiting in trio costs as much as a turn. So
+                # the first milliseconds are spent in `poll`, if no other task has work.
                 events = poll(min(wake_at - now, POLL_S), EVENTS_PER_TURN_MAX) if is_quiet else []
                 if not events:
                     with trio.move_on_after(max(wake_at - monotonic(), 0.0)):

@@ -54,7 +54,8 @@ class ListenerChannel(Channel):
             except BlockingIOError:
                 return
             except OSError as error:
-                # No file descriptor is left. Pause until `resume_listeners`, or epoll would report this socket in every turn.
+                # No file descriptor is left. Pause until `resume_listeners`, or epoll would report this socket in every
+                # turn.
                 self._sockets.on_event("warning", f"cannot accept a connection: {error}")
                 self._sockets.modify(self, 0)
                 return
@@ -144,7 +145,8 @@ class Sockets:
     def take(self) -> list[turns.Arrival]:
         """Return what has arrived since the last turn.
 
-        Frames come first: a client that reads through this node, right after the reply to its write through another one, then finds it.
+        Frames come first: a client that reads through this node, right after the reply to its write through another
+        one, then finds it.
         """
         arrivals = self.frames + self.arrivals
         self.frames, self.arrivals = [], []

@@ -38,7 +38,9 @@ DAMAGES_KEPT_MAX = 1000
 REDIS_FILE = "dump.rdb"
 
 
-def build(start: Start, logfile: LogFile, directory: DataDirectory, me: MemberAddress) -> tuple[Node, CommitLog, Tables]:
+def build(
+    start: Start, logfile: LogFile, directory: DataDirectory, me: MemberAddress
+) -> tuple[Node, CommitLog, Tables]:
     """Return the node, its log and its tables."""
     settings = start.settings
     users, rng = read_users(start), random.SystemRandom()
@@ -47,14 +49,22 @@ def build(start: Start, logfile: LogFile, directory: DataDirectory, me: MemberAd
         directory.keep(NODE_FILE, owner.hex().encode())
     try:
         startup = Startup(
-            replace(me, node=new_node_id(rng)), settings=settings, files=directory.small_files, given=start.given, users=users
+            replace(me, node=new_node_id(rng)),
+            settings=settings,
+            files=directory.small_files,
+            given=start.given,
+            users=users,
         )
     except (PeerProtocolError, msgspec.DecodeError) as error:
         # The files have the right checksums.
-        raise ConfigurationError(f"another version of respkv has written the data in {directory.path} ({error})") from None
+        raise ConfigurationError(
+            f"another version of respkv has written the data in {directory.path} ({error})"
+        ) from None
     if startup.set_aside_reason:
         directory.set_aside_data(*startup.obsolete_files)
-        text = "the data of this node is now in log.set-aside and tables.set-aside, is no longer used, and may be deleted"
+        text = (
+            "the data of this node is now in log.set-aside and tables.set-aside, is no longer used, and may be deleted"
+        )
         logfile.write("warning", f"{text}: {startup.set_aside_reason}")
     _mention_redis_file(directory.path, logfile, me, is_tls=not start.settings.port)
     for name, content in startup.new_files.items():
@@ -62,7 +72,9 @@ def build(start: Start, logfile: LogFile, directory: DataDirectory, me: MemberAd
     if directory.is_copied:
         # Since it was copied, the original may have voted for another ring.
         directory.forget(VOTES_FILE)
-        logfile.write("notice", "this directory is a copy, so the node votes for the ring again once the others know it")
+        logfile.write(
+            "notice", "this directory is a copy, so the node votes for the ring again once the others know it"
+        )
     directory.remember_place()
     recovery, restoration = _read_data(startup, logfile, directory, settings)
     damages = recovery.damages
@@ -90,8 +102,12 @@ def _mention_redis_file(folder: Path, logfile: LogFile, me: MemberAddress, *, is
     path = (folder / REDIS_FILE).absolute()
     if path.exists():
         host = [] if is_wildcard(me.host) else ["--host", me.host]
-        command = shlex.join(["respkv", "restore", str(path), *host, "--port", str(me.port), *(["--tls"] if is_tls else [])])
-        logfile.write("warning", f"{REDIS_FILE} is not loaded at the start. To load its keys once the cluster runs: {command}")
+        command = shlex.join(
+            ["respkv", "restore", str(path), *host, "--port", str(me.port), *(["--tls"] if is_tls else [])]
+        )
+        logfile.write(
+            "warning", f"{REDIS_FILE} is not loaded at the start. To load its keys once the cluster runs: {command}"
+        )
 
 
 def read_users(start: Start) -> dict[str, bytes]:
@@ -103,7 +119,9 @@ def read_users(start: Start) -> dict[str, bytes]:
         if path:
             users = read_file(ConfigFile(path).read(), source=path)
         else:
-            users = read_lines([[word.encode("utf-8", "surrogateescape") for word in words] for words in start.users], source="user")
+            users = read_lines(
+                [[word.encode("utf-8", "surrogateescape") for word in words] for words in start.users], source="user"
+            )
         return {name: user.rules() for name, user in users.items()}
     except OSError as error:
         raise ConfigurationError(f"cannot read the aclfile {path}: {error.strerror}") from None
@@ -111,7 +129,9 @@ def read_users(start: Start) -> dict[str, bytes]:
         raise ConfigurationError(str(error)) from None
 
 
-def _read_data(startup: Startup, logfile: LogFile, directory: DataDirectory, settings: Settings) -> tuple[Recovery, Restoration]:
+def _read_data(
+    startup: Startup, logfile: LogFile, directory: DataDirectory, settings: Settings
+) -> tuple[Recovery, Restoration]:
     """Read the log and the tables. If the tables turn out to be damaged, a second attempt rebuilds them."""
     began = time.monotonic()
     result: tuple[Recovery, Restoration] | None = None

@@ -19,7 +19,8 @@ RECORD_BYTES = 1 << 14
 ENCRYPTED_RECORD_BYTES_MAX = RECORD_BYTES + 2048 + 5
 HANDSHAKE_READ_BYTES = 1 << 14
 UNSENT_ANSWERS_BYTES_MAX = 1 << 16
-"""OpenSSL queues an answer to each change of keys. Above this limit the connection is closed, or such changes could fill the memory."""
+"""OpenSSL queues an answer to each change of keys. Above this limit the connection is closed, or such changes could
+fill the memory."""
 VERIFY_MODES = {"yes": ssl.CERT_REQUIRED, "optional": ssl.CERT_OPTIONAL, "no": ssl.CERT_NONE}
 
 
@@ -35,7 +36,10 @@ class Contexts(NamedTuple):
 
 
 class Certificates:
-    """The certificates in force. CONFIG SET reads them again, and replaces `contexts` if all other changes were accepted."""
+    """The certificates in force.
+
+    CONFIG SET reads them again, and replaces `contexts` if all other changes were accepted.
+    """
 
     def __init__(self, settings: Settings) -> None:
         """Raise ConfigurationError if a file cannot be used."""
@@ -52,7 +56,8 @@ class Certificates:
 
 def _context(settings: Settings, protocol: int, verify_mode: ssl.VerifyMode) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
-    # Like Redis, nodes accept every certificate of the CA, because addresses change. They also prove that they know cluster-secret.
+    # Like Redis, nodes accept every certificate of the CA, because addresses change. They also prove that they know
+    # cluster-secret.
     context.check_hostname = False
     context.verify_mode = verify_mode
     if not settings.tls_port and not settings.tls_cluster:
@@ -100,7 +105,10 @@ class TlsSocket(socket.socket):
         """How many of the bytes that the caller has to send again are in `_unsent` already."""
 
     def shake_hands(self) -> bool:
-        """Continue the handshake with what has arrived, and return whether it is complete. Raises OSError if it has failed."""
+        """Continue the handshake with what has arrived, and return whether it is complete.
+
+        Raises OSError if it has failed.
+        """
         with contextlib.suppress(BlockingIOError):
             data = super().recv(HANDSHAKE_READ_BYTES)
             if not data:

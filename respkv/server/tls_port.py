@@ -11,7 +11,8 @@ from respkv.server.sockets import READ, Channel, Handshakes, Sockets
 from respkv.server.tls import TlsSocket, reason_of
 
 CLIENTS_PER_HANDSHAKE: Final = 4
-"""A port has at most `maxclients` divided by this many handshakes at the same time. `main` reserves open files for them."""
+"""A port has at most `maxclients` divided by this many handshakes at the same time. `main` reserves open files for
+them."""
 PLAIN_TEXT_REASONS: Final = frozenset({"WRONG_VERSION_NUMBER", "HTTP_REQUEST", "HTTPS_PROXY_REQUEST"})
 
 
@@ -32,7 +33,9 @@ class HandshakeChannel(Channel):
                 self._port.adopt(self)
         except ssl.SSLError as error:
             is_plain = error.reason in PLAIN_TEXT_REASONS
-            self._port.refuse(self, "it sent plain text to a port with TLS" if is_plain else f"TLS handshake: {reason_of(error)}")
+            self._port.refuse(
+                self, "it sent plain text to a port with TLS" if is_plain else f"TLS handshake: {reason_of(error)}"
+            )
         except OSError as error:
             # Load balancers look in this way whether a port is open.
             self._port.refuse(self, str(error), level="verbose")
@@ -41,7 +44,9 @@ class HandshakeChannel(Channel):
 class TlsPort:
     """The new connections of a port, and what comes after their handshake."""
 
-    def __init__(self, sockets: Sockets, accept: Callable[[socket.socket, str], None], *, context: Callable[[], ssl.SSLContext]) -> None:
+    def __init__(
+        self, sockets: Sockets, accept: Callable[[socket.socket, str], None], *, context: Callable[[], ssl.SSLContext]
+    ) -> None:
         """`accept` gets each connection and its address. `context` returns the certificates in force."""
         self._sockets = sockets
         self._accept = accept

@@ -1,19 +1,21 @@
-"""A whole cluster in one thread, under virtual time and with faults. A seed decides everything, so each failure can be repeated.
+"""A whole cluster in one thread, under virtual time and with faults.
 
-`schedule`  virtual time, and the trace of a run
-`network`   links between nodes, which can be slow, cut or reset
-`disk`      the log, tables and files of a node, and what is left of them after a crash
-`process`   a machine that runs a node: it delivers what arrives, runs turns, and starts, stops and dies
-`world`     the cluster: processes, network and clocks
-`scenario`  what a seed means: the size and settings of the cluster, the faults and the load
-`faults`    what goes wrong, and how it is healed
+A seed decides everything, so each failure can be repeated.
+
+`schedule`    virtual time, and the trace of a run
+`network`     links between nodes, which can be slow, cut or reset
+`disk`        the log, tables and files of a node, and what is left of them after a crash
+`process`     a machine that runs a node: it delivers what arrives, runs turns, and starts, stops and dies
+`world`       the cluster: processes, network and clocks
+`scenario`    what a seed means: the size and settings of the cluster, the faults and the load
+`faults`      what goes wrong, and how it is healed
 `forgetting`  a node is forgotten, the names of its keys are used again, and it returns
-`workload`  the commands that clients send
-`clients`   the connections that send them and record the replies
-`history`   the recorded requests, and what they tell about each key
-`copies`    checks of what nodes hold
-`promises`  checks of what clients were told
-`elements`  checks of the elements of sets, hashes, sorted sets and lists
-`groups`    checks of consumer groups
-`verdict`   one run of a seed, from the start of the cluster to the checks
+`workload`    the commands that clients send
+`clients`     the connections that send them and record the replies
+`history`     the recorded requests, and what they tell about each key
+`copies`      checks of what nodes hold
+`promises`    checks of what clients were told
+`elements`    checks of the elements of sets, hashes, sorted sets and lists
+`groups`      checks of consumer groups
+`verdict`     one run of a seed, from the start of the cluster to the checks
 """

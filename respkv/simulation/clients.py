@@ -62,7 +62,9 @@ class Connection:
         now = world.schedule.now
         transaction: list[Request] | None = None
         for arguments in commands:
-            request = self.history.begin(connection=self.number, order=self._sent, node=self.process.index, arguments=arguments, now=now)
+            request = self.history.begin(
+                connection=self.number, order=self._sent, node=self.process.index, arguments=arguments, now=now
+            )
             request.is_calm = arguments[0] in ADDING and world.is_connected()
             self._sent += 1
             self.waiting.append(request)
@@ -97,7 +99,9 @@ class Connection:
                 # The node refuses the connection, and closes it.
                 return
             if not self.waiting:
-                self.world.trace.problems.append(f"connection {self.number} got a reply that nobody asked for: {reply!r}")
+                self.world.trace.problems.append(
+                    f"connection {self.number} got a reply that nobody asked for: {reply!r}"
+                )
                 return
             answered.append(self.waiting.popleft())
             self._answer(answered[-1], reply)
@@ -134,7 +138,9 @@ class Connection:
         if self.is_open:
             self.is_open = False
             self.waiting.clear()
-            self.world.schedule.after(self.world.client_delay(), self.process.close_channel, self.incarnation, self.client_id)
+            self.world.schedule.after(
+                self.world.client_delay(), self.process.close_channel, self.incarnation, self.client_id
+            )
 
 
 class Client:
@@ -208,7 +214,10 @@ class Client:
 
 
 class Reader(Connection):
-    """A connection for checks and tests. It can wait for replies, and its requests are not part of the checked history."""
+    """A connection for checks and tests.
+
+    It can wait for replies, and its requests are not part of the checked history.
+    """
 
     def __init__(self, world: World, process: Process) -> None:
         super().__init__(world, process, History(), random.Random(0))

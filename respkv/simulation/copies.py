@@ -95,8 +95,8 @@ def check_replicas(world: World) -> Iterator[str]:
 def comparable(record: bytes, world: World) -> bytes:
     """Return a record in the form in which replicas must agree.
 
-    Each node drops the bytes of expired values on its own, and with clocks an hour apart at very different times. Without anti-entropy, a
-    node that missed the removal of a tombstone keeps it for ever.
+    Each node drops the bytes of expired values on its own, and with clocks an hour apart at very different times.
+    Without anti-entropy, a node that missed the removal of a tombstone keeps it for ever.
     """
     wall_ms = world.furthest_wall_ms()
     record = without_expired_value(record, wall_ms)
@@ -107,7 +107,10 @@ def comparable(record: bytes, world: World) -> bytes:
     if is_collection(record):
         parts, gone = take_body(record)
         # Elements are packed in the order in which they came.
-        return record[: context_end(record)] + repr((sorted((kind, sorted(cells.items())) for kind, cells in parts.items()), gone)).encode()
+        return (
+            record[: context_end(record)]
+            + repr((sorted((kind, sorted(cells.items())) for kind, cells in parts.items()), gone)).encode()
+        )
     return record
 
 
@@ -121,7 +124,9 @@ def check_copies(world: World) -> Iterator[str]:
         owners = {process.index for process in world.primaries(key)}
         for process, _ in world.nodes():
             if process.index not in owners and held_record(process, key):
-                yield (f"n{process.index} still holds {key!r}, which belongs to {sorted(owners)}: {describe(held_record(process, key))}")
+                yield (
+                    f"n{process.index} still holds {key!r}, which belongs to {sorted(owners)}: {describe(held_record(process, key))}"
+                )
 
 
 def check_trees(world: World) -> Iterator[str]:
@@ -135,7 +140,11 @@ def check_trees(world: World) -> Iterator[str]:
             record = held_record(process, key)
             if record:
                 roots[store.partition(key)] ^= item_hash(xxh64_intdigest(key), record)
-        wrong = [partition for partition, root in enumerate(roots) if root != trees.roots[partition] and partition not in trees.spoilt]
+        wrong = [
+            partition
+            for partition, root in enumerate(roots)
+            if root != trees.roots[partition] and partition not in trees.spoilt
+        ]
         if wrong:
             yield f"n{process.index}: the hash trees of partitions {wrong} are not those of what it holds"
         if trees.corrected_total:

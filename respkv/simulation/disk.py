@@ -1,8 +1,8 @@
 """A node's disk, and what is left on it after a crash.
 
-If only the process dies, the whole log is kept. After a power cut, the synced part of the log is kept and a random part of the rest. Of
-the rows that were written to the tables and not flushed, a random part is kept in both cases. A small file changes when its save is
-reported.
+If only the process dies, the whole log is kept. After a power cut, the synced part of the log is kept and a random part
+of the rest. Of the rows that were written to the tables and not flushed, a random part is kept in both cases. A small
+file changes when its save is reported.
 """
 
 from __future__ import annotations
@@ -29,7 +29,9 @@ BATCH_ROWS = 16
 class Disk:
     """The log, tables and small files of one node."""
 
-    def __init__(self, scenario: Scenario, schedule: Schedule, rng: random.Random, *, report: Callable[[turns.Arrival], None]) -> None:
+    def __init__(
+        self, scenario: Scenario, schedule: Schedule, rng: random.Random, *, report: Callable[[turns.Arrival], None]
+    ) -> None:
         """`report` receives the arrivals."""
         self._report = report
         self._schedule = schedule

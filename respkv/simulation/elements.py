@@ -1,4 +1,6 @@
-"""Checks of sets, hashes, sorted sets, lists and streams. Every element is added at most once, so what was told about it can be compared.
+"""Checks of sets, hashes, sorted sets, lists and streams.
+
+Every element is added at most once, so what was told about it can be compared.
 
 Rule 1: an element that was added and acknowledged is there at the end, unless a request may have removed it.
 Rule 2: an element that a request has certainly removed never comes back: removing it proves that its write was seen.
@@ -86,11 +88,18 @@ class Story:
     def may_be_removed(self, name: bytes, *, by: float = NEVER) -> bool:
         """Return whether a request that was sent before a time may have removed an element."""
         added = self.added[name].invoked
-        return any(each.name in {None, name} and each.request.invoked < by and added <= each.until for each in self.removals)
+        return any(
+            each.name in {None, name} and each.request.invoked < by and added <= each.until for each in self.removals
+        )
 
     def may_be_undone(self, removal: Removal) -> bool:
-        """Return whether the copy with a removal may have expired. A later write across a cut then keeps the old elements."""
-        return any(each.request.arguments[0] in EXPIRING and removal.request.invoked <= each.until for each in self.removals)
+        """Return whether the copy with a removal may have expired.
+
+        A later write across a cut then keeps the old elements.
+        """
+        return any(
+            each.request.arguments[0] in EXPIRING and removal.request.invoked <= each.until for each in self.removals
+        )
 
 
 def stories(history: History, *, slack_s: float) -> dict[bytes, Story]:
@@ -118,7 +127,9 @@ def check_elements(world: World) -> Iterator[str]:
         end = (END, final_names(world, key))
         yield from _check_end(world, key, story, set(end[1]))
         for request, names in [*story.reads, end]:
-            unknown = [name for name in names if name not in story.added or story.added[name].outcome is Outcome.REFUSED]
+            unknown = [
+                name for name in names if name not in story.added or story.added[name].outcome is Outcome.REFUSED
+            ]
             if unknown or len(set(names)) < len(names):
                 yield f"{key!r} has elements that were never added, refused, or there twice: {unknown or names} {request}"
         if key[:1] in {b"l", b"x"}:
@@ -131,7 +142,12 @@ def check_elements(world: World) -> Iterator[str]:
 
 def _check_end(world: World, key: bytes, story: Story, held: set[bytes]) -> Iterator[str]:
     for name, request in story.added.items():
-        if name not in held and request.outcome is Outcome.DONE and not story.may_be_removed(name) and not is_excused(world, request):
+        if (
+            name not in held
+            and request.outcome is Outcome.DONE
+            and not story.may_be_removed(name)
+            and not is_excused(world, request)
+        ):
             yield f"{key!r}: an element is lost that nobody has removed: {name!r} of {request}"
     for removal in story.removals:
         if not removal.is_certain or removal.name not in held or may_be_lost(world, removal.request):
@@ -166,5 +182,9 @@ def _check_reads(world: World, key: bytes, story: Story) -> Iterator[str]:
             if name in names:
                 if name in removed and is_done_before(removed[name], request) and not may_be_lost(world, removed[name]):
                     yield f"{key!r}: a removed element was read: {name!r} by {request} after {removed[name]}"
-            elif is_done_before(added, request) and not story.may_be_removed(name, by=request.replied) and not is_excused(world, added):
+            elif (
+                is_done_before(added, request)
+                and not story.may_be_removed(name, by=request.replied)
+                and not is_excused(world, added)
+            ):
                 yield f"{key!r}: an acknowledged element was not read: {name!r} by {request} after {added}"

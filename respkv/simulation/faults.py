@@ -87,8 +87,9 @@ class Faults:
     def wipe(self) -> None:
         """A process is killed and its directory is deleted.
 
-        The other replicas have what one node loses, but copying it back takes time. Copies that stand-ins held and hints are not copied
-        back, so with a sloppy quorum only one directory is deleted. The only voter keeps its own: that would need `respkv recover`.
+        The other replicas have what one node loses, but copying it back takes time. Copies that stand-ins held and
+        hints are not copied back, so with a sloppy quorum only one directory is deleted. The only voter keeps its own:
+        that would need `respkv recover`.
         """
         world = self._world
         may_again = world.scenario.is_strict and "power" not in world.scenario.faults and world.is_whole()
@@ -138,7 +139,9 @@ class Faults:
             return
         seconds = rng.choice((0.05, 0.3, 1.0, 3.0)) * rng.uniform(0.5, 1.7)
         process.stop(seconds)
-        schedule.after(seconds + rng.choice((0.02, 0.2, 1.0)) * rng.uniform(0.5, 1.5), self._flap_until, process, incarnation, end)
+        schedule.after(
+            seconds + rng.choice((0.02, 0.2, 1.0)) * rng.uniform(0.5, 1.5), self._flap_until, process, incarnation, end
+        )
 
     def clock(self) -> None:
         """A wall clock jumps."""

@@ -1,7 +1,7 @@
 """A node is away and is forgotten. Its keys are deleted, reaped and used again. Then it returns with its old directory.
 
-Random clients never leave a key alone until its tombstone is reaped, so this has keys of its own, which begin with `f`. It runs beside the
-load and the faults. Every command may be repeated without changing the result, except INCR.
+Random clients never leave a key alone until its tombstone is reaped, so this has keys of its own, which begin with `f`.
+It runs beside the load and the faults. Every command may be repeated without changing the result, except INCR.
 """
 
 from __future__ import annotations
@@ -67,14 +67,19 @@ class Forgetting:
         self._away = victim
         is_cut_off = rng.random() < 0.3
         pairs = [
-            pair for other in world.processes if other is not victim for pair in ((victim.index, other.index), (other.index, victim.index))
+            pair
+            for other in world.processes
+            if other is not victim
+            for pair in ((victim.index, other.index), (other.index, victim.index))
         ]
         world.trace.note(f"n{victim.index} is away, and will be forgotten")
         if is_cut_off:
             world.network.cut(pairs, breaks=True)
         else:
             victim.kill()
-        if self._repeat([[b"RESPKV", b"LEAVE", victim.me.encode()]]) and self._repeat([[b"CLUSTER", b"FORGET", victim.me.encode()]]):
+        if self._repeat([[b"RESPKV", b"LEAVE", victim.me.encode()]]) and self._repeat(
+            [[b"CLUSTER", b"FORGET", victim.me.encode()]]
+        ):
             self._delete()
         # A third of the names is used again before the return, a third during it, and the others stay deleted.
         names = rng.sample(self._reaped, len(self._reaped))

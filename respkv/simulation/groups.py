@@ -64,7 +64,9 @@ def check_groups(world: World) -> Iterator[str]:
 
 
 def _check_deliveries(key: bytes, story: Story) -> Iterator[str]:
-    counts = Counter(entry_id for request, ids in story.delivered if request.arguments[0] == b"XREADGROUP" for entry_id in ids)
+    counts = Counter(
+        entry_id for request, ids in story.delivered if request.arguments[0] == b"XREADGROUP" for entry_id in ids
+    )
     if twice := [entry_id for entry_id, count in counts.items() if count > 1]:
         yield f"{key!r}: a group got entries twice: {twice}"
     for request, ids in story.delivered:
@@ -77,7 +79,8 @@ def _check_deliveries(key: bytes, story: Story) -> Iterator[str]:
 def _check_end(world: World, key: bytes, story: Story) -> Iterator[str]:
     reader = Reader(world, world.processes[0])
     rest, pending = reader.ask(
-        [b"XREADGROUP", b"GROUP", b"g", b"checker", b"STREAMS", key, b">"], [b"XPENDING", key, b"g", b"-", b"+", PENDING_MAX]
+        [b"XREADGROUP", b"GROUP", b"g", b"checker", b"STREAMS", key, b">"],
+        [b"XPENDING", key, b"g", b"-", b"+", PENDING_MAX],
     )
     reader.close()
     if not isinstance(pending, list):

@@ -148,7 +148,9 @@ class Register:
     @property
     def may_expire(self) -> bool:
         """Whether a value of the key ever had a time to live."""
-        return any(write.ttl_s is not None for write in self.writes) or any(deadline.ttl_s is not None for deadline in self.deadlines)
+        return any(write.ttl_s is not None for write in self.writes) or any(
+            deadline.ttl_s is not None for deadline in self.deadlines
+        )
 
 
 class Additions(NamedTuple):

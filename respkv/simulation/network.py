@@ -1,11 +1,11 @@
 """Links between nodes. Each is a stream like a TCP connection: it may stall or end, but never reorders or skips bytes.
 
-A link carries frames one way, from the node that dialled it, so two nodes need two links to talk. A cut either stalls a link (the sender's
-kernel sends again after the cut) or breaks it: bytes vanish from then on, and some time later the sender's connection is reset. Frames that
-are in flight when a link ends may be lost, but only the last ones.
+A link carries frames one way, from the node that dialled it, so two nodes need two links to talk. A cut either stalls a
+link (the sender's kernel sends again after the cut) or breaks it: bytes vanish from then on, and some time later the
+sender's connection is reset. Frames that are in flight when a link ends may be lost, but only the last ones.
 
-With `echoes`, a new link delivers some of the last frames of the link before it once more, if these frames must be idempotent. TCP never
-does that. It tests that they are.
+With `echoes`, a new link delivers some of the last frames of the link before it once more, if these frames must be
+idempotent. TCP never does that. It tests that they are.
 """
 
 from __future__ import annotations
@@ -162,7 +162,9 @@ class Network:
         """Send a frame over a link. A control frame may overtake the others."""
         if link.broken or self._is_caught(link, frame):
             return
-        when = link.next_arrival(self._schedule.now + self._delay(link.source.index, link.target.index), control=control)
+        when = link.next_arrival(
+            self._schedule.now + self._delay(link.source.index, link.target.index), control=control
+        )
         self._schedule.at(when, self._arrive, link, frame)
 
     def _is_caught(self, link: Link, frame: bytes) -> bool:
@@ -178,7 +180,11 @@ class Network:
 
     def _arrive(self, link: Link, frame: bytes) -> None:
         target, source = link.target, link.source
-        if self._schedule.now > link.ends_at or target.incoming.get(source.me) is not link or self._is_caught(link, frame):
+        if (
+            self._schedule.now > link.ends_at
+            or target.incoming.get(source.me) is not link
+            or self._is_caught(link, frame)
+        ):
             return
         if self._echoes:
             link.recent.append(frame)
@@ -260,7 +266,9 @@ class Network:
             if silently:
                 link.broken = True
             else:
-                self._schedule.after(self._delay(machine.index, link.source.index), self.close, link, "closed by the peer")
+                self._schedule.after(
+                    self._delay(machine.index, link.source.index), self.close, link, "closed by the peer"
+                )
 
     def change_id(self, machine: Machine, new_id: NodeId) -> None:
         """End the links to a machine that starts with an empty disk, and is another node from now on."""
@@ -283,5 +291,9 @@ class Network:
 
 def echo_of(frame: bytes) -> bytes:
     """Return the sections of a frame that may arrive twice. Requests may not, because each one has an effect."""
-    kept = [frames.pack_message(kind, sequence, body) for kind, sequence, body in frames.messages(frame) if kind in ECHOED_KINDS]
+    kept = [
+        frames.pack_message(kind, sequence, body)
+        for kind, sequence, body in frames.messages(frame)
+        if kind in ECHOED_KINDS
+    ]
     return frame[: frames.HEADER_BYTES] + b"".join(kept) if kept else b""

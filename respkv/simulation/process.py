@@ -1,7 +1,7 @@
 """A simulated machine that runs a node: collects arrivals, runs turns, and hands the departures to the disk, peers and clients.
 
-A turn takes a moment of virtual time, so the next one has several arrivals. The fewer turns, the less a seed costs. A stopped process
-(SIGSTOP) runs no turns while its arrivals pile up.
+A turn takes a moment of virtual time, so the next one has several arrivals. The fewer turns, the less a seed costs. A
+stopped process (SIGSTOP) runs no turns while its arrivals pile up.
 """
 
 from __future__ import annotations
@@ -28,14 +28,17 @@ EPOCH_MS: Final = 1_700_000_000_000
 MAIL_PER_TURN_MAX: Final = 512
 IDLE_TURNS_MAX: Final = 300
 LOOK_S: Final = 0.05
-"""A process reads gossip and notices its timers this often, unless something else arrives. So one turn has all of them."""
+"""A process reads gossip and notices its timers this often, unless something else arrives. So one turn has all of
+them."""
 SOON_S: Final = 0.01
 """Timers that are due earlier than this are on time."""
 
 
 def id_of(address: MemberAddress, *, disk: int) -> NodeId:
     """Return the id of the node at an address with its first, second or a later disk."""
-    return hashlib.sha1(f"{address.host}:{address.cluster_port}{disk or ''}".encode(), usedforsecurity=False).hexdigest()
+    return hashlib.sha1(
+        f"{address.host}:{address.cluster_port}{disk or ''}".encode(), usedforsecurity=False
+    ).hexdigest()
 
 
 class Channel(Protocol):
@@ -91,7 +94,9 @@ class Process(Machine):
         self.disk = Disk(scenario, schedule, random.Random(rng.random()), report=self.deliver)
         self._rng = random.Random(rng.random())
         self.monotonic_offset = self._rng.uniform(0.0, 1e5)
-        self.clock = WallClock(rng.uniform(-scenario.skew_ms, scenario.skew_ms), rng.uniform(-scenario.drift, scenario.drift))
+        self.clock = WallClock(
+            rng.uniform(-scenario.skew_ms, scenario.skew_ms), rng.uniform(-scenario.drift, scenario.drift)
+        )
         self.newest_format: int = formats.NEWEST
         """With a lower one, the next process acts like an earlier release."""
         self.channels: dict[int, Channel] = {}
@@ -126,7 +131,9 @@ class Process(Machine):
             self._network.change_id(self, self.ids[-1])
         self.starts.append(now)
         self.node = self._build(now + self.monotonic_offset, self.clock.read(now))
-        self._note(f"starts as process {self.incarnation}: {len(self.disk.log)} records of log, {len(self.disk.tables)} rows")
+        self._note(
+            f"starts as process {self.incarnation}: {len(self.disk.log)} records of log, {len(self.disk.tables)} rows"
+        )
         for other in self._network.machines:
             if other is not self:
                 self._network.dial(self, other)
@@ -137,7 +144,10 @@ class Process(Machine):
     def _build(self, now: float, wall_ms: int) -> Node:
         disk = self.disk
         startup = Startup(
-            replace(self._address, node=self.me), settings=self._scenario.settings(), files=disk.files, newest_format=self.newest_format
+            replace(self._address, node=self.me),
+            settings=self._scenario.settings(),
+            files=disk.files,
+            newest_format=self.newest_format,
         )
         if startup.set_aside_reason:
             self._note(f"sets aside its data: {startup.set_aside_reason}")
@@ -153,14 +163,19 @@ class Process(Machine):
             restoration, files=disk.files, damages=damages, listed=self._listed, rng=self._rng, now=now, wall_ms=wall_ms
         )
 
-    def kill(self, *, power_lost: bool = False, wiped: bool = False, emptied: bool = False, damaged: bool = False) -> None:
+    def kill(
+        self, *, power_lost: bool = False, wiped: bool = False, emptied: bool = False, damaged: bool = False
+    ) -> None:
         """Kill the process (SIGKILL) or cut the power of its machine.
 
-        As well, its directory may be `wiped`, or its log be damaged. `emptied` leaves its small files, as if it had begun to rebuild.
+        As well, its directory may be `wiped`, or its log be damaged. `emptied` leaves its small files, as if it had
+        begun to rebuild.
         """
         assert self.node is not None
         now = self._schedule.now
-        self._note(f"{'loses its power' if power_lost else 'is killed'}{', and its directory is deleted' if wiped else ''}")
+        self._note(
+            f"{'loses its power' if power_lost else 'is killed'}{', and its directory is deleted' if wiped else ''}"
+        )
         self.node = None
         self.is_off = power_lost
         self.stopped_until = 0.0
@@ -275,7 +290,9 @@ class Process(Machine):
             wake_at = self.node.wake_at() - self.monotonic_offset
             is_idle = not arrivals and wake_at <= now
             self._idle_turns = self._idle_turns + 1 if is_idle else 0
-            assert self._idle_turns <= IDLE_TURNS_MAX, f"n{self.index} spins: it asks for turns at once although nothing arrives"
+            assert self._idle_turns <= IDLE_TURNS_MAX, (
+                f"n{self.index} spins: it asks for turns at once although nothing arrives"
+            )
             self._request_turn(self._next_look(wake_at) if wake_at > now + SOON_S else wake_at)
 
     def _obey(self, departures: turns.Departures) -> None:

@@ -1,7 +1,7 @@
 """Checks of what clients were told against what the configuration promises.
 
-Rule 1: a check demands only what is promised. Clients may rely on the order of two writes if their quorums share a replica that remembers
-the first. Otherwise clocks decide, and the checks allow for their skew.
+Rule 1: a check demands only what is promised. Clients may rely on the order of two writes if their quorums share a
+replica that remembers the first. Otherwise clocks decide, and the checks allow for their skew.
 Rule 2: a request that timed out may take effect at any later time. A request that was refused never does.
 """
 
@@ -27,7 +27,8 @@ STARTING_S = 5.0
 WAITS_FOR_THE_DISK = {b"CONFIG", b"FLUSHALL", b"FLUSHDB", b"REBUILD"}
 """Commands and subcommands that are answered after a file was saved, or two files if a quorum changes."""
 CHANGES_THE_RING = {b"LEAVE", b"REBALANCE", b"CANCEL"}
-"""What follows RESPKV in commands that are answered after two votes. Nodes wait longer for those, because voters save them first."""
+"""What follows RESPKV in commands that are answered after two votes. Nodes wait longer for those, because voters save
+them first."""
 
 
 class Order:
@@ -37,7 +38,8 @@ class Order:
         scenario = world.scenario
         self.skew_s = world.skew_s()
         self.flushes_at_once = scenario.is_healthy
-        """Whether every node must have seen a FLUSHALL when it was answered. A node that was away learns of it on its return."""
+        """Whether every node must have seen a FLUSHALL when it was answered. A node that was away learns of it on its
+        return."""
         self.flush_slack_s = self.skew_s + FLUSH_LEAD_MS / 1000 + SAME_MOMENT_S
         self.slack_s = 0.0 if scenario.writes_overlap else self.skew_s + SAME_MOMENT_S
         self.slow_s = world.settings.speculative_retry / 1000 or SLOW_S
@@ -45,12 +47,15 @@ class Order:
     def is_before(self, first: Write, second: Write) -> bool:
         """Return whether `first` was done before `second` began, with more time between them than clocks can be apart.
 
-        If clocks are apart, `second` may have met `first` on its way, so its duration counts as well. If it was slow, only clocks decide
-        (see `coordinator.restamping`).
+        If clocks are apart, `second` may have met `first` on its way, so its duration counts as well. If it was slow,
+        only clocks decide (see `coordinator.restamping`).
         """
         slack_s = self.flush_slack_s if first.is_flush or second.is_flush else self.slack_s
         took_s = second.done - second.invoked
-        if first.done + max(slack_s, min(took_s, self.skew_s) if took_s < self.slow_s else self.skew_s) < second.invoked:
+        if (
+            first.done + max(slack_s, min(took_s, self.skew_s) if took_s < self.slow_s else self.skew_s)
+            < second.invoked
+        ):
             return True
         return first.is_certain and not slack_s and follows(second.request, first.request)
 
@@ -111,7 +116,11 @@ def check_read(key: bytes, register: Register, read: Read, order: Order, *, last
         earlier = [write for write in earlier if not write.is_flush]
     newer = None
     for write in register.writes:
-        if write.invoked > request.replied or follows(write.request, request) or not explains(write, read, register, order):
+        if (
+            write.invoked > request.replied
+            or follows(write.request, request)
+            or not explains(write, read, register, order)
+        ):
             continue
         newer = next((other for other in earlier if other is not write and order.is_before(write, other)), None)
         if newer is None:
@@ -136,7 +145,9 @@ def check_monotonic(key: bytes, register: Register, *, late_s: float) -> Iterato
         yield from [
             f"{key!r}: a read is older than one before it: {last.request} after {read.request}"
             for read in register.reads
-            if read.value not in {None, write.value} and known < read.request.invoked and read.request.replied < last.request.invoked
+            if read.value not in {None, write.value}
+            and known < read.request.invoked
+            and read.request.replied < last.request.invoked
         ]
 
 
@@ -149,20 +160,30 @@ def explains(write: Write, read: Read, register: Register, order: Order) -> bool
     latest = read.request.replied + order.skew_s + SAME_MOMENT_S
     if write.ttl_s is not None and latest >= write.invoked + write.ttl_s:
         return True
-    return any(deadline.ttl_s is not None and latest >= deadline.request.invoked + deadline.ttl_s for deadline in register.deadlines)
+    return any(
+        deadline.ttl_s is not None and latest >= deadline.request.invoked + deadline.ttl_s
+        for deadline in register.deadlines
+    )
 
 
 def may_be_lost(world: World, write: Request) -> bool:
     """Return whether power cuts and deleted directories may have destroyed all copies of an acknowledged write."""
     count = world.scenario.least_w
-    # With a strict quorum, data is copied back before the next directory is deleted, so only the last deletion counts. Copies on stand-ins,
-    # and what power cuts lost, are never copied back.
+    # With a strict quorum, data is copied back before the next directory is deleted, so only the last deletion counts.
+    # Copies on stand-ins, and what power cuts lost, are never copied back.
     wipes = world.wipes()[-1:] if world.scenario.is_strict and not world.scenario.loses_power else world.wipes()
     gone = {index for when, index in wipes if when >= write.invoked}
     if world.scenario.loses_power:
-        # With W=1 a single node may have passed the write on to a node that lost it later. Without syncs no write is ever safe.
-        until = NEVER if count == 1 or world.scenario.directives.get("appendfsync") == "no" else write.replied + UNSYNCED_S
-        gone |= {process.index for process in world.processes if any(write.invoked <= when <= until for when in process.power_cuts)}
+        # With W=1 a single node may have passed the write on to a node that lost it later. Without syncs no write is
+        # ever safe.
+        until = (
+            NEVER if count == 1 or world.scenario.directives.get("appendfsync") == "no" else write.replied + UNSYNCED_S
+        )
+        gone |= {
+            process.index
+            for process in world.processes
+            if any(write.invoked <= when <= until for when in process.power_cuts)
+        }
     return len(gone) >= count
 
 
@@ -187,7 +208,9 @@ def check_deadlines(key: bytes, register: Register, order: Order) -> Iterator[st
         if deadline.ttl_s is None or request.outcome is not Outcome.DONE:
             continue
         others = [other.request for other in register.deadlines if other is not deadline]
-        change = min((other.invoked for other in others if other.replied + order.slack_s >= request.invoked), default=NEVER)
+        change = min(
+            (other.invoked for other in others if other.replied + order.slack_s >= request.invoked), default=NEVER
+        )
         end = request.replied + deadline.ttl_s + order.skew_s + SAME_MOMENT_S
         for read in register.reads:
             write = by_value.get(read.value) if read.value is not None else None
@@ -222,7 +245,9 @@ def check_transfers(world: World) -> Iterator[str]:
     transfers = [request for request in world.history.requests if request.arguments[0] == b"EVAL"]
     if scenario.counts_exactly:
         yield from [
-            f"a script saw half of another one: {request}" for request in transfers if request.outcome is Outcome.DONE and request.reply
+            f"a script saw half of another one: {request}"
+            for request in transfers
+            if request.outcome is Outcome.DONE and request.reply
         ]
     # Replicas are repaired key by key, so losing one meanwhile may separate the two keys.
     if scenario.keeps_all_siblings or scenario.loses_power or world.wipes() or world.history.flushes():
@@ -253,7 +278,10 @@ def check_beginnings(world: World) -> Iterator[str]:
 
 
 def check_appends(world: World) -> Iterator[str]:
-    """Check that no piece is there twice or was never appended. On a healthy cluster none is missing, and reads are prefixes of the end."""
+    """Check that no piece is there twice or was never appended.
+
+    On a healthy cluster none is missing, and reads are prefixes of the end.
+    """
     for key, additions in world.history.additions(b"a"):
         done, maybe = ({request.arguments[2] for request in requests} for requests in (additions.done, additions.maybe))
         final = value_seen(world, key) or b""
@@ -361,7 +389,11 @@ def check_story(world: World, key: bytes, story: Story) -> Iterator[str]:
     for request, values in [*(story.reads if world.scenario.reads_overlap else ()), end]:
         for value, write in story.writes.items():
             if value in values:
-                done = [other for other in replacements[value] if is_done_before(other, request) and not is_excused(world, other)]
+                done = [
+                    other
+                    for other in replacements[value]
+                    if is_done_before(other, request) and not is_excused(world, other)
+                ]
                 if done:
                     yield f"{key!r}: a replaced value is there: {write} was replaced by {done[0]} before {request}"
                 continue

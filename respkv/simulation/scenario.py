@@ -164,7 +164,15 @@ class Scenario:
     @property
     def hints_are_found(self) -> bool:
         """Whether INCR and APPEND see every acknowledged write once all nodes are back, even before hints are delivered."""
-        fixed = not (self.rules or self.factors or self.moves or self.flushes or self.operates or self.loses_power or "wipe" in self.faults)
+        fixed = not (
+            self.rules
+            or self.factors
+            or self.moves
+            or self.flushes
+            or self.operates
+            or self.loses_power
+            or "wipe" in self.faults
+        )
         quorum = self.quorums
         return fixed and HINT_LIMITS.isdisjoint(self.directives) and quorum.r + quorum.w > quorum.n
 
@@ -186,7 +194,9 @@ class Scenario:
         if self.compares_trees:
             return False
         # A node that sets its data aside loses the hints in it.
-        if not {"max-hint-window", "max-downtime"}.isdisjoint(self.directives) or not {"power", "wipe"}.isdisjoint(self.faults):
+        if not {"max-hint-window", "max-downtime"}.isdisjoint(self.directives) or not {"power", "wipe"}.isdisjoint(
+            self.faults
+        ):
             return True
         # If every node holds every key, a killed coordinator finds the writes in its own log and sends them again.
         kills = not {"kill", "term", "away", "returns"}.isdisjoint(self.faults)
@@ -200,7 +210,18 @@ class Scenario:
     def title(self) -> str:
         features = [
             name
-            for name in ("bursts", "echoes", "factors", "flushes", "forgets", "groups", "moves", "operates", "reaps", "rules")
+            for name in (
+                "bursts",
+                "echoes",
+                "factors",
+                "flushes",
+                "forgets",
+                "groups",
+                "moves",
+                "operates",
+                "reaps",
+                "rules",
+            )
             if getattr(self, name)
         ]
         directives = [f"{name}={text}" for name, text in self.directives.items()]
@@ -292,12 +313,17 @@ def draw(seed: int, *, nodes: int | None = None, forced: Collection[str] = ()) -
 def _with_factors(scenario: Scenario, rng: random.Random) -> Scenario:
     if rng.random() >= 0.12 or scenario.rules:
         return scenario
-    return replace(scenario, factors=tuple(sorted({min(factor, scenario.nodes) for factor in rng.sample((1, 2, 3, 4, 5), 3)})))
+    return replace(
+        scenario, factors=tuple(sorted({min(factor, scenario.nodes) for factor in rng.sample((1, 2, 3, 4, 5), 3)}))
+    )
 
 
 def _with_trees(scenario: Scenario, rng: random.Random) -> Scenario:
     """Turn anti-entropy on in most clusters, where hints may then be dropped and read repair may be off."""
-    own = {"anti-entropy-interval": rng.choice(("0", "0", "1", "1", "3")), "tombstone-grace": rng.choice(("1", "60", "60", "60"))}
+    own = {
+        "anti-entropy-interval": rng.choice(("0", "0", "1", "1", "3")),
+        "tombstone-grace": rng.choice(("1", "60", "60", "60")),
+    }
     if own["anti-entropy-interval"] != "0":
         if rng.random() < 0.3:
             own["max-hints-size"] = rng.choice(("1", "1000"))
@@ -406,7 +432,9 @@ def _with_moves(scenario: Scenario, rng: random.Random) -> Scenario:
     nodes = scenario.quorums.n + rng.randint(1, 4)
     newcomers = rng.randint(0, nodes - scenario.quorums.n)
     leavers = rng.randint(0 if newcomers else 1, nodes - scenario.quorums.n)
-    return replace(scenario, nodes=nodes, newcomers=newcomers, leavers=leavers, load_s=7.0, fault_pause_s=2.0, factors=())
+    return replace(
+        scenario, nodes=nodes, newcomers=newcomers, leavers=leavers, load_s=7.0, fault_pause_s=2.0, factors=()
+    )
 
 
 def _with_forgetting(scenario: Scenario, rng: random.Random) -> Scenario:

@@ -1,6 +1,7 @@
 """Virtual time: a queue of events, and a trace of what happened.
 
-Rule: everything that happens is an event of this queue. Events at the same time run in the order in which they were added.
+Rule: everything that happens is an event of this queue. Events at the same time run in the order in which they were
+added.
 """
 
 from __future__ import annotations

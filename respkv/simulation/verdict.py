@@ -95,7 +95,9 @@ def _play(world: World) -> list[str]:
     world.start()
     schedule.run_until(START_S)
     workload = Workload(random.Random(world.rng.random()), scenario)
-    clients = [Client(world, workload, random.Random(world.rng.random()), number=number) for number in range(scenario.clients)]
+    clients = [
+        Client(world, workload, random.Random(world.rng.random()), number=number) for number in range(scenario.clients)
+    ]
     for client in clients:
         client.start()
     faults = Faults(world, random.Random(world.rng.random()))
@@ -125,22 +127,32 @@ def _play(world: World) -> list[str]:
     # Wait again: a tombstone that is removed right now is still on some of the replicas.
     if unrest := _wait(world, world.unrest, REST_S):
         return [f"not at rest {REST_S} s after the last value expired: {unrest}"]
-    return _unanswered(clients) + [violation for check in CHECKS for violation in check(world)] + list(forgetting.check())
+    return (
+        _unanswered(clients) + [violation for check in CHECKS for violation in check(world)] + list(forgetting.check())
+    )
 
 
 def _wait_for_exchanges(world: World) -> str:
     """Wait until every pair of replicas has compared its hash trees. Return who has not done so in time."""
     # Earlier comparisons may have later times, because clocks were set back.
     before = {process.me: dict(node.anti_entropy.completed_at_ms) for process, node in world.nodes()}
-    return _wait(world, lambda: _unmet(world, before), EXCHANGES_INTERVALS * world.settings.anti_entropy_interval + EXCHANGES_S)
+    return _wait(
+        world, lambda: _unmet(world, before), EXCHANGES_INTERVALS * world.settings.anti_entropy_interval + EXCHANGES_S
+    )
 
 
 def _unmet(world: World, before: dict[NodeId, dict[NodeId, int]]) -> str:
     lists = [world.primaries_of(partition) for partition in range(world.scenario.ring_size)]
     for process, node in world.nodes():
         met = node.anti_entropy.completed_at_ms
-        others = {other.me for primaries in lists if process in primaries for other in primaries if other is not process}
-        missing = [f"n{world.index_of[other]}" for other in sorted(others) if met.get(other) == before.get(process.me, {}).get(other)]
+        others = {
+            other.me for primaries in lists if process in primaries for other in primaries if other is not process
+        }
+        missing = [
+            f"n{world.index_of[other]}"
+            for other in sorted(others)
+            if met.get(other) == before.get(process.me, {}).get(other)
+        ]
         if missing:
             return f"n{process.index} has not compared its trees with {', '.join(missing)}"
     return ""
@@ -155,7 +167,9 @@ def _read_everything(world: World) -> None:
         reader = Reader(world, world.processes[index])
         reader.ask([b"RESPKV", b"QUORUM", b"R", b"all", b"PR", b"0"])
         # GET repairs strings only. LLEN compares everything, and may then find that this is no list.
-        for key, reply in zip(owned * 2, reader.ask(*([name, key] for name in (b"GET", b"LLEN") for key in owned)), strict=True):
+        for key, reply in zip(
+            owned * 2, reader.ask(*([name, key] for name in (b"GET", b"LLEN") for key in owned)), strict=True
+        ):
             if isinstance(reply, Exception) and not str(reply).startswith("WRONGTYPE"):
                 world.trace.problems.append(f"n{index} at rest: GET {key!r} {reply!r}")
         reader.close()
@@ -178,7 +192,10 @@ def _repair_everything(world: World) -> None:
 
 
 def _wait(world: World, find_obstacle: Callable[[], str], seconds: float) -> str:
-    """Let time pass until `find_obstacle` returns an empty string. If that does not happen in time, return its last answer."""
+    """Let time pass until `find_obstacle` returns an empty string.
+
+    If that does not happen in time, return its last answer.
+    """
     end = world.schedule.now + seconds
     while (obstacle := find_obstacle()) and world.schedule.now < end:
         world.schedule.run_until(world.schedule.now + STEP_S)

@@ -1,8 +1,8 @@
 """The commands that clients send. There are few keys, so that clients collide, and every value is unique.
 
-Most commands are drawn from patterns. In these, %k is a key, %K another key of its family, %v a new value for the key and %u one for the
-key `u`. %e is a new element and %o one that was added before. `a|b` is one of the two words. A pattern that is listed twice is drawn twice
-as often.
+Most commands are drawn from patterns. In these, %k is a key, %K another key of its family, %v a new value for the key
+and %u one for the key `u`. %e is a new element and %o one that was added before. `a|b` is one of the two words. A
+pattern that is listed twice is drawn twice as often.
 """
 
 from __future__ import annotations
@@ -208,8 +208,12 @@ class Workload:
         key = self._key("m")
         amount = b"%d" % self._rng.randint(1, 5)
         if int(key[1:]) % 2:
-            return self._rng.choice(([b"ZSCORE", key, b"n"], [b"ZINCRBY", key, amount, b"n"], [b"ZINCRBY", key, amount, b"n"]))
-        return self._rng.choice(([b"HGET", key, b"n"], [b"HINCRBY", key, b"n", amount], [b"HINCRBY", key, b"n", amount]))
+            return self._rng.choice(
+                ([b"ZSCORE", key, b"n"], [b"ZINCRBY", key, amount, b"n"], [b"ZINCRBY", key, amount, b"n"])
+            )
+        return self._rng.choice(
+            ([b"HGET", key, b"n"], [b"HINCRBY", key, b"n", amount], [b"HINCRBY", key, b"n", amount])
+        )
 
     def _collection(self) -> list[bytes]:
         rng = self._rng

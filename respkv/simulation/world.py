@@ -44,7 +44,9 @@ class World:
             for index in range(scenario.nodes)
         ]
         self._founders_count = len(addresses) - scenario.newcomers
-        self.network = Network(self.schedule, random.Random(self.rng.random()), delay_s=scenario.delay_s, echoes=scenario.echoes)
+        self.network = Network(
+            self.schedule, random.Random(self.rng.random()), delay_s=scenario.delay_s, echoes=scenario.echoes
+        )
         self.processes = [
             Process(
                 scenario,
@@ -119,7 +121,9 @@ class World:
                 return f"n{process.index} does not run"
         for process, node in self.nodes():
             for other in self.present:
-                if other is not process and (other.me not in process.links or node.membership.state_of(other.me) is not MemberState.UP):
+                if other is not process and (
+                    other.me not in process.links or node.membership.state_of(other.me) is not MemberState.UP
+                ):
                     return f"n{process.index} holds n{other.index} for {node.membership.state_of(other.me).value}"
                 if other is not process and node.live.lacks_data(other.me):
                     return f"n{process.index} has not heard that n{other.index} is complete"
@@ -150,16 +154,23 @@ class World:
         ring = node.cluster.ring
         if lost := node.cluster.members - {process.me for process in self.present}:
             return f"has not replaced {min(lost)[:8]}, which lost its disk"
-        return "sees partitions move" if ring.stage or node.ring_changes.replica_count(ring) != ring.replica_count else ""
+        return (
+            "sees partitions move" if ring.stage or node.ring_changes.replica_count(ring) != ring.replica_count else ""
+        )
 
     def is_connected(self) -> bool:
         """Return whether every node runs and can reach every other one."""
-        return all(process.node is not None and len(process.node.live.usable()) == len(self.present) for process in self.present)
+        return all(
+            process.node is not None and len(process.node.live.usable()) == len(self.present)
+            for process in self.present
+        )
 
     def is_whole(self) -> bool:
         """Return whether every node runs, is a member, and has all its data."""
         return all(
-            process.node is not None and not process.node.rebuild.lacks_data and not self._why_ring_changes(process.node)
+            process.node is not None
+            and not process.node.rebuild.lacks_data
+            and not self._why_ring_changes(process.node)
             for process in self.present
         )
 

@@ -1,24 +1,24 @@
 """What a node stores, in memory and on disk.
 
-`store`           the records in memory. Pure
-`open_collections`        the collections in memory that are open, so that they can be changed. Pure
-`garbage`         frees dropped records and elements little by little. Pure
-`section_rows`    large collections in the tables, in several rows. Pure
-`key_counts`          counts of the keys in memory and in the tables. Pure
-`timetables`      the keys that expire, in the order of their times. Pure
-`hints`           keys that have to be sent to other nodes. Pure
-`hash_trees`      hashes of all records, with which two replicas find their differences. Pure
-`tree_changes`    which keys the hash trees have yet to take in. Pure
-`load_queue`         requests that wait for records from the tables. Pure
-`freeze`          rows on their way from memory to the tables. Pure
-`log`             the commit log: append, sync and delete
-`log_format`      the bytes of the log. Pure
-`log_recovery`    reads the log when a node starts
-`mark`            how far the log is durable
-`tables`          the sorted tables in RocksDB
-`tables_salvage`  copies what can be read of damaged tables
-`directory`       the data directory: lock, small files, log and tables
-`format_file`     the small file that names the format of a directory
-`small_files`     names of small files. Pure
-`files`           replacing files in one step, locking a directory
+`store`             the records in memory. Pure
+`open_collections`  the collections in memory that are open, so that they can be changed. Pure
+`garbage`           frees dropped records and elements little by little. Pure
+`section_rows`      large collections in the tables, in several rows. Pure
+`key_counts`        counts of the keys in memory and in the tables. Pure
+`timetables`        the keys that expire, in the order of their times. Pure
+`hints`             keys that have to be sent to other nodes. Pure
+`hash_trees`        hashes of all records, with which two replicas find their differences. Pure
+`tree_changes`      which keys the hash trees have yet to take in. Pure
+`load_queue`        requests that wait for records from the tables. Pure
+`freeze`            rows on their way from memory to the tables. Pure
+`log`               the commit log: append, sync and delete
+`log_format`        the bytes of the log. Pure
+`log_recovery`      reads the log when a node starts
+`mark`              how far the log is durable
+`tables`            the sorted tables in RocksDB
+`tables_salvage`    copies what can be read of damaged tables
+`directory`         the data directory: lock, small files, log and tables
+`format_file`       the small file that names the format of a directory
+`small_files`       names of small files. Pure
+`files`             replacing files in one step, locking a directory
 """

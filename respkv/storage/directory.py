@@ -5,11 +5,12 @@
     log/      the commit log and its mark
     tables/   RocksDB
 
-Rule 1: Missing data is always noticed. The tables have a watermark: the first segment of the log that they do not cover. If the
-log begins later, or has another salt, something is missing, even if the tables themselves are readable.
-Rule 2: The small file `complete` says that the node has all data that it acknowledged. It is deleted before anything changes on the
-disk that could hide damage. The node writes it again once it has copied from the others what it lacks.
-Rule 3: Damage is written to `state/losses` before the evidence is removed, and stays there until a node has started in spite of it.
+Rule 1: Missing data is always noticed. The tables have a watermark: the first segment of the log that they do not
+cover. If the log begins later, or has another salt, something is missing, even if the tables themselves are readable.
+Rule 2: The small file `complete` says that the node has all data that it acknowledged. It is deleted before anything
+changes on the disk that could hide damage. The node writes it again once it has copied from the others what it lacks.
+Rule 3: Damage is written to `state/losses` before the evidence is removed, and stays there until a node has started in
+spite of it.
 So it is not forgotten if a start is killed or refused.
 """
 
@@ -23,7 +24,15 @@ from pathlib import Path
 from typing import Final
 
 from respkv.errors import ConfigurationError, DamageError
-from respkv.storage.files import LOCK_NAME, DirectoryLock, make_directory, read_checked, sync_directory, trying_to, write_atomic
+from respkv.storage.files import (
+    LOCK_NAME,
+    DirectoryLock,
+    make_directory,
+    read_checked,
+    sync_directory,
+    trying_to,
+    write_atomic,
+)
 from respkv.storage.format_file import refuse_newer_format
 from respkv.storage.log import CommitLog
 from respkv.storage.log_format import OWNER_BYTES, SALT_BYTES, Mark
@@ -65,7 +74,10 @@ class Recovery:
 
     @property
     def damages(self) -> list[str]:
-        """Durable data that is missing and was not reported by an earlier start, one sentence each. Complete after `replay`."""
+        """Durable data that is missing and was not reported by an earlier start, one sentence each.
+
+        Complete after `replay`.
+        """
         known = self._directory.small_files.get(DAMAGE_KNOWN_NAME, b"").decode().splitlines()
         return self._directory.losses + [str(damage) for damage in self.log.damages if str(damage) not in known]
 
@@ -185,7 +197,10 @@ class DataDirectory:
         sync_directory(path.parent)
 
     def set_aside_data(self, *also: str) -> None:
-        """Rename the log and the tables, and delete the small files about them and those in `also`. The node starts empty then."""
+        """Rename the log and the tables, and delete the small files about them and those in `also`.
+
+        The node starts empty then.
+        """
         # `complete` has to go first. Once `log-begun` is gone, a missing log is no damage.
         for name in (COMPLETE_NAME, DAMAGE_KNOWN_NAME, LOSSES_NAME, TABLES_DAMAGED_NAME, LOG_BEGUN_NAME, *also):
             self.forget(name)
@@ -236,7 +251,9 @@ class DataDirectory:
                 saved = salvage(source, target)
                 source.close()
                 target.close()
-                self._lose(f"{saved.rows_count} rows were saved, {len(saved.damaged_partitions)} partitions lost some; {left}")
+                self._lose(
+                    f"{saved.rows_count} rows were saved, {len(saved.damaged_partitions)} partitions lost some; {left}"
+                )
             _rename(path, aside)
         if fresh.exists():
             _rename(fresh, path)
@@ -253,7 +270,9 @@ class DataDirectory:
             return f"the tables lack what the log had before segment {first_segment}" if first_segment else None
         salt, owner, segment = _WATERMARK.unpack(content)
         if owner != mark.owner:
-            raise ConfigurationError(f"{self.path} holds the tables of node {owner.hex()}, this is node {mark.owner.hex()}")
+            raise ConfigurationError(
+                f"{self.path} holds the tables of node {owner.hex()}, this is node {mark.owner.hex()}"
+            )
         if salt != mark.salt:
             return "the log is not the one that the tables go with"
         if segment < first_segment:

@@ -31,11 +31,16 @@ def trying_to(action: str) -> Iterator[None]:
 
 @contextmanager
 def reading(path: Path) -> Iterator[None]:
-    """Stop the start if permissions forbid reading a file. It is intact, so it must not be given up or replaced as damaged."""
+    """Stop the start if permissions forbid reading a file.
+
+    It is intact, so it must not be given up or replaced as damaged.
+    """
     try:
         yield
     except PermissionError as error:
-        raise ConfigurationError(f"cannot read {path}: {error.strerror}. Give the directory to the user who runs the node") from error
+        raise ConfigurationError(
+            f"cannot read {path}: {error.strerror}. Give the directory to the user who runs the node"
+        ) from error
 
 
 def sync_directory(directory: Path) -> None:

@@ -11,7 +11,8 @@ Row = tuple[int, bytes, bytes | None]
 PARTITIONS_MAX: Final = 1 << 14
 """No ring has more partitions. Rows with the partition numbers below are no records of keys."""
 SECTIONS_PARTITION: Final = PARTITIONS_MAX
-"""Added to the partition of a large collection, it gives the partition of the rows with its cells. See `section_rows`."""
+"""Added to the partition of a large collection, it gives the partition of the rows with its cells. See
+`section_rows`."""
 REAPED_PARTITION: Final = 0xFFFD
 """Its only row is the stamp below which tombstones were deleted."""
 HINTS_PARTITION: Final = 0xFFFE
@@ -20,7 +21,8 @@ META_PARTITION: Final = 0xFFFF
 
 BATCH_ROWS: Final = 250
 BATCH_BYTES: Final = 128 << 10
-"""The tables are read and written in batches, each of which ends at one of these limits. It takes about a quarter of a millisecond."""
+"""The tables are read and written in batches, each of which ends at one of these limits. It takes about a quarter of a
+millisecond."""
 
 
 class Freeze:
@@ -39,8 +41,8 @@ class Freeze:
     ) -> None:
         """`get` returns the record of a key, and `get_sections` the rows of one that has, or had, more than one.
 
-        `keys` are by partition. `extra` are rows that are no records, such as hints. Deleted rows are listed only if memory still has
-        entries for them, because freeing a million items at once would stop the node.
+        `keys` are by partition. `extra` are rows that are no records, such as hints. Deleted rows are listed only if
+        memory still has entries for them, because freeing a million items at once would stop the node.
         """
         self._get = get
         self._get_sections = get_sections
@@ -53,7 +55,8 @@ class Freeze:
     def batches(self, rows_max: int = BATCH_ROWS) -> Iterator[list[Row]]:
         """Yield the rows in batches.
 
-        A row is what memory holds when its batch is made, which may be newer than the freeze. Flushed records become deletions.
+        A row is what memory holds when its batch is made, which may be newer than the freeze. Flushed records become
+        deletions.
         """
         batch: list[Row] = []
         size = 0

@@ -1,4 +1,7 @@
-"""Free what the store has dropped, little by little. Freeing a million records or cells at once would stop the node. Pure."""
+"""Free what the store has dropped, little by little.
+
+Freeing a million records or cells at once would stop the node. Pure.
+"""
 
 from __future__ import annotations
 

@@ -1,13 +1,15 @@
-"""One hash tree for each partition. Two replicas compare their trees to find out whether and where their records differ. Pure.
+"""One hash tree for each partition.
 
-The hash of a record covers its key and its identity. A leaf is the XOR of the hashes of some keys: those whose xxh64 begins with
-the same bits. A root is the XOR of the leaves.
+Two replicas compare their trees to find out whether and where their records differ. Pure. The hash of a record covers
+its key and its identity. A leaf is the XOR of the hashes of some keys: those whose xxh64 begins with the same bits. A
+root is the XOR of the leaves.
 
-Rule 1: Trees are not built by reading all records. XOR removes a hash just as it adds one, so a write costs one step. If a key
-was written several times, only its first and its last version count. `TreeChanges` remembers the first.
-Rule 2: Nodes with equal records have equal trees. Whether the value of an expired record was removed already makes no difference.
-Rule 3: If reading the keys of a leaf shows that it is wrong, it is corrected. A tree that may be wrong as a whole is `spoilt`
-until all of its leaves were read.
+Rule 1: Trees are not built by reading all records. XOR removes a hash just as it adds one, so a write costs one step.
+If a key was written several times, only its first and its last version count. `TreeChanges` remembers the first.
+Rule 2: Nodes with equal records have equal trees. Whether the value of an expired record was removed already makes no
+difference.
+Rule 3: If reading the keys of a leaf shows that it is wrong, it is corrected. A tree that may be wrong as a whole is
+`spoilt` until all of its leaves were read.
 """
 
 from __future__ import annotations

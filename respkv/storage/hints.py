@@ -1,7 +1,7 @@
 """Hints: which keys this node has to send to which other nodes, because they were unreachable when the keys were written. Pure.
 
-A hint names a node (the owner) and a key. The record itself is stored like any other. Hints are durable: a caller that adds or
-drops some also writes that to the turn's log, and each freeze takes the changes to the tables.
+A hint names a node (the owner) and a key. The record itself is stored like any other. Hints are durable: a caller that
+adds or drops some also writes that to the turn's log, and each freeze takes the changes to the tables.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from respkv.storage.freeze import HINTS_PARTITION, Row
 from respkv.storage.log_format import OWNER_BYTES
 
 _HELD = b"\xff"
-"""The record of a hint in the tables. It is above every stamp, so that FLUSHALL's purge of old records leaves it alone."""
+"""The record of a hint in the tables. It is above every stamp, so that FLUSHALL's purge of old records leaves it
+alone."""
 ROW_OVERHEAD_BYTES = 64
 """What `max-hints-size` counts for a hint, beside its key and record."""
 
@@ -61,7 +62,10 @@ class HintBook:
         self.closed = owners
 
     def add(self, owner: NodeId, pairs: Sequence[bytes], now: float, *, replaces: bool = False) -> list[bytes]:
-        """Add hints for [key, record, ...]. Returns the pairs that were not refused. No limit applies if they replace others."""
+        """Add hints for [key, record, ...]. Returns the pairs that were not refused.
+
+        No limit applies if they replace others.
+        """
         if owner in self.closed and not replaces:
             self.statistics.dropped["window"] += len(pairs) >> 1
             return []
@@ -133,7 +137,10 @@ class HintBook:
                 rows[key] = rows.pop(key)
 
     def forget_all(self) -> None:
-        """Forget all hints after FLUSHALL. Log and tables may still have some; these are ignored because their records are gone."""
+        """Forget all hints after FLUSHALL.
+
+        Log and tables may still have some; these are ignored because their records are gone.
+        """
         self.statistics.dropped["forgotten"] += self.count()
         self.rows, self._oldest, self._first_deliveries = {}, {}, {}
         self.bytes = 0
@@ -149,9 +156,15 @@ class HintBook:
         return sum(map(len, self.rows.values()))
 
     def changes(self) -> Iterator[Row]:
-        """The changes since the last call, as rows for the tables. They are made while they are read, because there may be millions."""
+        """The changes since the last call, as rows for the tables.
+
+        They are made while they are read, because there may be millions.
+        """
         changed, self._changed = self._changed, {}
-        return ((HINTS_PARTITION, bytes.fromhex(owner) + key, _HELD if held else None) for (owner, key), held in changed.items())
+        return (
+            (HINTS_PARTITION, bytes.fromhex(owner) + key, _HELD if held else None)
+            for (owner, key), held in changed.items()
+        )
 
     # --- When the node starts: first the log, then the tables.
 

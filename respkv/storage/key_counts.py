@@ -66,14 +66,16 @@ class KeyCounts:
         self.timetable = Timetable()
         self.cold_timetable = ColdTimetable()
         self.reapable: list[dict[bytes, int]] = [{} for _ in range(ring_size)]
-        """Keys in memory that can be deleted or shortened once all replicas have them, and since when at the earliest (unix ms)."""
+        """Keys in memory that can be deleted or shortened once all replicas have them, and since when at the earliest
+        (unix ms)."""
         self.reapable_dropped: list[int] = [0] * ring_size
         """About how many more of them are only in the tables."""
         self.unscanned: set[int] = set()
         """Partitions whose tables may have such keys."""
         self.volatile_total = 0
         self.reapable_total = 0
-        """How many records with an expiry were written, and how many became remains. Background work has to keep up with these counts."""
+        """How many records with an expiry were written, and how many became remains. Background work has to keep up
+        with these counts."""
 
     def replace(self, partition: int, key: bytes, old: bytes, new: bytes, *, floor: bytes) -> None:
         """Note that a record in memory was replaced. If the old one lies below `floor`, it is not counted any more."""
@@ -171,13 +173,20 @@ class KeyCounts:
         self.reapable_dropped = [0] * len(self.live)
         self.unscanned.clear()
 
-    def recount(self, partition: int, shard: Mapping[bytes, bytes], elsewhere: Iterable[bytes], *, is_whole: bool) -> None:
-        """Count a partition anew: what is in memory, and keys with a value that are in the tables. `is_whole` if those have no others."""
+    def recount(
+        self, partition: int, shard: Mapping[bytes, bytes], elsewhere: Iterable[bytes], *, is_whole: bool
+    ) -> None:
+        """Count a partition anew: what is in memory, and keys with a value that are in the tables.
+
+        `is_whole` if those have no others.
+        """
         self.live[partition] = sum(map(holds_value, shard.values())) + sum(key not in shard for key in elsewhere)
         self.conflicted[partition] = sum(bool(traits(record) & HOLDS_SIBLINGS) for record in shard.values())
         for key in [key for key in self.volatile[partition] if not will_expire(shard.get(key, ABSENT))]:
             self._drop_volatile(partition, key)
-        self.reapable[partition] = {key: since for key, since in self.reapable[partition].items() if is_reapable(shard.get(key, ABSENT))}
+        self.reapable[partition] = {
+            key: since for key, since in self.reapable[partition].items() if is_reapable(shard.get(key, ABSENT))
+        }
         # FLUSHALL has removed most remains of the tables. The others are counted when they are evicted again.
         self.reapable_dropped[partition] = 0
         if not is_whole:

@@ -1,9 +1,9 @@
 """Requests wait here while their keys are loaded from the tables. Pure.
 
-Rule 1: Requests on the same key run in the order of their arrival, whether the key is in memory or not. So a request also waits if
-an earlier one waits for one of its keys.
-Rule 2: If the disk hangs, the queue fills up, and new requests of clients and peers are refused. Work that this node has already
-begun may still wait here.
+Rule 1: Requests on the same key run in the order of their arrival, whether the key is in memory or not. So a request
+also waits if an earlier one waits for one of its keys.
+Rule 2: If the disk hangs, the queue fills up, and new requests of clients and peers are refused. Work that this node
+has already begun may still wait here.
 """
 
 from __future__ import annotations

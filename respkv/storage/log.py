@@ -1,13 +1,13 @@
 """The commit log. A write is acknowledged only after it was appended here.
 
-Rule 1: After a failed write or sync the log cannot be used any more, and nothing is retried. The kernel may have marked the lost
-pages as clean, so a second sync would succeed although data is missing (PostgreSQL's "fsyncgate").
+Rule 1: After a failed write or sync the log cannot be used any more, and nothing is retried. The kernel may have marked
+the lost pages as clean, so a second sync would succeed although data is missing (PostgreSQL's "fsyncgate").
 Rule 2: Nothing is appended to a file that another process wrote. Each start begins a new segment.
-Rule 3: The mark is durable before anyone is told that the records below it are. So damage can be told from the torn tail of a
-power cut.
+Rule 3: The mark is durable before anyone is told that the records below it are. So damage can be told from the torn
+tail of a power cut.
 
-`append_all` and `rotate` belong to the thread of the event loop. `sync` and `drop_below` may run in another thread at the same
-time. A lock lets only one of them run at once.
+`append_all` and `rotate` belong to the thread of the event loop. `sync` and `drop_below` may run in another thread at
+the same time. A lock lets only one of them run at once.
 """
 
 from __future__ import annotations
@@ -132,7 +132,8 @@ class CommitLog:
     def drop_below(self, segment: int) -> None:
         """Delete the segments that are older than this one.
 
-        The mark is changed first. After a crash in between, the next start deletes leftover files instead of reporting a gap.
+        The mark is changed first. After a crash in between, the next start deletes leftover files instead of reporting
+        a gap.
         """
         with self._thread_lock:
             self._sync()
@@ -195,7 +196,8 @@ class CommitLog:
     def _sync(self) -> int:
         if self._broken is not None:
             raise self._broken
-        # The position is read before the segments. So all records below it are in these files, even if more are appended now.
+        # The position is read before the segments. So all records below it are in these files, even if more are
+        # appended now.
         position = self.position
         segments = [segment for segment in list(self._segments) if segment.descriptor >= 0]
         if position == self.synced_position and len(segments) == 1 and segments[0].name_is_durable:

@@ -5,10 +5,11 @@ A segment is a header, followed by records without gaps:
     header  magic 8 | version u32 | segment u64 | first position u64 | salt 8 | owner 20 | checksum u64
     record  magic u16 | kind u8 | zero u8 | body length u32 | checksum u64 | body
 
-Rule 1: A record is valid only in the place where it was written. Its checksum depends on the random salt of the log, the segment,
-the offset and the kind. So neither old bytes from another place nor a client's value that imitates a record can pass for one.
-Rule 2: A position is the number of bytes in all records since the log began, without the headers of segments. So everyone who
-knows which records are appended can compute it.
+Rule 1: A record is valid only in the place where it was written. Its checksum depends on the random salt of the log,
+the segment, the offset and the kind. So neither old bytes from another place nor a client's value that imitates a
+record can pass for one.
+Rule 2: A position is the number of bytes in all records since the log began, without the headers of segments. So
+everyone who knows which records are appended can compute it.
 """
 
 from __future__ import annotations
@@ -35,7 +36,9 @@ BODY_BYTES_MAX: Final = 2**32 - 1
 LOG_WRITES: Final = 1  # [key, record, key, record, ...]
 LOG_HINTS: Final = 2  # [owner, [key, record, ...]]: stored like writes, with a hint for the owner
 LOG_HINTS_DROPPED: Final = 3  # [owner, [key, ...]]
-LOG_CONFIRMED: Final = 4  # number of a checkpoint (u64): all writes before it have reached their replicas or became hints
+LOG_CONFIRMED: Final = (
+    4  # number of a checkpoint (u64): all writes before it have reached their replicas or became hints
+)
 LOG_CHECKPOINT: Final = 6  # its number (u64)
 LOG_KEYS_DROPPED: Final = 5  # [key, ...]: copies that were held for other nodes, and tombstones that all replicas had
 LOG_REAPED: Final = 7  # stamp (u64) above all tombstones that were deleted
@@ -58,8 +61,8 @@ _NUMBER_MAX: Final = 2**62
 _SEGMENT_MAX: Final = 10**15
 """The names of later segments must have 16 digits."""
 _MASK: Final = 2**64 - 1
-# Multiplying by this odd number spreads the offset over all bits of the seed. For short bodies, xxh3 is weak if the seed and
-# the body differ in the same few bits.
+# Multiplying by this odd number spreads the offset over all bits of the seed. For short bodies, xxh3 is weak if the
+# seed and the body differ in the same few bits.
 _SPREAD: Final = 0x9E3779B97F4A7C15
 
 parse_record_header: Final = _RECORD.unpack_from
@@ -102,7 +105,11 @@ class Mark:
     owner: bytes
 
     def pack(self) -> bytes:
-        return _pack(_MARK, MARK_MAGIC, [self.sequence, self.first_segment, self.start_position, self.position, self.salt, self.owner])
+        return _pack(
+            _MARK,
+            MARK_MAGIC,
+            [self.sequence, self.first_segment, self.start_position, self.position, self.salt, self.owner],
+        )
 
     @classmethod
     def unpack(cls, content: bytes) -> Mark:

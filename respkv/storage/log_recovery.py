@@ -1,8 +1,9 @@
 """Read the commit log when a node starts, after a crash, a power cut or damage.
 
-Rule 1: Records behind the durable mark may be unreadable after a power cut. The log is cut at the first unreadable one, so that
-what remains is exactly what was appended up to there.
-Rule 2: Unreadable records below the mark are damage. All other records are still returned, and `damages` names what is lost.
+Rule 1: Records behind the durable mark may be unreadable after a power cut. The log is cut at the first unreadable one,
+so that what remains is exactly what was appended up to there.
+Rule 2: Unreadable records below the mark are damage. All other records are still returned, and `damages` names what is
+lost.
 Rule 3: Reading changes nothing on the disk. `cut` does that, once the caller has decided to continue.
 """
 
@@ -37,7 +38,8 @@ from respkv.storage.mark import read_marks
 
 _SEGMENT_NAME: Final = re.compile(rf"{SEGMENT_PREFIX}(\d{{16}}){re.escape(SEGMENT_SUFFIX)}")
 _READ_AHEAD_BYTES: Final = 1 << 20
-# The search for the next good record hashes whatever follows a magic number. A value full of these must not delay a start for minutes.
+# The search for the next good record hashes whatever follows a magic number. A value full of these must not delay a
+# start for minutes.
 _RESYNC_HASHED_BYTES_MAX: Final = 1 << 30
 # Without a mark, everything that is unreadable counts as damage.
 _POSITION_UNKNOWN: Final = 2**63
@@ -102,7 +104,8 @@ class LogRecovery:
         for index, found in enumerate(self._found):
             headers = (later.header for later in islice(self._found, index + 1, None) if later.header)
             if self.torn_tail or not self._enter(found):
-                # An earlier start may have kept a damaged segment without records, and begun a new one at the same position.
+                # An earlier start may have kept a damaged segment without records, and begun a new one at the same
+                # position.
                 if not self.torn_tail and all(header.first_position != self.position for header in headers):
                     self._tear(found.problem or f"segment {found.number} does not follow")
                 self._rejected.append(found)
@@ -139,11 +142,14 @@ class LogRecovery:
         if not marks:
             return
         if marks[0].owner != self.mark.owner:
-            raise ConfigurationError(f"{self.directory} holds the log of node {marks[0].owner.hex()}, this is node {self.mark.owner.hex()}")
+            raise ConfigurationError(
+                f"{self.directory} holds the log of node {marks[0].owner.hex()}, this is node {self.mark.owner.hex()}"
+            )
         self.mark = marks[0]
         self._durable_position = self.mark.position
         if len(marks) == 1:
-            # The damaged slot may have held the newer mark. It is no effect of a power cut, because disks write so few bytes in one step.
+            # The damaged slot may have held the newer mark. It is no effect of a power cut, because disks write so few
+            # bytes in one step.
             self._lose_end("one slot of the durable mark is damaged")
 
     def _lose_end(self, reason: str) -> None:
@@ -154,7 +160,11 @@ class LogRecovery:
     def _list_segments(self) -> list[_Found]:
         with trying_to(f"list {self.directory}"):
             paths = sorted(self.directory.iterdir())
-            return [_Found(int(match[1]), path, path.stat().st_size) for path in paths if (match := _SEGMENT_NAME.fullmatch(path.name))]
+            return [
+                _Found(int(match[1]), path, path.stat().st_size)
+                for path in paths
+                if (match := _SEGMENT_NAME.fullmatch(path.name))
+            ]
 
     def _read_headers(self) -> None:
         for found in self._found:
@@ -189,7 +199,10 @@ class LogRecovery:
         found.header = header
 
     def _enter(self, found: _Found) -> bool:
-        """Continue at the beginning of a segment. Returns False if the segment does not fit and lies behind the mark."""
+        """Continue at the beginning of a segment.
+
+        Returns False if the segment does not fit and lies behind the mark.
+        """
         first_position = found.header.first_position if found.header else self.position
         if first_position == self.position and not found.problem:
             return True
@@ -231,7 +244,11 @@ class LogRecovery:
                         continue
                     reason = f"segment {found.number} is unreadable at {offset}"
                     is_durable = self.position < self._durable_position
-                    resumed = _next_good_record(file, seed=seed, offset=offset + 1, end_offset=end_offset) if is_durable else None
+                    resumed = (
+                        _next_good_record(file, seed=seed, offset=offset + 1, end_offset=end_offset)
+                        if is_durable
+                        else None
+                    )
                     if resumed is None:
                         self._lose_rest(found, base=base, offset=offset, end_offset=end_offset, reason=reason)
                         return

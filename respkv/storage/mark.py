@@ -1,8 +1,8 @@
 """The durable mark says how far the commit log is on the disk.
 
-The file has two slots that are overwritten in turn, each with one synchronous write. This took 124 us, while replacing the file
-took 473 us. It is as safe: a mark fits into a sector, which disks write in one step. If one tore all the same, the other slot
-would still have the previous mark, and the damage would be noticed.
+The file has two slots that are overwritten in turn, each with one synchronous write. This took 124 us, while replacing
+the file took 473 us. It is as safe: a mark fits into a sector, which disks write in one step. If one tore all the same,
+the other slot would still have the previous mark, and the damage would be noticed.
 """
 
 from __future__ import annotations
@@ -24,7 +24,10 @@ _WRITE_THROUGH: Final = getattr(os, "O_DSYNC", os.O_SYNC)
 
 
 def read_marks(directory: Path) -> list[Mark]:
-    """Return the marks of the readable slots, the newest first, or none if there is no file. Raises DamageError if no slot is readable."""
+    """Return the marks of the readable slots, the newest first, or none if there is no file.
+
+    Raises DamageError if no slot is readable.
+    """
     try:
         with reading(directory / MARK_NAME):
             content = (directory / MARK_NAME).read_bytes()

@@ -1,11 +1,11 @@
 """The open collections in memory. Pure.
 
-A packed collection is a record in the dictionaries of `Store`, as it came from the tables. While it is open, so that commands and deltas
-can change it, they hold only its identity: what is needed to compare, count and expire it. This class has the rest. Large collections stay
-open, but those of their sections are packed that are not used.
+A packed collection is a record in the dictionaries of `Store`, as it came from the tables. While it is open, so that
+commands and deltas can change it, they hold only its identity: what is needed to compare, count and expire it. This
+class has the rest. Large collections stay open, but those of their sections are packed that are not used.
 
-Rule 1: Open collections are measured whenever their record is needed, so at the latest when it goes to the tables. Until then they cannot
-have grown by more than what was logged.
+Rule 1: Open collections are measured whenever their record is needed, so at the latest when it goes to the tables.
+Until then they cannot have grown by more than what was logged.
 Rule 2: Large collections never leave memory, because no single section can be loaded yet.
 """
 
@@ -25,7 +25,8 @@ OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
 """What an open collection takes beside its packed bytes: for itself, and for each element."""
 Pack = Callable[[bytes, bytes], None]
-"""Adds the elements of a collection that is closed to its record: `Store.add_packed`. As a field it would be a reference cycle."""
+"""Adds the elements of a collection that is closed to its record: `Store.add_packed`. As a field it would be a
+reference cycle."""
 
 
 class OpenCollections:
@@ -122,7 +123,10 @@ class OpenCollections:
         return key in self._open
 
     def close(self, key: bytes, pack: Pack) -> None:
-        """Pack a small collection after its use. Most keys are small, and as objects they would take five times the memory."""
+        """Pack a small collection after its use.
+
+        Most keys are small, and as objects they would take five times the memory.
+        """
         collection = self._open.get(key)
         if collection is not None and _entries_count(collection) <= SMALL_CELLS_MAX and not _is_long(collection):
             pack(key, self._close(key, collection))
@@ -163,7 +167,10 @@ class OpenCollections:
         yield from delete_sections(partition, key, self.rows.pop(key))
 
     def pack_unused(self, cells_max: int, pack: Pack) -> bool:
-        """Pack some of the open collections and sections that were not used since the last round. Returns whether this round is over."""
+        """Pack some of the open collections and sections that were not used since the last round.
+
+        Returns whether this round is over.
+        """
         left = cells_max
         while left > 0:
             count = next(self._closing, None)

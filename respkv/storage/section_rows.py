@@ -3,8 +3,9 @@
     partition, key                                  the identity, and for each section: where it begins, how many cells it has, its number
     partition + SECTIONS_PARTITION, number + key    the cells of one section
 
-Rule: A section that has changed gets a new row. After these rows the key's own row is written, which refers to them, and only then those
-that it does not mention any more are deleted. So the tables have one whole state of the collection, wherever a crash interrupts this.
+Rule: A section that has changed gets a new row. After these rows the key's own row is written, which refers to them,
+and only then those that it does not mention any more are deleted. So the tables have one whole state of the collection,
+wherever a crash interrupts this.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ from respkv.versions.records import SORTED_SET, context_end, is_collection
 
 _NUMBER: Final = struct.Struct(">I")
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(tuple[dict[int, list[tuple[bytes, int, bytes]]], list[tuple[int, bytes, bytes]]]).decode
+_decode: Final = msgspec.msgpack.Decoder(
+    tuple[dict[int, list[tuple[bytes, int, bytes]]], list[tuple[int, bytes, bytes]]]
+).decode
 
 
 def section_of(key: bytes) -> tuple[int, bytes]:
@@ -41,7 +44,10 @@ def refers_to_rows(record: bytes) -> bool:
 
 
 def write_sections(partition: int, key: bytes, collection: Collection, numbers: set[int]) -> Iterator[Row]:
-    """Yield what brings the tables to the present state of a collection. `numbers` are its rows, and are kept up to date."""
+    """Yield what brings the tables to the present state of a collection.
+
+    `numbers` are its rows, and are kept up to date.
+    """
     number = max(numbers, default=0)
     changed: list[Section] = []
     listed: dict[int, list[tuple[bytes, int, bytes]]] = {}

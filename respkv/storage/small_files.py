@@ -17,7 +17,8 @@ DAMAGE_KNOWN_NAME: Final = "damage-known"
 INODE_NAME: Final = "inode"
 """The inode of the directory's lock. A copied directory has another one."""
 LOSSES_NAME: Final = "losses"
-"""Damage that a start found outside of the log, one line each. The first start that goes on in spite of it deletes the file."""
+"""Damage that a start found outside of the log, one line each. The first start that goes on in spite of it deletes the
+file."""
 
 
 def encode_format(number: int) -> bytes:

@@ -1,11 +1,14 @@
 """The records in memory: a dictionary for each partition, and which of the records the tables lack. Pure.
 
-Rule 1: A record is merged only into a key that is in memory or known to be absent. The caller loads other keys from the tables
-first (`cold`, `loaded`), so an older version never hides or replaces a newer one.
+Rule 1: A record is merged only into a key that is in memory or known to be absent. The caller loads other keys from the
+tables first (`cold`, `loaded`), so an older version never hides or replaces a newer one.
 Rule 2: A record stays in memory until the tables have it. `maxmemory` limits memory, it never deletes data.
-Rule 3: Each partition has its own dictionary, so that resizing, copying or freeing one takes far less than a millisecond.
-Rule 4: Only this class changes its fields. Others read records through methods, except for the coordinator's path of plain GETs.
-Rule 5: The dictionaries hold packed collections whole. Of an open one they hold the identity only, and `elements` has the rest.
+Rule 3: Each partition has its own dictionary, so that resizing, copying or freeing one takes far less than a
+millisecond.
+Rule 4: Only this class changes its fields. Others read records through methods, except for the coordinator's path of
+plain GETs.
+Rule 5: The dictionaries hold packed collections whole. Of an open one they hold the identity only, and `elements` has
+the rest.
 """
 
 from __future__ import annotations
@@ -56,7 +59,8 @@ class Store:
         self.ring_size = ring_size
         self.shift = partition_shift(ring_size)
         self.floor = floor
-        """Records below this stamp (8 bytes) do not exist: FLUSHALL removed them. Memory may hold some until `sweep`."""
+        """Records below this stamp (8 bytes) do not exist: FLUSHALL removed them. Memory may hold some until
+        `sweep`."""
         self.resident = True
         """Whether all records are in memory. If so, a key that is not in memory does not exist."""
         self.shards: list[dict[bytes, bytes]] = [{} for _ in range(ring_size)]
@@ -75,15 +79,18 @@ class Store:
         self.trees = HashTrees(ring_size=ring_size)
         self.changes = TreeChanges(self.trees)
         self.reaped_below = ABSENT
-        """All tombstones that were deleted have stamps (8 bytes) below this. An older write of an absent key might undo a deletion."""
+        """All tombstones that were deleted have stamps (8 bytes) below this. An older write of an absent key might undo
+        a deletion."""
         self.bounded = False
-        """Whether records may leave memory, because there is a limit or was one. Then memory has to say which keys were deleted."""
+        """Whether records may leave memory, because there is a limit or was one. Then memory has to say which keys were
+        deleted."""
         self._checked_count = 0
         """In how many partitions it says so of the keys that were deleted before there was a limit."""
         self._record_bytes = 0
         """What the dictionaries take."""
         self.removals: list[int] = [0] * ring_size
-        """How often keys were removed from each dictionary. As long as this stays the same, new keys are only appended."""
+        """How often keys were removed from each dictionary. As long as this stays the same, new keys are only
+        appended."""
         self.merges_total = 0
         self._victim = 0
         self._absent: deque[tuple[int, bytes]] = deque()
@@ -104,7 +111,10 @@ class Store:
         return ABSENT if len(self.floor) and record < self.floor else record
 
     def packed(self, record: bytes) -> bytes | None:
-        """The elements of a collection, given what `held` returns. None if it is open, or has to be opened because of FLUSHALL."""
+        """The elements of a collection, given what `held` returns.
+
+        None if it is open, or has to be opened because of FLUSHALL.
+        """
         return record[context_end(record) :] if self.is_packed(record) else None
 
     def is_packed(self, record: bytes) -> bool:
@@ -165,10 +175,17 @@ class Store:
         return self.merge_many([key_slot(key) >> self.shift for key in pairs[::2]], pairs)
 
     def merge_many(self, partitions: list[int], pairs: list[bytes]) -> list[int]:
-        return [index for index, partition in enumerate(partitions) if self.merge(partition, pairs[2 * index], pairs[2 * index + 1])]
+        return [
+            index
+            for index, partition in enumerate(partitions)
+            if self.merge(partition, pairs[2 * index], pairs[2 * index + 1])
+        ]
 
     def _merge_other(self, partition: int, key: bytes, record: bytes) -> bool:
-        """Merge two records that are not both plain. Returns whether `record` is plain and not the newest version afterwards."""
+        """Merge two records that are not both plain.
+
+        Returns whether `record` is plain and not the newest version afterwards.
+        """
         old = self.shards[partition].get(key, ABSENT)
         if is_collection(record) or is_collection(old):
             self.merges_total += 1
@@ -193,7 +210,11 @@ class Store:
         if old and (old < self.floor or not is_collection(old)):
             return None
         elements = self.packed(old) if old else b""
-        return None if elements is None else merged(old, elements, delta, floor=flushed_floor(self.floor) if self.floor else NO_FLOOR)
+        return (
+            None
+            if elements is None
+            else merged(old, elements, delta, floor=flushed_floor(self.floor) if self.floor else NO_FLOOR)
+        )
 
     # --- collections
 
@@ -237,11 +258,17 @@ class Store:
         return self.elements.whole(key, self.held(self.partition(key), key))
 
     def get_for_log(self, key: bytes) -> bytes:
-        """The same for an entry of the log about a key that log or tables have already. Of a large collection it tells nothing."""
+        """The same for an entry of the log about a key that log or tables have already.
+
+        Of a large collection it tells nothing.
+        """
         return NOTHING_KNOWN if self.elements.is_divided(key) else self.get_whole(key)
 
     def replace(self, partition: int, key: bytes, record: bytes, *, is_alike: bool = False) -> None:
-        """Replace a record that `record` contains, or that all replicas replace. `is_alike`: it exists, with the same type and expiry."""
+        """Replace a record that `record` contains, or that all replicas replace.
+
+        `is_alike`: it exists, with the same type and expiry.
+        """
         old = self.shards[partition].get(key)
         if not is_alike:
             self.key_counts.replace(partition, key, old or ABSENT, record, floor=self.floor)
@@ -259,7 +286,8 @@ class Store:
     def forget(self, partition: int, key: bytes, *, by_all: bool = False, in_tables: bool = False) -> None:
         """Delete a record because all replicas do (`by_all`), or because this node held it for another one.
 
-        `in_tables` says that the tables may have a key that is not in memory, even if `resident` is set: at the start they do.
+        `in_tables` says that the tables may have a key that is not in memory, even if `resident` is set: at the start
+        they do.
         """
         shard = self.shards[partition]
         old = shard.get(key)
@@ -279,7 +307,10 @@ class Store:
         self.dirty[partition][key] = None
 
     def needs_new_actor(self, partition: int) -> bool:
-        """Whether this node has dropped copies that told what its actor wrote. It must write siblings as a new actor then."""
+        """Whether this node has dropped copies that told what its actor wrote.
+
+        It must write siblings as a new actor then.
+        """
         if not self._partitions_dropped or partition not in self._partitions_dropped:
             return False
         self._partitions_dropped.clear()
@@ -325,7 +356,10 @@ class Store:
             self.dirty_above = record[:VERSION_BYTES] + HIGHEST_STAMP
 
     def warm(self, partition: int, key: bytes, record: bytes, *, memory_bytes_max: int) -> None:
-        """Count a row of the tables when the node starts, after the log was replayed. Keep it in memory if there is room."""
+        """Count a row of the tables when the node starts, after the log was replayed.
+
+        Keep it in memory if there is room.
+        """
         if record < self.floor:
             return
         record = without_flushed(record, self.floor)
@@ -365,7 +399,10 @@ class Store:
         self.key_counts.cold_timetable.limit(memory_bytes_max)
 
     def evict(self, memory_bytes_max: int, *, keep: Container[bytes], partitions_max: int = 8) -> int:
-        """Remove some records that the tables have if memory is full, but not `keep`, for which requests wait. Returns how many."""
+        """Remove some records that the tables have if memory is full, but not `keep`, for which requests wait.
+
+        Returns how many.
+        """
         evicted = 0
         if self.resident and self._checked_count < self.ring_size:
             first, self._checked_count = self._checked_count, min(self._checked_count + partitions_max, self.ring_size)
@@ -380,9 +417,18 @@ class Store:
             evicted += self.evict_keys(partition, self.shards[partition], keep=keep, count_max=FREED_PER_TURN - evicted)
         return evicted
 
-    def evict_keys(self, partition: int, keys: Iterable[bytes], *, keep: Container[bytes], count_max: int = FREED_PER_TURN) -> int:
-        """Remove some of these records, as far as the tables have them. The first ones have to be removed through `evict`."""
-        found = (key for key in keys if not (self.is_on_its_way(partition, key) or key in keep or self.elements.is_divided(key)))
+    def evict_keys(
+        self, partition: int, keys: Iterable[bytes], *, keep: Container[bytes], count_max: int = FREED_PER_TURN
+    ) -> int:
+        """Remove some of these records, as far as the tables have them.
+
+        The first ones have to be removed through `evict`.
+        """
+        found = (
+            key
+            for key in keys
+            if not (self.is_on_its_way(partition, key) or key in keep or self.elements.is_divided(key))
+        )
         evicted = list(islice(found, 0 if partition == self.counting else count_max))
         for key in evicted:
             self._remove(partition, key)
@@ -390,7 +436,10 @@ class Store:
         return len(evicted)
 
     def drop_absent(self, *, keep: Container[bytes]) -> None:
-        """Forget that some keys do not exist, because clients can delete or ask for any number of them. `keep` as for `evict`."""
+        """Forget that some keys do not exist, because clients can delete or ask for any number of them.
+
+        `keep` as for `evict`.
+        """
         for _ in range(min(len(self._absent) - ABSENT_KEYS_MAX, FREED_PER_TURN)):
             partition, key = self._absent.popleft()
             if self.shards[partition].get(key) != ABSENT:
@@ -418,7 +467,9 @@ class Store:
         assert self.frozen is None
         if self.reaped_below:
             extra = chain(extra, [(REAPED_PARTITION, b"below", self.reaped_below)])
-        self.frozen = Freeze(self.get_whole, self._section_rows, keys=self.dirty, extra=extra, lists_deleted=self.bounded)
+        self.frozen = Freeze(
+            self.get_whole, self._section_rows, keys=self.dirty, extra=extra, lists_deleted=self.bounded
+        )
         self.dirty = [{} for _ in self.shards]
         self.dirty_above = self.newest[:VERSION_BYTES] + HIGHEST_STAMP if self.newest else ABSENT
         return self.frozen
@@ -439,7 +490,10 @@ class Store:
         self.frozen = None
 
     def expire_keys(self, keys: Iterable[bytes], now_ms: int) -> list[bytes]:
-        """Remove the values of these keys that are in memory and have expired. Their versions stay. Returns the keys."""
+        """Remove the values of these keys that are in memory and have expired.
+
+        Their versions stay. Returns the keys.
+        """
         expired: list[bytes] = []
         for key in keys:
             partition = self.partition(key)
@@ -455,9 +509,10 @@ class Store:
         return expired
 
     def raise_floor(self, floor: bytes, *, highest: bytes) -> bool:
-        """Let no record below `floor` exist any more. Returns whether nothing is left, given the highest stamp that was ever stored here.
+        """Let no record below `floor` exist any more.
 
-        If something may be left, the caller sweeps every partition. Until then the counts lack what was above the floor already.
+        Returns whether nothing is left, given the highest stamp that was ever stored here. If something may be left,
+        the caller sweeps every partition. Until then the counts lack what was above the floor already.
         """
         if floor <= self.floor:
             return False
@@ -481,7 +536,10 @@ class Store:
         return True
 
     def sweep(self, partition: int, elsewhere: Iterable[bytes] = ()) -> None:
-        """Remove what lies below the floor, and count the rest. `elsewhere` are keys with a value in the tables. They count, too."""
+        """Remove what lies below the floor, and count the rest.
+
+        `elsewhere` are keys with a value in the tables. They count, too.
+        """
         shard, floor = self.shards[partition], self.floor
         # Keys that are known to be absent stay in memory, because the tables may still have old records of them.
         kept: dict[bytes, bytes] = {}
@@ -490,7 +548,11 @@ class Store:
                 self.elements.forget(key)
                 self._record_bytes -= len(key) + len(record) + ENTRY_OVERHEAD_BYTES
             else:
-                kept[key] = now = self.open(partition, key).identity() if self.elements.is_open(key) else without_flushed(record, floor)
+                kept[key] = now = (
+                    self.open(partition, key).identity()
+                    if self.elements.is_open(key)
+                    else without_flushed(record, floor)
+                )
                 self._record_bytes += len(now) - len(record)
         self.garbage.add_dictionaries([shard])
         self.shards[partition] = kept

@@ -1,15 +1,18 @@
 """The sorted tables: RocksDB, used through rocksdict.
 
-A row's key is partition (2 bytes), xxh64 of the key (8), key. The write-ahead log is off, because the commit log keeps everything
-until `flush` has returned.
+A row's key is partition (2 bytes), xxh64 of the key (8), key. The write-ahead log is off, because the commit log keeps
+everything until `flush` has returned.
 
 These properties of rocksdict 0.3.29 were measured. They decide who may call what:
 
-- `write`, `purge_below` and scans hold the GIL while they work. The event loop calls them, in batches of far less than a millisecond.
+- `write`, `purge_below` and scans hold the GIL while they work. The event loop calls them, in batches of far less than
+a millisecond.
   `get_many` and `flush` release the GIL and belong in a thread.
-- If RocksDB would delay or stop a write, it fails with "Result incomplete" and has changed nothing. The batch has to be built again.
+- If RocksDB would delay or stop a write, it fails with "Result incomplete" and has changed nothing. The batch has to be
+built again.
 - `items()` ends silently at a damaged block. Only an iterator from `iter()` can be asked for its status.
-- An iterator points into the bytes of its upper bound without owning them, so its `ReadOptions` must live as long as the iterator.
+- An iterator points into the bytes of its upper bound without owning them, so its `ReadOptions` must live as long as
+the iterator.
   (`set_iterate_lower_bound` sets the upper bound.)
 - When a database is opened again, options are ignored unless they are also given for the column family.
 - Without raw mode rocksdict unpickles the values that it reads, which runs code from a file.
@@ -101,9 +104,10 @@ class Tables:
             self._rocksdb.flush()
 
     def scan(self, partition: int, *, first_hash: int, rows_max: int) -> tuple[list[tuple[bytes, bytes]], int | None]:
-        """Read a batch of (key, record) in the order of the keys' hashes. Also returns the hash to continue with, or None at the end.
+        """Read a batch of (key, record) in the order of the keys' hashes.
 
-        Rows whose keys have the same hash are never separated.
+        Also returns the hash to continue with, or None at the end. Rows whose keys have the same hash are never
+        separated.
         """
         rows: list[tuple[bytes, bytes]] = []
         size, last_prefix = 0, b""
@@ -117,15 +121,18 @@ class Tables:
         return rows, None
 
     def rows(self) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yield (partition, key, record) of all rows in order. It holds the GIL, so only a starting node may call it."""
+        """Yield (partition, key, record) of all rows in order.
+
+        It holds the GIL, so only a starting node may call it.
+        """
         for key, record in self._walk(b"", end=_PARTITION.pack(META_PARTITION)):
             yield (key[0] << 8) | key[1], key[_PREFIX_BYTES:], record
 
     def purge_below(self, stamp: bytes, *, first: bytes = b"", rows_max: int) -> bytes | None:
-        """Check some rows, and delete those with stamps below this one. Returns the row to continue with, or None at the end.
+        """Check some rows, and delete those with stamps below this one.
 
-        Checking and deleting happen in one step, so that no newer record can come in between. If RocksDB takes no writes now,
-        `first` is returned.
+        Returns the row to continue with, or None at the end. Checking and deleting happen in one step, so that no newer
+        record can come in between. If RocksDB takes no writes now, `first` is returned.
         """
         assert len(stamp) == STAMP_BYTES
         rows = self._walk(first, end=_PARTITION.pack(PARTITIONS_MAX))
@@ -134,7 +141,10 @@ class Tables:
         return next_key if not doomed or self.write_raw(doomed) else first
 
     def raw_rows(self, partition: int, *, backwards: bool) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows of a partition from either end, with their keys in RocksDB. Raises DamageError at a damaged block."""
+        """Yield the rows of a partition from either end, with their keys in RocksDB.
+
+        Raises DamageError at a damaged block.
+        """
         first = _PARTITION.pack(partition)
         end = _PARTITION.pack(partition + 1) if partition < META_PARTITION else first + b"\xff" * _PREFIX_BYTES
         return self._walk(first, end=end, backwards=backwards)
@@ -176,7 +186,10 @@ class Tables:
         return self._number("total-sst-files-size")
 
     def compaction_bytes_max(self, coming_bytes: int) -> int:
-        """How much space a compaction may need, after `coming_bytes` more were written. It deletes old files only at its end."""
+        """How much space a compaction may need, after `coming_bytes` more were written.
+
+        It deletes old files only at its end.
+        """
         return min(self.size_bytes() + coming_bytes, _COMPACTION_BYTES_MAX)
 
     def statistics(self) -> dict[str, int]:
@@ -198,7 +211,10 @@ class Tables:
             self._rocksdb.close()
 
     def _walk(self, first: bytes, *, end: bytes, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the rows from `first` to before `end`, with their keys in RocksDB. Raises DamageError at a damaged block."""
+        """Yield the rows from `first` to before `end`, with their keys in RocksDB.
+
+        Raises DamageError at a damaged block.
+        """
         with _explained("scan the tables"):
             bounds = rocksdict.ReadOptions()
             bounds.set_iterate_upper_bound(end)

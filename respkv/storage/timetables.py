@@ -1,8 +1,11 @@
-"""Keys in the order of their expiry, so that finding the expired ones does not depend on how many others there are. Pure.
+"""Keys in the order of their expiry, so that finding the expired ones does not depend on how many others there are.
 
-Rule 1: a key may come up too early, but not too late. The caller looks at its record, and enters it again if it has not expired. So
-extending an expiry costs nothing here.
-Rule 2: `Timetable` has each key in memory once. `ColdTimetable` has keys that are only in the tables, within a limit of bytes.
+Pure.
+
+Rule 1: a key may come up too early, but not too late. The caller looks at its record, and enters it again if it has not
+expired. So extending an expiry costs nothing here.
+Rule 2: `Timetable` has each key in memory once. `ColdTimetable` has keys that are only in the tables, within a limit of
+bytes.
 """
 
 from __future__ import annotations
@@ -15,7 +18,8 @@ NEVER_MS: Final = 1 << 65
 """Later than any expiry."""
 TICK_MS: Final = 64
 NEAR_MS: Final = 1 << 18
-"""Keys that expire within this time are ordered by ticks. Later ones are ordered roughly, and come up early enough to be entered again."""
+"""Keys that expire within this time are ordered by ticks. Later ones are ordered roughly, and come up early enough to
+be entered again."""
 FAR_BITS_MIN: Final = 16
 FAR_SLOTS_BITS: Final = 6
 """The slots of later keys are between a 64th and a 32nd of their distance wide, and at least `2 ** FAR_BITS_MIN` ms."""
@@ -172,7 +176,10 @@ class ColdTimetable:
         return found
 
     def begin_refill(self) -> int:
-        """Take keys of all times again. Returns the first tick of those that were left out, which the caller has to add."""
+        """Take keys of all times again.
+
+        Returns the first tick of those that were left out, which the caller has to add.
+        """
         first_ms, self.complete_before_ms = self.complete_before_ms, NEVER_MS
         return first_ms
 

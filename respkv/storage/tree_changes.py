@@ -1,6 +1,7 @@
 """Which keys have changed since the hash trees took in the last changes. Pure.
 
-A key that was written several times counts once: the trees need what it was at first, and what it is when they get to it.
+A key that was written several times counts once: the trees need what it was at first, and what it is when they get to
+it.
 """
 
 from __future__ import annotations
@@ -38,8 +39,13 @@ class TreeChanges:
     def count(self) -> int:
         return len(self.keys) + len(self.taken)
 
-    def update(self, keys_max: int, *, newest: bytes, partition_of: Callable[[bytes], int], held: Callable[[int, bytes], bytes]) -> bool:
-        """Update the trees with some of the changes. The named arguments are the store's. Returns whether that was all of them."""
+    def update(
+        self, keys_max: int, *, newest: bytes, partition_of: Callable[[bytes], int], held: Callable[[int, bytes], bytes]
+    ) -> bool:
+        """Update the trees with some of the changes.
+
+        The named arguments are the store's. Returns whether that was all of them.
+        """
         left = keys_max
         while left > 0 and self.count():
             if not self.taken:

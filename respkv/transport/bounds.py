@@ -13,7 +13,8 @@ LONG_BYTES: Final = 256 * 1024
 MESSAGE_BYTES_MAX: Final = 32 << 20
 """Sections of several records are split at this length. A single record may be longer."""
 ANSWER_BYTES_MAX: Final = 16 << 20
-"""If an answer would be longer, the replica sends only the lengths of the records, and the coordinator asks for fewer at a time."""
+"""If an answer would be longer, the replica sends only the lengths of the records, and the coordinator asks for fewer
+at a time."""
 LONG_BYTES_PER_S: Final = 16 << 20
 """The lowest throughput of a healthy link. Transfers get this much time before they count as slow."""
 
@@ -37,12 +38,18 @@ def frame_bytes_max(bulk_bytes_max: int) -> int:
 
 
 def siblings_bytes_max(bulk_bytes_max: int) -> int:
-    """Return the maximum length of a record with siblings. The siblings of all replicas together must fit into a frame."""
+    """Return the maximum length of a record with siblings.
+
+    The siblings of all replicas together must fit into a frame.
+    """
     return frame_bytes_max(bulk_bytes_max) // 4
 
 
 def long_bytes_max(queue_bytes_max: int, bulk_bytes_max: int) -> int:
-    """Return how many bytes of long sections may wait for a peer. The rest of the queue is for short ones. One record always fits."""
+    """Return how many bytes of long sections may wait for a peer.
+
+    The rest of the queue is for short ones. One record always fits.
+    """
     return max(queue_bytes_max * 3 // 4, frame_bytes_max(bulk_bytes_max) // 2)
 
 

@@ -5,8 +5,8 @@ In each turn a node sends at most one frame to each peer. It has a header and se
     header   clock u64, ring epoch u32, stamp of the cluster value u64
     section  kind u8, body length u32, sequence u32, body
 
-The sender of a request chooses its sequence number, and the answer repeats it. A WRITE section has the same bytes for every
-peer, so it is packed once. Its body is also the body of the log record.
+The sender of a request chooses its sequence number, and the answer repeats it. A WRITE section has the same bytes for
+every peer, so it is packed once. Its body is also the body of the log record.
 """
 
 from __future__ import annotations
@@ -20,8 +20,12 @@ from respkv.transport.bounds import MESSAGE_BYTES_MAX
 
 WRITE: Final = 1  # [key, record, key, record, ...]
 WRITE_ACK: Final = 2  # [sequence, ...]: these writes are in the log
-WRITE_ACK_NEWER: Final = 3  # [index, stamp, ...]: in the log, but for these records the replica has a newer version, with this stamp
-FALLBACK_WRITE: Final = 4  # count (1 byte), owners (20 bytes each), then as WRITE: store the records with a hint for each owner
+WRITE_ACK_NEWER: Final = (
+    3  # [index, stamp, ...]: in the log, but for these records the replica has a newer version, with this stamp
+)
+FALLBACK_WRITE: Final = (
+    4  # count (1 byte), owners (20 bytes each), then as WRITE: store the records with a hint for each owner
+)
 READ: Final = 5  # [key, ...]
 RECORDS: Final = 6  # [record, ...]
 REQUEST: Final = 7  # [name, argument]: a call
@@ -36,7 +40,9 @@ TOO_LONG: Final = 15  # [length of each record, ...]: ask again for fewer at a t
 SHARED_CONFIG: Final = 12
 RING: Final = 13
 MESSAGES: Final = 18  # [[kind of channel, channel, text], ...]: for the subscribers of the other node. Not answered
-OUTDATED: Final = 20  # the sender of a request has an older ring. It sends the request again once it has the present one
+OUTDATED: Final = (
+    20  # the sender of a request has an older ring. It sends the request again once it has the present one
+)
 CHANGED: Final = 19  # [key, ...]: for tracking clients. []: it may be any keys. Not answered
 
 SAME: Final = b"="  # Instead of a record, in the answer to COMPARE.
@@ -65,7 +71,10 @@ def joined(packed: list[bytes]) -> Iterator[bytes]:
 
 
 def parts(lengths: list[int], *, bytes_max: int) -> list[range]:
-    """Divide a list of items that is too long. Return the indices of each part. An item that is longer gets a part of its own."""
+    """Divide a list of items that is too long.
+
+    Return the indices of each part. An item that is longer gets a part of its own.
+    """
     found: list[range] = []
     start = size = 0
     for index, length in enumerate(lengths):

@@ -6,13 +6,15 @@
 
 Rule 1: Before the proof, a node stores nothing but these few messages of fixed size.
 Rule 2: Each proof covers both ids and both nonces, so it cannot be replayed or reflected.
-Rule 3: Nodes of different clusters get no link, even with the same secret. They would exchange settings, rings and FLUSHALL. They can
-meet when an address is used again. A fresh node, which belongs to no cluster yet, gets a link to every node.
+Rule 3: Nodes of different clusters get no link, even with the same secret. They would exchange settings, rings and
+FLUSHALL. They can meet when an address is used again. A fresh node, which belongs to no cluster yet, gets a link to
+every node.
 Rule 4: An address does not prove who a node is, because addresses change. The dialler learns the id of the listener.
-Rule 5: A node gets no link while another running process has its id, and precedes it. The verdict says so. See `duplicate_ids`.
-Rule 6: The version follows the format that the cluster uses, which keeps out releases that cannot read it. A dialler with
-an earlier version gets the listener's version and zeros. If it can, it begins again with that version: it is fresh, or
-has not heard of the switch yet.
+Rule 5: A node gets no link while another running process has its id, and precedes it. The verdict says so. See
+`duplicate_ids`.
+Rule 6: The version follows the format that the cluster uses, which keeps out releases that cannot read it. A dialler
+with an earlier version gets the listener's version and zeros. If it can, it begins again with that version: it is
+fresh, or has not heard of the switch yet.
 """
 
 from __future__ import annotations
@@ -69,10 +71,15 @@ class Dialler:
 
     def hello(self) -> bytes:
         version = formats.FORMATS[self.format].handshake
-        return _HELLO.pack(MAGIC, version, bytes.fromhex(self.me), self.nonce, self.process.started_ms, self.process.is_new)
+        return _HELLO.pack(
+            MAGIC, version, bytes.fromhex(self.me), self.nonce, self.process.started_ms, self.process.is_new
+        )
 
     def must_begin_again(self, challenge: bytes) -> bool:
-        """Return whether the listener asks for another `hello`, in the version of a newer format. Raises PeerProtocolError."""
+        """Return whether the listener asks for another `hello`, in the version of a newer format.
+
+        Raises PeerProtocolError.
+        """
         before, self.format = self.format, max(self.format, _format_of(challenge, own=self.format))
         return self.format > before
 
@@ -104,7 +111,10 @@ class Listener:
         must_yield: Callable[[NodeId, Process], bool],
         format_in_use: int = formats.BASE,
     ) -> None:
-        """Wait for the first message. `must_yield` says whether another process with the same id precedes the dialler."""
+        """Wait for the first message.
+
+        `must_yield` says whether another process with the same id precedes the dialler.
+        """
         self._secret = secret
         self._cluster = cluster
         self._me = me
@@ -132,7 +142,9 @@ class Listener:
             if not MAGIC.startswith(self._buffer[: len(MAGIC)]):
                 raise PeerProtocolError("not a respkv node")
             if self._buffer.startswith(_FORMAT_1_GREETING):
-                self.outdated = "that node runs a release of format 1: stop all nodes of that release, and start them with this one"
+                self.outdated = (
+                    "that node runs a release of format 1: stop all nodes of that release, and start them with this one"
+                )
                 raise PeerProtocolError(self.outdated)
             if len(self._buffer) < HELLO_BYTES:
                 return b""
@@ -175,7 +187,10 @@ class Listener:
 
 
 def _format_of(message: bytes, *, own: int) -> int:
-    """Return the format that the version of a message stands for. Raises PeerProtocolError if this release does not speak it."""
+    """Return the format that the version of a message stands for.
+
+    Raises PeerProtocolError if this release does not speak it.
+    """
     if message[: len(MAGIC)] != MAGIC:
         raise PeerProtocolError("not a respkv node")
     version = message[len(MAGIC)]

@@ -30,7 +30,8 @@ class Read:
 
     keys: Sequence[bytes]
     keep: Callable[[bytes], bytes] | None = None
-    """Returns what to keep of each record when it arrives. If it raises a ClientError, the step fails, and later records are dropped."""
+    """Returns what to keep of each record when it arrives. If it raises a ClientError, the step fails, and later
+    records are dropped."""
 
 
 @dataclass(slots=True)
@@ -55,7 +56,10 @@ class Rpc:
 
 @dataclass(slots=True)
 class Lead:
-    """Run commands, each on the leader of its keys, which are in one partition. Result: their replies, which may be errors."""
+    """Run commands, each on the leader of its keys, which are in one partition.
+
+    Result: their replies, which may be errors.
+    """
 
     commands: list[list[bytes]]
     resp: int = 2
@@ -66,7 +70,10 @@ class Lead:
 
 @dataclass(slots=True)
 class Until:
-    """Wait for a condition, which is checked every few milliseconds. Result: False if the deadline (monotonic seconds) came first."""
+    """Wait for a condition, which is checked every few milliseconds.
+
+    Result: False if the deadline (monotonic seconds) came first.
+    """
 
     condition: Callable[[], bool]
     deadline: float
@@ -132,7 +139,14 @@ class RpcRequest:
     __slots__ = ("answer", "argument", "came_at", "name", "sent_after", "sequence", "source")
 
     def __init__(
-        self, source: NodeId, name: str, argument: bytes, answer: Callable[[bytes], None], *, came_at: float, sequence: int = 0
+        self,
+        source: NodeId,
+        name: str,
+        argument: bytes,
+        answer: Callable[[bytes], None],
+        *,
+        came_at: float,
+        sequence: int = 0,
     ) -> None:
         """`source` may be this node itself. `sequence` is the number that the calling node gave to the call."""
         self.source = source

@@ -53,7 +53,8 @@ class Turn:
         self.frame_bytes_max = self.long_bytes_max = self.record_bytes_max = 0
         """The last one is the maximum length of a record that can always be sent in the end."""
         self.urgent: set[NodeId] = set()
-        """Peers whose frame is sent at once, without waiting for the answer to the last one, because a client waits for it."""
+        """Peers whose frame is sent at once, without waiting for the answer to the last one, because a client waits for
+        it."""
         self.events: list[tuple[str, str]] = []
         """(level, text) for the log file."""
         self.sequence = 0
@@ -119,7 +120,9 @@ class Turn:
     def fits(self, peer: NodeId, body: bytes) -> bool:
         """Return whether a section that cannot be split may be sent to a peer now, and reserve room for it."""
         size = len(body)
-        return size <= bounds.LONG_BYTES or (size < self.frame_bytes_max - bounds.LONG_BYTES and self.make_room(peer, size))
+        return size <= bounds.LONG_BYTES or (
+            size < self.frame_bytes_max - bounds.LONG_BYTES and self.make_room(peer, size)
+        )
 
     def when_logged(self, action: Callable[[], None]) -> None:
         """Run an action when this turn's records are in the log, or durable with `appendfsync always`."""

@@ -2,10 +2,10 @@
 
 A stamp has 48 bits of milliseconds and 16 bits of a counter.
 
-Rule 1: Each stamp is greater than all earlier stamps of this clock, and greater than those that it has absorbed. So a write that
-follows a read wins over what was read.
-Rule 2: A single wrong reading of the wall clock has no effect. A hybrid clock could never go back, and expired values could not be
-restored.
+Rule 1: Each stamp is greater than all earlier stamps of this clock, and greater than those that it has absorbed. So a
+write that follows a read wins over what was read.
+Rule 2: A single wrong reading of the wall clock has no effect. A hybrid clock could never go back, and expired values
+could not be restored.
 """
 
 from __future__ import annotations
@@ -49,8 +49,8 @@ class HybridClock:
 class WallClock:
     """The wall time of a node.
 
-    A reading that differs too much from the monotonic clock is ignored until it has been confirmed for some time, or until the other
-    nodes agree with it. Meanwhile the time continues from the last good reading.
+    A reading that differs too much from the monotonic clock is ignored until it has been confirmed for some time, or
+    until the other nodes agree with it. Meanwhile the time continues from the last good reading.
     """
 
     __slots__ = ("_ignored_ms", "_ignored_since", "_offset_ms", "step_ms_max")

@@ -16,7 +16,10 @@ class ConflictPolicy:
     def __init__(self, default: str = "lww", prefixes: Sequence[str] = ()) -> None:
         """`default` is `lww` or `siblings`. `prefixes` are pairs of a prefix and its policy."""
         self._default = default == SIBLINGS_WORD
-        pairs = [(prefix.encode(), policy == SIBLINGS_WORD) for prefix, policy in zip(prefixes[::2], prefixes[1::2], strict=True)]
+        pairs = [
+            (prefix.encode(), policy == SIBLINGS_WORD)
+            for prefix, policy in zip(prefixes[::2], prefixes[1::2], strict=True)
+        ]
         # The longest matching prefix decides.
         self._prefixes = sorted(pairs, key=lambda pair: len(pair[0]), reverse=True)
         self.is_used = self._default or any(keeps for _, keeps in self._prefixes)

@@ -13,12 +13,13 @@ r"""The bytes of a stored record.
     COLLECTION      [18:34] floor, [34:66] expiry, [66:68] number of intervals, the intervals (24 bytes each), then the elements
                     (see `datatypes.collection`). The type is that of the elements, or 0 if there are none
 
-Rule 1: The first three forms are plain. Of two plain records the one with the greater bytes wins: the later stamp, then the
-greater actor, then the later and longer expiry, then the greater value. This is a total order, so all replicas agree.
+Rule 1: The first three forms are plain. Of two plain records the one with the greater bytes wins: the later stamp, then
+the greater actor, then the later and longer expiry, then the greater value. This is a total order, so all replicas
+agree.
 Rule 2: A command that changes the expiry writes the value as well, so the winner is always complete.
 Rule 3: ABSENT (no bytes) means that the key is known not to exist. It is less than every record.
-Rule 4: A record of an unknown form is refused. Merging it by chance would lose data without notice. So a new form needs an answer in each
-of `traits`, `newest_stamp_of`, `identity` and `is_well_formed`.
+Rule 4: A record of an unknown form is refused. Merging it by chance would lose data without notice. So a new form needs
+an answer in each of `traits`, `newest_stamp_of`, `identity` and `is_well_formed`.
 """
 
 from __future__ import annotations
@@ -140,7 +141,10 @@ def with_expiry(record: bytes, *, stamp: int, expire_at_ms: int) -> bytes:
     The caller has removed expired values before: setting an expiry must not bring them back.
     """
     if record[16] == SIBLINGS:
-        changed = [with_expiry(each, stamp=stamp, expire_at_ms=expire_at_ms) if holds_value(each) else each for each in siblings_in(record)]
+        changed = [
+            with_expiry(each, stamp=stamp, expire_at_ms=expire_at_ms) if holds_value(each) else each
+            for each in siblings_in(record)
+        ]
         return with_siblings(record, changed)
     value = record[HEADER_BYTES:] if record[16] == VALUE else record[EXPIRING_HEADER_BYTES:]
     return record[:VERSION_BYTES] + b"\x02" + record[17:18] + _EXPIRY.pack(stamp, expire_at_ms) + b"\x01" + value
@@ -180,7 +184,10 @@ def _vector_end(record: bytes) -> int:
 
 def vector_in(record: bytes) -> list[bytes]:
     """The versions in the vector of a record of the form SIBLINGS."""
-    return [record[start : start + VERSION_BYTES] for start in range(SIBLINGS_HEADER_BYTES, _vector_end(record), VERSION_BYTES)]
+    return [
+        record[start : start + VERSION_BYTES]
+        for start in range(SIBLINGS_HEADER_BYTES, _vector_end(record), VERSION_BYTES)
+    ]
 
 
 def siblings_in(record: bytes) -> list[bytes]:
@@ -254,7 +261,10 @@ def is_visible(record: bytes, now_ms: int) -> bool:
 
 
 def expiry_of(record: bytes, now_ms: int = 0) -> int | None:
-    """When the value expires in unix ms, or None if it never does. Of siblings, the one that a client sees at `now_ms`."""
+    """When the value expires in unix ms, or None if it never does.
+
+    Of siblings, the one that a client sees at `now_ms`.
+    """
     if record and record[16] == SIBLINGS:
         return expiry_of(visible_part(record, now_ms))
     if len(record) >= EXPIRED_BYTES and record[16] == VALUE_EXPIRING:
@@ -347,7 +357,10 @@ def traits(record: bytes) -> int:
 
 
 def holds_value(record: bytes) -> bool:
-    """Whether value bytes are stored. DBSIZE counts these keys: as in Redis, expired ones count until they are removed."""
+    """Whether value bytes are stored.
+
+    DBSIZE counts these keys: as in Redis, expired ones count until they are removed.
+    """
     return traits(record) & HOLDS_VALUE != 0
 
 
@@ -411,7 +424,10 @@ def is_well_formed(record: bytes) -> bool:
 
 
 def are_well_formed(found: Sequence[bytes], *, stamp_max: int, is_valid: Callable[[bytes], bool]) -> bool:
-    """Whether records that came from another node are valid. They are checked on arrival only. `is_valid` checks a single one."""
+    """Whether records that came from another node are valid.
+
+    They are checked on arrival only. `is_valid` checks a single one.
+    """
     newest = ABSENT
     for record in found:
         if len(record) < HEADER_BYTES or record[16] != VALUE or record[17] != STRING:
@@ -428,7 +444,8 @@ def _are_siblings_well_formed(record: bytes) -> bool:
     if len(record) < SIBLINGS_HEADER_BYTES:
         return False
     position, vector = _vector_end(record), vector_in(record)
-    # The record's own version is the newest that it has seen. A newer one in the vector would escape the check of stamps.
+    # The record's own version is the newest that it has seen. A newer one in the vector would escape the check of
+    # stamps.
     if max([record[18:34], *vector]) != record[:VERSION_BYTES] or sorted(set(vector)) != vector:
         return False
     for _ in range(_count_at(record, _SIBLINGS_COUNT_AT)):

@@ -2,9 +2,9 @@
 
 Source: Preguiça et al., "Dotted Version Vectors" (2010), and the way Riak merges contents by their dots.
 
-A dot is the version (stamp, actor) of one write. The stamps of an actor only rise, so the vector's entry (stamp, actor) stands
-for all writes of that actor up to the stamp. A coordinator merges its write into its own copy of the record, so an actor never
-claims to have seen a write that it has not. A node that lost a copy continues as a new actor.
+A dot is the version (stamp, actor) of one write. The stamps of an actor only rise, so the vector's entry (stamp, actor)
+stands for all writes of that actor up to the stamp. A coordinator merges its write into its own copy of the record, so
+an actor never claims to have seen a write that it has not. A node that lost a copy continues as a new actor.
 
 A record has three parts:
 
@@ -12,10 +12,11 @@ A record has three parts:
     vector    the highest stamp seen of each actor, unless it is below the floor
     siblings  the values that nobody has replaced, by their dots. None is below the floor
 
-Rule 1: A plain record with version v means floor v, vector {v} and siblings {v}, or no siblings if it is a tombstone. Merging
-two plain records by these rules gives the greater one, so a key may change between last-write-wins and siblings at any time.
-Rule 2: A sibling that only one copy has stays if the other copy has not seen its dot. A deletion is a write without a sibling,
-so it removes what its writer has seen and spares concurrent writes.
+Rule 1: A plain record with version v means floor v, vector {v} and siblings {v}, or no siblings if it is a tombstone.
+Merging two plain records by these rules gives the greater one, so a key may change between last-write-wins and siblings
+at any time.
+Rule 2: A sibling that only one copy has stays if the other copy has not seen its dot. A deletion is a write without a
+sibling, so it removes what its writer has seen and spares concurrent writes.
 Rule 3: A record that means the same as a plain one is stored as the plain one. So equal copies have equal bytes.
 """
 
@@ -74,7 +75,9 @@ def take_apart(record: bytes) -> Dotted:
         return Dotted(NO_FLOOR, {}, {})
     if is_plain(record) or record[16] == COLLECTION:
         version = record[:VERSION_BYTES]
-        return Dotted(version, {version[8:]: version[:8]}, {} if record[16] in {TOMBSTONE, COLLECTION} else {version: record})
+        return Dotted(
+            version, {version[8:]: version[:8]}, {} if record[16] in {TOMBSTONE, COLLECTION} else {version: record}
+        )
     check_form(record)
     vector = {version[8:]: version[:8] for version in vector_in(record)}
     return Dotted(record[18:34], vector, {sibling[:VERSION_BYTES]: sibling for sibling in siblings_in(record)})
@@ -126,8 +129,9 @@ def _merged_vectors(left: dict[bytes, bytes], right: dict[bytes, bytes]) -> dict
 def successor(held: bytes, context: bytes, new: bytes) -> bytes:
     """The record after a write that replaces exactly what its writer has seen.
 
-    `held` is the coordinator's record, `context` a record or context that stands for what the writer has seen, and `new` a plain
-    record with a version above all others. Raises ClientError for a context that no node can have given out.
+    `held` is the coordinator's record, `context` a record or context that stands for what the writer has seen, and
+    `new` a plain record with a version above all others. Raises ClientError for a context that no node can have given
+    out.
     """
     mine, seen = take_apart(held), take_apart(context)
     version = new[:VERSION_BYTES]
@@ -176,9 +180,10 @@ def encode_context(key: bytes, record: bytes) -> bytes:
 
 
 def decode_context(key: bytes, context: bytes) -> bytes:
-    """The record without values behind a client's context. Raises ClientError for words that `encode_context` did not make.
+    """The record without values behind a client's context.
 
-    The context of another key is refused, because it might cover values of this key that the client has not seen.
+    Raises ClientError for words that `encode_context` did not make. The context of another key is refused, because it
+    might cover values of this key that the client has not seen.
     """
     try:
         data = b64decode(context, altchars=b"-_", validate=True)
@@ -186,7 +191,9 @@ def decode_context(key: bytes, context: bytes) -> bytes:
         data = b""
     header, record = data[:_CONTEXT_HEADER_BYTES], data[_CONTEXT_HEADER_BYTES:]
     is_whole = len(header) == _CONTEXT_HEADER_BYTES and header.startswith(_CONTEXT_FORMAT)
-    is_valid = not record or (is_well_formed(record) and record[16] in {TOMBSTONE, SIBLINGS} and not take_apart(record).siblings)
+    is_valid = not record or (
+        is_well_formed(record) and record[16] in {TOMBSTONE, SIBLINGS} and not take_apart(record).siblings
+    )
     if not is_whole or not is_valid:
         raise ClientError("invalid context: give back what RESPKV SIBLINGS answered, byte for byte")
     if header != _context_header(key):

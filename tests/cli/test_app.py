@@ -26,7 +26,9 @@ def test_version(argument: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert capsys.readouterr().out.startswith(f"respkv {__version__} ")
 
 
-@pytest.mark.parametrize("line", ["status", "key k", "leave a b --plan", "recover --without a -y", "console --listen 0"])
+@pytest.mark.parametrize(
+    "line", ["status", "key k", "leave a b --plan", "recover --without a -y", "console --listen 0"]
+)
 def test_an_unreachable_node_means_exit_code_2(line: str, capsys: pytest.CaptureFixture[str]) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))

@@ -37,7 +37,9 @@ compilation.load_compiled()
 from respkv.placement.slots import key_slot
 print(compilation.describe(), key_slot(b"foo"))
 """
-    run = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True, env={"PYTHONPATH": "."})
+    run = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, check=True, env={"PYTHONPATH": "."}
+    )
     assert run.stdout == "compiled 12182\n"
 
     edited = tmp_path / "slots.py"
@@ -55,7 +57,9 @@ def test_files_compiled_for_another_librt_are_not_loaded(monkeypatch: pytest.Mon
     assert compilation.compiled_folder().name.endswith("-librt-9.9.9")
 
 
-def test_what_cannot_be_compiled_is_no_failure_of_a_node(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_what_cannot_be_compiled_is_no_failure_of_a_node(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setenv("PATH", "")
     assert respkv("compile") == 1
     assert "not compiled" in capsys.readouterr().err
@@ -67,13 +71,26 @@ def test_class_fields_of_hot_files_have_types_that_exist_at_run_time() -> None:
     for name in HOT:
         module = ast.parse(compilation.source_path(name).read_text())
         defined = {
-            alias.asname or alias.name for node in module.body if isinstance(node, ast.Import | ast.ImportFrom) for alias in node.names
+            alias.asname or alias.name
+            for node in module.body
+            if isinstance(node, ast.Import | ast.ImportFrom)
+            for alias in node.names
         }
         defined |= {node.name for node in module.body if isinstance(node, ast.ClassDef)} | set(dir(builtins))
         defined |= {
-            target.id for node in module.body if isinstance(node, ast.Assign) for target in node.targets if isinstance(target, ast.Name)
+            target.id
+            for node in module.body
+            if isinstance(node, ast.Assign)
+            for target in node.targets
+            if isinstance(target, ast.Name)
         }
-        fields = [item for node in module.body if isinstance(node, ast.ClassDef) for item in node.body if isinstance(item, ast.AnnAssign)]
+        fields = [
+            item
+            for node in module.body
+            if isinstance(node, ast.ClassDef)
+            for item in node.body
+            if isinstance(item, ast.AnnAssign)
+        ]
         used = {part.id for item in fields for part in ast.walk(item.annotation) if isinstance(part, ast.Name)}
         lacking += [f"{name}: {missing}" for missing in sorted(used - defined)]
     assert lacking == []
@@ -89,12 +106,17 @@ def test_no_interpreted_class_inherits_from_a_compiled_one() -> None:
         if module in HOT:
             compiled |= {(module, each.name) for each in classes}
             continue
-        imported = {alias.name: node.module for node in tree.body if isinstance(node, ast.ImportFrom) for alias in node.names}
-        bases += [(imported.get(base.id), base.id) for each in classes for base in each.bases if isinstance(base, ast.Name)]
+        imported = {
+            alias.name: node.module for node in tree.body if isinstance(node, ast.ImportFrom) for alias in node.names
+        }
+        bases += [
+            (imported.get(base.id), base.id) for each in classes for base in each.bases if isinstance(base, ast.Name)
+        ]
     assert compiled.isdisjoint(bases)
 
 
 def test_no_code_reads_the_slots_of_another_class() -> None:
-    # Classes that mypyc has compiled have no `__slots__`, so CONFIG RESETSTAT failed on compiled nodes. Tests run nodes from source.
+    # Classes that mypyc has compiled have no `__slots__`, so CONFIG RESETSTAT failed on compiled nodes. Tests run nodes
+    # from source.
     readers = [path.name for path in compilation.PACKAGE.rglob("*.py") if ").__slots__" in path.read_text()]
     assert readers == []

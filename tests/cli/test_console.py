@@ -25,7 +25,10 @@ def reading(*, actor: str = "a", writes: int = 0, latencies: tuple[tuple[int, in
 
 
 def test_a_read_is_stale_only_if_it_overtakes_the_write() -> None:
-    """Half of all packets take 50 ms to the other node. Half of the reads ask that node alone, and begin 1 ms after the write."""
+    """Half of all packets take 50 ms to the other node.
+
+    Half of the reads ask that node alone, and begin 1 ms after the write.
+    """
     delays = Delays(reads=[(200_000, 1)], writes=[(200_000, 1)], network=[(1000, 1), (100_000, 1)])
     costs = {(cost.r, cost.w): cost for cost in predict(delays, replicas=2, nodes=2, rng=random.Random(1))}
     assert costs[1, 1].stale_ratio == pytest.approx(0.25, abs=0.03)
@@ -57,7 +60,10 @@ def test_counters_become_rates_also_after_a_restart() -> None:
 
 def test_nodes_that_do_not_hear_each_other_are_found() -> None:
     x, y = (reading(respkv_node0=f"id={other},addr=h:1,state=suspect,phi=9.0,link=closed") for other in "yx")
-    z = reading(respkv_node0="id=x,addr=h:1,state=up,phi=0.1,link=open", respkv_node1="id=dead,addr=h:1,state=down,phi=99,link=closed")
+    z = reading(
+        respkv_node0="id=x,addr=h:1,state=up,phi=0.1,link=open",
+        respkv_node1="id=dead,addr=h:1,state=down,phi=99,link=closed",
+    )
     assert separated({"x": x, "y": y, "z": z}) == [("x", "y")]
 
 
@@ -69,7 +75,9 @@ def test_names_of_hosts_stay_text_in_labels() -> None:
 
 def test_metrics_name_the_release_and_the_formats_of_each_node() -> None:
     known = {"x": {"release": "0.2.0", "newest_format": 3}, "y": {"release": "0.1.0", "newest_format": 2}, "z": {}}
-    nodes = [Node(id=name, name=name, host=name, port=1, cluster_port=0, state="up", **more) for name, more in known.items()]
+    nodes = [
+        Node(id=name, name=name, host=name, port=1, cluster_port=0, state="up", **more) for name, more in known.items()
+    ]
     lines = exposition(nodes, {"x": reading(respkv_format="3"), "y": reading()}).decode().splitlines()
     assert [line for line in lines if line.startswith(("respkv_release", "respkv_format"))] == [
         'respkv_release_info{node="x:1",release="0.2.0"} 1.0',
@@ -82,16 +90,28 @@ def test_metrics_name_the_release_and_the_formats_of_each_node() -> None:
 
 
 def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
-    nodes = [Node(id=name, name=name, host="h", port=port, cluster_port=0, state="up") for name, port in (("x", 1), ("y", 2))]
-    text = exposition(nodes, {"x": reading(writes=5, latencies=((300, 2), (3_000_000, 1)), respkv_loop_lag_ms="50")}).decode()
+    nodes = [
+        Node(id=name, name=name, host="h", port=port, cluster_port=0, state="up") for name, port in (("x", 1), ("y", 2))
+    ]
+    text = exposition(
+        nodes, {"x": reading(writes=5, latencies=((300, 2), (3_000_000, 1)), respkv_loop_lag_ms="50")}
+    ).decode()
     families = {family.name: family for family in text_string_to_metric_families(text)}
-    values = {(sample.name, *sorted(sample.labels.values())): sample.value for family in families.values() for sample in family.samples}
+    values = {
+        (sample.name, *sorted(sample.labels.values())): sample.value
+        for family in families.values()
+        for sample in family.samples
+    }
     assert values["respkv_up", "h:1"] == 1
     assert values["respkv_up", "h:2"] == 0
     assert values["respkv_keys_written_total", "h:1"] == 5
     assert values["respkv_loop_lag_seconds", "h:1"] == 0.05
-    assert [values["respkv_write_duration_seconds_bucket", bound, "h:1"] for bound in ("0.00025", "0.0005", "2.5", "+Inf")] == [0, 2, 2, 3]
+    assert [
+        values["respkv_write_duration_seconds_bucket", bound, "h:1"] for bound in ("0.00025", "0.0005", "2.5", "+Inf")
+    ] == [0, 2, 2, 3]
     assert all(family.documentation and family.type != "unknown" for family in families.values())
     assert not [name for name in families if re.search(r"_(ms|us|usec|kb|mb|percent)\b", name)]
-    expressions = [target["expr"] for panel in json.loads(DASHBOARD.read_text())["panels"] for target in panel["targets"]]
+    expressions = [
+        target["expr"] for panel in json.loads(DASHBOARD.read_text())["panels"] for target in panel["targets"]
+    ]
     assert {name for text in expressions for name in re.findall(r"respkv_\w+", text)} <= {name for name, *_ in values}

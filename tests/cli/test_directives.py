@@ -35,7 +35,10 @@ def test_only_loopback_addresses_are_accepted() -> None:
 
 def test_a_directive_replaces_its_old_lines() -> None:
     text = "# mine\nport 1\n\nPORT 2\nloglevel debug\n"
-    assert with_directives(text, {"port": ["7001"], "requirepass": ["a b"]}) == '# mine\nport 7001\n\nloglevel debug\nrequirepass "a b"\n'
+    assert (
+        with_directives(text, {"port": ["7001"], "requirepass": ["a b"]})
+        == '# mine\nport 7001\n\nloglevel debug\nrequirepass "a b"\n'
+    )
 
     assert with_directives("n-val 2\n", {"replication-factor": ["3"]}) == "replication-factor 3\n"
     directives = {"cluster-nodes": ["127.0.0.1:1@2", "127.0.0.1:3@4"], "dir": ["/a b/c"]}

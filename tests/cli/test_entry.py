@@ -32,7 +32,9 @@ def test_a_node_starts_without_the_command_line_libraries() -> None:
 
 
 def test_it_refuses_to_run_without_assertions() -> None:
-    done = subprocess.run([sys.executable, "-O", "-m", "respkv", "version"], cwd=ROOT, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        [sys.executable, "-O", "-m", "respkv", "version"], cwd=ROOT, capture_output=True, text=True, check=False
+    )
     assert done.returncode == 1
     assert "python -O" in done.stderr
 
@@ -55,7 +57,9 @@ def test_the_process_list_shows_no_password(arguments: list[str]) -> None:
         "import sys, pathlib; from respkv.cli.entry import hide_passwords; hide_passwords(); "
         "print(pathlib.Path('/proc/self/cmdline').read_text().split(chr(0), 3)[3].replace(chr(0), ' '), 'hush' in ''.join(sys.argv))"
     )
-    shown = subprocess.run([sys.executable, "-c", program, *arguments], cwd=ROOT, capture_output=True, text=True, check=True).stdout
+    shown = subprocess.run(
+        [sys.executable, "-c", program, *arguments], cwd=ROOT, capture_output=True, text=True, check=True
+    ).stdout
     assert "hush" not in shown
     assert len(shown) == len(f"{' '.join(arguments)}  True\n")
     assert shown.startswith(arguments[0])

@@ -1,4 +1,7 @@
-"""`respkv import` from one redis-server into another, which can compare all data at once. See `processes` for a cluster of respkv."""
+"""`respkv import` from one redis-server into another, which can compare all data at once.
+
+See `processes` for a cluster of respkv.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +63,9 @@ def test_everything_is_copied(
     monkeypatch.setattr(redis_source, "PIECE_BYTES", 5000)
     servers[place].flushall()
     fill(servers[place])
-    servers[place].function_load("#!lua name=mylib\nredis.register_function('f', function() return 1 end)", replace=True)
+    servers[place].function_load(
+        "#!lua name=mylib\nredis.register_function('f', function() return 1 end)", replace=True
+    )
     source = address_of(servers[place])
     target.rpush("list:1500", "from an earlier run")
     assert run_import(address_of(target), f"redis://{source}", match=None, prefix="") == 0
@@ -75,7 +80,8 @@ def test_everything_is_copied(
 
 
 @pytest.mark.parametrize(
-    ("change", "expected"), [("PEXPIREAT set 1", (0, -2)), ("EXPIRE set 1000", (5000, 1000)), ("PERSIST set", (5000, -1))]
+    ("change", "expected"),
+    [("PEXPIREAT set 1", (0, -2)), ("EXPIRE set 1000", (5000, 1000)), ("PERSIST set", (5000, -1))],
 )
 def test_a_large_collection_is_copied_whole_with_its_last_expiry_or_not_at_all(
     servers: list[Any], target: Any, change: str, expected: tuple[int, int], monkeypatch: pytest.MonkeyPatch
@@ -103,12 +109,18 @@ def test_the_latest_expiry_is_saved_exactly(servers: list[Any], target: Any, tmp
     expiries = {"last": 2**63 - 1, "odd": 2**53 + 1}
     for key, expiry in expiries.items():
         servers[0].set(key, 1, pxat=expiry)
-    assert run_backup(address_of(servers[0]), tmp_path / "dump.rdb") == run_restore(address_of(target), tmp_path / "dump.rdb") == 0
+    assert (
+        run_backup(address_of(servers[0]), tmp_path / "dump.rdb")
+        == run_restore(address_of(target), tmp_path / "dump.rdb")
+        == 0
+    )
     assert {key: target.pexpiretime(key) for key in expiries} == expiries
 
 
 @pytest.mark.parametrize("place", [0, 2])
-def test_a_user_who_may_only_read_can_import(servers: list[Any], target: Any, place: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_user_who_may_only_read_can_import(
+    servers: list[Any], target: Any, place: int, capsys: pytest.CaptureFixture[str]
+) -> None:
     source = servers[place]
     source.flushall()
     source.set("lock", 1, ex=1000)
@@ -129,7 +141,9 @@ def test_a_user_who_may_only_read_can_import(servers: list[Any], target: Any, pl
     assert (code, ", if any: " in said) == (1, True)
 
 
-def test_a_cluster_is_not_taken_for_a_single_server(servers: list[Any], target: Any, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_cluster_is_not_taken_for_a_single_server(
+    servers: list[Any], target: Any, capsys: pytest.CaptureFixture[str]
+) -> None:
     servers[2].execute_command("ACL", "SETUSER", "reader", "reset", "on", ">x", "~*", "+@read")
     assert respkv("import", f"redis://reader:x@{address_of(servers[2])}", "-p", address_of(target).port) == 1
     assert "keys of other nodes, if any: the user may not ask where they are" in capsys.readouterr().out
@@ -139,7 +153,10 @@ def test_a_unix_socket_is_a_source(servers: list[Any], target: Any) -> None:
     for source in (servers[0], servers[2]):
         source.flushall()
         source.set("a", address_of(source).port)
-        assert respkv("import", f"unix://{source.config_get('unixsocket')['unixsocket']}", "-p", address_of(target).port) == 0
+        assert (
+            respkv("import", f"unix://{source.config_get('unixsocket')['unixsocket']}", "-p", address_of(target).port)
+            == 0
+        )
         assert int(target.get("a")) == address_of(source).port
 
 
@@ -148,14 +165,19 @@ def test_a_source_with_a_private_ca_is_trusted(target: Any, tmp_path: Path, caps
     authority, (port,) = Authority(tmp_path / "ca"), free_ports(1)
     authority.issue("own")
     ca, cert, key = map(authority.path, ("ca.crt", "own.crt", "own.key"))
-    with stock_server(tmp_path, "--tls-port", str(port), "--tls-ca-cert-file", ca, "--tls-cert-file", cert, "--tls-key-file", key) as path:
+    with stock_server(
+        tmp_path, "--tls-port", str(port), "--tls-ca-cert-file", ca, "--tls-cert-file", cert, "--tls-key-file", key
+    ) as path:
         with StockConnection(path) as source:
             source.ask("SET a 1")
         url, at = f"rediss://{HOST}:{port}", ("-p", address_of(target).port)
         assert respkv("import", url, *at) == 2
         assert "CERTIFICATE_VERIFY_FAILED" in capsys.readouterr().err
         assert respkv("import", url, *at, "--cacert", ca, "--cert", cert, "--key", key) == 0
-        assert respkv("import", f"{url}?ssl_ca_certs={ca}&ssl_certfile={cert}&ssl_keyfile={key}", *at, "--prefix", "2") == 0
+        assert (
+            respkv("import", f"{url}?ssl_ca_certs={ca}&ssl_certfile={cert}&ssl_keyfile={key}", *at, "--prefix", "2")
+            == 0
+        )
         assert respkv("import", url, *at, "--cacert", tmp_path / "missing") == 1
         assert "missing, which is needed for TLS" in capsys.readouterr().err
         assert respkv("import", f"{url}?cacert={ca}", *at) == 1
@@ -163,7 +185,9 @@ def test_a_source_with_a_private_ca_is_trusted(target: Any, tmp_path: Path, caps
     assert target.mget("a", "2a") == [b"1", b"1"]
 
 
-def test_databases_are_copied_one_at_a_time(servers: list[Any], target: Any, capsys: pytest.CaptureFixture[str]) -> None:
+def test_databases_are_copied_one_at_a_time(
+    servers: list[Any], target: Any, capsys: pytest.CaptureFixture[str]
+) -> None:
     servers[0].flushall()
     source = address_of(servers[0])
     servers[0].set("a", 1)

@@ -29,7 +29,10 @@ def test_each_replica_has_a_line(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_a_missing_key_is_explained(capsys: pytest.CaptureFixture[str]) -> None:
     empty, away = Replica("a", "::1", 7001, "primary", "in step"), Replica("b", "::1", 7002, "primary", "unreachable")
-    deleted, held = Replica("c", "::1", 7003, "primary", "stale", "7.0@aa"), Replica("d", "::1", 7004, "primary", "stale", type="string")
+    deleted, held = (
+        Replica("c", "::1", 7003, "primary", "stale", "7.0@aa"),
+        Replica("d", "::1", 7004, "primary", "stale", type="string"),
+    )
     for replicas in ([empty, empty], [empty, deleted], [empty, away], [empty, deleted, held]):
         print_parts(*absence(Whereabouts("k", 1, 0, [], replicas)))
     assert [line for line in capsys.readouterr().out.splitlines() if line] == [
@@ -44,7 +47,9 @@ def test_ttl_formats() -> None:
 
 
 def test_version_vectors_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
-    replica = Replica("a" * 40, "127.0.0.1", 7001, "primary", "in step", "7.0@aa", ["7000.0@aa", "5000.1@bb"], 2, "string", -1, 3)
+    replica = Replica(
+        "a" * 40, "127.0.0.1", 7001, "primary", "in step", "7.0@aa", ["7000.0@aa", "5000.1@bb"], 2, "string", -1, 3
+    )
     print_parts(vectors(Whereabouts("k", 1, 0, ["a" * 40], [replica])))
     assert [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()] == [
         "Node Values Has seen all writes",

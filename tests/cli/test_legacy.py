@@ -25,7 +25,9 @@ def test_the_delay_doubles_until_a_node_has_run_for_a_minute():
 @pytest.mark.cluster
 def test_a_node_is_started_again_unless_it_was_told_to_stop(tmp_path):
     port = free_run(1)
-    with supervised(tmp_path / "data", "--nodes", "1", "--port", str(port), "--restart", "--hinted-handoff", "no") as up:
+    with supervised(
+        tmp_path / "data", "--nodes", "1", "--port", str(port), "--restart", "--hinted-handoff", "no"
+    ) as up:
         up.read_until("Ctrl-C stops all nodes.")
         assert ask(port, "SET", "a", "1") == b"OK"
         os.kill(up.nodes()["n1"][1], signal.SIGKILL)

@@ -96,7 +96,9 @@ def test_the_folder_names_its_format(folder: Path) -> None:
 @pytest.mark.parametrize("rest", ['"nodes": 3, "port": 7101', '"nodes": [{"port": 7101}]'])
 def test_a_folder_of_a_newer_format_is_refused(folder: Path, rest: str) -> None:
     (folder / "cluster.json").write_text(f'{{"format": 99, {rest}}}')
-    with pytest.raises(ConfigurationError, match=f"cluster.json has format 99, and respkv .* reads formats up to {formats.NEWEST}"):
+    with pytest.raises(
+        ConfigurationError, match=f"cluster.json has format 99, and respkv .* reads formats up to {formats.NEWEST}"
+    ):
         open_new(folder)
 
 
@@ -183,7 +185,10 @@ def test_a_folder_has_one_supervisor_at_a_time(folder: Path) -> None:
 
 def test_a_failed_start_leaves_no_folder_behind(folder: Path) -> None:
     cluster = open_cluster(folder / "new" / "data", node_count=1, first_port=None, directives={"maxmemory": ["plenty"]})
-    with pytest.raises(ConfigurationError), held_by_this_process(LocalCluster(cluster.folder, (), cluster.directives, 0)):
+    with (
+        pytest.raises(ConfigurationError),
+        held_by_this_process(LocalCluster(cluster.folder, (), cluster.directives, 0)),
+    ):
         cluster.write()
     assert list(folder.iterdir()) == []
 

@@ -50,7 +50,9 @@ def test_processes_end_with_a_killed_supervisor(tmp_path: Path) -> None:
         "process = start([sys.executable, '-c', 'import signal; signal.pause()'], log_path=Path(sys.argv[1]))\n"
         "print(process.pid, flush=True); signal.pause()"
     )
-    with subprocess.Popen([sys.executable, "-c", program, tmp_path / "log"], cwd=ROOT, stdout=subprocess.PIPE, text=True) as supervisor:
+    with subprocess.Popen(
+        [sys.executable, "-c", program, tmp_path / "log"], cwd=ROOT, stdout=subprocess.PIPE, text=True
+    ) as supervisor:
         assert supervisor.stdout is not None
         pidfd = os.pidfd_open(int(supervisor.stdout.readline()))
         supervisor.kill()

@@ -41,20 +41,34 @@ class Scene:
 
 
 @pytest.fixture(
-    scope="module", params=[pytest.param(name, marks=pytest.mark.stock("redis-server", name)) for name in ("redis-server", "valkey-9")]
+    scope="module",
+    params=[pytest.param(name, marks=pytest.mark.stock("redis-server", name)) for name in ("redis-server", "valkey-9")],
 )
 def servers(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     with ExitStack() as stack:
         *ports, first_bus, second_bus = sorted(free_ports(5))
         for port, bus in zip(ports, (first_bus, second_bus), strict=False):
-            options = ["--cluster-enabled", "yes", "--cluster-port", str(bus), "--cluster-preferred-endpoint-type", "unknown-endpoint"]
-            stack.enter_context(stock_server(tmp_path_factory.mktemp("redis"), "--port", str(port), *options, program=request.param))
-        stack.enter_context(stock_server(tmp_path_factory.mktemp("redis"), "--port", str(ports[2]), program=request.param))
+            options = [
+                "--cluster-enabled",
+                "yes",
+                "--cluster-port",
+                str(bus),
+                "--cluster-preferred-endpoint-type",
+                "unknown-endpoint",
+            ]
+            stack.enter_context(
+                stock_server(tmp_path_factory.mktemp("redis"), "--port", str(port), *options, program=request.param)
+            )
+        stack.enter_context(
+            stock_server(tmp_path_factory.mktemp("redis"), "--port", str(ports[2]), program=request.param)
+        )
         scene = Scene([stack.enter_context(redis.Redis(HOST, port)) for port in ports], ports)
         scene.owner.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         scene.owner.execute_command("CLUSTER", "MEET", HOST, ports[0], first_bus)
         masters = (scene.owner, scene.receiver)
-        wait_until("the cluster is ready", lambda: all(each.cluster("info")["cluster_state"] == "ok" for each in masters))
+        wait_until(
+            "the cluster is ready", lambda: all(each.cluster("info")["cluster_state"] == "ok" for each in masters)
+        )
         yield scene
 
 

@@ -1,4 +1,7 @@
-"""Repeated commands, keys that change while they are read, and the list of failures. See `test_importing` for whole imports."""
+"""Repeated commands, keys that change while they are read, and the list of failures.
+
+See `test_importing` for whole imports.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +58,12 @@ class ScriptedNode(RecordingNode):
         self.replies = replies
 
     def _send(self, commands: Any) -> list[Any]:
-        fixed = {b"CONFIG": [], b"SCAN": [b"0", [b"lock"]], b"MEMORY": 50, b"EVAL_RO": redis.ResponseError("unknown command 'EVAL_RO'")}
+        fixed = {
+            b"CONFIG": [],
+            b"SCAN": [b"0", [b"lock"]],
+            b"MEMORY": 50,
+            b"EVAL_RO": redis.ResponseError("unknown command 'EVAL_RO'"),
+        }
         return [fixed[command[0]] if command[0] in fixed else self.replies.pop(0) for command in commands]
 
 
@@ -107,7 +115,9 @@ def test_the_empty_key_is_named() -> None:
     assert list(counts.failures()) == ['not copied: "": it was refused']
 
 
-def test_failures_are_named_as_text_and_up_to_a_limit(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_failures_are_named_as_text_and_up_to_a_limit(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     monkeypatch.setattr(tally, "NAMES_MAX", 5)
     counts = Tally("copied")
     for number in range(7):

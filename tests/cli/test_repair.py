@@ -50,7 +50,9 @@ class Client:
 def test_it_waits_until_the_repair_is_done(
     failures: str, code: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    final = REPLY.replace(b'"is_done":false', b'"is_done":true').replace(b'"failures":[]', b'"failures":' + failures.encode())
+    final = REPLY.replace(b'"is_done":false', b'"is_done":true').replace(
+        b'"failures":[]', b'"failures":' + failures.encode()
+    )
     client = Client(final)
     monkeypatch.setattr(repair, "connect", lambda _address: client)
     monkeypatch.setattr(repair, "POLL_S", 0.0)
@@ -75,7 +77,9 @@ def test_a_terminal_shows_a_progress_bar(monkeypatch: pytest.MonkeyPatch, capsys
     assert "comparing" in capsys.readouterr().err
 
 
-def test_nodes_that_were_down_at_the_start_are_reported(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_nodes_that_were_down_at_the_start_are_reported(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
     final = REPLY.replace(b'"is_done":false', b'"is_done":true')
     client = Client(final, first=REPLY.replace(b'"unreached":[]', b'"unreached":["cccccccccccc"]'))
     monkeypatch.setattr(repair, "connect", lambda _address: client)

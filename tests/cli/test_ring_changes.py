@@ -61,7 +61,9 @@ def test_nodes_leave_by_a_plan_and_can_be_forgotten(capsys: pytest.CaptureFixtur
     assert f"RESPKV WEIGHT {leaving[:8]} 1" in cancel(client).done
     client.execute_command("RESPKV", *cancel(client).command)
     world.run(5.0)
-    with pytest.raises(RefusedError, match=f"no data is moving. To let a node join again that has left: RESPKV WEIGHT {leaving[:8]} 1"):
+    with pytest.raises(
+        RefusedError, match=f"no data is moving. To let a node join again that has left: RESPKV WEIGHT {leaving[:8]} 1"
+    ):
         cancel(client)
     assert forget(client, leaving[:10]).command == ["FORGET", leaving]
     assert shown(forget(client, leaving), capsys) == [[leaving[:8], "(127.0.0.1:7004)", "has", "left."]]
@@ -134,7 +136,10 @@ def test_without_a_terminal_nothing_is_asked(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_two_operators_at_once() -> None:
-    """Both were told that they were too late, although one change was made. Or both were told OK, and data moved off both nodes."""
+    """Both were told that they were too late, although one change was made.
+
+    Or both were told OK, and data moved off both nodes.
+    """
     for gap_s in (0.0, 0.003, 0.02):
         for words in ([], ["EPOCH", "1"]):
             world = World(6)
@@ -145,7 +150,9 @@ def test_two_operators_at_once() -> None:
             replies = [client.receive() for client in clients]
             world.run(0.5)
             leaving = {member.node for member in world.nodes[0].cluster.ring.members if not member.weight}
-            assert leaving == {each.node for each, reply in zip(world.addresses[4:], replies, strict=True) if reply == b"OK"}
+            assert leaving == {
+                each.node for each, reply in zip(world.addresses[4:], replies, strict=True) if reply == b"OK"
+            }
             if words:
                 assert len(leaving) == 1
                 assert any("the ring is now of epoch 2" in str(reply) for reply in replies)
@@ -156,7 +163,10 @@ def test_a_plan_names_nodes_that_were_told_to_leave_before(capsys: pytest.Captur
     client = Client(world)
     client.execute_command("RESPKV", "LEAVE", world.addresses[4].node)
     lines = shown(leave(client, ["127.0.0.1:7006"]), capsys)
-    assert " ".join(lines[-1]) == f"{world.addresses[4].node[:8]} was told to leave before. The data of all of them moves together."
+    assert (
+        " ".join(lines[-1])
+        == f"{world.addresses[4].node[:8]} was told to leave before. The data of all of them moves together."
+    )
 
 
 def test_the_cluster_goes_on_without_lost_nodes(capsys: pytest.CaptureFixture[str]) -> None:

@@ -88,14 +88,20 @@ def test_nodes_that_refuse_writes_are_named_with_the_reason() -> None:
 def changing(change: str, *standings: str) -> Status:
     """A cluster of which a node is down, and `change` is what the reply says about the ring."""
     status = msgspec.json.decode(REPLY.replace(b'"n":3', b'"n":3,' + change.encode()), type=Status)
-    nodes = [msgspec.structs.replace(node, standing=standing) for node, standing in zip(status.nodes, standings, strict=True)]
+    nodes = [
+        msgspec.structs.replace(node, standing=standing) for node, standing in zip(status.nodes, standings, strict=True)
+    ]
     return msgspec.structs.replace(status, nodes=nodes)
 
 
 @pytest.mark.parametrize(
     ("change", "standing", "line"),
     [
-        ('"stage":"copying","percent":41,"left_s":372,"waits_for":["n1"]', "joining", "n1 is joining: 41% copied, about 6m12s left"),
+        (
+            '"stage":"copying","percent":41,"left_s":372,"waits_for":["n1"]',
+            "joining",
+            "n1 is joining: 41% copied, about 6m12s left",
+        ),
         ('"stage":"copying","percent":2,"left_s":null,"waits_for":["n2"]', "leaving", "n1 is leaving: 2% copied"),
         (
             '"stage":"comparing","percent":0,"left_s":null,"waits_for":["n1","n2"]',
@@ -149,5 +155,7 @@ def test_a_warning_names_live_replicas_that_are_behind() -> None:
     status = status_of("up", "up", "up")
     status.nodes[1] = msgspec.structs.replace(status.nodes[1], behind=True)
     (line,) = warnings(status)
-    assert line.plain.startswith("[WARN] behind the other replicas after missing writes: n1; reads with R=1 may miss these until")
+    assert line.plain.startswith(
+        "[WARN] behind the other replicas after missing writes: n1; reads with R=1 may miss these until"
+    )
     assert exit_code(status) == 0

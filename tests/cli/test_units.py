@@ -21,7 +21,9 @@ def test_bytes(count: int | None, shown: str) -> None:
     assert show_bytes(count) == shown
 
 
-@pytest.mark.parametrize(("count", "shown"), [(None, "?"), (0, "0"), (999, "999"), (1000, "1.00k"), (12400, "12.4k"), (999_950, "1.00M")])
+@pytest.mark.parametrize(
+    ("count", "shown"), [(None, "?"), (0, "0"), (999, "999"), (1000, "1.00k"), (12400, "12.4k"), (999_950, "1.00M")]
+)
 def test_counts(count: int | None, shown: str) -> None:
     assert show_count(count) == shown
 
@@ -32,7 +34,14 @@ def test_shares() -> None:
 
 @pytest.mark.parametrize(
     ("seconds", "shown"),
-    [(None, "?"), (0.4, "0s"), (58, "58s"), (131, "2m11s"), (3 * 3600 + 5 * 60, "3h05m"), (86400 * 3 + 4 * 3600, "3d04h")],
+    [
+        (None, "?"),
+        (0.4, "0s"),
+        (58, "58s"),
+        (131, "2m11s"),
+        (3 * 3600 + 5 * 60, "3h05m"),
+        (86400 * 3 + 4 * 3600, "3d04h"),
+    ],
 )
 def test_durations(seconds: float | None, shown: str) -> None:
     assert show_duration(seconds) == shown

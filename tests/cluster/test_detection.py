@@ -28,7 +28,9 @@ def times_of(world: World, state: MemberState, *, target: int, since: float) -> 
 
 @PROTOCOLS
 @pytest.mark.parametrize(("count", "loss"), [(2, 0.0), (3, 0.2), (10, 0.0), (10, 0.2)])
-def test_a_killed_node_is_down_within_a_second_and_a_paused_one_within_six(count: int, loss: float, directives: Settings) -> None:
+def test_a_killed_node_is_down_within_a_second_and_a_paused_one_within_six(
+    count: int, loss: float, directives: Settings
+) -> None:
     world = settled(count, seed=count, loss=loss, directives=directives)
     since = world.now
     world.kill(0)
@@ -79,7 +81,9 @@ def test_a_node_that_pauses_for_two_seconds_stays_up(count: int, loss: float, di
 
 @PROTOCOLS
 @pytest.mark.parametrize(("count", "seconds"), [(2, 0.7), (3, 5.0), (5, 300.0), (10, 20.0)])
-def test_a_node_that_was_paused_declares_nobody_down_when_it_continues(count: int, seconds: float, directives: Settings) -> None:
+def test_a_node_that_was_paused_declares_nobody_down_when_it_continues(
+    count: int, seconds: float, directives: Settings
+) -> None:
     world = settled(count, seed=count, directives=directives)
     paused = {0, 1} if count > 3 else {0}
     for index in paused:

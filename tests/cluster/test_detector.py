@@ -25,7 +25,9 @@ def linked(*, interval_s: float = 0.2, beats: int = 50) -> Health:
     return health
 
 
-def verdict(detector: Detector, health: Health, *, now: float, state: MemberState = MemberState.UP, confirmations: int = 0) -> MemberState:
+def verdict(
+    detector: Detector, health: Health, *, now: float, state: MemberState = MemberState.UP, confirmations: int = 0
+) -> MemberState:
     return detector.judge(health, state=state, now=now, confirmations=confirmations)[0]
 
 

@@ -22,7 +22,9 @@ ME, PEER, OTHER = (address_of(index).node for index in range(3))
 
 def make(*, count: int = 3, directives: Settings = GOSSIP) -> Membership:
     seeds = [address_of(i) for i in range(count)]
-    return introduce(Membership(seeds[0], generation=EPOCH_MS, settings=directives, rng=random.Random(0), now=0.0), seeds)
+    return introduce(
+        Membership(seeds[0], generation=EPOCH_MS, settings=directives, rng=random.Random(0), now=0.0), seeds
+    )
 
 
 def reply_to(machine: Membership, message: Message, *, source: str) -> Reply:
@@ -46,7 +48,9 @@ def test_both_protocols_spread_values_and_count_their_own_traffic() -> None:
         assert {p.machine.application_value(world.addresses[0].node, "keys") for p in world.processes} == {17}
         assert {view.address for view in world.machine(2).members(world.now)} == set(world.addresses)
         counted = world.machine(1).statistics
-        used, unused = (counted.broadcast, counted.gossip) if directives is BROADCAST else (counted.gossip, counted.broadcast)
+        used, unused = (
+            (counted.broadcast, counted.gossip) if directives is BROADCAST else (counted.gossip, counted.broadcast)
+        )
         assert 0 < used.bytes_sent_total < 64 * 1024  # in 7 seconds
         assert used.messages_received_total > 0
         assert unused.bytes_sent_total == unused.bytes_received_total == 0
@@ -89,7 +93,9 @@ def test_addresses_are_passed_on(directives: Settings) -> None:
     assert {address.node for address in machine.addresses()} == {ME, world.addresses[1].node}
 
 
-small_faults = st.tuples(st.sampled_from(["stop", "loss", "late", "relink", "wait"]), st.integers(0, 4), st.floats(0.0, 2.0))
+small_faults = st.tuples(
+    st.sampled_from(["stop", "loss", "late", "relink", "wait"]), st.integers(0, 4), st.floats(0.0, 2.0)
+)
 
 
 @given(seed=st.integers(0, 2**32), faults=st.lists(small_faults, max_size=8))
@@ -145,7 +151,9 @@ def test_all_nodes_find_each_other_again_after_any_faults(seed: int, faults: lis
         process.machine.publish("ring_epoch", process.index)
     world.run(2.0)
     for observer in world.processes:
-        assert [observer.machine.application_value(address.node, "ring_epoch") for address in world.addresses] == list(range(5))
+        assert [observer.machine.application_value(address.node, "ring_epoch") for address in world.addresses] == list(
+            range(5)
+        )
         assert observer.machine.up() == frozenset(world.index_of)
 
 
@@ -234,7 +242,9 @@ def test_strangers_are_ignored() -> None:
     digest = Digest(EPOCH_MS, [(short(stranger), 1, 1, 1)], [])
     assert machine.receive(stranger, encode(digest), 0.0) == []
     assert reply_to(machine, digest, source=PEER).requests == []
-    machine.receive(PEER, encode(Deltas(EPOCH_MS, [Delta(b"x" * 20, 5, 1, 0, 0, ("10.0.0.9", 7009, 17009, "z"), [])])), 0.0)
+    machine.receive(
+        PEER, encode(Deltas(EPOCH_MS, [Delta(b"x" * 20, 5, 1, 0, 0, ("10.0.0.9", 7009, 17009, "z"), [])])), 0.0
+    )
     assert machine.phi(stranger, 0.0) == 0.0
     assert len(machine.members(0.0)) == 3
 
@@ -254,7 +264,11 @@ def test_a_node_exceeds_what_others_hold_about_it(generation: int, heartbeat: in
 def test_only_a_heartbeat_well_after_its_death_revives_a_peer() -> None:
     machine = make()
     machine.link_opened(PEER, 0.0)
-    machine.receive(PEER, encode(Deltas(EPOCH_MS, [Delta(bytes.fromhex(PEER), 7, 10, 0, 0, ("10.0.0.1", 7001, 17001, ""), [])])), 0.0)
+    machine.receive(
+        PEER,
+        encode(Deltas(EPOCH_MS, [Delta(bytes.fromhex(PEER), 7, 10, 0, 0, ("10.0.0.1", 7001, 17001, ""), [])])),
+        0.0,
+    )
     for step in range(10):
         machine.tick(step * 0.2, EPOCH_MS)
     machine.link_closed(PEER, 2.0, refused=True)
@@ -394,4 +408,6 @@ def test_false_claims_change_nothing_about_this_node(conversation: list[tuple[st
 
 def test_a_reply_without_the_clock_of_the_digest_is_read_and_so_is_one_with_further_fields() -> None:
     assert decode(msgspec.msgpack.encode([2, 7, [], [], [], []])) == Reply(7, [], [], [], [], digest_wall_ms=0)
-    assert decode(msgspec.msgpack.encode([2, 7, [], [], [], [], 5, "later"])) == Reply(7, [], [], [], [], digest_wall_ms=5)
+    assert decode(msgspec.msgpack.encode([2, 7, [], [], [], [], 5, "later"])) == Reply(
+        7, [], [], [], [], digest_wall_ms=5
+    )

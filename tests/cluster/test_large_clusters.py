@@ -1,9 +1,10 @@
 """How long it takes until all nodes of a large cluster know a new ring.
 
-The proposer sends it to 32 nodes. The others learn of it from the epoch in each frame: a node that receives an older one answers with its
-ring. So the number of nodes that know the ring multiplies with each round of gossip.
+The proposer sends it to 32 nodes. The others learn of it from the epoch in each frame: a node that receives an older
+one answers with its ring. So the number of nodes that know the ring multiplies with each round of gossip.
 
-With 1,000 nodes and 16,384 partitions, all knew it after 0.32 s, and each node got it 1.4 times on average. Playing that takes a minute.
+With 1,000 nodes and 16,384 partitions, all knew it after 0.32 s, and each node got it 1.4 times on average. Playing
+that takes a minute.
 """
 
 from __future__ import annotations
@@ -80,7 +81,9 @@ class RingWorld(World):
         self._send_frames(process, posted)
 
     def _send_all(self, process: Process, messages: list[tuple[str, bytes]]) -> None:
-        self._send_frames(process, [(node, frames.pack_message(frames.GOSSIP, 0, payload)) for node, payload in messages])
+        self._send_frames(
+            process, [(node, frames.pack_message(frames.GOSSIP, 0, payload)) for node, payload in messages]
+        )
 
     def _send_frames(self, process: Process, messages: list[tuple[str, bytes]]) -> None:
         header = frames.pack_header(0, self.clusters[process.index].ring.epoch, 0)
@@ -115,9 +118,19 @@ def test_a_new_ring_reaches_all_nodes_of_a_large_cluster_within_a_few_rounds_of_
 
 
 def test_with_a_thousand_nodes_the_ring_is_small_and_requests_go_to_no_more_nodes() -> None:
-    members = tuple(Member(f"{number:040x}", zone=f"zone-{number % 3}", disk=f"{number:016x}", since=number) for number in range(1000))
-    ring = Ring(1000, bytes(16), members, tuple(tuple((partition + step) % 1000 for step in range(3)) for partition in range(16384)))
+    members = tuple(
+        Member(f"{number:040x}", zone=f"zone-{number % 3}", disk=f"{number:016x}", since=number)
+        for number in range(1000)
+    )
+    ring = Ring(
+        1000,
+        bytes(16),
+        members,
+        tuple(tuple((partition + step) % 1000 for step in range(3)) for partition in range(16384)),
+    )
     assert len(ring.encoded) < 200_000
     view = View(me=members[0].node, usable=frozenset(ring.places))
     routes = RouteTable(ring, view=view, quorums=lambda n: Quorums(n, 2, 2, 0, 0)).routes
-    assert {(len(route.write_peers) + route.local_write, len(route.read_peers) + route.local_read) for route in routes} == {(3, 3)}
+    assert {
+        (len(route.write_peers) + route.local_write, len(route.read_peers) + route.local_read) for route in routes
+    } == {(3, 3)}

@@ -24,11 +24,17 @@ def make(*, count: int = 3) -> Membership:
     """A node whose links have been open since time 0."""
     seeds = [address_of(index) for index in range(count)]
     machine = Membership(
-        next(seed for seed in seeds if seed.node == ME), generation=EPOCH_MS, settings=GOSSIP, rng=random.Random(1), now=0.0
+        next(seed for seed in seeds if seed.node == ME),
+        generation=EPOCH_MS,
+        settings=GOSSIP,
+        rng=random.Random(1),
+        now=0.0,
     )
     introduce(machine, seeds)
     deltas = [
-        Delta(bytes.fromhex(a.node), GENERATION, 1, 0, 0, (a.host, a.port, a.cluster_port, a.zone), []) for a in seeds if a.node != ME
+        Delta(bytes.fromhex(a.node), GENERATION, 1, 0, 0, (a.host, a.port, a.cluster_port, a.zone), [])
+        for a in seeds
+        if a.node != ME
     ]
     for address in seeds[1:]:
         machine.link_opened(address.node, 0.0)

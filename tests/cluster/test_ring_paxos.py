@@ -67,7 +67,8 @@ class Voter:
     ) -> bytes:
         """Propose a ring to those voters, and return the reply.
 
-        If only some of them are `accepting`, the proposer dies before it has their answers. Or it goes on, but some answers are lost.
+        If only some of them are `accepting`, the proposer dies before it has their answers. Or it goes on, but some
+        answers are lost.
         """
         self.cluster.live_peers = lambda: [voter.cluster.me for voter in voters]
         steps = self.ring_paxos.choose(wanted, lost=lost)

@@ -1,7 +1,7 @@
 """A network of `Membership` objects under virtual time, with delays, losses, cuts, pauses and crashes.
 
-The shell of each node behaves like the real one: arrivals come before timers, links are dialled again, and a paused process
-reads its mail when it continues.
+The shell of each node behaves like the real one: arrivals come before timers, links are dialled again, and a paused
+process reads its mail when it continues.
 """
 
 from __future__ import annotations
@@ -158,7 +158,9 @@ class World:
     def _process(self, index: int, *, wall_offset_ms: int = 0) -> Process:
         address = self.addresses[index]
         generation = EPOCH_MS + round(self.now * 1000) + wall_offset_ms
-        machine = Membership(address, generation=generation, settings=self.settings, rng=random.Random(self.rng.random()), now=self.now)
+        machine = Membership(
+            address, generation=generation, settings=self.settings, rng=random.Random(self.rng.random()), now=self.now
+        )
         introduce(machine, self.addresses, now=self.now)
         return Process(index=index, address=address, machine=machine, wall_offset_ms=wall_offset_ms)
 

@@ -12,12 +12,25 @@ from tests.support.beside_redis import Command, Words, compare, forms, mostly, o
 
 NOT_A_STRING = [b"RPUSH", b"list", b"x"]
 key = mostly([b"a", b"a", b"b", b"c", b"none"], b"list")
-offset = mostly([b"0", b"1", b"7", b"8", b"9", b"100", b"#1", b"#3"], b"-1", b"4294967296", b"x", b"", b"01", b"#", b"#-1", b"#x")
-bounds = mostly([b"0", b"1", b"2", b"5", b"9", b"17", b"-1", b"-2", b"-9", b"-30", b"100"], b"x", b"9223372036854775808", b"")
+offset = mostly(
+    [b"0", b"1", b"7", b"8", b"9", b"100", b"#1", b"#3"], b"-1", b"4294967296", b"x", b"", b"01", b"#", b"#-1", b"#x"
+)
+bounds = mostly(
+    [b"0", b"1", b"2", b"5", b"9", b"17", b"-1", b"-2", b"-9", b"-30", b"100"], b"x", b"9223372036854775808", b""
+)
 number = st.integers(-300, 300).map(lambda drawn: b"%d" % drawn) | mostly(
     [b"9223372036854775807", b"-9223372036854775808", b"1", b"-1", b"4294967296"], b"x", b"9223372036854775808"
 )
-kind = mostly([b"u1", b"i1", b"u8", b"i8", b"i5", b"u7", b"u63", b"i64", b"i63", b"u32"], b"u64", b"i65", b"u0", b"x8", b"i", b"", b"I8")
+kind = mostly(
+    [b"u1", b"i1", b"u8", b"i8", b"i5", b"u7", b"u63", b"i64", b"i63", b"u32"],
+    b"u64",
+    b"i65",
+    b"u0",
+    b"x8",
+    b"i",
+    b"",
+    b"I8",
+)
 fields = st.lists(
     st.one_of(
         *forms(
@@ -31,7 +44,8 @@ fields = st.lists(
 vocabulary: dict[str, Words] = {
     "key": key,
     "keys": st.lists(key, min_size=1, max_size=3),
-    "value": st.sampled_from([b"", b"\xff\xff\xff", b"\x00\x00", b"\x00\x0f\xf0", b"12", b"foobar"]) | st.binary(max_size=12),
+    "value": st.sampled_from([b"", b"\xff\xff\xff", b"\x00\x00", b"\x00\x0f\xf0", b"12", b"foobar"])
+    | st.binary(max_size=12),
     "offset": offset,
     "bit": mostly([b"0", b"1"], b"2", b"x", b"-1"),
     "bound": bounds,
@@ -78,7 +92,9 @@ lcs_options = options(
     "", "", "LEN", "len", "IDX", "IDX MINMATCHLEN 2", "IDX WITHMATCHLEN", "idx withmatchlen minmatchlen 3", "WITHMATCHLEN MINMATCHLEN -1",
     odd=("x", "LEN IDX", "MINMATCHLEN", "MINMATCHLEN x"),
 )  # fmt: skip
-lcs = forms("SET a text", "SET b text", *["LCS key key options"] * 4, "LCS a b options", key=key, text=text, options=lcs_options)
+lcs = forms(
+    "SET a text", "SET b text", *["LCS key key options"] * 4, "LCS a b options", key=key, text=text, options=lcs_options
+)
 
 
 @pytest.mark.stock("redis-server")

@@ -1,4 +1,7 @@
-"""A short command cannot take more than a certain amount of memory, on one node or on several. `processes` tests the real limits."""
+"""A short command cannot take more than a certain amount of memory, on one node or on several.
+
+`processes` tests the real limits.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,9 @@ def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def filled(nodes: int) -> Connection:
     """Return a client of a node that has no copy of the keys with the tag `k`, if there are several nodes."""
-    world = World(nodes, client_output_buffer_limit="normal 1mb 0 0 pubsub 1mb 0 0", replication_factor=str(max(nodes - 1, 1)))
+    world = World(
+        nodes, client_output_buffer_limit="normal 1mb 0 0 pubsub 1mb 0 0", replication_factor=str(max(nodes - 1, 1))
+    )
     partition = world.nodes[0].store.partition(b"k")
     client = world.connect(min(range(nodes), key=lambda index: world.nodes[index].coordinator.table.holds[partition]))
     client("SET", "{k}s", VALUE)
@@ -50,8 +55,12 @@ def filled(nodes: int) -> Connection:
     client("RPUSH", "{k}numbers", *range(200))
     client("ZADD", "{k}z", *[word for number in range(200) for word in (number, number)])
     client("XADD", "{k}x", "1-1", "f", VALUE)
-    client.ask(*[f"XADD {{k}}many {number}-1 f v" for number in range(1, 201)], "XADD elsewhere 1-1 f v", "SET {k}d old")
-    client.ask("XGROUP CREATE {k}x g 0", "XGROUP CREATE {k}many g 0", "XREADGROUP GROUP g c COUNT 100 STREAMS {k}x {k}many > >")
+    client.ask(
+        *[f"XADD {{k}}many {number}-1 f v" for number in range(1, 201)], "XADD elsewhere 1-1 f v", "SET {k}d old"
+    )
+    client.ask(
+        "XGROUP CREATE {k}x g 0", "XGROUP CREATE {k}many g 0", "XREADGROUP GROUP g c COUNT 100 STREAMS {k}x {k}many > >"
+    )
     return client
 
 
@@ -119,7 +128,11 @@ def test_repeated_keys_cost_nothing_if_the_result_is_short(nodes: int) -> None:
         assert client("MSETNX", "other", 1, *[word for key in repeated for word in (key, 1)]) == 0
         assert client("SORT", "{k}l", "BY", "{k}*", "ALPHA", "LIMIT", 0, 2) == [b"s", b"s"]
         assert client("MGET", "{k}s", "none", "{k}s") == [VALUE, None, VALUE]
-        for operation, keys, expected in (("OR", repeated, VALUE), ("XOR", repeated, bytes(len(VALUE))), ("XOR", repeated[1:], VALUE)):
+        for operation, keys, expected in (
+            ("OR", repeated, VALUE),
+            ("XOR", repeated, bytes(len(VALUE))),
+            ("XOR", repeated[1:], VALUE),
+        ):
             assert client("BITOP", operation, "{k}d", *keys) == len(VALUE)
             assert client("GET", "{k}d") == expected
 
@@ -129,7 +142,11 @@ def test_values_of_other_nodes_are_gathered_up_to_the_limit() -> None:
     keys = [f"key{number}" for number in range(30)]
     for key in keys:
         client("SET", key, VALUE)
-    for words in (["MGET", *keys], ["BITOP", "OR", "{k}d", *keys], ["SORT", "{k}numbers", "BY", "key*", "ALPHA", "STORE", "{k}d"]):
+    for words in (
+        ["MGET", *keys],
+        ["BITOP", "OR", "{k}d", *keys],
+        ["SORT", "{k}numbers", "BY", "key*", "ALPHA", "STORE", "{k}d"],
+    ):
         assert limits.TOO_MUCH in str(client(*words))
     assert client("GET", "{k}d") == b"old"
     assert client("EXISTS", *keys) == len(keys)
@@ -147,7 +164,9 @@ def test_a_script_or_transaction_that_writes_too_much_is_undone(nodes: int, writ
     words = ", ".join(f"('{word}'):format(number)" for word in write.split())
     undeclared = [b"EVAL", b"redis.call('SET', '{k}undeclared', 1)", b"1", b"{k}d"]
     with little_memory():
-        reply = client("EVAL", f"redis.call('DEL', KEYS[1]) for number = 1, {TIMES} do redis.call({words}) end", 1, "{k}d")
+        reply = client(
+            "EVAL", f"redis.call('DEL', KEYS[1]) for number = 1, {TIMES} do redis.call({words}) end", 1, "{k}d"
+        )
         assert "it has written more than 1 MiB; nothing was done" in str(reply)
     with little_memory():
         commands = ["MULTI", "DEL {k}d", "LPOP {k}l", *[write % number for number in range(TIMES // 2)]]
@@ -191,7 +210,10 @@ def test_a_pipeline_of_long_writes_takes_several_turns() -> None:
     client = filled(1)
     client.ask(*["PING"] * 500)
     with little_memory():
-        assert decoded(client.ask(*[f"SETRANGE {{k}}{number % 2} 200000 {number % 7}" for number in range(500)])) == [200_001] * 500
+        assert (
+            decoded(client.ask(*[f"SETRANGE {{k}}{number % 2} 200000 {number % 7}" for number in range(500)]))
+            == [200_001] * 500
+        )
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
@@ -213,7 +235,13 @@ def test_a_message_for_many_patterns_closes_only_their_subscriber(nodes: int) ->
 def test_a_script_that_invents_keys_without_end_is_ended() -> None:
     client = filled(1)
     with little_memory():
-        reply = client("EVAL", "for number = 1, 1e9 do redis.call('GET', ARGV[1] .. number) end", 1, "{k}s", b"{k}" + VALUE[:10_000])
+        reply = client(
+            "EVAL",
+            "for number = 1, 1e9 do redis.call('GET', ARGV[1] .. number) end",
+            1,
+            "{k}s",
+            b"{k}" + VALUE[:10_000],
+        )
     assert "the names of its keys take more than 1 MiB" in str(reply)
 
 

@@ -63,7 +63,9 @@ def test_shards() -> None:
     client("HELLO", "3")
     shards = client("CLUSTER", "SHARDS")
     listed = [[(node[b"port"], node[b"health"]) for node in shard[b"nodes"]] for shard in shards]
-    assert listed == [[(7001, b"online"), (7002, b"fail")], [(7003, b"online")]], "go-redis needs a live master in every shard"
+    assert listed == [[(7001, b"online"), (7002, b"fail")], [(7003, b"online")]], (
+        "go-redis needs a live master in every shard"
+    )
     assert {tuple(node) for shard in shards for node in shard[b"nodes"]} == {
         (b"id", b"port", b"ip", b"endpoint", b"role", b"replication-offset", b"health")
     }

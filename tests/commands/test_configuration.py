@@ -13,7 +13,11 @@ def shown(client: Connection, *names: str) -> dict[str, str]:
 
 def test_get_supports_patterns_and_aliases_and_hides_secrets() -> None:
     client = World(1, requirepass="", cluster_secret="0123456789abcdef").connect()
-    assert shown(client, "maxmemory*") == {"maxmemory": "0", "maxmemory-policy": "noeviction", "maxmemory-clients": "1073741824"}
+    assert shown(client, "maxmemory*") == {
+        "maxmemory": "0",
+        "maxmemory-policy": "noeviction",
+        "maxmemory-clients": "1073741824",
+    }
     assert shown(client, "save", "appendonly") == {"save": "", "appendonly": "yes"}
     assert shown(client, "R", "n-val") == {"R": "quorum", "n-val": "1"}
     assert shown(client, "databases") == {"databases": "1"}

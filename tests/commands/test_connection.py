@@ -64,7 +64,18 @@ def fields_of(client: Connection, line: str = "CLIENT INFO") -> dict[str, str]:
 
 
 def test_hello_describes_the_server(client: Connection) -> None:
-    expected = [b"server", b"redis", b"version", HELLO_VERSION.encode(), b"proto", 2, b"id", client.client_id, b"mode", b"cluster"]
+    expected = [
+        b"server",
+        b"redis",
+        b"version",
+        HELLO_VERSION.encode(),
+        b"proto",
+        2,
+        b"id",
+        client.client_id,
+        b"mode",
+        b"cluster",
+    ]
     assert ask(client, "HELLO")[0][:10] == expected
 
 
@@ -103,7 +114,9 @@ def test_requests_are_short_before_authentication() -> None:
 
 
 def test_client_list_has_the_fields_of_redis(world: World, client: Connection) -> None:
-    client.ask("CLIENT SETNAME me", "CLIENT SETINFO LIB-NAME redis-py", "CLIENT SETINFO lib-ver 7.4.1", "MULTI", "GET a")
+    client.ask(
+        "CLIENT SETNAME me", "CLIENT SETINFO LIB-NAME redis-py", "CLIENT SETINFO lib-ver 7.4.1", "MULTI", "GET a"
+    )
     world.run(2.5)
     shown = fields_of(world.connect(address="127.0.0.1:50002"), f"CLIENT LIST ID {client.client_id}")
     assert shown | {"tot-mem": ""} == {
@@ -123,7 +136,10 @@ def test_client_list_has_the_fields_of_redis(world: World, client: Connection) -
 
 
 def test_a_client_with_a_long_pipeline_is_described_quickly() -> None:
-    """ACL LOG describes a client after each wrong password. With 6500 of them in one packet, a stranger kept a node busy for seconds."""
+    """ACL LOG describes a client after each wrong password.
+
+    With 6500 of them in one packet, a stranger kept a node busy for seconds.
+    """
     looked_at = []
 
     class Backlog(deque[list[bytes]]):
@@ -138,7 +154,12 @@ def test_a_client_with_a_long_pipeline_is_described_quickly() -> None:
     assert len(looked_at) < 100
 
 
-KILL = ["CLIENT KILL ID {id}", "CLIENT KILL ADDR 127.0.0.1:50002 SKIPME no", "CLIENT KILL TYPE normal", "CLIENT KILL 127.0.0.1:50002"]
+KILL = [
+    "CLIENT KILL ID {id}",
+    "CLIENT KILL ADDR 127.0.0.1:50002 SKIPME no",
+    "CLIENT KILL TYPE normal",
+    "CLIENT KILL 127.0.0.1:50002",
+]
 
 
 @pytest.mark.parametrize("line", KILL)
@@ -169,7 +190,18 @@ def test_a_client_can_be_killed_while_its_commands_run() -> None:
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_reply_off_and_skip_suppress_replies(nodes: int) -> None:
     client = World(nodes).connect()
-    silent = ["CLIENT REPLY OFF", "SET a 1", "INCR a", "GET a", "NOSUCH", "GET", "MULTI", "INCR a", "EXEC", "CLIENT REPLY SKIP"]
+    silent = [
+        "CLIENT REPLY OFF",
+        "SET a 1",
+        "INCR a",
+        "GET a",
+        "NOSUCH",
+        "GET",
+        "MULTI",
+        "INCR a",
+        "EXEC",
+        "CLIENT REPLY SKIP",
+    ]
     client.post(*silent, "CLIENT REPLY ON", "GET a")
     assert client.replies(2) == b"+OK\r\n$1\r\n3\r\n"
     for skipped in ("INCR a", "GET a", "SET a 5", "PING", "NOSUCH", "GET", "DEL a b", "CLIENT ID"):
@@ -202,7 +234,10 @@ def test_a_readonly_transaction_needs_the_quorums_of_its_writes() -> None:
     world = World(3, sloppy_quorum="no", read_quorum="all", write_quorum="one")
     world.crash(2)
     play(world, "0 READONLY | MULTI | GET a | SET b v | EXEC -> ... [nil OK]")
-    play(world, "0 READONLY | MULTI | GET a | INCR b | EXEC -> ... -NOQUORUM read needs 3 replicas, 2 can answer; nothing was done")
+    play(
+        world,
+        "0 READONLY | MULTI | GET a | INCR b | EXEC -> ... -NOQUORUM read needs 3 replicas, 2 can answer; nothing was done",
+    )
 
 
 @pytest.fixture
@@ -232,7 +267,9 @@ def stale_leader() -> Connection:
         (["WATCH k", "MULTI", "GET k", "EXEC", "WATCH k", "MULTI", "GET k", "SET k 11", "EXEC"], b"*-1\r\n"),
     ],
 )
-def test_readonly_does_not_apply_to_commands_that_may_write(stale_leader: Connection, lines: list[str], end: bytes) -> None:
+def test_readonly_does_not_apply_to_commands_that_may_write(
+    stale_leader: Connection, lines: list[str], end: bytes
+) -> None:
     stale_leader.ask("READONLY")
     assert stale_leader.ask(*lines).endswith(end)
 
@@ -255,5 +292,9 @@ def test_a_malformed_request_closes_the_connection_after_earlier_replies() -> No
     client = world.connect()
     client.send(packed("INCR a") + packed("GET a") + b"*1\r\n:1\r\n" + packed("INCR a"))
     world.run(1.0)
-    assert split_replies(client.take()) == [b":1\r\n", b"$1\r\n1\r\n", b"-ERR Protocol error: expected '$', got ':'\r\n"]
+    assert split_replies(client.take()) == [
+        b":1\r\n",
+        b"$1\r\n1\r\n",
+        b"-ERR Protocol error: expected '$', got ':'\r\n",
+    ]
     assert client.is_closed

@@ -1,7 +1,7 @@
 """Random commands get the same replies from nodes and from redis-server, byte by byte, in both protocols.
 
-The commands leave out what differs for known reasons: PTTL (time passes between the two servers), WATCH, descriptions of the server
-(HELLO, CLIENT LIST), and hexadecimal floats.
+The commands leave out what differs for known reasons: PTTL (time passes between the two servers), WATCH, descriptions
+of the server (HELLO, CLIENT LIST), and hexadecimal floats.
 """
 
 from __future__ import annotations
@@ -24,18 +24,73 @@ pytestmark = pytest.mark.stock("redis-server")
 Command = list[bytes]
 
 KEYS = [b"a", b"b", b"{a}c", b""]
-NUMBERS = [b"0", b"1", b"-1", b"7", b"-3", b"100", b"10000", b"9223372036854775807", b"-9223372036854775808", b"9223372036854775808"]
-ODD_NUMBERS = [b"", b" 1", b"1 ", b"+1", b"01", b"-0", b"1_0", b"1.5", b"abc", b"1e3", "٣".encode(), b"12345678901234567890123"]
-FLOATS = [b"0.1", b"-2.5", b"1e3", b"3.0e-2", b"1234567890.1", b"1e300", b"inf", b"-inf", b"nan", b".5", b"5.", b"1e5000", b"-0.0"]
+NUMBERS = [
+    b"0",
+    b"1",
+    b"-1",
+    b"7",
+    b"-3",
+    b"100",
+    b"10000",
+    b"9223372036854775807",
+    b"-9223372036854775808",
+    b"9223372036854775808",
+]
+ODD_NUMBERS = [
+    b"",
+    b" 1",
+    b"1 ",
+    b"+1",
+    b"01",
+    b"-0",
+    b"1_0",
+    b"1.5",
+    b"abc",
+    b"1e3",
+    "٣".encode(),
+    b"12345678901234567890123",
+]
+FLOATS = [
+    b"0.1",
+    b"-2.5",
+    b"1e3",
+    b"3.0e-2",
+    b"1234567890.1",
+    b"1e300",
+    b"inf",
+    b"-inf",
+    b"nan",
+    b".5",
+    b"5.",
+    b"1e5000",
+    b"-0.0",
+]
 VALUES = [b"x", b"hello", b"", b"\r\n", b"\x00\xff", b"A" * 40]
 # All times are far from now, so that nothing expires during the comparison.
 DELAYS = [b"100", b"3000", b"0", b"-1", b"9223372036854775", b"9223372036854775807", b"-9223372036854775808"]
 DATES = [b"1", b"4102444800", b"4102444800000", b"0", b"-5", b"9223372036854775807"]
-WORDS = [b"NX", b"xx", b"GET", b"EX", b"px", b"EXAT", b"PXAT", b"KEEPTTL", b"persist", b"GT", b"lt", b"FOO", b"100000", b"200000"]
+WORDS = [
+    b"NX",
+    b"xx",
+    b"GET",
+    b"EX",
+    b"px",
+    b"EXAT",
+    b"PXAT",
+    b"KEEPTTL",
+    b"persist",
+    b"GT",
+    b"lt",
+    b"FOO",
+    b"100000",
+    b"200000",
+]
 
 keys = st.sampled_from(KEYS)
 integers = st.sampled_from(NUMBERS + ODD_NUMBERS) | st.integers(-20, 20).map(lambda number: b"%d" % number)
-floats = st.sampled_from(FLOATS + NUMBERS[:6]) | st.floats(-1e6, 1e6).map(lambda number: repr(number).encode()) | integers
+floats = (
+    st.sampled_from(FLOATS + NUMBERS[:6]) | st.floats(-1e6, 1e6).map(lambda number: repr(number).encode()) | integers
+)
 values = st.sampled_from(VALUES + NUMBERS + ODD_NUMBERS + FLOATS) | st.binary(max_size=12) | integers
 delays = st.sampled_from(DELAYS + ODD_NUMBERS)
 # In milliseconds the longest delay is valid, and the replies would depend on the clock of each server.
@@ -77,9 +132,14 @@ def form(name: bytes, *parts: st.SearchStrategy[bytes] | st.SearchStrategy[list[
 
 
 key_lists = st.lists(keys, min_size=1, max_size=4)
-pair_lists = st.lists(st.tuples(keys, values), min_size=1, max_size=3).map(lambda pairs: [word for pair in pairs for word in pair])
+pair_lists = st.lists(st.tuples(keys, values), min_size=1, max_size=3).map(
+    lambda pairs: [word for pair in pairs for word in pair]
+)
 FORMS = [
-    *[form(name, keys) for name in (b"GET", b"get", b"GETDEL", b"STRLEN", b"INCR", b"DECR", b"TYPE", b"TTL", b"EXPIRETIME", b"PERSIST")],
+    *[
+        form(name, keys)
+        for name in (b"GET", b"get", b"GETDEL", b"STRLEN", b"INCR", b"DECR", b"TYPE", b"TTL", b"EXPIRETIME", b"PERSIST")
+    ],
     *[form(name, keys, values) for name in (b"SET", b"SETNX", b"GETSET", b"APPEND")],
     form(b"SET", keys, values, set_options),
     form(b"GETEX", keys, getex_options),
@@ -88,9 +148,18 @@ FORMS = [
     form(b"SETEX", keys, delays, values),
     form(b"PSETEX", keys, st.sampled_from([b"100000", b"0", b"-1", b"x", b"9223372036854775807"]), values),
     *[form(name, keys, integers, integers) for name in (b"GETRANGE", b"SUBSTR")],
-    form(b"SETRANGE", keys, st.sampled_from([b"0", b"3", b"20", b"-1", b"x", b"536870912", b"9223372036854775807"]), values),
-    form(b"SETBIT", keys, st.sampled_from([b"0", b"9", b"100", b"-1", b"536870912"]), st.sampled_from([b"0", b"1", b"2"])),
-    form(b"BITFIELD", keys, st.sampled_from([b"INCRBY u8 1 99", b"GET i5 #2", b"SET i64 3 -1 GET u1 0"]).map(bytes.split)),
+    form(
+        b"SETRANGE",
+        keys,
+        st.sampled_from([b"0", b"3", b"20", b"-1", b"x", b"536870912", b"9223372036854775807"]),
+        values,
+    ),
+    form(
+        b"SETBIT", keys, st.sampled_from([b"0", b"9", b"100", b"-1", b"536870912"]), st.sampled_from([b"0", b"1", b"2"])
+    ),
+    form(
+        b"BITFIELD", keys, st.sampled_from([b"INCRBY u8 1 99", b"GET i5 #2", b"SET i64 3 -1 GET u1 0"]).map(bytes.split)
+    ),
     form(b"BITOP", st.sampled_from([b"AND", b"NOT", b"or"]), key_lists),
     form(b"BITCOUNT", keys),
     form(b"PFCOUNT", keys, keys),  # With a single key, Redis changes the string.
@@ -98,7 +167,9 @@ FORMS = [
     *[form(name, keys, integers) for name in (b"INCRBY", b"DECRBY")],
     form(b"INCRBYFLOAT", keys, floats),
     form(b"EXPIRE", keys, delays, conditions_from_now),
-    form(b"PEXPIRE", keys, st.sampled_from([b"100000", b"0", b"-1", b"x", b"9223372036854775807"]), conditions_from_now),
+    form(
+        b"PEXPIRE", keys, st.sampled_from([b"100000", b"0", b"-1", b"x", b"9223372036854775807"]), conditions_from_now
+    ),
     *[form(name, keys, dates, conditions) for name in (b"EXPIREAT", b"PEXPIREAT")],
     form(b"PEXPIRETIME", keys),
     *[form(name) for name in (b"MULTI", b"EXEC", b"DISCARD", b"PING")],
@@ -110,14 +181,19 @@ NAMES = [
     b"DEL", b"EXISTS", b"EXPIRE", b"PEXPIREAT", b"TTL", b"PING", b"ECHO", b"MULTI", b"EXEC", b"nosuch", b"", b"SELECT", b"STRLEN",
     b"CLIENT",
 ]  # fmt: skip
-wild = st.tuples(st.sampled_from(NAMES), st.lists(keys | words | integers, max_size=5)).map(lambda drawn: [drawn[0], *drawn[1]])
+wild = st.tuples(st.sampled_from(NAMES), st.lists(keys | words | integers, max_size=5)).map(
+    lambda drawn: [drawn[0], *drawn[1]]
+)
 commands = st.one_of(*FORMS, *FORMS, wild)
 packets = st.lists(st.lists(commands, min_size=1, max_size=6), min_size=1, max_size=12)
 
 
 @pytest.fixture(scope="module")
 def cluster_stock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    with stock_server(tmp_path_factory.mktemp("redis"), "--cluster-enabled", "yes") as path, StockConnection(path) as client:
+    with (
+        stock_server(tmp_path_factory.mktemp("redis"), "--cluster-enabled", "yes") as path,
+        StockConnection(path) as client,
+    ):
         client.ask("CLUSTER ADDSLOTSRANGE 0 16383")
         yield path
 
@@ -148,8 +224,12 @@ def is_comparable(command: Command) -> bool:
 
 @pytest.mark.parametrize("nodes", [1, 3])
 @given(packets=packets, coolings=st.lists(st.booleans(), min_size=12, max_size=12))
-@settings(max_examples=80, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
-def test_keys_on_disk_behave_as_in_redis(stock: Path, nodes: int, packets: list[list[Command]], coolings: list[bool]) -> None:
+@settings(
+    max_examples=80, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
+)
+def test_keys_on_disk_behave_as_in_redis(
+    stock: Path, nodes: int, packets: list[list[Command]], coolings: list[bool]
+) -> None:
     prefix = b"%d:" % next(_examples)
     world = World(nodes, epoch_ms=time.time_ns() // 1_000_000, maxmemory="1gb")
     ours = world.connect()
@@ -164,7 +244,9 @@ def test_keys_on_disk_behave_as_in_redis(stock: Path, nodes: int, packets: list[
 
 
 @given(packets=packets, protocol=st.sampled_from([2, 3]), index=st.integers(0, 4))
-@settings(max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
+@settings(
+    max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]
+)
 def test_any_sequence_of_commands_gets_the_replies_of_redis(
     stock: Path, world: World, packets: list[list[Command]], protocol: int, index: int
 ) -> None:

@@ -19,17 +19,23 @@ from tests.support.stock import StockConnection, stock_server
 
 pytestmark = pytest.mark.stock("redis-server")
 
-integers = st.integers(-(2**63), 2**63 - 1) | st.integers(-9000, 9000) | st.sampled_from([2**power - 1 for power in range(63)])
+integers = (
+    st.integers(-(2**63), 2**63 - 1) | st.integers(-9000, 9000) | st.sampled_from([2**power - 1 for power in range(63)])
+)
 lengths = st.sampled_from([1, 63, 64, 300, 4095, 4096, 17000])
 elements = (
     integers.map(lambda number: b"%d" % number)
     | st.binary(max_size=40)
     | st.builds(lambda piece, length: piece * (length // len(piece) + 1), st.binary(min_size=1, max_size=9), lengths)
 )
-scores = st.floats(allow_nan=False).map(lambda score: repr(score + 0.0).encode()) | integers.map(lambda number: b"%d" % number)
+scores = st.floats(allow_nan=False).map(lambda score: repr(score + 0.0).encode()) | integers.map(
+    lambda number: b"%d" % number
+)
 several = st.lists(elements, min_size=1, max_size=20, unique=True)
 many = st.integers(100, 700).map(lambda count: [b"%d" % number for number in range(count)])
-pairs = st.dictionaries(elements, elements, min_size=1, max_size=20).map(lambda drawn: [word for pair in drawn.items() for word in pair])
+pairs = st.dictionaries(elements, elements, min_size=1, max_size=20).map(
+    lambda drawn: [word for pair in drawn.items() for word in pair]
+)
 scored = st.dictionaries(elements, scores, min_size=1, max_size=20).map(
     lambda drawn: [word for name in drawn for word in (drawn[name], name)]
 )
@@ -54,7 +60,9 @@ def check_equal(theirs: StockConnection, payload: bytes) -> None:
     assert leader("RESTORE", "k", 0, payload) == b"+OK\r\n"
     leader.end_turn()
     again = decoded(leader("DUMP", "k"))
-    assert theirs.ask("DEL a b", [b"RESTORE", b"a", b"0", payload], [b"RESTORE", b"b", b"0", again]).endswith(b"+OK\r\n+OK\r\n")
+    assert theirs.ask("DEL a b", [b"RESTORE", b"a", b"0", payload], [b"RESTORE", b"b", b"0", again]).endswith(
+        b"+OK\r\n+OK\r\n"
+    )
     ours, expected = decoded(theirs.ask("DEBUG DIGEST-VALUE b a"))
     assert ours == expected
 
@@ -76,7 +84,9 @@ def test_streams_come_back_equal(stock: Path, entries: list[list[bytes]], remove
         theirs.ask("FLUSHALL", "XGROUP CREATE k g 0 MKSTREAM")
         theirs.ask(*[[b"XADD", b"k", entry_id, *words, *words] for entry_id, words in zip(ids, entries, strict=False)])
         theirs.ask(
-            "XREADGROUP GROUP g c COUNT 7 STREAMS k >", "XACK k g 10-1", [b"XDEL", b"k", b"1-1", *[ids[number] for number in removed]]
+            "XREADGROUP GROUP g c COUNT 7 STREAMS k >",
+            "XACK k g 10-1",
+            [b"XDEL", b"k", b"1-1", *[ids[number] for number in removed]],
         )
         payload = decoded(theirs.ask("DUMP k"))
         check_equal(theirs, payload)
@@ -104,7 +114,10 @@ def test_streams_with_extreme_ids_are_read(stock: Path) -> None:
 
 def ziplist(entries: list[bytes]) -> bytes:
     """Pack a ziplist as a string. The entries have their encoding, but not the size of the previous one."""
-    sizes = [0, *[len(entry) + (5 if number and len(entries[number - 1]) > 250 else 1) for number, entry in enumerate(entries)]]
+    sizes = [
+        0,
+        *[len(entry) + (5 if number and len(entries[number - 1]) > 250 else 1) for number, entry in enumerate(entries)],
+    ]
     body = b"".join(
         (bytes((size,)) if size < 254 else b"\xfe" + size.to_bytes(4, "little")) + entry
         for size, entry in zip(sizes, entries, strict=False)
@@ -175,7 +188,15 @@ def test_damaged_values_are_refused_and_do_no_harm(stock: Path, words: str) -> N
     assert refused > 500
 
 
-payloads = [sealed(b"\0\1x"), sealed(b"\1\1\1x"), sealed(b"\2\0"), sealed(b"\6"), sealed(b"\0\1x")[:-1] + b"?", b"", b"x" * 9]
+payloads = [
+    sealed(b"\0\1x"),
+    sealed(b"\1\1\1x"),
+    sealed(b"\2\0"),
+    sealed(b"\6"),
+    sealed(b"\0\1x")[:-1] + b"?",
+    b"",
+    b"x" * 9,
+]
 commands = forms(
     *["RESTORE key ttl payload", "RESTORE key ttl payload chosen", "RESTORE key date payload ABSTTL chosen"] * 3,
     "DUMP none", "LRANGE key 0 -1", "SETNX key x",
@@ -196,10 +217,15 @@ def test_options_and_errors_are_those_of_redis(stock: Path, commands: list[Comma
 def test_the_expiry_counts_from_now_or_is_a_date() -> None:
     leader = Leader()
     for payload in payloads[:2]:
-        for ttl, words, at_ms in ((1500, [], leader.keys.now_ms + 1500), (4102444800000, ["ABSTTL"], 4102444800000), (0, [], None)):
+        for ttl, words, at_ms in (
+            (1500, [], leader.keys.now_ms + 1500),
+            (4102444800000, ["ABSTTL"], 4102444800000),
+            (0, [], None),
+        ):
             assert leader("RESTORE", "k", ttl, payload, "REPLACE", *words) == b"+OK\r\n"
             leader.end_turn()
             assert leader.keys.expire_at_ms(b"k") == at_ms
-        # The sum overflowed, and PEXPIRETIME replied with a number that clients cannot read. Only small times to live were tested.
+        # The sum overflowed, and PEXPIRETIME replied with a number that clients cannot read. Only small times to live
+        # were tested.
         leader("RESTORE", "k", 2**63 - 1, payload, "REPLACE")
         assert leader("PEXPIRETIME", "k") == b":%d\r\n" % (2**63 - 1)

@@ -15,8 +15,16 @@ from tests.support.beside_redis import Command, Words, compare, forms, mostly, o
 NAMES = [b"%d" % number for number in range(40)]
 key = mostly([b"a", b"a", b"a", b"b", b"none"], b"string")
 degrees = st.floats(-86, 86).map(lambda number: f"{number:.6f}".encode())
-longitude = mostly([b"13.361389", b"15.087269", b"13.5", b"-179.99", b"179.99", b"0"], b"180", b"-180", b"180.1", b"x", b"nan") | degrees
-latitude = mostly([b"38.115556", b"37.502669", b"38", b"84.9", b"-67", b"0"], b"85.05112878", b"-85.05112878", b"86", b"", b"inf") | degrees
+longitude = (
+    mostly([b"13.361389", b"15.087269", b"13.5", b"-179.99", b"179.99", b"0"], b"180", b"-180", b"180.1", b"x", b"nan")
+    | degrees
+)
+latitude = (
+    mostly(
+        [b"38.115556", b"37.502669", b"38", b"84.9", b"-67", b"0"], b"85.05112878", b"-85.05112878", b"86", b"", b"inf"
+    )
+    | degrees
+)
 size = mostly([b"0", b"1", b"100", b"200.5", b"3000", b"9000", b"inf", b"1e300"], b"-1", b"x", b"1e9")
 unit = mostly([b"km", b"KM", b"m", b"mi", b"ft"], b"x", b"")
 fields = options("", "", "WITHDIST", "withcoord", "WITHHASH WITHDIST WITHCOORD", odd=("x",))
@@ -79,7 +87,11 @@ def test_searches_all_over_the_world_find_what_redis_finds(stock: Path) -> None:
     commands: list[Command] = [[b"GEOADD", b"a", *place(), b"%d" % number] for number in range(500)]
     for _ in range(500):
         size = b"%.3f" % 10 ** rng.uniform(0, 4.3)
-        shape = [b"BYRADIUS", size, b"km"] if rng.random() < 0.5 else [b"BYBOX", size, b"%.3f" % 10 ** rng.uniform(0, 4.3), b"km"]
+        shape = (
+            [b"BYRADIUS", size, b"km"]
+            if rng.random() < 0.5
+            else [b"BYBOX", size, b"%.3f" % 10 ** rng.uniform(0, 4.3), b"km"]
+        )
         commands.append([b"GEOSEARCH", b"a", b"FROMLONLAT", *place(), *shape])
         # Finding the nearest members is another way than finding all.
         commands.append([*commands[-1], b"COUNT", b"%d" % rng.randint(1, 5)])

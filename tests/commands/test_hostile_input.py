@@ -50,13 +50,17 @@ INPUTS = {
     "HTTP in any case": packed("hOST: x") + packed("SET k 9"),
     "commands before HTTP": packed("SET k 1") + packed("INCR k") + packed("post /") + packed("INCR k"),
     "SSH": b"SSH-2.0-OpenSSH_9.2\r\n",
-    "commands before the fault": packed("SET k 1") + packed("INCR k") + packed("GET k") + b"*1\r\n:1\r\n" + packed("INCR k"),
+    "commands before the fault": packed("SET k 1")
+    + packed("INCR k")
+    + packed("GET k")
+    + b"*1\r\n:1\r\n"
+    + packed("INCR k"),
     "a fault in the middle of a transaction": packed("MULTI") + packed("SET k 9") + b"*x\r\n" + packed("EXEC"),
 }
 
 WHOLE = {"a long line with an end", "HTTP GET", "commands before HTTP"}
-"""Input whose reply depends on the chunks: a long line is accepted if it arrives at once, and commands in the same packet as HTTP get
-no replies."""
+"""Input whose reply depends on the chunks: a long line is accepted if it arrives at once, and commands in the same
+packet as HTTP get no replies."""
 
 
 def chunks_of(data: bytes, size: int) -> list[bytes]:

@@ -16,7 +16,13 @@ from tests.support.stock import StockConnection
 key = mostly([b"a", b"a", b"b", b"c", b"none"], b"list", b"text")
 elements = st.lists(st.binary(max_size=20) | st.integers(0, 99).map(lambda number: b"%d" % number), max_size=6)
 many = st.integers(1, 400).map(lambda count: [b"%d" % number for number in range(count)])
-HEADERS = [b"HYLL", b"HYLL".ljust(16, b"\0"), b"HYLL\2".ljust(16, b"\0"), b"HYLL\1".ljust(16, b"\0"), b"HYLL\1".ljust(15, b"\0") + b"\x80"]
+HEADERS = [
+    b"HYLL",
+    b"HYLL".ljust(16, b"\0"),
+    b"HYLL\2".ljust(16, b"\0"),
+    b"HYLL\1".ljust(16, b"\0"),
+    b"HYLL\1".ljust(15, b"\0") + b"\x80",
+]
 RUNS = [b"", b"\x7f\xff" * 2, b"\x7f", b"\x7f\xfe", b"\x7f\xfe\x80", b"\x7f\xfe\x81"]
 commands_on_counts = forms(
     *["PFADD key elements", "PFADD key many"] * 3, "PFMERGE key keys", "PFMERGE key", "PFCOUNT key", "PFCOUNT keys", "DEL key",

@@ -37,12 +37,30 @@ def test_fields_that_dashboards_read_exist() -> None:
 def test_sections() -> None:
     client = World(1).connect()
     ours = ["Respkv", "Quorum", "Hints", "Repair", "Ring"]
-    default = ["Server", "Clients", "Memory", "Persistence", "Stats", "Replication", "CPU", "Modules", "Errorstats", "Cluster", "Keyspace"]
+    default = [
+        "Server",
+        "Clients",
+        "Memory",
+        "Persistence",
+        "Stats",
+        "Replication",
+        "CPU",
+        "Modules",
+        "Errorstats",
+        "Cluster",
+        "Keyspace",
+    ]
     assert titles(client) == titles(client, "default") == default + ours
     everything = [*default[:8], "Commandstats", "Errorstats", "Latencystats", "Cluster", "Keyspace", *ours]
     assert titles(client, "all") == titles(client, "EVERYTHING") == everything
     assert titles(client, "memory", "Server") == ["Server", "Memory"]
-    assert titles(client, "default", "commandstats") == [*default[:8], "Commandstats", "Errorstats", *default[9:], *ours]
+    assert titles(client, "default", "commandstats") == [
+        *default[:8],
+        "Commandstats",
+        "Errorstats",
+        *default[9:],
+        *ours,
+    ]
     assert client("INFO", "nosuch") == b""
 
 
@@ -58,7 +76,9 @@ def test_memory_of_the_process_and_of_the_records(maxmemory: str) -> None:
     world = World(1, maxmemory=maxmemory)
     client = world.connect()
     # The current value can exceed the peak, because it is read later.
-    world.processes[0].node.context.facts.update(rss_bytes=60 << 20, rss_peak_bytes=59 << 20, rss_startup_bytes=40 << 20)
+    world.processes[0].node.context.facts.update(
+        rss_bytes=60 << 20, rss_peak_bytes=59 << 20, rss_startup_bytes=40 << 20
+    )
     for number in range(50):
         client("SET", f"key:{number}", "x" * 100)
     world.run(2.0)

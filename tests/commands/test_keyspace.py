@@ -185,7 +185,10 @@ def test_a_node_that_lacks_the_partition_is_asked_again() -> None:
     only.processes[0].node.replica.holds = [False] * 64
     client = only.connect()
     reply = client("KEYS", "*")
-    assert str(reply) == f"TIMEOUT node {only.addresses[0].node[:8]} said ERR this node does not hold all of these partitions"
+    assert (
+        str(reply)
+        == f"TIMEOUT node {only.addresses[0].node[:8]} said ERR this node does not hold all of these partitions"
+    )
 
 
 @pytest.mark.parametrize("key", [b"", b"-1"])

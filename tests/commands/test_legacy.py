@@ -38,10 +38,15 @@ def test_preference_list_ring_and_hints_while_a_node_is_down():
     assert client("RESPKV", "PREFLIST", "a") == expected
     ring = pairs(client("RESPKV", "RING"))
     members = [pairs(each) for each in ring["members"]]
-    assert (list(ring), list(members[0])) == (["epoch", "hash", "size", "members"], ["id", "address", "zone", "partitions", "state"])
+    assert (list(ring), list(members[0])) == (
+        ["epoch", "hash", "size", "members"],
+        ["id", "address", "zone", "partitions", "state"],
+    )
     assert sum(each["partitions"] for each in members) == ring["size"]
     assert [each["id"] for each in members if each["state"] == b"down"] == [down.encode()]
-    with_hint = world.connect(next(at for at, each in enumerate(world.addresses) if each.node.encode() == expected[3][0]))
+    with_hint = world.connect(
+        next(at for at, each in enumerate(world.addresses) if each.node.encode() == expected[3][0])
+    )
     (hints,) = map(pairs, with_hint("RESPKV", "HINTS"))
     assert hints.pop("oldest_s") in {2, 3}
     assert hints == {"owner": down.encode(), "held": 1, "held_by_all": 1, "closed": b"no"}
@@ -120,7 +125,11 @@ def test_without_hinted_handoff_replicas_are_marked_for_repair():
     world.run(2.0)
     assert client("SET", "a", "1") == b"OK"
     world.run(3.0)
-    assert [info(client)[f"respkv_{name}"] for name in ("hinted_handoff", "hints_held", "pairs_marked")] == ["no", "0", "1"]
+    assert [info(client)[f"respkv_{name}"] for name in ("hinted_handoff", "hints_held", "pairs_marked")] == [
+        "no",
+        "0",
+        "1",
+    ]
     assert json.loads(client("RESPKV", "STATUS"))["cluster"]["handoff"] == "no"
 
 
@@ -128,7 +137,10 @@ def test_a_change_of_n_shows_from_config_set_to_its_end():
     world = World(4, replication_factor="2")
     client = world.connect()
     assert client("CONFIG", "SET", "replication-factor", "3") == b"OK"
-    assert (info(client)["respkv_resize"], info(client)["respkv_changing"]) == ("from=2,to=3,stage=preparing,done=0/4", "1")
+    assert (info(client)["respkv_resize"], info(client)["respkv_changing"]) == (
+        "from=2,to=3,stage=preparing,done=0/4",
+        "1",
+    )
     seen = set()
     while (status := json.loads(client("RESPKV", "STATUS")))["cluster"]["resize"]:
         seen |= {status["cluster"]["resize"]["stage"], *(node["resize"] for node in status["nodes"])}

@@ -28,7 +28,10 @@ words: dict[str, st.SearchStrategy[Any]] = {
     "end": st.sampled_from([b"LEFT", b"right", b"x"]),
     "side": st.sampled_from([b"BEFORE", b"after", b"x"]),
     "options": st.lists(
-        st.tuples(st.sampled_from([b"COUNT", b"rank", b"MAXLEN", b"x"]), st.integers(-3, 4).map(lambda number: b"%d" % number)), max_size=3
+        st.tuples(
+            st.sampled_from([b"COUNT", b"rank", b"MAXLEN", b"x"]), st.integers(-3, 4).map(lambda number: b"%d" % number)
+        ),
+        max_size=3,
     ).map(lambda pairs: [word for pair in pairs for word in pair]),
 }
 writes = forms(
@@ -52,7 +55,9 @@ def test_replies_are_those_of_redis(stock: Path, commands: list[Command], resp: 
 
 def test_lpos_refuses_a_rank_without_an_opposite() -> None:
     """Redis 7.2 does. 7.0 took it for -1."""
-    assert Leader()("LPOS", "k", "x", "RANK", -(2**63)).startswith(b"-ERR value is out of range, value must between -9223372036854775807")
+    assert Leader()("LPOS", "k", "x", "RANK", -(2**63)).startswith(
+        b"-ERR value is out of range, value must between -9223372036854775807"
+    )
 
 
 @pytest.mark.parametrize("side", ["BEFORE", "AFTER"])
@@ -71,7 +76,10 @@ def test_many_insertions_at_one_element_need_little_room(side: str) -> None:
 
 
 def test_many_elements_are_removed_in_one_pass() -> None:
-    """To remove one from the middle of the list takes time in proportion to its length. Replicas remove them the same way."""
+    """To remove one from the middle of the list takes time in proportion to its length.
+
+    Replicas remove them the same way.
+    """
     leader = Leader()
     leader("RPUSH", "k", *[number % 2 for number in range(100_000)])
     assert leader("LREM", "k", 0, 1) == b":50000\r\n"

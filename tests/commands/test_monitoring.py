@@ -133,10 +133,16 @@ def test_debug_is_off_unless_it_is_allowed() -> None:
     assert str(World(1).connect()("DEBUG", "SLEEP", "0")).startswith("ERR DEBUG command not allowed.")
     client = World(1, enable_debug_command="yes").connect()
     client("SET", "k", "12")
-    assert client("DEBUG", "OBJECT", "k") == b"Value at:0x0 refcount:1 encoding:int serializedlength:3 lru:0 lru_seconds_idle:0"
+    assert (
+        client("DEBUG", "OBJECT", "k")
+        == b"Value at:0x0 refcount:1 encoding:int serializedlength:3 lru:0 lru_seconds_idle:0"
+    )
     assert str(client("DEBUG", "OBJECT", "none")) == "ERR no such key"
     assert client("DEBUG", "SET-ACTIVE-EXPIRE", "0") == b"OK"
-    assert str(client("DEBUG", "SEGFAULT")) == "ERR unknown subcommand or wrong number of arguments for 'SEGFAULT'. Try DEBUG HELP."
+    assert (
+        str(client("DEBUG", "SEGFAULT"))
+        == "ERR unknown subcommand or wrong number of arguments for 'SEGFAULT'. Try DEBUG HELP."
+    )
 
 
 def test_waitaof_counts_copies_on_disks() -> None:

@@ -18,14 +18,25 @@ def test_hints_can_be_decoded(counts: dict[str, int]) -> None:
     assert len(text) <= APPLICATION_TEXT_LEN_MAX
     told = decode_hints(text)
     assert (
-        told.items() <= {owner[:ID_DIGITS]: count for owner, count in sorted(counts.items(), key=lambda item: (item[1], item[0]))}.items()
+        told.items()
+        <= {
+            owner[:ID_DIGITS]: count for owner, count in sorted(counts.items(), key=lambda item: (item[1], item[0]))
+        }.items()
     )
     if len(counts) <= 12:
         assert len(told) == len({owner[:ID_DIGITS] for owner in counts})
 
 
 def test_malformed_hints_are_ignored() -> None:
-    assert [decode_hints(text) for text in (None, 7, "", "x", "a:", "a:-1", "a:b,c:3,:")] == [{}, {}, {}, {}, {}, {}, {"c": 3}]
+    assert [decode_hints(text) for text in (None, 7, "", "x", "a:", "a:-1", "a:b,c:3,:")] == [
+        {},
+        {},
+        {},
+        {},
+        {},
+        {},
+        {"c": 3},
+    ]
 
 
 def test_replicas_that_lack_writes_are_not_asked_for_keys() -> None:

@@ -90,19 +90,27 @@ def test_key_shows_what_a_copy_of_a_collection_lacks() -> None:
     world.run(60.0)
     client("SADD", "s", "c")
     found = whereabouts(client, "s").replicas
-    assert [(replica.state, replica.type, replica.size, replica.lacks_ms) for replica in found] == [("in step", "set", 3, None)] * 3
+    assert [(replica.state, replica.type, replica.size, replica.lacks_ms) for replica in found] == [
+        ("in step", "set", 3, None)
+    ] * 3
     client("INCRBY", "n", 100)
-    assert {(replica.state, replica.type, replica.size) for replica in whereabouts(client, "n").replicas} == {("in step", "string", 3)}
+    assert {(replica.state, replica.type, replica.size) for replica in whereabouts(client, "n").replicas} == {
+        ("in step", "string", 3)
+    }
     store.forget(partition, b"s")
     store.merge(partition, b"s", before)
     stale, whole, _ = whereabouts(client, "s").replicas
     assert (stale.state, stale.size) == ("stale", 2)
     assert stale.lacks_ms is not None
     first_ms, last_ms = stale.lacks_ms
-    assert (first_ms, last_ms) == tuple(int(replica.version.partition(".")[0]) for replica in (stale, whole) if replica.version)
+    assert (first_ms, last_ms) == tuple(
+        int(replica.version.partition(".")[0]) for replica in (stale, whole) if replica.version
+    )
     # This node leads the key, and asks the others before it answers.
     assert client("SCARD", "s") == 3
-    counted = dict(line.split(":", 1) for line in world.connect(victim)("INFO", "respkv").decode().splitlines() if ":" in line)
+    counted = dict(
+        line.split(":", 1) for line in world.connect(victim)("INFO", "respkv").decode().splitlines() if ":" in line
+    )
     assert counted["respkv_leader_caught_up"] == "1"
     assert int(counted["respkv_collection_merges"]) > 0
 

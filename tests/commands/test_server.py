@@ -43,7 +43,10 @@ def test_a_node_that_stops_answers_first(words: tuple[str, ...], reply: bytes) -
 
 
 def test_a_node_that_stops_does_not_wait_for_the_disk_for_others() -> None:
-    """With `maxmemory`, other nodes always ask for keys that have to be loaded. So it stopped only after `shutdown-timeout`."""
+    """With `maxmemory`, other nodes always ask for keys that have to be loaded.
+
+    So it stopped only after `shutdown-timeout`.
+    """
     world = World(3)
     client, process = world.connect(), world.processes[1]
     keys = [b"k%d" % number for number in range(20)]
@@ -95,7 +98,10 @@ def test_slowlog_keeps_short_lines_and_hides_passwords() -> None:
     assert shown([b"config", b"set", b"timeout", b"1", b"nosuch", b"secret?"])[3:] == [b"1", b"nosuch", b"(redacted)"]
     # Without quotes, a password may have become several words.
     assert shown([b"AUTH", b"default", b"my", b"secret"]) == [b"AUTH", *[b"(redacted)"] * 3]
-    assert shown([b"CONFIG", b"SET", b"port", b"1", b"requirepass", b"my", b"secret"])[4:] == [b"requirepass", *[b"(redacted)"] * 2]
+    assert shown([b"CONFIG", b"SET", b"port", b"1", b"requirepass", b"my", b"secret"])[4:] == [
+        b"requirepass",
+        *[b"(redacted)"] * 2,
+    ]
 
 
 def test_each_container_has_help() -> None:
@@ -110,7 +116,12 @@ def test_each_container_has_help() -> None:
 def test_commands_about_commands_and_memory() -> None:
     client = World(3).connect()
     assert len(client("COMMAND", "LIST")) > client("COMMAND", "COUNT") > 200
-    assert set(client("COMMAND", "LIST", "FILTERBY", "PATTERN", "x*d")) == {b"xread", b"xadd", b"xgroup|setid", b"xsetid"}
+    assert set(client("COMMAND", "LIST", "FILTERBY", "PATTERN", "x*d")) == {
+        b"xread",
+        b"xadd",
+        b"xgroup|setid",
+        b"xsetid",
+    }
     assert b"script|kill" in client("COMMAND", "LIST", "FILTERBY", "ACLCAT", "scripting")
     assert client("COMMAND", "LIST", "FILTERBY", "MODULE", "json") == []
     assert str(client("COMMAND", "LIST", "FILTERBY", "x")) == "ERR syntax error"
@@ -122,4 +133,6 @@ def test_commands_about_commands_and_memory() -> None:
     stats = client("MEMORY", "STATS")
     assert dict(zip(stats[::2], stats[1::2], strict=True))[b"keys.count"] == 1
     assert [client("MEMORY", "PURGE"), client("CLUSTER", "MYSHARDID")] == [b"OK", client("CLUSTER", "MYID")]
-    assert {link[3] for link in client("CLUSTER", "LINKS")} < {process.node.me.encode() for process in client.world.processes}
+    assert {link[3] for link in client("CLUSTER", "LINKS")} < {
+        process.node.me.encode() for process in client.world.processes
+    }

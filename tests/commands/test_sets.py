@@ -21,7 +21,15 @@ member = st.sampled_from([b"1", b"2", b"3", b"x", b"", b"\r\n"])
 count = st.sampled_from([b"0", b"1", b"2", b"5", b"-1", b"-3", b"x", b"9223372036854775808", b"-9223372036854775808"])
 numkeys = st.sampled_from([b"1", b"2", b"0", b"9", b"x"])
 limit = st.sampled_from(
-    [[], [b"LIMIT", b"1"], [b"limit", b"0"], [b"LIMIT", b"-1"], [b"LIMIT"], [b"x", b"1"], [b"LIMIT", b"2", b"LIMIT", b"1"]]
+    [
+        [],
+        [b"LIMIT", b"1"],
+        [b"limit", b"0"],
+        [b"LIMIT", b"-1"],
+        [b"LIMIT"],
+        [b"x", b"1"],
+        [b"LIMIT", b"2", b"LIMIT", b"1"],
+    ]
 )
 scan_options = st.lists(st.sampled_from([b"COUNT", b"match", b"TYPE", b"100", b"*", b"[1-2]", b"0", b"x"]), max_size=4)
 writes = forms(
@@ -96,7 +104,11 @@ def test_a_reply_has_a_limit() -> None:
     leader = filled(1)
     leader("HSET", "h", "field", b"x" * 100_000)
     leader("SADD", "long", b"x" * 100_000)
-    for line in (("SRANDMEMBER", "s", -REPEATED_MAX - 1), ("SRANDMEMBER", "long", -1000), ("HRANDFIELD", "h", -1000, "WITHVALUES")):
+    for line in (
+        ("SRANDMEMBER", "s", -REPEATED_MAX - 1),
+        ("SRANDMEMBER", "long", -1000),
+        ("HRANDFIELD", "h", -1000, "WITHVALUES"),
+    ):
         assert leader(*line).startswith(b"-ERR value is out of range")
     assert leader("HRANDFIELD", "h", -2) == b"*2\r\n$5\r\nfield\r\n$5\r\nfield\r\n"
 

@@ -178,7 +178,16 @@ def test_a_single_writer_never_makes_siblings(world: World) -> None:
 
 
 NOT_REPLACING = ["EXPIRE {} 1000", "PERSIST {}", "GETEX {} EX 1000", "SET {} mine NX", "SETNX {} mine"]
-REPLACING = ["INCR {}", "APPEND {} 5", "GETSET {} 7", "SETRANGE {} 0 9", "SET {} 7 XX", "SET {} 7 GET", "DEL {}", "MSETNX {}2 1 {}3 1"]
+REPLACING = [
+    "INCR {}",
+    "APPEND {} 5",
+    "GETSET {} 7",
+    "SETRANGE {} 0 9",
+    "SET {} 7 XX",
+    "SET {} 7 GET",
+    "DEL {}",
+    "MSETNX {}2 1 {}3 1",
+]
 
 
 def test_only_writes_that_replace_the_value_use_up_what_was_read() -> None:
@@ -203,7 +212,12 @@ def test_a_set_that_was_refused_can_be_repeated() -> None:
     clients[0].ask("SET k old")
     for client in clients:
         client.ask("GET k")
-    assert [client.ask(f"SET k {number}")[:4] for number, client in enumerate(clients)] == [b"+OK\r", b"+OK\r", b"-TOO", b"-TOO"]
+    assert [client.ask(f"SET k {number}")[:4] for number, client in enumerate(clients)] == [
+        b"+OK\r",
+        b"+OK\r",
+        b"-TOO",
+        b"-TOO",
+    ]
     assert clients[3].ask("SET k 3").startswith(b"-TOOMANYSIBLINGS")
     assert siblings(world, "k") == {"0", "1"}
     assert b"respkv_keys_with_siblings:1\r\n" in clients[0].ask("INFO respkv")
@@ -240,7 +254,9 @@ def test_a_set_whose_link_broke_can_be_repeated(line: str) -> None:
     client.ask("SET k old", "GET k")
     other.ask("GET k", "SET k unseen")
     client.post(line)
-    world.arrive(index, (turns.PEER_CLOSED, world.nodes[leader].me, "reset"), (turns.PEER_OPENED, world.nodes[leader].me))
+    world.arrive(
+        index, (turns.PEER_CLOSED, world.nodes[leader].me, "reset"), (turns.PEER_OPENED, world.nodes[leader].me)
+    )
     assert client.replies(1).startswith(b"-TIMEOUT")
     assert client.ask(line) == b"+OK\r\n"
     assert siblings(world, "k") == {"unseen", "retried"}
@@ -319,7 +335,10 @@ def test_contexts_of_other_keys_and_forged_contexts_are_refused(world: World) ->
     client = world.connect(0)
     client.ask("SET k v", "SET other v")
     context, _ = context_and_values(client, "other")
-    assert client.ask([b"RESPKV", b"RESOLVE", b"k", context, b"lost"]) == b"-ERR invalid context: it was given for another key\r\n"
+    assert (
+        client.ask([b"RESPKV", b"RESOLVE", b"k", context, b"lost"])
+        == b"-ERR invalid context: it was given for another key\r\n"
+    )
     first, last = bytes(7) + b"\x01" + b"actor-aa", b"\xff" * 16
     later = last + b"\0\0"
     hidden = first + b"\x03\0" + last + b"\0\x01\0\0" + first
@@ -397,7 +416,9 @@ def test_a_vector_does_not_grow_with_what_happens_to_other_keys(world: World) ->
         for node in world.nodes:
             node.store.forget(partition(key), key)
     for key in others:
-        assert client.ask([b"SET", b"{hot}" + key, b"v"], [b"DEL", b"{hot}" + key], "INCR hot").startswith(b"+OK\r\n:1\r\n")
+        assert client.ask([b"SET", b"{hot}" + key, b"v"], [b"DEL", b"{hot}" + key], "INCR hot").startswith(
+            b"+OK\r\n:1\r\n"
+        )
         for node in world.nodes:
             # All replicas drop the record, so none of them has lost anything.
             node.store.forget(partition(b"hot"), b"{hot}" + key, by_all=True)

@@ -10,7 +10,9 @@ TRIES = range(8)
 
 
 @pytest.mark.parametrize("seed", TRIES)
-@pytest.mark.parametrize(("last", "left"), [("SET k2 v2", b"v2"), ("SET k2 6", b"6"), ("INCR k2", b"6"), ("DEL k2", None)])
+@pytest.mark.parametrize(
+    ("last", "left"), [("SET k2 v2", b"v2"), ("SET k2 6", b"6"), ("INCR k2", b"6"), ("DEL k2", None)]
+)
 def test_a_slow_write_does_not_replace_a_later_one(seed: int, last: str, left: bytes | None) -> None:
     world = World(3, seed=seed, read_quorum="2", write_quorum="2", sloppy_quorum="no", speculative_retry="0")
     slow, fast = world.connect(0), world.connect(2)

@@ -15,10 +15,16 @@ from tests.support.keyspace_alone import Leader
 SCORES = [b"0", b"1", b"2", b"-1", b"1.5", b"-0.25", b"1e3", b"inf", b"-inf", b"+3", b".5", b"5."]
 score = mostly(SCORES, b"nan", b"", b" 1", b"1 ", b"1_0", b"abc", b"1e400", b"1e-400", b"NX", b"0e999")
 member = st.sampled_from([b"a", b"b", b"c", b"d", b"aa", b"", b"\xff\x00"])
-pairs = st.lists(st.tuples(score, member), min_size=1, max_size=4).map(lambda drawn: [word for pair in drawn for word in pair])
+pairs = st.lists(st.tuples(score, member), min_size=1, max_size=4).map(
+    lambda drawn: [word for pair in drawn for word in pair]
+)
 index = mostly([b"0", b"1", b"2", b"3", b"-1", b"-2", b"-3", b"10", b"-10"], b"x", b"", b"01", b"1.5")
 bound = mostly(
-    [b"-inf", b"+inf", b"(1", b"(0", b"1", b"0", b"2", b"(inf", b"(-inf", b"1.5", b"-1", b" 1", b"1e400"], b"x", b"(", b"", b"nan"
+    [b"-inf", b"+inf", b"(1", b"(0", b"1", b"0", b"2", b"(inf", b"(-inf", b"1.5", b"-1", b" 1", b"1e400"],
+    b"x",
+    b"(",
+    b"",
+    b"nan",
 )
 name_bound = mostly([b"-", b"+", b"[b", b"(b", b"[", b"(", b"(c", b"[aa"], b"b", b"", b"-x")
 vocabulary: dict[str, Words] = {
@@ -33,13 +39,20 @@ vocabulary: dict[str, Words] = {
     "bound": bound,
     "name": name_bound,
     "scored": options("", "WITHSCORES", "withscores", odd=("oops",)),
-    "limit": options("", "LIMIT 0 2", "LIMIT 1 -1", "limit 1 1", "LIMIT -1 2", "LIMIT 5 5", "LIMIT 0 0", odd=("LIMIT 1", "LIMIT x 1")),
+    "limit": options(
+        "", "LIMIT 0 2", "LIMIT 1 -1", "limit 1 1", "LIMIT -1 2", "LIMIT 5 5", "LIMIT 0 0", odd=("LIMIT 1", "LIMIT x 1")
+    ),
     "rev": options("", "REV", "rev", odd=("REV REV",)),
     "count": mostly([b"0", b"1", b"2", b"5"], b"-1", b"x"),
     "two": mostly([b"2"], b"1", b"3", b"0", b"x", b"9", b"-1"),
     "end": options("MIN", "max", "MIN COUNT 2", "MAX count 9", odd=("MAX COUNT 0", "MIN x", "x", "", "MIN COUNT")),
     "weights": options(
-        "", "", "WEIGHTS 2 0", "weights -1 inf", "WEIGHTS 0.5 3", odd=("WEIGHTS 1", "WEIGHTS x 1", "WEIGHTS 1 2 WEIGHTS 3 4")
+        "",
+        "",
+        "WEIGHTS 2 0",
+        "weights -1 inf",
+        "WEIGHTS 0.5 3",
+        odd=("WEIGHTS 1", "WEIGHTS x 1", "WEIGHTS 1 2 WEIGHTS 3 4"),
     ),
     "aggregate": options("", "", "AGGREGATE MIN", "aggregate max", "AGGREGATE SUM", odd=("AGGREGATE x", "AGGREGATE")),
     "cardinality": options("", "LIMIT 1", "LIMIT 0", "limit 9", odd=("LIMIT -1", "LIMIT", "WITHSCORES")),
@@ -107,7 +120,11 @@ def test_all_ranges_are_those_of_redis(stock: Path, resp: int) -> None:
     for names, (bounds, groups) in RANGES.items():
         key = b"by name" if b"LEX" in names[0] else b"by score"
         commands += [
-            [name, key, first, last, *group.encode().split()] for name in names for first in bounds for last in bounds for group in groups
+            [name, key, first, last, *group.encode().split()]
+            for name in names
+            for first in bounds
+            for last in bounds
+            for group in groups
         ]
     compare(stock, commands, resp=resp)
 
@@ -127,7 +144,10 @@ def test_ranks_come_with_scores_since_redis_7_2(name: str) -> None:
     assert leader(name, "k", "b", "withscore", resp=3) == b"*2\r\n:1\r\n,2.5\r\n"
     assert leader(name, "k", "x", "WITHSCORE") == leader(name, "none", "x", "WITHSCORE") == b"*-1\r\n"
     assert leader(name, "k", "b", "WITHSCORES") == b"-ERR syntax error\r\n"
-    assert leader(name, "k", "b", "WITHSCORE", "x") == b"-ERR wrong number of arguments for '%b' command\r\n" % name.lower().encode()
+    assert (
+        leader(name, "k", "b", "WITHSCORE", "x")
+        == b"-ERR wrong number of arguments for '%b' command\r\n" % name.lower().encode()
+    )
 
 
 def test_random_members_have_their_scores() -> None:

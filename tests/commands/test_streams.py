@@ -38,7 +38,9 @@ words: dict[str, st.SearchStrategy[Any]] = {
     "new": mostly([*ids, b"1-*", b"3-*", b"6-*", b"7-*", b"8", b"9-1", b"9-*"], *odd_ids, b"0-*", b"*-*", b"*-1"),
     "late": mostly([b"7", b"7-1", b"8-1"], b"x", b"0-*", b"+"),
     "fields": mostly([b"f v", b"f v g w", b"f \r\n"], b"f", b"f v g").map(bytes.split) | st.just([b"", b"\r\n"]),
-    "bound": mostly([*ids, b"-", b"+", b"3", b"(3", b"(4-1"], *odd_ids, b"(", b"(0-0", b"(18446744073709551615-18446744073709551615"),
+    "bound": mostly(
+        [*ids, b"-", b"+", b"3", b"(3", b"(4-1"], *odd_ids, b"(", b"(0-0", b"(18446744073709551615-18446744073709551615"
+    ),
     "trim": options(
         *("MAXLEN 3", "maxlen = 2", "MINID 3-1", "MINID = 4", "MAXLEN 0", "NOMKSTREAM"),
         *("MAXLEN ~ 2", "MAXLEN ~ 0", "MAXLEN ~ 0 LIMIT 5"),
@@ -49,7 +51,9 @@ words: dict[str, st.SearchStrategy[Any]] = {
     ),
     "count": options("", "COUNT 2", "count 1", odd=("COUNT 0", "COUNT -1", "COUNT x", "COUNT", "x 1", "COUNT 1 x")),
     "block": options("", "BLOCK 5", odd=("BLOCK -1", "BLOCK x", "NOACK", "GROUP g c")),
-    "full": options("FULL", "full COUNT 2", odd=("FULL COUNT x", "FULL COUNT", "x", "FULL x 2", "FULL COUNT 0", "FULL COUNT -1")),
+    "full": options(
+        "FULL", "full COUNT 2", odd=("FULL COUNT x", "FULL COUNT", "x", "FULL x 2", "FULL COUNT 0", "FULL COUNT -1")
+    ),
     "starts": st.lists(mostly([*ids, b"0", b"0-0"], *odd_ids, b"$", b">"), min_size=2, max_size=2),
     "state": options(
         *("", "ENTRIESADDED 9", "MAXDELETEDID 2-1"),
@@ -87,7 +91,12 @@ def stock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 def test_replies_are_those_of_redis(stock: Path, commands: list[Command], resp: int) -> None:
     # IDs come from the clocks of both servers, unless a stream has one that is later.
     late = [b"XADD", b"s", b"5000000000000-7", b"f", b"v"]
-    compare(stock, [late, *commands, [b"XRANGE", b"a", b"-", b"+"], [b"XRANGE", b"b", b"-", b"+"]], resp=resp, without_times=without_times)
+    compare(
+        stock,
+        [late, *commands, [b"XRANGE", b"a", b"-", b"+"], [b"XRANGE", b"b", b"-", b"+"]],
+        resp=resp,
+        without_times=without_times,
+    )
 
 
 group_words: dict[str, st.SearchStrategy[Any]] = words | {
@@ -97,12 +106,26 @@ group_words: dict[str, st.SearchStrategy[Any]] = words | {
     "start": mostly([*ids, b"$", b"0", b"0"], *odd_ids),
     "start_or_new": mostly([b">"] * 5 + [b"0"] * 2 + ids[:5], b"$", *odd_ids[:9]),
     "making": options("", "MKSTREAM", "ENTRIESREAD 3", odd=("ENTRIESREAD x", "ENTRIESREAD -2", "ENTRIESREAD", "x")),
-    "reading": options("", "COUNT 2", "COUNT 1", "NOACK", "BLOCK 5", "COUNT 2 BLOCK 5 NOACK", odd=("COUNT x", "x", "COUNT -1")),
+    "reading": options(
+        "", "COUNT 2", "COUNT 1", "NOACK", "BLOCK 5", "COUNT 2 BLOCK 5 NOACK", odd=("COUNT x", "x", "COUNT -1")
+    ),
     "idle": options("0", odd=("-1", "x", "100000000")),
-    "claiming": options("", "JUSTID", "FORCE", "RETRYCOUNT 7", "LASTID 4-0", "TIME 5 IDLE 0", odd=("RETRYCOUNT x", "IDLE x", "x", "TIME")),
+    "claiming": options(
+        "",
+        "JUSTID",
+        "FORCE",
+        "RETRYCOUNT 7",
+        "LASTID 4-0",
+        "TIME 5 IDLE 0",
+        odd=("RETRYCOUNT x", "IDLE x", "x", "TIME"),
+    ),
     "taking": options("", "COUNT 1", "COUNT 2 JUSTID", "JUSTID", odd=("COUNT 0", "COUNT x", "x")),
     "range": options(
-        "- + 9", "IDLE 0 - + 2", "- + 9 c", "2-0 (4-1 9", odd=("- +", "- + x", "IDLE x - + 1", "IDLE 0 - +", "x + 9", "- + -1")
+        "- + 9",
+        "IDLE 0 - + 2",
+        "- + 9 c",
+        "2-0 (4-1 9",
+        odd=("- +", "- + x", "IDLE x - + 1", "IDLE 0 - +", "x + 9", "- + -1"),
     ),
 }
 group_writes = forms(
@@ -114,7 +137,9 @@ group_writes = forms(
     *["XACK key group ids"] * 2, "XCLAIM key group consumer idle ids claiming", "XAUTOCLAIM key group consumer idle start taking",
     "SET b x", "DEL b", **group_words,
 )  # fmt: skip
-group_reads = forms("XPENDING key group", "XPENDING key group range", "XINFO GROUPS key", "XINFO CONSUMERS key none", **group_words)
+group_reads = forms(
+    "XPENDING key group", "XPENDING key group range", "XINFO GROUPS key", "XINFO CONSUMERS key none", **group_words
+)
 
 
 @pytest.mark.stock("redis-server")
@@ -122,7 +147,12 @@ group_reads = forms("XPENDING key group", "XPENDING key group range", "XINFO GRO
 @settings(max_examples=80)
 def test_groups_are_those_of_redis(stock: Path, commands: list[Command], resp: int) -> None:
     begun = [[b"XADD", b"a", b"1-1", b"f", b"v"], [b"XGROUP", b"CREATE", b"a", b"g", b"0"]]
-    compare(stock, [*begun, *commands, [b"XPENDING", b"a", b"g"], [b"XINFO", b"GROUPS", b"a"]], resp=resp, without_times=without_times)
+    compare(
+        stock,
+        [*begun, *commands, [b"XPENDING", b"a", b"g"], [b"XINFO", b"GROUPS", b"a"]],
+        resp=resp,
+        without_times=without_times,
+    )
 
 
 def test_xsetid_does_not_go_back_before_a_deleted_entry() -> None:
@@ -130,7 +160,10 @@ def test_xsetid_does_not_go_back_before_a_deleted_entry() -> None:
     leader = Leader()
     leader("XADD", "k", "3-1", "f", "v")
     leader("XDEL", "k", "3-1")
-    assert leader("XSETID", "k", "2-0") == b"-ERR The ID specified in XSETID is smaller than current max_deleted_entry_id\r\n"
+    assert (
+        leader("XSETID", "k", "2-0")
+        == b"-ERR The ID specified in XSETID is smaller than current max_deleted_entry_id\r\n"
+    )
 
 
 def test_a_group_can_be_created_right_after_persist() -> None:
@@ -154,7 +187,20 @@ def test_xinfo_tells_what_redis_7_2_does() -> None:
     leader.at(leader.turn.wall_ms + 5)
     leader("XREADGROUP", "GROUP", "g", "d", "STREAMS", "k", "0")
     (group,), consumers = (decoded(leader("XINFO", *what)) for what in (("GROUPS", "k"), ("CONSUMERS", "k", "g")))
-    assert group == [b"name", b"g", b"consumers", 2, b"pending", 2, b"last-delivered-id", b"2-0", b"entries-read", 2, b"lag", 2]
+    assert group == [
+        b"name",
+        b"g",
+        b"consumers",
+        2,
+        b"pending",
+        2,
+        b"last-delivered-id",
+        b"2-0",
+        b"entries-read",
+        2,
+        b"lag",
+        2,
+    ]
     assert consumers == [
         [b"name", b"c", b"pending", 2, b"idle", 5, b"inactive", 5],
         [b"name", b"d", b"pending", 0, b"idle", 0, b"inactive", -1],
@@ -174,4 +220,9 @@ def test_xinfo_tells_what_redis_7_2_does() -> None:
 def test_a_huge_count_of_xautoclaim_is_refused(stock: Path) -> None:
     """It caused an internal error. The counts of the other tests are small, or no 64-bit numbers."""
     claims = [f"XAUTOCLAIM x g c 0 0 COUNT {count}" for count in (2**59, 2**63 - 1)]
-    compare(stock, [line.encode().split() for line in ("XGROUP CREATE x g 0 MKSTREAM", *claims)], resp=2, unordered=frozenset())
+    compare(
+        stock,
+        [line.encode().split() for line in ("XGROUP CREATE x g 0 MKSTREAM", *claims)],
+        resp=2,
+        unordered=frozenset(),
+    )

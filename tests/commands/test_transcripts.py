@@ -41,7 +41,9 @@ def stock_with_password(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pa
 
 def ask(client: Connection | StockConnection, section: list[Command], *, at_once: bool) -> bytes:
     # Redis 7.2 does not reply to a failed AUTH unless it is the first command of a packet.
-    starts = [place for place, words in enumerate(section) if not place or not at_once or words[0] in {b"AUTH", b"HELLO"}]
+    starts = [
+        place for place, words in enumerate(section) if not place or not at_once or words[0] in {b"AUTH", b"HELLO"}
+    ]
     packets = [section[start:end] for start, end in zip(starts, [*starts[1:], len(section)], strict=True)]
     replies = b"".join(client.ask(*packet) for packet in packets if not client.is_closed)
     for older, newer in NEWER_WORDS.items():
@@ -63,7 +65,9 @@ def test_replies_are_those_of_redis(stock: Path, name: str, nodes: int, protocol
         with StockConnection(stock) as theirs:
             ours.ask(f"HELLO {protocol}")
             theirs.ask(f"HELLO {protocol}")
-            assert differences(section, ask(ours, section, at_once=at_once), ask(theirs, section, at_once=at_once)) == []
+            assert (
+                differences(section, ask(ours, section, at_once=at_once), ask(theirs, section, at_once=at_once)) == []
+            )
             assert ours.is_closed == theirs.is_closed
 
 
@@ -74,7 +78,9 @@ def test_authentication_errors_are_those_of_redis(stock_with_password: Path, *, 
     for section in sections_of("password"):
         ours = world.connect()
         with StockConnection(stock_with_password) as theirs:
-            assert differences(section, ask(ours, section, at_once=at_once), ask(theirs, section, at_once=at_once)) == []
+            assert (
+                differences(section, ask(ours, section, at_once=at_once), ask(theirs, section, at_once=at_once)) == []
+            )
             assert ours.is_closed == theirs.is_closed
 
 

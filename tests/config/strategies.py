@@ -4,7 +4,16 @@ from __future__ import annotations
 
 from hypothesis import strategies as st
 
-from respkv.config.directive import QUORUM_WORDS, AnyDirective, Choice, Integer, Memory, OutputBufferLimits, Quorum, YesNo
+from respkv.config.directive import (
+    QUORUM_WORDS,
+    AnyDirective,
+    Choice,
+    Integer,
+    Memory,
+    OutputBufferLimits,
+    Quorum,
+    YesNo,
+)
 from respkv.config.directives import DIRECTIVES
 from respkv.config.settings import Settings
 
@@ -13,14 +22,17 @@ SPECIAL = {
     "ring-size": st.integers(4, 14).map(lambda exponent: str(1 << exponent)),
     "availability-zone": st.text("abcXYZ019-_.", max_size=8),
     "cluster-announce-ip": st.sampled_from(["", "10.0.0.1", "::1", "node-1.example"]),
-    "cluster-secret": st.just("") | st.text(st.characters(codec="utf-8", exclude_categories=["Cs"]), min_size=16, max_size=40),
+    "cluster-secret": st.just("")
+    | st.text(st.characters(codec="utf-8", exclude_categories=["Cs"]), min_size=16, max_size=40),
     "bind": st.lists(st.sampled_from(["127.0.0.1", "-::1", "*", "10.1.2.3"]), min_size=1, max_size=4).map(" ".join),
     "cluster-nodes": st.lists(
-        st.builds("{}:{}".format, st.sampled_from(["10.0.0.1", "node-1.example", "[::1]"]), st.integers(1, 55535)), max_size=4
+        st.builds("{}:{}".format, st.sampled_from(["10.0.0.1", "node-1.example", "[::1]"]), st.integers(1, 55535)),
+        max_size=4,
     ).map(" ".join),
     "notify-keyspace-events": st.text("AKEg$lshzxetdmn", max_size=8),
     "conflict-resolution-prefix": st.lists(
-        st.builds("{} {}".format, st.sampled_from(["cart:", "a=b", "\u00e9"]), st.sampled_from(["lww", "siblings"])), max_size=4
+        st.builds("{} {}".format, st.sampled_from(["cart:", "a=b", "\u00e9"]), st.sampled_from(["lww", "siblings"])),
+        max_size=4,
     ).map(" ".join),
 }
 BUFFER_LIMITS = st.builds(

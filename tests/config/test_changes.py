@@ -54,7 +54,10 @@ def stock_redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[redis.Redi
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
         assert process.stdout is not None
         try:
-            assert any("Ready to accept connections" in line or "ready to accept connections at" in line for line in process.stdout)
+            assert any(
+                "Ready to accept connections" in line or "ready to accept connections at" in line
+                for line in process.stdout
+            )
             with redis.Redis(unix_socket_path=str(socket)) as client:
                 yield client
         finally:
@@ -100,7 +103,9 @@ def test_errors_name_the_first_problem() -> None:
 
 def test_shared_directives_are_staged_for_the_cluster() -> None:
     staged = stage(Settings(), pairs_of("n-val", "5", "W", "all", "timeout", "3", "maxmemory", "1kb"))
-    assert staged == Staged(cluster={"replication-factor": "5", "write-quorum": "all"}, node={"timeout": "3", "maxmemory": "1024"})
+    assert staged == Staged(
+        cluster={"replication-factor": "5", "write-quorum": "all"}, node={"timeout": "3", "maxmemory": "1024"}
+    )
 
 
 @pytest.mark.parametrize(
@@ -139,7 +144,12 @@ def test_n_is_at_most_the_number_of_members() -> None:
 
 def test_directives_that_depend_on_each_other_change_together() -> None:
     settings = after("replication-factor", "5", "read-quorum", "4", "write-quorum", "5", "primary-read-quorum", "4")
-    assert (settings.replication_factor, settings.read_quorum, settings.write_quorum, settings.primary_read_quorum) == (5, "4", "5", "4")
+    assert (settings.replication_factor, settings.read_quorum, settings.write_quorum, settings.primary_read_quorum) == (
+        5,
+        "4",
+        "5",
+        "4",
+    )
 
 
 def test_an_impossible_combination_does_not_block_unrelated_changes() -> None:
@@ -164,7 +174,9 @@ def test_names_with_invalid_bytes_are_unknown() -> None:
 
 
 @given(changed_settings(), st.lists(with_argument(CHANGEABLE), max_size=4))
-def test_a_change_is_possible_and_repeatable_or_refused(settings: Settings, chosen: list[tuple[AnyDirective, str]]) -> None:
+def test_a_change_is_possible_and_repeatable_or_refused(
+    settings: Settings, chosen: list[tuple[AnyDirective, str]]
+) -> None:
     before = settings.copy()
     was_possible = not any(combination_problems(settings))
     try:
@@ -194,7 +206,9 @@ def test_a_node_on_loopback_needs_no_secret(address: str) -> None:
     assert problem_of(bind=address) == ""
 
 
-@pytest.mark.parametrize("address", ["*", "0.0.0.0", "::", "10.0.0.1", "127.evil.example.com", "127.0.0.1.example", "localhost.example"])
+@pytest.mark.parametrize(
+    "address", ["*", "0.0.0.0", "::", "10.0.0.1", "127.evil.example.com", "127.0.0.1.example", "localhost.example"]
+)
 def test_a_node_that_others_can_reach_needs_a_secret(address: str) -> None:
     assert problem_of(bind=f"127.0.0.1 {address}").startswith(f"bind {address} is open to other machines")
     assert problem_of(bind=f"127.0.0.1 {address}", cluster_secret=SECRET) == ""

@@ -48,12 +48,22 @@ def test_quoted_words_are_read_back_from_one_line(words: list[str]) -> None:
 
 
 def test_quotes_are_written_only_where_needed() -> None:
-    assert [quoted(text) for text in ("yes", "a b", "", "#x", 'a"b', "è")] == ["yes", '"a b"', '""', '"#x"', r'"a\"b"', r'"\xc3\xa8"']
+    assert [quoted(text) for text in ("yes", "a b", "", "#x", 'a"b', "è")] == [
+        "yes",
+        '"a b"',
+        '""',
+        '"#x"',
+        r'"a\"b"',
+        r'"\xc3\xa8"',
+    ]
 
 
 def test_comments_and_blank_lines_are_skipped() -> None:
     lines = list(lines_of("# hello\n\n  PORT 7001 \r\n\t# more\nbind a b\n", source="my.conf"))
-    assert [(line.number, line.name, line.arguments) for line in lines] == [(3, "port", ["7001"]), (5, "bind", ["a", "b"])]
+    assert [(line.number, line.name, line.arguments) for line in lines] == [
+        (3, "port", ["7001"]),
+        (5, "bind", ["a", "b"]),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -107,7 +117,9 @@ def test_options_replace_lines_of_the_file() -> None:
     assert (start.settings.port, start.settings.timeout, start.conf_file) == (2, 5, "a.conf")
 
 
-@pytest.mark.parametrize("arguments", [["-", "--timeout", "5"], ["--timeout", "5", "-"], ["a.conf", "-", "--timeout", "5"]])
+@pytest.mark.parametrize(
+    "arguments", [["-", "--timeout", "5"], ["--timeout", "5", "-"], ["a.conf", "-", "--timeout", "5"]]
+)
 def test_a_dash_reads_standard_input_between_file_and_options(arguments: list[str]) -> None:
     start = started(*arguments, read=folder(a_conf="port 1\ntcp-keepalive 1", dash="port 2\ntimeout 3"))
     assert (start.settings.port, start.settings.timeout) == (2, 5)
@@ -115,17 +127,27 @@ def test_a_dash_reads_standard_input_between_file_and_options(arguments: list[st
 
 
 def test_words_after_an_option_are_its_arguments() -> None:
-    start = started("--bind", "127.0.0.1", "-::1", "--client-output-buffer-limit", "normal", "1mb", "0", "0", "--N-VAL", "1")
+    start = started(
+        "--bind", "127.0.0.1", "-::1", "--client-output-buffer-limit", "normal", "1mb", "0", "0", "--N-VAL", "1"
+    )
     assert start.settings.bind == ("127.0.0.1", "-::1")
     assert start.settings.client_output_buffer_limit.normal.hard_bytes == 1 << 20
     assert start.settings.replication_factor == 1
     start = started("--port 7001", "--requirepass", "--port", "--cluster-secret 'at least sixteen'")
-    assert (start.settings.port, start.settings.requirepass, start.settings.cluster_secret) == (7001, "--port", "at least sixteen")
+    assert (start.settings.port, start.settings.requirepass, start.settings.cluster_secret) == (
+        7001,
+        "--port",
+        "at least sixteen",
+    )
     assert started("--requirepass", 'a "b\\').settings.requirepass == 'a "b\\'
 
 
 def test_included_files_are_read_in_place() -> None:
-    files = folder(a_conf="timeout 1\ninclude inc*.conf\ntcp-keepalive 9", inc1_conf="timeout 2\ntcp-keepalive 2", inc2_conf="port 7")
+    files = folder(
+        a_conf="timeout 1\ninclude inc*.conf\ntcp-keepalive 9",
+        inc1_conf="timeout 2\ntcp-keepalive 2",
+        inc2_conf="port 7",
+    )
     start = started("a.conf", read=files)
     assert (start.settings.timeout, start.settings.tcp_keepalive, start.settings.port) == (2, 9, 7)
     assert (start.given["port"].source, start.given["port"].number) == ("inc2.conf", 1)
@@ -148,7 +170,10 @@ def test_included_files_are_read_in_place() -> None:
     ],
 )
 def test_errors_show_the_line_of_the_file(line: str, reason: str) -> None:
-    assert refused("a.conf", read=folder(a_conf=f"# first\n{line}\nport zz")) == f"Reading a.conf, at line 2\n>>> '{line}'\n{reason}"
+    assert (
+        refused("a.conf", read=folder(a_conf=f"# first\n{line}\nport zz"))
+        == f"Reading a.conf, at line 2\n>>> '{line}'\n{reason}"
+    )
 
 
 @pytest.mark.parametrize(
@@ -159,7 +184,11 @@ def test_errors_show_the_line_of_the_file(line: str, reason: str) -> None:
         (["--port", "7997", "foo", "--timeout", "x"], 'port "7997" "foo"', "wrong number of arguments"),
         (["--port"], "port", "wrong number of arguments"),
         (["--port=7997"], "port=(hidden)", "Bad directive or wrong number of arguments"),
-        (["--loglevel", "--foo"], 'loglevel "--foo"', "argument(s) must be one of the following: debug, verbose, notice, warning, nothing"),
+        (
+            ["--loglevel", "--foo"],
+            'loglevel "--foo"',
+            "argument(s) must be one of the following: debug, verbose, notice, warning, nothing",
+        ),
         (["-p", "8"], "-p", "Bad directive or wrong number of arguments"),
         (["--"], "--", "Bad directive or wrong number of arguments"),
         (["--save", "3600", "1"], 'save "3600" "1"', "wrong number of arguments"),
@@ -210,7 +239,9 @@ maxmemory 100mb
 
 def with_changes(**directives: str) -> Settings:
     settings = Settings()
-    settings.update({"port": "7001", "timeout": "7", "tcp-keepalive": "100", "replication-factor": "2", "maxmemory": "100mb"})
+    settings.update(
+        {"port": "7001", "timeout": "7", "tcp-keepalive": "100", "replication-factor": "2", "maxmemory": "100mb"}
+    )
     settings.update({name.replace("_", "-"): text for name, text in directives.items()})
     return settings
 
@@ -221,7 +252,9 @@ def test_a_file_that_is_up_to_date_is_not_changed() -> None:
 
 def test_outdated_lines_are_replaced_in_place() -> None:
     assert rewrite(FILE, with_changes(timeout="0", replication_factor="5", maxmemory="1gb")) == (
-        FILE.replace("timeout   5\ntimeout 7\n", "timeout 0\n").replace("N-VAL 2", "replication-factor 5").replace("100mb", "1gb")
+        FILE.replace("timeout   5\ntimeout 7\n", "timeout 0\n")
+        .replace("N-VAL 2", "replication-factor 5")
+        .replace("100mb", "1gb")
     )
 
 
@@ -274,7 +307,9 @@ def comments_in(text: str) -> list[str]:
 
 
 @given(changed_settings(), changed_settings(), st.booleans())
-def test_the_new_file_gives_the_same_settings_and_keeps_its_comments(before: Settings, settings: Settings, from_reference: bool) -> None:  # noqa: FBT001
+def test_the_new_file_gives_the_same_settings_and_keeps_its_comments(
+    before: Settings, settings: Settings, from_reference: bool
+) -> None:  # noqa: FBT001
     lines = [line_for(directive.name, directive.words(before.value(directive))) for directive in DIRECTIVES]
     text = CONF.read_text() if from_reference else "# mine\n" + "\n".join(lines)
     written = rewrite(text, settings)
@@ -285,7 +320,8 @@ def test_the_new_file_gives_the_same_settings_and_keeps_its_comments(before: Set
 
 
 @pytest.mark.parametrize(
-    "line", ['requirepass "hush', 'requirepass hu"sh', 'requirepass"hush', "user alice on '>hush", 'cluster-secret "hush"x']
+    "line",
+    ['requirepass "hush', 'requirepass hu"sh', 'requirepass"hush', "user alice on '>hush", 'cluster-secret "hush"x'],
 )
 def test_a_line_with_unbalanced_quotes_shows_no_password(line: str) -> None:
     with pytest.raises(ConfigurationError, match="Unbalanced quotes") as caught:

@@ -28,5 +28,7 @@ def test_three_nodes_found_the_cluster_and_others_join(name: str, node: str) -> 
 
 
 def test_systemd_does_not_restart_a_node_that_needs_an_operator() -> None:
-    unit = dict(line.split("=", 1) for line in (CONF / "respkv.service").read_text().splitlines() if re.match(r"\w+=", line))
+    unit = dict(
+        line.split("=", 1) for line in (CONF / "respkv.service").read_text().splitlines() if re.match(r"\w+=", line)
+    )
     assert set(map(int, unit["RestartPreventExitStatus"].split())) == {EXIT_REFUSED, EXIT_DISK, EXIT_DAMAGE}

@@ -1,11 +1,22 @@
 from __future__ import annotations
 
+import re
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.config.conf_file import configure, lines_of
-from respkv.config.directive import INT64_MAX, AnyDirective, BufferLimit, Integer, InvalidArgumentError, Quorum, parse_memory, show_memory
+from respkv.config.directive import (
+    INT64_MAX,
+    AnyDirective,
+    BufferLimit,
+    Integer,
+    InvalidArgumentError,
+    Quorum,
+    parse_memory,
+    show_memory,
+)
 from respkv.config.directives import ACCEPTED, BY_NAME, DIRECTIVES, GROUPS
 from respkv.config.founders import MemberAddress, founder_problem, parse_founder
 from respkv.config.settings import Settings
@@ -21,7 +32,10 @@ LIMIT = "Error in hard, soft or soft_seconds setting in buffer limit configurati
 
 # Recorded from redis-server 7.0.15, for directives of the same name and range.
 REFUSED_BY_REDIS = [
-    *[("timeout", text, INTEGER) for text in ("abc", "", "1.5", "010", "+10", " 10", "10 ", "0x10", "10s", "99999999999999999999999")],
+    *[
+        ("timeout", text, INTEGER)
+        for text in ("abc", "", "1.5", "010", "+10", " 10", "10 ", "0x10", "10s", "99999999999999999999999")
+    ],
     ("timeout", "-1", "argument must be between 0 and 2147483647 inclusive"),
     ("maxclients", "0", "argument must be between 1 and 4294967295 inclusive"),
     ("port", "65536", "argument must be between 0 and 65535 inclusive"),
@@ -88,7 +102,14 @@ def test_any_text_is_accepted_or_refused(text: str) -> None:
 def test_units_of_memory() -> None:
     texts = ["0", "010", "1B", "1k", "1KB", "3m", "3Mb", "1g", "2GB"]
     assert [parse_memory(text) for text in texts] == [0, 10, 1, 1000, 1024, 3_000_000, 3 << 20, 10**9, 2 << 30]
-    assert [show_memory(count) for count in (0, 1, 1024, 64 << 20, 3 << 30, 1 << 50)] == ["0", "1", "1kb", "64mb", "3gb", "1048576gb"]
+    assert [show_memory(count) for count in (0, 1, 1024, 64 << 20, 3 << 30, 1 << 50)] == [
+        "0",
+        "1",
+        "1kb",
+        "64mb",
+        "3gb",
+        "1048576gb",
+    ]
 
 
 @given(st.integers(0, INT64_MAX))
@@ -100,7 +121,11 @@ def test_buffer_limits_change_one_class_at_a_time() -> None:
     settings = Settings()
     settings.assign(BY_NAME["client-output-buffer-limit"], ["normal 1mb 0 0 replica 2kb 1kb 3"])
     limits = settings.client_output_buffer_limit
-    assert limits == (BufferLimit(1 << 20, 0, 0), BufferLimit(2048, 1024, 3), Settings().client_output_buffer_limit.pubsub)
+    assert limits == (
+        BufferLimit(1 << 20, 0, 0),
+        BufferLimit(2048, 1024, 3),
+        Settings().client_output_buffer_limit.pubsub,
+    )
 
 
 TEXTS = {name: text for group in GROUPS for name, text in documentation(group).items()}
@@ -119,14 +144,16 @@ def test_documentation_gives_a_unit_and_says_when_to_change_a_number(directive: 
     is_number = isinstance(directive, Integer | Quorum) and directive.minimum < directive.maximum
     if is_number and not directive.name.endswith("port") and directive.name != "cluster-node-timeout":
         assert directive.unit or directive.name == "phi-threshold"
-        assert "raise it" in text.lower() or "lower it" in text.lower()
+        assert re.search(r"(raise|lower)\s+it", text.lower())
 
 
 @each_directive
 def test_documentation_names_only_directives_that_exist(directive: AnyDirective) -> None:
     words = {word.strip("`.,:;()") for word in TEXTS[directive.name].split()}
     endings = {name.rsplit("-", 1)[-1] for name in BY_NAME if "-" in name}
-    suspects = {word for word in words if "-" in word.strip("-") and word.islower() and word.rsplit("-", 1)[-1] in endings}
+    suspects = {
+        word for word in words if "-" in word.strip("-") and word.islower() and word.rsplit("-", 1)[-1] in endings
+    }
     assert suspects <= set(BY_NAME) | {"anti-entropy", "set-timeout"}
 
 
@@ -153,7 +180,9 @@ def test_values_are_typed_and_in_the_unit_of_the_directive() -> None:
 
 
 def test_config_get_returns_exact_names_as_they_were_asked_for() -> None:
-    found = Settings().matching([b"w", b"TIMEOUT", b"nothing", b"n-val", b"save", b"appendonly", b"proto-max-bulk-len"], matches=matches)
+    found = Settings().matching(
+        [b"w", b"TIMEOUT", b"nothing", b"n-val", b"save", b"appendonly", b"proto-max-bulk-len"], matches=matches
+    )
     assert found == [
         (b"w", b"quorum"),
         (b"TIMEOUT", b"0"),
@@ -166,7 +195,14 @@ def test_config_get_returns_exact_names_as_they_were_asked_for() -> None:
 
 def test_config_get_finds_names_and_aliases_by_pattern() -> None:
     found = Settings().matching([b"*QUORUM*", b"read-quorum", b"*-val*"], matches=matches)
-    names = [b"read-quorum", b"write-quorum", b"primary-read-quorum", b"primary-write-quorum", b"sloppy-quorum", b"n-val"]
+    names = [
+        b"read-quorum",
+        b"write-quorum",
+        b"primary-read-quorum",
+        b"primary-write-quorum",
+        b"sloppy-quorum",
+        b"n-val",
+    ]
     assert [name for name, _ in found] == names
     assert len(Settings().matching([b"*"], matches=matches)) == len(ACCEPTED)
 
@@ -197,7 +233,10 @@ def test_a_copy_is_independent() -> None:
     ("text", "founder"),
     [
         ("127.0.0.1:7001", MemberAddress(host="127.0.0.1", port=7001, cluster_port=17001)),
-        ("node-1.example:7001/eu-1a", MemberAddress(host="node-1.example", port=7001, cluster_port=17001, zone="eu-1a")),
+        (
+            "node-1.example:7001/eu-1a",
+            MemberAddress(host="node-1.example", port=7001, cluster_port=17001, zone="eu-1a"),
+        ),
         ("[::1]:7001@17001/b", MemberAddress(host="::1", port=7001, cluster_port=17001, zone="b")),
         ("a:65535@1", MemberAddress(host="a", port=65535, cluster_port=1)),
     ],
@@ -208,14 +247,34 @@ def test_addresses_are_read_and_written(text: str, founder: MemberAddress) -> No
 
 
 def test_invalid_addresses_are_refused() -> None:
-    invalid = ["", "a", "a:", ":1", "a:0", "a:65536@1", "a:1@", "a:1/", "::1:7001", "a:1,b:2", "a b:1", "a:1_0", "a:1@x", "a:٣"]
+    invalid = [
+        "",
+        "a",
+        "a:",
+        ":1",
+        "a:0",
+        "a:65536@1",
+        "a:1@",
+        "a:1/",
+        "::1:7001",
+        "a:1,b:2",
+        "a b:1",
+        "a:1_0",
+        "a:1@x",
+        "a:٣",
+    ]
     assert [text for text in invalid if not founder_problem(text)] == []
-    assert founder_problem("a:60000") == "port 60000 is too high to add 10000 for the cluster port: write HOST:PORT@CLUSTER-PORT"
+    assert (
+        founder_problem("a:60000")
+        == "port 60000 is too high to add 10000 for the cluster port: write HOST:PORT@CLUSTER-PORT"
+    )
 
 
 def test_a_node_finds_itself_among_the_founders_by_the_address_that_it_announces() -> None:
     settings = Settings()
-    settings.update({"cluster-nodes": "10.0.0.1:7001 10.0.0.2:7001@8", "cluster-announce-ip": "10.0.0.2", "availability-zone": "z"})
+    settings.update(
+        {"cluster-nodes": "10.0.0.1:7001 10.0.0.2:7001@8", "cluster-announce-ip": "10.0.0.2", "availability-zone": "z"}
+    )
     me = settings.announced_address(port=7001, cluster_port=8)
     assert me == MemberAddress(host="10.0.0.2", port=7001, cluster_port=8, zone="z")
     assert [founder.place for founder in settings.founders()] == [("10.0.0.1", 17001), me.place]
@@ -234,7 +293,9 @@ def test_a_node_has_the_zone_of_either_directive() -> None:
 def test_announced_ports_replace_those_that_the_node_listens_on() -> None:
     settings = Settings()
     settings.update({"bind": "-127.0.0.2 127.0.0.1", "cluster-announce-port": "1", "cluster-announce-bus-port": "2"})
-    assert settings.announced_address(port=7001, cluster_port=17001) == MemberAddress(host="127.0.0.2", port=1, cluster_port=2)
+    assert settings.announced_address(port=7001, cluster_port=17001) == MemberAddress(
+        host="127.0.0.2", port=1, cluster_port=2
+    )
 
 
 def test_the_port_for_nodes_is_free_if_that_for_clients_is() -> None:
@@ -261,14 +322,17 @@ def test_the_port_for_nodes_is_free_if_that_for_clients_is() -> None:
         ("::1 *", "10.0.0.1:1", "::1"),
     ],
 )
-def test_a_loopback_address_is_not_announced_if_the_nodes_use_another_one(bind: str, listed: str, announced: str) -> None:
+def test_a_loopback_address_is_not_announced_if_the_nodes_use_another_one(
+    bind: str, listed: str, announced: str
+) -> None:
     settings = Settings()
     settings.update({"bind": bind, "cluster-nodes": listed})
     assert settings.announced_address(port=1, cluster_port=10001).host == announced
 
 
 @pytest.mark.parametrize(
-    "host", ["", "10.0.0.1", "::1", "fe80::1%eth0", "node1", "app_db_1", "respkv-0.respkv", "a.example.", "012345678901"]
+    "host",
+    ["", "10.0.0.1", "::1", "fe80::1%eth0", "node1", "app_db_1", "respkv-0.respkv", "a.example.", "012345678901"],
 )
 def test_addresses_and_names_can_be_announced(host: str) -> None:
     assert configure(["--cluster-announce-ip", host], read=lambda _: []).settings.cluster_announce_ip == host
@@ -293,5 +357,7 @@ def test_addresses_and_names_can_be_announced(host: str) -> None:
     ],
 )
 def test_a_node_does_not_start_with_anything_else_to_announce(host: str) -> None:
-    with pytest.raises(ConfigurationError, match=r"cluster-announce-ip .*\nargument must be an IP address or a host name"):
+    with pytest.raises(
+        ConfigurationError, match=r"cluster-announce-ip .*\nargument must be an IP address or a host name"
+    ):
         configure(["--cluster-announce-ip", host], read=lambda _: [])

@@ -83,5 +83,11 @@ def test_respkv_up_replaces_an_old_line_by_either_name():
 
 
 def test_translate_leaves_only_present_directives():
-    old = {"hinted-handoff": "no", "failure-detector": "laptop", "gossip-interval": "200", "gossip-fanout": "4", "read-quorum": "1"}
+    old = {
+        "hinted-handoff": "no",
+        "failure-detector": "laptop",
+        "gossip-interval": "200",
+        "gossip-fanout": "4",
+        "read-quorum": "1",
+    }
     assert legacy.translate(old) == {"max-hint-window": "0", "gossip-interval": "500", "read-quorum": "1"}

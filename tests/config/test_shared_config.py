@@ -54,7 +54,9 @@ def values(draw: st.DrawFn) -> SharedConfig:
         if not any(combination_problems(trial)):
             settings = trial
     value = founding_config(settings, {})
-    versions = st.dictionaries(st.sampled_from("ab"), st.tuples(st.integers(0, 3), st.sampled_from([b"", b"on", b"off"])))
+    versions = st.dictionaries(
+        st.sampled_from("ab"), st.tuples(st.integers(0, 3), st.sampled_from([b"", b"on", b"off"]))
+    )
     return msgspec.structs.replace(
         value,
         stamp=draw(st.integers(0, 3)),
@@ -83,7 +85,10 @@ def test_merging_takes_the_later_value_and_the_higher_floor(left: SharedConfig, 
     assert merged.flush_floor == max(left.flush_floor, right.flush_floor)
     assert (merged.stamp, merged.actor) == max((left.stamp, left.actor), (right.stamp, right.actor))
     assert merged.settings in (left.settings, right.settings)
-    assert all(merged.users[name] == max(value.users[name] for value in (left, right) if name in value.users) for name in merged.users)
+    assert all(
+        merged.users[name] == max(value.users[name] for value in (left, right) if name in value.users)
+        for name in merged.users
+    )
 
 
 @given(values(), values())
@@ -110,7 +115,10 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
         ({"settings": {"n-val": "3"}}, "n-val does not belong to the cluster"),
         ({"settings": {"read-quorum": "some"}}, "read-quorum: argument must be"),
         ({"settings": {"read-quorum": "ALL"}}, "read-quorum: not in the form that nodes write"),
-        ({"transition": ({"primary-write-quorum": "9", "write-quorum": "2"},)}, "primary-write-quorum 9 is more than write-quorum 2"),
+        (
+            {"transition": ({"primary-write-quorum": "9", "write-quorum": "2"},)},
+            "primary-write-quorum 9 is more than write-quorum 2",
+        ),
         ({"transition": ({},) * (RULES_MAX + 1)}, "too many rules in transition"),
         ({"settings": {"x" * ENCODED_BYTES_MAX: ""}}, "bytes"),
     ],

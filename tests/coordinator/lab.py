@@ -1,6 +1,7 @@
 """A real coordinator and replica on a bench. Transcripts say what the other nodes do.
 
-A transcript begins with a title. Then come blocks of lines, one turn a line, and behind `----` what this node did in these turns:
+A transcript begins with a title. Then come blocks of lines, one turn a line, and behind `----` what this node did in
+these turns:
 
     # All N replicas get the write.
     nodes abcde n=3 r=2 w=2       five nodes, the first is this one; key `k` belongs to a, b and c, key `k2` to c, d and e, and so on
@@ -22,7 +23,8 @@ A transcript begins with a title. Then come blocks of lines, one turn a line, an
     hold k v@5 | held k m         put a version into this node's memory | show what is there
     state                         show what waits
 
-A version is written value@stamp. ~@stamp is a tombstone, and - is a missing key. In an answer to `compare`, = is an equal one.
+A version is written value@stamp. ~@stamp is a tombstone, and - is a missing key. In an answer to `compare`, = is an
+equal one.
 """
 
 from __future__ import annotations
@@ -94,7 +96,10 @@ def show(record: bytes) -> str:
 
 
 def version(text: str) -> bytes:
-    """The record that a transcript writes as value@stamp, or value@stamp!expiry. Upper-case values come from another process."""
+    """The record that a transcript writes as value@stamp, or value@stamp!expiry.
+
+    Upper-case values come from another process.
+    """
     if text in {"-", "="}:
         return frames.SAME if text == "=" else b""
     value, _, rest = text.partition("@")
@@ -113,9 +118,17 @@ def show_pairs(pairs: list[bytes]) -> str:
     return " ".join(f"{key_name(key)}={show(record)}" for key, record in zip(pairs[::2], pairs[1::2], strict=True))
 
 
-def walked_ring(members: list[str], owners: list[int], *, n: int, next_n: int = 0, stage: int = 0, epoch: int = 1) -> Ring:
-    """A ring whose replicas are the owners of the following partitions. With a stage, all move to sets of `next_n` nodes."""
-    walks = [tuple(dict.fromkeys([*owners[partition:], *owners[:partition], *range(len(members))])) for partition in range(PARTITIONS)]
+def walked_ring(
+    members: list[str], owners: list[int], *, n: int, next_n: int = 0, stage: int = 0, epoch: int = 1
+) -> Ring:
+    """A ring whose replicas are the owners of the following partitions.
+
+    With a stage, all move to sets of `next_n` nodes.
+    """
+    walks = [
+        tuple(dict.fromkeys([*owners[partition:], *owners[:partition], *range(len(members))]))
+        for partition in range(PARTITIONS)
+    ]
     moves = tuple((partition, walk[:next_n]) for partition, walk in enumerate(walks)) if stage else ()
     return Ring(epoch, NO_CLUSTER, tuple(map(Member, members)), tuple(walk[:n] for walk in walks), stage, moves)
 
@@ -176,7 +189,11 @@ class Bench:
             on_late=lambda _: None,
         )
         self.executor = Executor(
-            self.coordinator, publish=lambda _: None, fetch=lambda _, then: then(), growing=frozenset(), internal_error=lambda _: None
+            self.coordinator,
+            publish=lambda _: None,
+            fetch=lambda _, then: then(),
+            growing=frozenset(),
+            internal_error=lambda _: None,
         )
         self.replica = Replica(store=self.store, turn=self.turn, hints=self.hints, load_queue=self.load_queue)
 
@@ -222,7 +239,9 @@ class Lab(Bench):
             rebuilding=frozenset(map(node_id, named["rebuilding"])),
             stale=frozenset(map(node_id, named["stale"])),
             # "de>b": d and e may hold hints for b.
-            hint_holders={node_id(named["owing"][-1]): frozenset(map(node_id, named["owing"][:-2]))} if named["owing"] else {},
+            hint_holders={node_id(named["owing"][-1]): frozenset(map(node_id, named["owing"][:-2]))}
+            if named["owing"]
+            else {},
             sloppy=named["sloppy"] == "yes",
         )
         quorum = Quorums(*(int(named[name]) for name in ("n", "r", "w", "pr", "pw")))
@@ -231,7 +250,9 @@ class Lab(Bench):
         ring = walked_ring(members, self.owners, n=quorum.n, next_n=next_quorum.n, stage=stage, epoch=self.ring.epoch)
         if ring != self.ring and self.coordinator.quorum:
             # Another ring has another epoch, and what is in flight is sent again.
-            ring = walked_ring(members, self.owners, n=quorum.n, next_n=next_quorum.n, stage=stage, epoch=self.ring.epoch + 1)
+            ring = walked_ring(
+                members, self.owners, n=quorum.n, next_n=next_quorum.n, stage=stage, epoch=self.ring.epoch + 1
+            )
         self.ring = ring
         table = RouteTable(ring, view=view, quorums=lambda n: next_quorum if n == next_quorum.n else quorum)
         self.use_routes(table)
@@ -285,7 +306,9 @@ class Lab(Bench):
             case ["reaped", stamp]:
                 self.store.reaped_below = records.pack_stamp(int(stamp) + 1)
             case ["disk-full"]:
-                self.replica.writes_disabled = self.coordinator.writes.disabled = "the disk is nearly full (min-free-disk)"
+                self.replica.writes_disabled = self.coordinator.writes.disabled = (
+                    "the disk is nearly full (min-free-disk)"
+                )
             case ["clock-off", milliseconds]:
                 self.coordinator.writes.refuse_for_clock(int(milliseconds))
             case ["held", *names]:
@@ -341,7 +364,9 @@ class Lab(Bench):
             elif value == "~":
                 record = records.tombstone(stamp=stamp, actor=ACTOR)
             else:
-                record = records.string(value.encode(), stamp=stamp, actor=ACTOR, expire_at_ms=int(expiry) if expiry else None)
+                record = records.string(
+                    value.encode(), stamp=stamp, actor=ACTOR, expire_at_ms=int(expiry) if expiry else None
+                )
             pairs.append((wire_key(name), record))
         gathering = Gathering(self, [])
         try:
@@ -367,7 +392,9 @@ class Lab(Bench):
                     told += (int(index), self.clock.last + (int(ahead_ms or 0) << 16))
                 writes.on_newer(peer, int(number), told)
             case "late", [number, *indices]:
-                writes.on_newer(peer, int(number), [word for index in indices for word in (int(index), frames.NOT_STORED)])
+                writes.on_newer(
+                    peer, int(number), [word for index in indices for word in (int(index), frames.NOT_STORED)]
+                )
             case "records", [number, *versions]:
                 found = [version(text) for text in versions]
                 for record in found:
@@ -382,7 +409,9 @@ class Lab(Bench):
             case "write", [number, *pairs]:
                 self.replica.write(peer, int(number), self._body(pairs))
             case "stand-in", [number, owners, *pairs]:
-                self.replica.write_as_fallback(peer, int(number), frames.pack_owners(tuple(map(node_id, owners))) + self._body(pairs))
+                self.replica.write_as_fallback(
+                    peer, int(number), frames.pack_owners(tuple(map(node_id, owners))) + self._body(pairs)
+                )
             case "repair", [number, *pairs]:
                 self.replica.repair(peer, int(number), self._body(pairs))
             case "read" | "read-stand-in", [number, *names]:
@@ -403,7 +432,9 @@ class Lab(Bench):
         log, self.turn.log = self.turn.log, []
         for kind, body in log:
             if kind == 5:
-                self.out.append(f"log dropped {' '.join(map(key_name, msgspec.msgpack.decode(body, type=list[bytes])))}")
+                self.out.append(
+                    f"log dropped {' '.join(map(key_name, msgspec.msgpack.decode(body, type=list[bytes])))}"
+                )
             elif kind == 1:
                 self.out.append(f"log writes {show_pairs(msgspec.msgpack.decode(body, type=list[bytes]))}")
             else:

@@ -176,8 +176,12 @@ class Network:
         self.ring = walked_ring(names, [partition % count for partition in range(PARTITIONS)], n=quorum.n)
         self.quorum = quorum
         self.sloppy = sloppy
-        self.links: dict[tuple[str, str], deque[bytes]] = {(left, right): deque() for left in names for right in names if left != right}
-        self.machines = {name: Machine(self, name, clock=(skew or [0])[place % len(skew or [0])]) for place, name in enumerate(names)}
+        self.links: dict[tuple[str, str], deque[bytes]] = {
+            (left, right): deque() for left in names for right in names if left != right
+        }
+        self.machines = {
+            name: Machine(self, name, clock=(skew or [0])[place % len(skew or [0])]) for place, name in enumerate(names)
+        }
         self._ticks = 0
         for machine in self.machines.values():
             machine.draw()
@@ -198,7 +202,10 @@ class Network:
         return True
 
     def exchange(self, name: str, *, late: tuple[str, str] | None = None) -> bool:
-        """Deliver all frames from a node, then all to it, except those on the `late` link. Returns whether there were any."""
+        """Deliver all frames from a node, then all to it, except those on the `late` link.
+
+        Returns whether there were any.
+        """
         self.machines[name].end()
         any_arrived = False
         for outwards in (True, False):

@@ -93,7 +93,8 @@ def test_a_blocking_repair_of_a_long_value_may_take_longer() -> None:
 
 
 @pytest.mark.parametrize(
-    "lines", [("c1 get k2", "c records 1 v@5", "d records 1 u@4", "d ack 2"), ("hold k u@4", "c1 get k", "b records 1 v@5")]
+    "lines",
+    [("c1 get k2", "c records 1 v@5", "d records 1 u@4", "d ack 2"), ("hold k u@4", "c1 get k", "b records 1 v@5")],
 )
 def test_clients_keep_nothing_of_a_value_that_was_repaired(lines: tuple[str, ...]) -> None:
     """Each connection remembers its last read. After a repair it kept the value with it."""

@@ -272,7 +272,9 @@ def test_calls_of_other_nodes_are_served() -> None:
     assert list(frames.messages(bytes(frames.HEADER_BYTES) + section)) == [(frames.RESULT, 9, b"7")]
 
 
-@pytest.mark.parametrize("body", [b"", b"\xc1", b"\x92\xa1x", msgspec.msgpack.encode([b"one"]), msgspec.msgpack.encode([1, 2])])
+@pytest.mark.parametrize(
+    "body", [b"", b"\xc1", b"\x92\xa1x", msgspec.msgpack.encode([b"one"]), msgspec.msgpack.encode([1, 2])]
+)
 def test_a_malformed_call_breaks_the_protocol(body: bytes) -> None:
     bench = Bench()
     with pytest.raises(PeerProtocolError):

@@ -92,7 +92,9 @@ def test_routes_keep_their_rules(drawn: tuple[RouteTable, View, Quorums]) -> Non
         # The leader is the first live primary, if possible one that has its data.
         up = [node for node in preference if node in view.usable]
         whole = [node for node in up if node in counting_primaries]
-        assert table.first_live[partition] == next(iter(whole or [node for node in up if node in primaries] or up), None)
+        assert table.first_live[partition] == next(
+            iter(whole or [node for node in up if node in primaries] or up), None
+        )
 
 
 @st.composite
@@ -105,7 +107,10 @@ def views(draw: st.DrawFn) -> View:
 
 
 def content(table: RouteTable) -> list[object]:
-    """Return everything that a table says, without the order of equal nodes. Each route is named by its first partition."""
+    """Return everything that a table says, without the order of equal nodes.
+
+    Each route is named by its first partition.
+    """
     first = {route: partition for partition, route in reversed(list(enumerate(table.routes)))}
     values = [[getattr(route, name) for name in Route.__slots__] for route in table.routes]
     told = [[frozenset(value) if isinstance(value, tuple) else value for value in each] for each in values]
@@ -116,7 +121,9 @@ FIELDS = ["usable", "rebuilding", "stale", "forgotten", "hint_holders"]
 
 
 @given(views(), st.lists(st.tuples(st.sampled_from(FIELDS), views()), min_size=1, max_size=4), st.booleans())
-def test_a_table_that_keeps_former_routes_equals_a_new_one(view: View, changes: list[tuple[str, View]], moves: bool) -> None:  # noqa: FBT001 - hypothesis fills it in
+def test_a_table_that_keeps_former_routes_equals_a_new_one(
+    view: View, changes: list[tuple[str, View]], moves: bool
+) -> None:  # noqa: FBT001 - hypothesis fills it in
     ring = first_ring([Member(node) for node in NODES], ring_size=64)
     former = None
     for name, other in [("usable", view), *changes]:
@@ -126,7 +133,11 @@ def test_a_table_that_keeps_former_routes_equals_a_new_one(view: View, changes: 
         assert content(drawn[0]) == content(drawn[1])
         former = drawn[0]
         if moves:
-            ring = ring.at_stage(ring.stage + 1) if ring.stage else ring.moving_to((*ring.sets[:32], *ring.sets[33:], ring.sets[32]))
+            ring = (
+                ring.at_stage(ring.stage + 1)
+                if ring.stage
+                else ring.moving_to((*ring.sets[:32], *ring.sets[33:], ring.sets[32]))
+            )
 
 
 def quorums_of_three(size: int) -> Quorums:
@@ -135,7 +146,9 @@ def quorums_of_three(size: int) -> Quorums:
 
 def test_partitions_with_the_same_replicas_share_a_route() -> None:
     ring = first_ring([Member(node) for node in NODES[:3]], ring_size=1024)
-    table = RouteTable(ring, view=View(me=NODES[0], usable=frozenset(NODES[:3])), quorums=lambda _: Quorums(3, 2, 2, 0, 0))
+    table = RouteTable(
+        ring, view=View(me=NODES[0], usable=frozenset(NODES[:3])), quorums=lambda _: Quorums(3, 2, 2, 0, 0)
+    )
     assert len({id(route) for route in table.routes}) == 1
 
 
@@ -162,5 +175,7 @@ def test_fallbacks_of_nodes_that_have_been_away_for_too_long_are_still_read() ->
             assert not route.fallback_peers
             assert not route.local_owners
             readers = [*route.read_peers, *[view.me] * route.local_read]
-            assert set(readers) == (route.primary_set - set(away)) | set([node for node in preference[3:] if node not in away][:gone])
+            assert set(readers) == (route.primary_set - set(away)) | set(
+                [node for node in preference[3:] if node not in away][:gone]
+            )
             assert len(readers) == 3

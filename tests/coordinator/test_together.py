@@ -28,7 +28,9 @@ def play(network: Network, steps: list[tuple[str, int]], *, faults: bool) -> lis
                 if number & 1024:
                     connection.machine.end()
             case "exchange":
-                network.exchange(machines[number % len(machines)].name, late=pairs[number // 8 % len(pairs)] if pairs else None)
+                network.exchange(
+                    machines[number % len(machines)].name, late=pairs[number // 8 % len(pairs)] if pairs else None
+                )
             case "deliver":
                 waiting = [pair for pair in pairs if network.links[pair]]
                 if waiting:
@@ -76,7 +78,9 @@ def check(network: Network, said: list[Set], *, real_time: bool) -> None:
         later = [command for command in done if command.connection is won.connection and command.number > won.number]
         assert not later, "an earlier write of a connection won over a later one"
         if real_time and won.reply == b"+OK\r\n":
-            assert not [command for command in done if command.said_at > won.replied_at], "a later write lost to an earlier one"
+            assert not [command for command in done if command.said_at > won.replied_at], (
+                "a later write lost to an earlier one"
+            )
 
 
 @settings(max_examples=150)

@@ -1,6 +1,7 @@
 """Play the transcripts in `transcripts/`. The docstring of `lab` explains them.
 
-After an intended change of behaviour, `python -m tests.coordinator.test_transcripts` writes what happens now into the files.
+After an intended change of behaviour, `python -m tests.coordinator.test_transcripts` writes what happens now into the
+files.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ def read(path: Path) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    "transcript", [pytest.param(each, id=f"{path.stem}: {each.splitlines()[0][2:]}") for path in FILES for each in read(path)]
+    "transcript",
+    [pytest.param(each, id=f"{path.stem}: {each.splitlines()[0][2:]}") for path in FILES for each in read(path)],
 )
 def test_transcript(transcript: str) -> None:
     assert play(transcript) == transcript

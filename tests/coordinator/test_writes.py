@@ -42,7 +42,10 @@ def test_a_quick_write_is_sent_again_even_if_speculation_is_off() -> None:
 
 
 def test_thousands_of_writes_may_wait_for_each_other() -> None:
-    """While too few replicas answer, each turn adds a write that waits for the last one. Answering them took a stack frame for each."""
+    """While too few replicas answer, each turn adds a write that waits for the last one.
+
+    Answering them took a stack frame for each.
+    """
     writes = Lab("abc").coordinator.writes
     route = writes.routes[0]
     batches = [WriteBatch(route, route.quorum) for _ in range(5000)]

@@ -1,7 +1,7 @@
 """A copy that has expired meets one that was written later by a leader that did not know of it.
 
-This happens after a network cut. It also happens if all replicas have dropped an expired key, and one gets it back from its log after it
-has lost power.
+This happens after a network cut. It also happens if all replicas have dropped an expired key, and one gets it back from
+its log after it has lost power.
 """
 
 from __future__ import annotations
@@ -49,7 +49,8 @@ def a_set(*, at_ms: int, expire_at_ms: int | None = None) -> Collection:
 
 
 @pytest.mark.parametrize(
-    "expired", [string(b"old", stamp=1000 << 16, actor=ACTORS[1], expire_at_ms=2000), a_set(at_ms=1000, expire_at_ms=2000).pack()]
+    "expired",
+    [string(b"old", stamp=1000 << 16, actor=ACTORS[1], expire_at_ms=2000), a_set(at_ms=1000, expire_at_ms=2000).pack()],
 )
 def test_what_has_expired_does_not_make_a_later_collection_expire(expired: bytes) -> None:
     later = a_set(at_ms=5000).pack()
@@ -109,7 +110,9 @@ class Cut:
     def play(self) -> None:
         for _ in range(self.rng.randint(1, 25)):
             self.now_ms += self.rng.choice((0, 0, 1, 30, 100, 300))
-            action = self.rng.choice((self.add, self.add, self.expire, self.set_string, self.deliver, self.deliver, self.exchange))
+            action = self.rng.choice(
+                (self.add, self.add, self.expire, self.set_string, self.deliver, self.deliver, self.exchange)
+            )
             action(self.rng.randrange(len(ACTORS)))
 
     def version(self, place: int) -> bytes:
@@ -134,7 +137,9 @@ class Cut:
     def expire(self, place: int) -> None:
         if is_visible(self.copies[place], self.now_ms):
             collection = open_record(self.copies[place])
-            collection.set_expiry(self.version(place), self.rng.choice((FOREVER, self.now_ms + self.rng.randint(50, 500))))
+            collection.set_expiry(
+                self.version(place), self.rng.choice((FOREVER, self.now_ms + self.rng.randint(50, 500)))
+            )
             self.keep(place, collection)
 
     def set_string(self, place: int) -> None:

@@ -28,7 +28,9 @@ def actor(number: int) -> bytes:
     return b"life %3d" % number
 
 
-def increment(collection: Collection, kind: int, version: bytes, *, name: bytes = NAME, amount: float = 1) -> list[bytes]:
+def increment(
+    collection: Collection, kind: int, version: bytes, *, name: bytes = NAME, amount: float = 1
+) -> list[bytes]:
     part = collection.part(kind, version)
     if isinstance(part, SortedSet):
         part.increase(name, float(amount))
@@ -53,7 +55,9 @@ def counted(kind: int = HASH, *, lives: int) -> Collection:
     return collection
 
 
-def folded(collection: Collection, kind: int = HASH, *, stamp: int, living: int = 0, replica: CausalContext | None = None) -> bytes:
+def folded(
+    collection: Collection, kind: int = HASH, *, stamp: int, living: int = 0, replica: CausalContext | None = None
+) -> bytes:
     survey = Survey(stamp, frozenset([actor(living)]), STAMP_MAX, [replica or collection.context])
     delta = fold(collection, [(kind, NAME)], survey, after=stamp - 1)
     return b"" if delta is None else delta.pack()
@@ -91,7 +95,10 @@ def test_a_deleted_number_does_not_return_in_any_order(kind: int, *, knows_fold:
 
 
 class Twins:
-    """A random history of three replicas, played twice: with folds and without. Each copy and each message is such a pair."""
+    """A random history of three replicas, played twice: with folds and without.
+
+    Each copy and each message is such a pair.
+    """
 
     def __init__(self, rng: random.Random, kind: int) -> None:
         self.rng, self.kind = rng, kind
@@ -102,7 +109,15 @@ class Twins:
 
     def play(self) -> None:
         weights = {self.count: 30, self.fold: 25, self.deliver: 20, self.exchange: 5, self.repair: 5, self.spread: 15}
-        weights |= {self.remove: 4, self.put: 2, self.clear: 1, self.set_string: 1, self.expire: 1, self.flush: 1, self.raise_floor: 2}
+        weights |= {
+            self.remove: 4,
+            self.put: 2,
+            self.clear: 1,
+            self.set_string: 1,
+            self.expire: 1,
+            self.flush: 1,
+            self.raise_floor: 2,
+        }
         for action in self.rng.choices(list(weights), list(weights.values()), k=60):
             self.stamp += 2
             action(self.rng.randrange(3))
@@ -116,7 +131,11 @@ class Twins:
         collections = [open_record(copy) for copy in self.copies[node]]
         deltas = [command(collection, stamped(self.stamp, actor(self.lives[node]))) for collection in collections]
         self.messages += zip(
-            *[made if isinstance(made, list) else each.take_deltas() for made, each in zip(deltas, collections, strict=True)], strict=True
+            *[
+                made if isinstance(made, list) else each.take_deltas()
+                for made, each in zip(deltas, collections, strict=True)
+            ],
+            strict=True,
         )
         self.copies[node] = collections[0].pack(), collections[1].pack()
 
@@ -171,7 +190,10 @@ class Twins:
             all(map(records.is_collection, [*source, *self.copies[node]]))
             and len({context_of(each).floor for each in [*source, *self.copies[node]]}) == 1
         ):
-            one, other = [reduce(merge, repairs(mine, source=theirs), mine) for mine, theirs in zip(self.copies[node], source, strict=True)]
+            one, other = [
+                reduce(merge, repairs(mine, source=theirs), mine)
+                for mine, theirs in zip(self.copies[node], source, strict=True)
+            ]
             assert contents(one)[2] == contents(merge(self.copies[node][0], source[0]))[2]
             self.copies[node] = one, other
 
@@ -180,18 +202,27 @@ class Twins:
         for message in self.messages:
             self.take(node, message)
         self.spread(node)
-        if records.is_collection(self.copies[node][0]) and (floor := floor_for(open_record(self.copies[node][0]), self.stamp - 10)):
+        if records.is_collection(self.copies[node][0]) and (
+            floor := floor_for(open_record(self.copies[node][0]), self.stamp - 10)
+        ):
             collections = [open_record(copy) for copy in self.copies[node]]
             for collection in collections:
                 collection.raise_floor(floor)
             self.copies[node] = collections[0].pack(), collections[1].pack()
 
     def fold(self, node: int) -> None:
-        """The leader has seen all that the others have. Sometimes it loses its fold, which only a late message has then."""
+        """The leader has seen all that the others have.
+
+        Sometimes it loses its fold, which only a late message has then.
+        """
         for copy in list(self.copies):
             self.take(node, copy)
-        survey = Survey(self.stamp, frozenset(map(actor, self.lives)), self.stamp - 4, [context_of(copy) for copy, _ in self.copies])
-        delta = fold(open_record(self.copies[node][0]), [(self.kind, name) for name in self.names], survey, after=self.stamp - 1)
+        survey = Survey(
+            self.stamp, frozenset(map(actor, self.lives)), self.stamp - 4, [context_of(copy) for copy, _ in self.copies]
+        )
+        delta = fold(
+            open_record(self.copies[node][0]), [(self.kind, name) for name in self.names], survey, after=self.stamp - 1
+        )
         if delta is not None:
             self.folds_count += 1
             self.messages.append((delta.pack(), b""))

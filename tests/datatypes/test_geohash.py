@@ -21,8 +21,16 @@ def test_a_geohash_is_the_usual_one() -> None:
     assert geohash(decode(encode(Place(13.361389, 38.115556)))) == "sqc8b49rny0"
 
 
-@given(center=places, width_km=st.floats(0.1, 10_000), height_km=st.floats(0.1, 10_000), is_box=st.booleans(), seed=st.integers(0, 99))
-def test_dividing_a_cell_loses_no_place_in_the_area(center: Place, width_km: float, height_km: float, *, is_box: bool, seed: int) -> None:
+@given(
+    center=places,
+    width_km=st.floats(0.1, 10_000),
+    height_km=st.floats(0.1, 10_000),
+    is_box=st.booleans(),
+    seed=st.integers(0, 99),
+)
+def test_dividing_a_cell_loses_no_place_in_the_area(
+    center: Place, width_km: float, height_km: float, *, is_box: bool, seed: int
+) -> None:
     area = Area(center, width_km * 1000, (height_km if is_box else width_km) * 1000, is_box=is_box)
     rng = random.Random(seed)
     for _ in range(10):

@@ -16,7 +16,11 @@ def some_registers(seed: int, *, share: float, greatest: int) -> bytes:
     return bytes([rng.randint(1, greatest) if rng.random() < share else 0 for _ in range(REGISTERS)])
 
 
-@given(seed=st.integers(0, 1000), share=st.sampled_from([0.0, 0.001, 0.05, 0.2, 1.0]), greatest=st.sampled_from([1, 2, 32, 33, 51]))
+@given(
+    seed=st.integers(0, 1000),
+    share=st.sampled_from([0.0, 0.001, 0.05, 0.2, 1.0]),
+    greatest=st.sampled_from([1, 2, 32, 33, 51]),
+)
 def test_unpacking_is_the_inverse_of_packing(seed: int, share: float, greatest: int) -> None:
     registers = some_registers(seed, share=share, greatest=greatest)
     for dense in (False, True):

@@ -120,7 +120,9 @@ class History:
                 part.increase(name, rng.randint(1, 9) / 4)
             else:
                 part.put_score(name, rng.randint(1, 9))
-            assert part.ranking().slice(0, len(part.cells)) == sorted((part.score(member), member) for member in part.cells)
+            assert part.ranking().slice(0, len(part.cells)) == sorted(
+                (part.score(member), member) for member in part.cells
+            )
         elif kind == HASH and rng.random() < 0.5:
             add(part, name, rng.randint(1, 9))
         else:
@@ -168,7 +170,9 @@ class History:
         assert contents(merge(merge(first, second), third)) == contents(merge(first, merge(second, third)))
         entries = open_record(whole).parts.get(STREAM)
         if isinstance(entries, Stream):
-            assert all(isinstance(entries.cells[name], bytes) for name, _ in entries.entries(FIRST_ID, LAST_ID)), "two entries have one ID"
+            assert all(isinstance(entries.cells[name], bytes) for name, _ in entries.entries(FIRST_ID, LAST_ID)), (
+                "two entries have one ID"
+            )
         for left, right in combinations(self.copies, 2):
             if records.identity(left) == records.identity(right):
                 assert contents(left) == contents(right), "copies with the same identity differ"
@@ -227,7 +231,10 @@ def test_copies_agree_after_any_history(start: int) -> None:
 def values(record: bytes) -> object:
     """Return what clients could see."""
     parts = open_record(record).parts.values()
-    return [part.scores() if isinstance(part, SortedSet) else {name: part.get(name) for name in part.cells} for part in parts]
+    return [
+        part.scores() if isinstance(part, SortedSet) else {name: part.get(name) for name in part.cells}
+        for part in parts
+    ]
 
 
 def test_settled_copy_wins_over_one_that_was_not_settled() -> None:

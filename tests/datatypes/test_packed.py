@@ -117,7 +117,10 @@ def test_replicas_merge_deltas_into_packed_elements(seed: int) -> None:
         for _ in range(rng.randint(1, 3)):
             stamp += rng.randint(1, 3)
             version = records.pack_stamp(stamp) + rng.choices(ACTORS, weights=[50, 1])[0]
-            part, name = collection.part(rng.choice(kinds), version), b"" if kinds == (STRING,) else b"%d" % rng.randrange(6)
+            part, name = (
+                collection.part(rng.choice(kinds), version),
+                b"" if kinds == (STRING,) else b"%d" % rng.randrange(6),
+            )
             chance = rng.random()
             if chance < 0.03:
                 collection.clear(version)

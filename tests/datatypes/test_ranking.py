@@ -23,7 +23,9 @@ def test_a_ranking_is_a_sorted_list(monkeypatch: pytest.MonkeyPatch) -> None:
         expected.sort()
         for number in range(300):
             # The size grows at first and then falls, so that blocks are split and removed.
-            match rng.choice(["add", "add", "add", "remove", "pop"] if number < 150 else ["add", "remove", "remove", "pop"]):
+            match rng.choice(
+                ["add", "add", "add", "remove", "pop"] if number < 150 else ["add", "remove", "remove", "pop"]
+            ):
                 case "add":
                     member = (rng.choice(SCORES), b"new%d" % number)
                     insort(expected, member)

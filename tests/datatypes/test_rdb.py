@@ -15,7 +15,10 @@ from respkv.versions.records import STREAM
 
 
 def test_a_stream_with_negative_counts_is_refused() -> None:
-    """These counts led from the second entry back to the first for ever. Random damage of real payloads never makes such a circle."""
+    """These counts led from the second entry back to the first for ever.
+
+    Random damage of real payloads never makes such a circle.
+    """
     node = listpack([0, 0, -4, -6, b"field", b"value", 0, 0, 1, 0, 1, b"field", b"value", 0])
     with pytest.raises(MalformedDumpError):
         restored(encoding.sealed(b"\x13" + encoding.length(1) + encoding.string(FIRST_ID) + encoding.string(node)))
@@ -39,18 +42,25 @@ def names_in(data: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize(
-    "data", [b"REDIS00", b"REDIS0009", b"REDIS0009" + A + b"\xff", b"REDIS0003" + A, b"REDIS9999" + END, b"VALKEY0x0" + END]
+    "data",
+    [b"REDIS00", b"REDIS0009", b"REDIS0009" + A + b"\xff", b"REDIS0003" + A, b"REDIS9999" + END, b"VALKEY0x0" + END],
 )
 def test_a_file_without_a_proper_header_and_end_is_refused(data: bytes) -> None:
     with pytest.raises(ClientError):
         File(data)
 
 
-@pytest.mark.parametrize(("header", "end"), [(b"REDIS0003", b"\xff"), (b"REDIS0014", END), (b"VALKEY080", END), (b"VALKEY081", END)])
+@pytest.mark.parametrize(
+    ("header", "end"), [(b"REDIS0003", b"\xff"), (b"REDIS0014", END), (b"VALKEY080", END), (b"VALKEY081", END)]
+)
 def test_files_of_all_versions_are_read(header: bytes, end: bytes) -> None:
     expiries = b"\xfd\x02\0\0\0" + A + B + b"\xfe\x03\xfc" + bytes(8) + A
     one, two = dumped_string(b"1"), dumped_string(b"2")
-    assert list(File(header + expiries + end).records()) == [Entry(b"a", 2000, one, 0), Entry(b"b", 0, two, 0), Entry(b"a", 1, one, 3)]
+    assert list(File(header + expiries + end).records()) == [
+        Entry(b"a", 2000, one, 0),
+        Entry(b"b", 0, two, 0),
+        Entry(b"a", 1, one, 3),
+    ]
 
 
 @pytest.mark.parametrize(
@@ -68,7 +78,9 @@ def test_the_keys_behind_what_cannot_be_restored_are_found(header: bytes, record
     assert names_in(header + A + record + B + END) == [b"a", *names, b"b"]
 
 
-@pytest.mark.parametrize(("record", "reason"), [(b"\x63\x01k", "the type 99"), (b"\x00\x01k\x3f", "damaged"), (b"\xff", "damaged")])
+@pytest.mark.parametrize(
+    ("record", "reason"), [(b"\x63\x01k", "the type 99"), (b"\x00\x01k\x3f", "damaged"), (b"\xff", "damaged")]
+)
 def test_the_rest_of_a_file_is_named_if_the_end_of_a_record_is_unknown(record: bytes, reason: str) -> None:
     data = b"REDIS0009" + A + record + B + END
     first, rest = File(data).records()
@@ -101,8 +113,12 @@ def compressed(text: bytes, *, size: int = 0) -> bytes:
     return b"\xc3" + encoding.length(len(packed)) + encoding.length(size or len(text)) + packed
 
 
-@pytest.mark.parametrize(("start", "nodes_count"), [(b"\x12\x01\x02", 1), (b"\x12\x02\x02", 2)], ids=["one node", "two nodes"])
-def test_compression_cannot_make_any_number_of_elements(monkeypatch: pytest.MonkeyPatch, start: bytes, nodes_count: int) -> None:
+@pytest.mark.parametrize(
+    ("start", "nodes_count"), [(b"\x12\x01\x02", 1), (b"\x12\x02\x02", 2)], ids=["one node", "two nodes"]
+)
+def test_compression_cannot_make_any_number_of_elements(
+    monkeypatch: pytest.MonkeyPatch, start: bytes, nodes_count: int
+) -> None:
     payload = encoding.sealed(start + b"\x02".join([compressed(listpack([1] * (3000 // nodes_count)))] * nodes_count))
     assert restored(payload).elements == [b"1"] * 3000
     monkeypatch.setattr(encoding, "UNPACKED_ELEMENTS_MAX", 2000)
@@ -111,7 +127,9 @@ def test_compression_cannot_make_any_number_of_elements(monkeypatch: pytest.Monk
     assert restored(encoding.sealed(b"\x12\x01\x02" + encoding.string(listpack([1] * 3000)))).elements == [b"1"] * 3000
 
 
-def test_the_densest_compression_is_read_and_no_memory_is_reserved_for_a_denser_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_densest_compression_is_read_and_no_memory_is_reserved_for_a_denser_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     text = bytes(1 << 20)
     assert restored(encoding.sealed(b"\x00" + compressed(text))).elements == [text]
     monkeypatch.delattr(lzf, "decompress")

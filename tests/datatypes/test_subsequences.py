@@ -15,7 +15,9 @@ def test_the_matches_are_those_of_the_table(left: bytes, right: bytes) -> None:
     table = [[0] * (len(right) + 1) for _ in range(len(left) + 1)]
     for row, one in enumerate(left):
         for column, other in enumerate(right):
-            table[row + 1][column + 1] = table[row][column] + 1 if one == other else max(table[row][column + 1], table[row + 1][column])
+            table[row + 1][column + 1] = (
+                table[row][column] + 1 if one == other else max(table[row][column + 1], table[row + 1][column])
+            )
     pairs = []
     row, column = len(left), len(right)
     while row and column:
@@ -26,6 +28,10 @@ def test_the_matches_are_those_of_the_table(left: bytes, right: bytes) -> None:
             row -= 1
         else:
             column -= 1
-    found = [(match.left + place, match.right + place) for match in common_matches(left, right) for place in reversed(range(match.length))]
+    found = [
+        (match.left + place, match.right + place)
+        for match in common_matches(left, right)
+        for place in reversed(range(match.length))
+    ]
     assert found == pairs
     assert common_length(left, right) == table[-1][-1]

@@ -78,7 +78,10 @@ def test_both_ways_to_merge_agree_on_every_list_of_overwritten_versions_that_is_
     before, delta = deltas
     cells, gone = read_body(delta)
     assert gone == [(-SET, b"", versions[0] + versions[1])]
-    short = [(-SET, b"", listed) for listed in (*versions[:2], bytes(8) + b"actor--1", bytes(16) + versions[1], versions[0] * 3)]
+    short = [
+        (-SET, b"", listed)
+        for listed in (*versions[:2], bytes(8) + b"actor--1", bytes(16) + versions[1], versions[0] * 3)
+    ]
     accepted = 0
     for removals in product([*gone, *short, (SET, b"a", versions[2]), (SET, b"b", versions[1])], repeat=2):
         record = identity(delta) + msgspec.msgpack.encode((cells, removals))
@@ -95,7 +98,13 @@ def test_quick_check_of_counters_accepts_nothing_else(monkeypatch: pytest.Monkey
     rng, record = random.Random(1), b""
     accepted: list[bytes] = []
     for number in range(1, 4000):
-        made = incremented(record, record[92:], pack_stamp((1 << 40) + number) + b"actor--1", amount=rng.choice((1, -1, 25)), result=number)
+        made = incremented(
+            record,
+            record[92:],
+            pack_stamp((1 << 40) + number) + b"actor--1",
+            amount=rng.choice((1, -1, 25)),
+            result=number,
+        )
         assert made is not None
         record = made
         assert is_counter(record)
@@ -123,7 +132,9 @@ def test_records_of_nodes_are_accepted_and_damaged_ones_do_no_harm() -> None:
 
 def test_a_body_that_was_checked_is_handed_out_once() -> None:
     """Whoever opens the record again would otherwise share the cells with the first one, who changes them."""
-    one, other = (incremented(b"", b"", bytes(7) + bytes((stamp,)) + bytes(8), amount=1, result=stamp) or b"" for stamp in (5, 6))
+    one, other = (
+        incremented(b"", b"", bytes(7) + bytes((stamp,)) + bytes(8), amount=1, result=stamp) or b"" for stamp in (5, 6)
+    )
     read_body(one)
     expected = read_body(other)
     first, second = take_body(other), take_body(other)

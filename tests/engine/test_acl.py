@@ -70,7 +70,9 @@ def one_of(words: str) -> st.SearchStrategy[str]:
 selector_rules = st.one_of(
     one_of("~a ~b ~a* ~* %R~a %W~a %R~b %W~* %RW~b allkeys resetkeys &a &a* &* allchannels resetchannels"),
     st.tuples(one_of("+@ -@"), one_of(CATEGORIES)).map("".join),
-    st.tuples(one_of("+ -"), one_of("get set GETEX config config|get client|id acl xgroup subscribe nosuch")).map("".join),
+    st.tuples(one_of("+ -"), one_of("get set GETEX config config|get client|id acl xgroup subscribe nosuch")).map(
+        "".join
+    ),
 )
 user_rules = st.one_of(
     selector_rules,
@@ -88,7 +90,9 @@ user_rules = st.one_of(
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 def test_users_may_do_what_redis_lets_them_do(stock: Path, world: World, rules: list[str], index: int) -> None:
     changes = [[b"ACL", b"SETUSER", b"alice", rule.encode()] for rule in rules]
-    trials = [["ACL", "DRYRUN", "alice", *line.split()] for group in COMMANDS.splitlines() for line in group.split(" | ")]
+    trials = [
+        ["ACL", "DRYRUN", "alice", *line.split()] for group in COMMANDS.splitlines() for line in group.split(" | ")
+    ]
     sent = [[b"ACL", b"DELUSER", b"alice"], *changes, *[[word.encode() for word in trial] for trial in trials]]
     with StockConnection(stock) as theirs:
         expected = theirs.ask(*sent).replace(b"'<p'", b"'<(redacted)'").replace(b"'!x'", b"'!(redacted)'")
@@ -221,11 +225,21 @@ def test_passwords_are_shown_nowhere() -> None:
     secret = b"hush" * 3
     replies = [
         admin.ask([b"ACL", b"SETUSER", b"alice", *rules])
-        for rules in ([b"on", b">" + secret, b"+@all"], [b"<x" + secret], [b"#" + secret], [b"(+get >" + secret + b")"], [b"<a " + secret])
+        for rules in (
+            [b"on", b">" + secret, b"+@all"],
+            [b"<x" + secret],
+            [b"#" + secret],
+            [b"(+get >" + secret + b")"],
+            [b"<a " + secret],
+        )
     ]
     assert replies[0] == b"+OK\r\n"
     assert all(reply.startswith(b"-ERR") for reply in replies[1:])
-    replies += [admin.ask(f"AUTH alice {secret.decode()}", f"AUTH bob {secret.decode()}", f"HELLO 3 AUTH alice {secret.decode()}")]
+    replies += [
+        admin.ask(
+            f"AUTH alice {secret.decode()}", f"AUTH bob {secret.decode()}", f"HELLO 3 AUTH alice {secret.decode()}"
+        )
+    ]
     replies += [admin.ask("SLOWLOG GET 100", "ACL LOG", "ACL LIST", "INFO", "CLIENT LIST"), watcher.take()]
     assert b"SETUSER" in replies[-2]
     assert b"(redacted)" in replies[-1]
@@ -238,7 +252,10 @@ def test_the_log_counts_similar_refusals_and_has_a_limit() -> None:
     admin, client = world.connect(), world.connect()
     admin.ask("ACL SETUSER alice on nopass ~a +@all -@dangerous")
     client.ask("AUTH alice x", "GET b", "GET b", "KEYS *", "GET c", "AUTH bob x", "MULTI", "GET b")
-    play(world, "0 ACL LOG -> [[...context multi object b ...] [count 1 reason auth ...object AUTH username bob ...] [...object c ...]]")
+    play(
+        world,
+        "0 ACL LOG -> [[...context multi object b ...] [count 1 reason auth ...object AUTH username bob ...] [...object c ...]]",
+    )
     info = admin.ask("INFO stats")
     assert b"acl_access_denied_key:4\r\n" in info
     assert b"acl_access_denied_cmd:1\r\n" in info

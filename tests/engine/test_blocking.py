@@ -84,7 +84,9 @@ def test_all_readers_of_a_stream_get_a_new_entry() -> None:
     world = World(3)
     writer = world.connect(0)
     writer.ask("XADD q 4-1 f v")
-    readers = blocked(world, "XREAD BLOCK 0 STREAMS q $", "XREAD BLOCK 0 STREAMS p q $ $", "XREAD BLOCK 0 STREAMS q 4-1")
+    readers = blocked(
+        world, "XREAD BLOCK 0 STREAMS q $", "XREAD BLOCK 0 STREAMS p q $ $", "XREAD BLOCK 0 STREAMS q 4-1"
+    )
     assert writer.ask("XADD q 5-1 f v", "XLEN q") == b"$3\r\n5-1\r\n:2\r\n"
     assert [reader.replies(1) for reader in readers] == [NEW_ENTRY] * 3
 
@@ -112,7 +114,9 @@ def test_nothing_is_delivered_if_one_of_several_streams_cannot_be_read() -> None
     assert client.ask("XREADGROUP GROUP g c STREAMS q o > >") == NEW_ENTRY
 
 
-@pytest.mark.parametrize("ending", ["XGROUP DESTROY q g", "DEL q", "FLUSHALL", "PEXPIRE q 5", "SET q 1", "RENAME other q"])
+@pytest.mark.parametrize(
+    "ending", ["XGROUP DESTROY q g", "DEL q", "FLUSHALL", "PEXPIRE q 5", "SET q 1", "RENAME other q"]
+)
 def test_a_consumer_gets_an_error_when_its_stream_is_gone(ending: str) -> None:
     world = World(3)
     for node in range(3):
@@ -155,7 +159,13 @@ def test_a_group_goes_on_when_its_leader_dies() -> None:
 def test_timeouts() -> None:
     world = World(3)
     client = world.connect(1)
-    for command in ("BLPOP q 0.5", "BLPOP p q 0.5", "BLMOVE q p LEFT LEFT 0.5", "BZMPOP 0.5 1 q MIN", "XREAD BLOCK 500 STREAMS q p 0 0"):
+    for command in (
+        "BLPOP q 0.5",
+        "BLPOP p q 0.5",
+        "BLMOVE q p LEFT LEFT 0.5",
+        "BZMPOP 0.5 1 q MIN",
+        "XREAD BLOCK 500 STREAMS q p 0 0",
+    ):
         began = world.now
         assert client.ask(command) == b"*-1\r\n"
         assert 0.5 <= world.now - began < 0.6
@@ -163,7 +173,10 @@ def test_timeouts() -> None:
     world.run(44)
     assert client.take() == b""
     assert client.replies(1) == b"*-1\r\n"
-    assert client.ask("BLPOP q -1", "BLPOP q x") == b"-ERR timeout is negative\r\n-ERR timeout is not a float or out of range\r\n"
+    assert (
+        client.ask("BLPOP q -1", "BLPOP q x")
+        == b"-ERR timeout is negative\r\n-ERR timeout is not a float or out of range\r\n"
+    )
 
 
 def test_clients_that_leave_or_are_unblocked_take_nothing() -> None:
@@ -207,7 +220,11 @@ def test_a_client_that_stops_sending_with_its_command_gets_one_reply(command: st
     index = (world.leader_of(b"q") + 1) % 3
     client, other = world.connect(index), world.connect(index)
     other.ask("RPUSH q x" if has_element else "PING")
-    world.arrive(index, (turns.CLIENT_DATA, client.client_id, packed(command) + packed("PING")), (turns.CLIENT_ENDED, client.client_id))
+    world.arrive(
+        index,
+        (turns.CLIENT_DATA, client.client_id, packed(command) + packed("PING")),
+        (turns.CLIENT_ENDED, client.client_id),
+    )
     world.run(0.5)
     reply, pong = split_replies(client.take())
     assert (pong, client.is_closed) == (b"+PONG\r\n", True)
@@ -216,7 +233,10 @@ def test_a_client_that_stops_sending_with_its_command_gets_one_reply(command: st
 
 
 def test_a_wait_goes_to_the_next_leader_if_the_link_breaks_before_it_is_sent() -> None:
-    """It was sent to the dead node, and repeated only 12 s later. Here the release of an older wait sends it before the end of the turn."""
+    """It was sent to the dead node, and repeated only 12 s later.
+
+    Here the release of an older wait sends it before the end of the turn.
+    """
     world = World(4)
     index = world.leader_of(b"q")
     other = next(key for key in "abcdefgh" if world.leader_of(key.encode()) == (index + 2) % 4)
@@ -224,7 +244,9 @@ def test_a_wait_goes_to_the_next_leader_if_the_link_breaks_before_it_is_sent() -
     client, leader = world.connect((index + 1) % 4), world.processes[index]
     leader.is_alive = False
     world.arrive(
-        client.index, (turns.CLIENT_DATA, client.client_id, packed("BLPOP q 0")), (turns.PEER_CLOSED, leader.address.node, "reset")
+        client.index,
+        (turns.CLIENT_DATA, client.client_id, packed("BLPOP q 0")),
+        (turns.PEER_CLOSED, leader.address.node, "reset"),
     )
     world.crash(index)
     world.run(1)

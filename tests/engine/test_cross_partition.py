@@ -40,10 +40,18 @@ def world() -> World:
     return World(3)
 
 
-@given(lines=st.lists(st.one_of(*commands), min_size=20, max_size=40), seed=st.integers(0, 100), resp=st.sampled_from([2, 3]))
-@example([[b"SADD", b"a", b"1"], [b"RPUSH", b"b", b"1"], [b"SMOVE", b"a", b"b", b"2"], [b"SMOVE", b"c", b"b", b"2"]], 0, 2)
+@given(
+    lines=st.lists(st.one_of(*commands), min_size=20, max_size=40),
+    seed=st.integers(0, 100),
+    resp=st.sampled_from([2, 3]),
+)
+@example(
+    [[b"SADD", b"a", b"1"], [b"RPUSH", b"b", b"1"], [b"SMOVE", b"a", b"b", b"2"], [b"SMOVE", b"c", b"b", b"2"]], 0, 2
+)
 @settings(max_examples=60)
-def test_replies_do_not_depend_on_the_leaders_of_the_keys(world: World, lines: list[Command], seed: int, resp: int) -> None:
+def test_replies_do_not_depend_on_the_leaders_of_the_keys(
+    world: World, lines: list[Command], seed: int, resp: int
+) -> None:
     alone, nodes = Leader(wall_ms=world.wall_ms), random.Random(seed)
     clients = [world.connect(index) for index in range(3)]
     for client in clients:
@@ -130,7 +138,10 @@ def test_only_one_of_several_clients_renames_a_key() -> None:
 
 
 def test_a_rename_spares_what_arrives_at_its_source_meanwhile() -> None:
-    """The leader took the key for unchanged if both ran in one group, and deleted it. Other tests did not mix different moves."""
+    """The leader took the key for unchanged if both ran in one group, and deleted it.
+
+    Other tests did not mix different moves.
+    """
     world = World(3, delay_s=(0.001, 0.001))
     mover, renamer = world.connect(0), world.connect(1)
     for delay_ms in range(20):
@@ -144,7 +155,9 @@ def test_a_rename_spares_what_arrives_at_its_source_meanwhile() -> None:
 
 def test_flushed_keys_do_not_come_back() -> None:
     client = World(3).connect()
-    assert client.ask("SADD a 1", "SADD b 2", "FLUSHALL", "SUNION a b", "RENAME a b").endswith(b"*0\r\n-ERR no such key\r\n")
+    assert client.ask("SADD a 1", "SADD b 2", "FLUSHALL", "SUNION a b", "RENAME a b").endswith(
+        b"*0\r\n-ERR no such key\r\n"
+    )
 
 
 def test_a_node_that_dies_while_it_moves_an_element_does_not_lose_it() -> None:

@@ -144,7 +144,9 @@ def test_a_command_that_has_waited_for_a_leader_does_not_get_its_whole_time_agai
     coordinator = world.nodes[0].coordinator
     replicas = coordinator.table.primaries(coordinator.store.partition(b"n"))
     silent, leader, other = (world.processes.index(world.by_node[node]) for node in replicas)
-    world.slow_s = {pair: 100.0 for index in (leader, other) for pair in ((silent, index), (index, silent))} | {(other, leader): 0.9}
+    world.slow_s = {pair: 100.0 for index in (leader, other) for pair in ((silent, index), (index, silent))} | {
+        (other, leader): 0.9
+    }
     world.connect(leader).post("INCR n")
     clients = [world.connect(leader) for _ in range(30)]
     for step in range(80):
@@ -156,9 +158,23 @@ def test_a_command_that_has_waited_for_a_leader_does_not_get_its_whole_time_agai
 
 
 def test_clients_and_their_commands_leave_no_reference_cycles() -> None:
-    """A node never frees cycles of frozen objects (see `server.collector`). Closed connections and failed commands were such cycles."""
+    """A node never frees cycles of frozen objects (see `server.collector`).
+
+    Closed connections and failed commands were such cycles.
+    """
     world = with_slow_scripts(3)
-    lines = ["MGET a b c", "DEL a b", "INCR n", "SET q 1 NX", "MSET a 1 b 2", "MULTI", "GET a", "SADD s 1", "EXEC", "RENAME s t"]
+    lines = [
+        "MGET a b c",
+        "DEL a b",
+        "INCR n",
+        "SET q 1 NX",
+        "MSET a 1 b 2",
+        "MULTI",
+        "GET a",
+        "SADD s 1",
+        "EXEC",
+        "RENAME s t",
+    ]
     lines += ["LPUSH a 1", "SUBSCRIBE c", "UNSUBSCRIBE", "INCR n", "INCR n"]
     script = [b"EVAL", b"for _ = 1, 200 do redis.call('PING') end return redis.call('INCR', 'n')", b"0"]
     waiting = world.connect()

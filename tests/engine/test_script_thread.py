@@ -26,7 +26,12 @@ def test_a_long_script_writes_after_flushdb(nodes: int, is_written_again: bool) 
     )
     count = 1 + is_written_again
     assert client("EVAL", source, 6, "{k}s", "{k}n", "{k}h", "{k}l", "{k}x", "{k}never") == [count] * 5 + [1]
-    assert decoded(client.ask("STRLEN {k}s", "GET {k}n", "LLEN {k}l", "EXISTS {k}x")) == [count, b"%d" % count, count, 0]
+    assert decoded(client.ask("STRLEN {k}s", "GET {k}n", "LLEN {k}l", "EXISTS {k}x")) == [
+        count,
+        b"%d" % count,
+        count,
+        0,
+    ]
 
 
 @pytest.mark.parametrize(("meanwhile", "expected"), [("FLUSHDB", b"0"), ("SET {k}missing 10", b"15")])
@@ -44,11 +49,50 @@ def test_a_long_script_starts_again_if_a_key_is_flushed_or_created(meanwhile: st
 
 def test_a_flush_makes_no_difference_to_other_commands_on_copies() -> None:
     lines = [
-        *("SET s 1", "INCR n", "RPUSH l 2 1", "SADD set 1 2", "ZADD z 1 1", "HSET w1 f 7", "XADD x 1-1 f v", "XGROUP CREATE x g 0"),
-        *("XREADGROUP GROUP g c STREAMS x >", "XADD x 2-1 f v", "RENAME x x2", "XREADGROUP GROUP g c STREAMS x2 >", "XPENDING x2 g"),
-        *("RENAMENX n n2", "INCR n2", "COPY l l2", "LMOVE l2 l3 LEFT LEFT", "SMOVE set set2 2", "SUNIONSTORE u set set2 none"),
-        *("ZUNIONSTORE z2 2 z u", "SINTERSTORE u set none", "SORT l GET w*->f STORE l4", "BITOP OR b s none", "PFMERGE p none"),
-        *("MSETNX m1 1 m2 2", "WATCH none s", "MULTI", "INCR m1", "INCR m2", "EXEC", "WATCH none", "MULTI", "INCR none", "EXEC"),
+        *(
+            "SET s 1",
+            "INCR n",
+            "RPUSH l 2 1",
+            "SADD set 1 2",
+            "ZADD z 1 1",
+            "HSET w1 f 7",
+            "XADD x 1-1 f v",
+            "XGROUP CREATE x g 0",
+        ),
+        *(
+            "XREADGROUP GROUP g c STREAMS x >",
+            "XADD x 2-1 f v",
+            "RENAME x x2",
+            "XREADGROUP GROUP g c STREAMS x2 >",
+            "XPENDING x2 g",
+        ),
+        *(
+            "RENAMENX n n2",
+            "INCR n2",
+            "COPY l l2",
+            "LMOVE l2 l3 LEFT LEFT",
+            "SMOVE set set2 2",
+            "SUNIONSTORE u set set2 none",
+        ),
+        *(
+            "ZUNIONSTORE z2 2 z u",
+            "SINTERSTORE u set none",
+            "SORT l GET w*->f STORE l4",
+            "BITOP OR b s none",
+            "PFMERGE p none",
+        ),
+        *(
+            "MSETNX m1 1 m2 2",
+            "WATCH none s",
+            "MULTI",
+            "INCR m1",
+            "INCR m2",
+            "EXEC",
+            "WATCH none",
+            "MULTI",
+            "INCR none",
+            "EXEC",
+        ),
         *("EXISTS x n u", "LRANGE l4 0 -1", "ZRANGE z2 0 -1 WITHSCORES", "MGET b n2 m1 m2 none"),
     ]
     client = World(3).connect()

@@ -59,7 +59,12 @@ def test_others_never_see_half_of_a_script_or_transaction(nodes: int) -> None:
                 client.post("MULTI", "DECR {t}2", "INCR {t}1", "MGET {t}1 {t}2", "EXEC")
             world.run(world.rng.choice((0, 0.0003)))
     world.run(1.0)
-    amounts = [reply[-1] if len(reply) == 3 else reply for client in clients for reply in decoded(client.take()) if isinstance(reply, list)]
+    amounts = [
+        reply[-1] if len(reply) == 3 else reply
+        for client in clients
+        for reply in decoded(client.take())
+        if isinstance(reply, list)
+    ]
     assert len(amounts) == 180
     assert {sum(map(int, pair)) for pair in amounts} == {100}
 
@@ -209,7 +214,10 @@ def test_a_script_that_lacks_undeclared_keys_in_a_transaction_does_nothing() -> 
     world.processes[0].flush_to_tables()
     client.ask("SET {k}1 0")
     reply = client.ask("MULTI", [b"EVAL", INCREMENTS, b"1", b"{k}"], "EXEC", "GET {k}1")
-    assert b"ended because it uses the key '{k}2', which it has not declared and which is not in memory; nothing was done" in reply
+    assert (
+        b"ended because it uses the key '{k}2', which it has not declared and which is not in memory; nothing was done"
+        in reply
+    )
     assert reply.endswith(b"$1\r\n0\r\n")
 
 
@@ -237,7 +245,9 @@ def test_a_script_that_writes_without_end_is_ended(monkeypatch: pytest.MonkeyPat
     monkeypatch.setattr(script, "WRITTEN_BYTES_MAX", 1 << 20)
     world = with_slow_scripts(1)
     client = world.connect()
-    reply = client.ask([b"EVAL", b"while true do redis.call('SET', KEYS[1], ARGV[1]) end", b"1", b"k", b"x" * 10000], "EXISTS k")
+    reply = client.ask(
+        [b"EVAL", b"while true do redis.call('SET', KEYS[1], ARGV[1]) end", b"1", b"k", b"x" * 10000], "EXISTS k"
+    )
     assert b"ended because it has written more than 1 MiB; nothing was done" in reply
     assert reply.endswith(b":0\r\n")
 
@@ -248,7 +258,13 @@ def test_a_long_script_whose_key_expires_meanwhile_runs_again() -> None:
     client = world.connect()
     client.ask("SET {a}lock x PX 500")
     client.post(
-        [b"EVAL", b"for _ = 1, 200 do redis.call('GET', KEYS[1]) end return redis.call('INCR', KEYS[2])", b"2", b"{a}lock", b"{a}n"]
+        [
+            b"EVAL",
+            b"for _ = 1, 200 do redis.call('GET', KEYS[1]) end return redis.call('INCR', KEYS[2])",
+            b"2",
+            b"{a}lock",
+            b"{a}n",
+        ]
     )
     world.run(20.0)
     assert decoded(client.take()) == [1]
@@ -317,7 +333,9 @@ def test_a_long_script_starts_again_if_a_plain_write_has_changed_its_key() -> No
     world = with_slow_scripts(3)
     world.thread_s = 1.0
     client = world.connect()
-    client.post([b"EVAL", b"for _ = 1, 200 do redis.call('INCR', KEYS[1]) end return redis.call('GET', KEYS[1])", b"1", b"n"])
+    client.post(
+        [b"EVAL", b"for _ = 1, 200 do redis.call('INCR', KEYS[1]) end return redis.call('GET', KEYS[1])", b"1", b"n"]
+    )
     world.run(0.5)
     assert world.connect(1).ask("SET n 1000") == b"+OK\r\n"
     assert decoded(client.replies(1)) == [b"1200"]
@@ -334,7 +352,9 @@ def test_a_long_script_in_a_transaction_is_ended() -> None:
     client = with_slow_scripts(1).connect()
     source = b"redis.call('SET', KEYS[1], 1) while true do pcall(redis.call, 'GET', KEYS[1]) end"
     reply = client.ask("SET a 0", "MULTI", "INCR a", [b"EVAL", source, b"1", b"a"], "INCR a", "EXEC")
-    assert b"*3\r\n:1\r\n-ERR the script was ended because it took longer than 500 ms; nothing was done\r\n:2\r\n" in reply
+    assert (
+        b"*3\r\n:1\r\n-ERR the script was ended because it took longer than 500 ms; nothing was done\r\n:2\r\n" in reply
+    )
 
 
 def test_no_command_overtakes_a_long_script() -> None:
@@ -351,7 +371,14 @@ def test_a_long_script_on_a_large_collection_stays_at_its_leader() -> None:
     world.thread_s = 100.0
     client = world.connect()
     client.ask([b"RPUSH", b"l", *[b"x"] * 3000])
-    client.post([b"EVAL", b"for _ = 1, 200 do redis.call('RPUSH', KEYS[1], 'y') end return redis.call('LLEN', KEYS[1])", b"1", b"l"])
+    client.post(
+        [
+            b"EVAL",
+            b"for _ = 1, 200 do redis.call('RPUSH', KEYS[1], 'y') end return redis.call('LLEN', KEYS[1])",
+            b"1",
+            b"l",
+        ]
+    )
     world.run(1.0)
     assert client.take() == b":3200\r\n"
 
@@ -359,7 +386,9 @@ def test_a_long_script_on_a_large_collection_stays_at_its_leader() -> None:
 def test_a_long_script_may_fill_a_collection() -> None:
     """It was ended, because the collection had become large."""
     client = with_slow_scripts(3).connect()
-    source = b"local t = {} for i = 1, 100 do t[i] = i end for _ = 1, 200 do redis.call('RPUSH', KEYS[1], unpack(t)) end"
+    source = (
+        b"local t = {} for i = 1, 100 do t[i] = i end for _ = 1, 200 do redis.call('RPUSH', KEYS[1], unpack(t)) end"
+    )
     client.post([b"EVAL", source, b"1", b"l"], "LLEN l")
     assert decoded(client.replies(2)) == [None, 20000]
 
@@ -370,7 +399,11 @@ def test_a_refused_long_script_without_declared_keys_leaves_its_key_free() -> No
     for number in range(THREADS_MAX):
         world.connect().post([b"EVAL", b"while true do redis.call('GET', KEYS[1]) end", b"1", b"k%d" % number])
     world.run(1.0)
-    assert world.connect().ask([b"EVAL", b"redis.call('GET', 'k') while true do redis.call('PING') end", b"0"]).startswith(b"-BUSY")
+    assert (
+        world.connect()
+        .ask([b"EVAL", b"redis.call('GET', 'k') while true do redis.call('PING') end", b"0"])
+        .startswith(b"-BUSY")
+    )
     assert world.connect().ask("INCR k") == b":1\r\n"
 
 
@@ -425,7 +458,11 @@ def test_a_transaction_gets_the_text_of_its_functions_first() -> None:
     leader = leader_of(world, b"a")
     client = world.connect((leader + 1) % 3)
     client.ask(
-        [b"FUNCTION", b"LOAD", b"#!lua name=lib\nredis.register_function('f', function(keys) return redis.call('INCR', keys[1]) end)"]
+        [
+            b"FUNCTION",
+            b"LOAD",
+            b"#!lua name=lib\nredis.register_function('f', function(keys) return redis.call('INCR', keys[1]) end)",
+        ]
     )
     # As if the text had not arrived there yet.
     scripts = world.processes[leader].node.scripts
@@ -437,7 +474,8 @@ def test_a_transaction_gets_the_text_of_its_functions_first() -> None:
 
 def test_functions_can_be_copied_from_and_to_redis(tmp_path: Path) -> None:
     texts = [
-        b"#!lua name=%b\nredis.register_function('%b', function() return '%b' end)" % (name, name, name * 100) for name in (b"a", b"b")
+        b"#!lua name=%b\nredis.register_function('%b', function() return '%b' end)" % (name, name, name * 100)
+        for name in (b"a", b"b")
     ]
     ours = World(3).connect()
     with stock_server(tmp_path) as path, StockConnection(path) as theirs:

@@ -19,7 +19,14 @@ from tools.programs import redis_version
 EXCEPTIONS = {
     "arguments": {
         *(b"command|getkeysandflags", b"client|kill", b"debug", b"cluster|setslot", b"xgroup|setid"),
-        *(b"sort", b"sort_ro", b"zadd", b"geoadd", b"bitfield_ro", b"client|tracking"),  # Only the names and flags of options.
+        *(
+            b"sort",
+            b"sort_ro",
+            b"zadd",
+            b"geoadd",
+            b"bitfield_ro",
+            b"client|tracking",
+        ),  # Only the names and flags of options.
         *(b"georadius", b"georadiusbymember", b"module|loadex"),
     },
     # Keys that follow a keyword have the type `unknown` here.
@@ -27,7 +34,15 @@ EXCEPTIONS = {
     "policies": {
         *(b"wait", b"waitaof"),
         # Any node does these for all.
-        *(b"script|exists", b"script|flush", b"script|kill", b"script|load", b"function|delete", b"function|flush", b"function|kill"),
+        *(
+            b"script|exists",
+            b"script|flush",
+            b"script|kill",
+            b"script|load",
+            b"function|delete",
+            b"function|flush",
+            b"function|kill",
+        ),
         *(b"function|load", b"function|restore", b"function|stats", b"acl|deluser", b"acl|save", b"acl|setuser"),
     },
 }
@@ -45,7 +60,15 @@ CHANGED = {
         *(b"xinfo|consumers", b"xinfo|stream", b"bitop", b"geohash", b"geopos", b"lcs", b"pfmerge", b"psubscribe"),
     },
     "policies": {
-        *(b"client|setname", b"config|resetstat", b"config|rewrite", b"latency|reset", b"msetnx", b"randomkey", b"scan"),
+        *(
+            b"client|setname",
+            b"config|resetstat",
+            b"config|rewrite",
+            b"latency|reset",
+            b"msetnx",
+            b"randomkey",
+            b"scan",
+        ),
     },
 }
 
@@ -108,7 +131,9 @@ def test_compiled_commands_are_described(monkeypatch: pytest.MonkeyPatch) -> Non
 
 def test_every_command_has_a_summary_and_its_syntax() -> None:
     assert [entry.name for entry in all_entries() if not text_of(entry).endswith(".")] == []
-    accept_more = {entry.name for entry in all_entries() if entry.arity < 0 and not entry.subcommands and not entry.syntax}
+    accept_more = {
+        entry.name for entry in all_entries() if entry.arity < 0 and not entry.subcommands and not entry.syntax
+    }
     assert accept_more == {"QUIT"}
 
 
@@ -129,7 +154,15 @@ def test_names_are_found_in_any_case() -> None:
 
 WHERE = {
     Where.HERE: ["SET k v", "SET k v EX 10", "SET k NX", "GET k"],
-    Where.LEADER: ["SET k v nx", "SET k v EX 10 KeepTTL", "SET k v get", "GETEX k", "GETEX k PERSIST", "DEL k l", "INCR k"],
+    Where.LEADER: [
+        "SET k v nx",
+        "SET k v EX 10 KeepTTL",
+        "SET k v get",
+        "GETEX k",
+        "GETEX k PERSIST",
+        "DEL k l",
+        "INCR k",
+    ],
 }
 
 
@@ -151,5 +184,11 @@ def test_a_function_is_not_shared_by_commands_that_may_add_to_memory_and_others(
 
 @pytest.mark.parametrize("options", [b"GROUP g streams", b"NOACK GROUP g streams", b"COUNT 1 GROUP streams c"])
 def test_a_group_or_consumer_called_streams_does_not_hide_the_keys(options: bytes) -> None:
-    """ACL and routing got a wrong key unless GROUP was the first option. No other test combines this name with another order."""
-    assert COMMANDS["XREADGROUP"].keys.of([b"XREADGROUP", *options.split(), b"STREAMS", b"a", b"b", b">", b">"]) == [b"a", b"b"]
+    """ACL and routing got a wrong key unless GROUP was the first option.
+
+    No other test combines this name with another order.
+    """
+    assert COMMANDS["XREADGROUP"].keys.of([b"XREADGROUP", *options.split(), b"STREAMS", b"a", b"b", b">", b">"]) == [
+        b"a",
+        b"b",
+    ]

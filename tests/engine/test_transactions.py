@@ -12,7 +12,9 @@ from respkv.storage.load_queue import KEYS_MAX
 from tests.support.harness import Connection, World, split_replies
 from tests.support.script import ask, play
 
-INSIDE = "SET a 1 | INCR a | GET a | SET a x | INCR a | APPEND a y | GET a | DEL a b | EXISTS a | MSET a 1 b 2 | MGET a b"
+INSIDE = (
+    "SET a 1 | INCR a | GET a | SET a x | INCR a | APPEND a y | GET a | DEL a b | EXISTS a | MSET a 1 b 2 | MGET a b"
+)
 SCRIPTS = {
     "commands keep their order for each key": f"""
         0 DEL a b | MULTI | {INSIDE} | EXEC -> ... [OK 2 2 OK -ERR value is not an integer or out of range 2 xy 1 0 OK [1 2]]
@@ -80,7 +82,9 @@ def test_a_transaction_takes_one_round_trip(nodes: int) -> None:
     world = World(nodes, delay_s=(0.01, 0.01))
     client = world.connect()
     began = world.now
-    replies = client.ask("MULTI", *[f"SET k{number} v" for number in range(500)], *[f"GET q{number}" for number in range(500)], "EXEC")
+    replies = client.ask(
+        "MULTI", *[f"SET k{number} v" for number in range(500)], *[f"GET q{number}" for number in range(500)], "EXEC"
+    )
     assert replies.endswith(b"*1000\r\n" + b"+OK\r\n" * 500 + b"$-1\r\n" * 500)
     assert world.now - began < 0.05
 
@@ -124,11 +128,17 @@ def test_a_transaction_whose_replies_are_too_long_is_carried_out(keys: tuple[str
 def test_without_a_quorum_for_all_keys_nothing_is_done() -> None:
     world = World(3, write_quorum="all", sloppy_quorum="no")
     world.crash(2)
-    play(world, "0 MULTI | GET a | SET a 1 | EXEC -> ... -NOQUORUM write needs 3 replicas, 2 can answer; nothing was done")
+    play(
+        world,
+        "0 MULTI | GET a | SET a 1 | EXEC -> ... -NOQUORUM write needs 3 replicas, 2 can answer; nothing was done",
+    )
     play(world, "0 GET a | MULTI | GET a | EXEC -> nil OK QUEUED [nil]")
     world = World(3, read_quorum="all", write_quorum="one", sloppy_quorum="no")
     world.crash(2)
-    play(world, "0 MULTI | SET a 1 | INCR b | EXEC -> ... -NOQUORUM read needs 3 replicas, 2 can answer; nothing was done")
+    play(
+        world,
+        "0 MULTI | SET a 1 | INCR b | EXEC -> ... -NOQUORUM read needs 3 replicas, 2 can answer; nothing was done",
+    )
     play(world, "0 MULTI | SET a 1 | EXEC -> OK QUEUED [OK]")
 
 

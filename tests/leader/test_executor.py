@@ -50,7 +50,10 @@ def test_group_fails_once_if_several_of_its_keys_cannot_be_read(monkeypatch: pyt
     batches: list[Any] = []
     monkeypatch.setattr(coordinator.reads, "compare", lambda batch, *_: batches.append(batch))
     keys = [b"a{k}", b"b{k}"]
-    jobs = [_Count(lambda keyspace, words: b"", [key], [key], is_write=False, is_blind=False, resp=2, quorum=None) for key in keys]
+    jobs = [
+        _Count(lambda keyspace, words: b"", [key], [key], is_write=False, is_blind=False, resp=2, quorum=None)
+        for key in keys
+    ]
     for job in jobs:
         lab.executor.submit(job)
     lab.executor.ask()
@@ -66,7 +69,10 @@ def test_group_with_long_replies_runs_in_several_turns(monkeypatch: pytest.Monke
     checks: list[Any] = []
     monkeypatch.setattr(coordinator.reads, "compare", lambda check, *_: checks.append(check))
     reply = bytes(RUN_BYTES_MAX // 2)
-    jobs = [_Count(lambda keyspace, words: reply, [b"k"], [b"k"], is_write=False, is_blind=False, resp=2, quorum=None) for _ in range(5)]
+    jobs = [
+        _Count(lambda keyspace, words: reply, [b"k"], [b"k"], is_write=False, is_blind=False, resp=2, quorum=None)
+        for _ in range(5)
+    ]
     for job in jobs:
         lab.executor.submit(job)
     done = []
@@ -79,7 +85,10 @@ def test_group_with_long_replies_runs_in_several_turns(monkeypatch: pytest.Monke
 
 
 def test_leader_of_a_counter_is_asked_once_if_a_replica_is_behind() -> None:
-    """It was also asked for nobody when the repair began. That question began the next repair, and so on until the replica caught up."""
+    """It was also asked for nobody when the repair began.
+
+    That question began the next repair, and so on until the replica caught up.
+    """
     key = wire_key("k2")
     keyspace = Lab().executor.keyspace
     keyspace.add_integer(key, 1)
@@ -97,14 +106,19 @@ def test_leader_of_a_counter_is_asked_once_if_a_replica_is_behind() -> None:
 
 
 def _asked_together(monkeypatch: pytest.MonkeyPatch, *, writes: str) -> tuple[Executor, list[Any], dict[str, _Count]]:
-    """Let commands on different partitions ask the replicas. Those in `writes` write their key, and the others read it."""
+    """Let commands on different partitions ask the replicas.
+
+    Those in `writes` write their key, and the others read it.
+    """
     executor = Lab("abc").executor
     checks: list[Any] = []
     monkeypatch.setattr(executor._reads, "compare", lambda check, keys, *_: checks.append((check, keys)))
     jobs = {}
     for name in "abcd":
         key = name.encode()
-        jobs[name] = _Count(lambda keyspace, words: OK, [key], [key], is_write=name in writes, is_blind=False, resp=2, quorum=None)
+        jobs[name] = _Count(
+            lambda keyspace, words: OK, [key], [key], is_write=name in writes, is_blind=False, resp=2, quorum=None
+        )
         executor.submit(jobs[name])
     executor.ask()
     return executor, checks, jobs
@@ -132,8 +146,13 @@ def _submit(executor: Executor, key: bytes, *, is_blind: bool) -> _Count:
 
 
 @pytest.mark.parametrize("has_new_routes", [False, True])
-def test_blind_writes_share_a_question_and_run_if_it_times_out(monkeypatch: pytest.MonkeyPatch, *, has_new_routes: bool) -> None:
-    """Routes often change meanwhile, because the silent replicas are suspected. The partition of "d" has both kinds of writes."""
+def test_blind_writes_share_a_question_and_run_if_it_times_out(
+    monkeypatch: pytest.MonkeyPatch, *, has_new_routes: bool
+) -> None:
+    """Routes often change meanwhile, because the silent replicas are suspected.
+
+    The partition of "d" has both kinds of writes.
+    """
     lab = Lab("abc")
     executor = lab.executor
     checks: list[Any] = []
@@ -154,7 +173,9 @@ def test_blind_writes_share_a_question_and_run_if_it_times_out(monkeypatch: pyte
 
 
 @pytest.mark.parametrize("is_blind", [False, True])
-def test_commands_on_keys_in_memory_do_not_wait_for_the_disk(monkeypatch: pytest.MonkeyPatch, *, is_blind: bool) -> None:
+def test_commands_on_keys_in_memory_do_not_wait_for_the_disk(
+    monkeypatch: pytest.MonkeyPatch, *, is_blind: bool
+) -> None:
     lab = cold_lab("abc")
     executor = lab.executor
     checks: list[Any] = []
@@ -203,7 +224,9 @@ def test_commands_follow_their_key_to_another_leader(monkeypatch: pytest.MonkeyP
     assert not executor.ask()
 
 
-def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_written(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     lab = cold_lab("abc")
     executor, load_queue = lab.executor, lab.load_queue
     checks: list[Any] = []
@@ -243,14 +266,19 @@ def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_s
     executor = lab.executor
     syncing: list[Any] = []
     executor.hold = lambda batch, _: syncing.append(batch)
-    late, behind = (_Count(lambda *_: OK, [key], [key], is_write=False, is_blind=False, resp=2, quorum=None) for key in (large, other))
+    late, behind = (
+        _Count(lambda *_: OK, [key], [key], is_write=False, is_blind=False, resp=2, quorum=None)
+        for key in (large, other)
+    )
     late.write_by = lab.turn.now + 0.1
     executor.submit(late)
     if not is_same_group:
         lab.run("wait 0")
     executor.submit(behind)
     lab.run("wait 0")
-    lab.coordinator.reads.on_records(node_id("b"), 1, msgspec.msgpack.encode([identity(collection), *[frames.SAME] * is_same_group]))
+    lab.coordinator.reads.on_records(
+        node_id("b"), 1, msgspec.msgpack.encode([identity(collection), *[frames.SAME] * is_same_group])
+    )
     lab.run("wait 200")
     lab.out.clear()
     executor.load_and_ask(syncing.pop())
@@ -275,7 +303,10 @@ def test_commands_run_at_once_after_one_that_has_waited() -> None:
 
 
 def test_a_command_fails_if_it_has_seen_a_write_that_has_too_few_copies() -> None:
-    """Its client was told OK. Other keys of the same partition are not affected, nor are writes that were only slower than the timeout."""
+    """Its client was told OK.
+
+    Other keys of the same partition are not affected, nor are writes that were only slower than the timeout.
+    """
     lab = Lab("abc", r="1")
     key, other = wire_key("k"), b"other{%b}" % wire_key("k")
 
@@ -283,7 +314,10 @@ def test_a_command_fails_if_it_has_seen_a_write_that_has_too_few_copies() -> Non
         keyspace.add_integer(words[0], 1)
         return OK
 
-    jobs = [_Count(write, [name], [name], is_write=True, is_blind=False, resp=2, quorum=None) for name in (key, key, other, key)]
+    jobs = [
+        _Count(write, [name], [name], is_write=True, is_blind=False, resp=2, quorum=None)
+        for name in (key, key, other, key)
+    ]
     for job in jobs:
         lab.executor.submit(job)
         lab.run("wait 10")

@@ -18,7 +18,9 @@ def test_each_call_has_its_reply(node: int) -> None:
     replies = split_replies(client.ask(*calls, "HGET h f0", "HLEN h"))
     assert [each[:1] for each in replies] == [b"-" if call.endswith("x") else b":" for call in calls] + [b"$", b":"]
     assert replies[-1] == b":3\r\n"
-    (statistics,) = [line for line in client.ask("INFO commandstats").splitlines() if line.startswith(b"cmdstat_hincrby:")]
+    (statistics,) = [
+        line for line in client.ask("INFO commandstats").splitlines() if line.startswith(b"cmdstat_hincrby:")
+    ]
     assert statistics.startswith(b"cmdstat_hincrby:calls=70,")
     assert statistics.endswith(b"failed_calls=7")
 
@@ -75,5 +77,8 @@ def test_long_replies_take_several_turns() -> None:
         client = world.connect(node)
         elements = [b"%d" % number * (RUN_BYTES_MAX // 3) for number in range(1, 8)]
         client.ask([b"RPUSH", b"q", *elements])
-        assert client.ask(*["LPOP q"] * 8) == b"".join(b"$%d\r\n%b\r\n" % (len(each), each) for each in elements) + b"$-1\r\n"
+        assert (
+            client.ask(*["LPOP q"] * 8)
+            == b"".join(b"$%d\r\n%b\r\n" % (len(each), each) for each in elements) + b"$-1\r\n"
+        )
         assert client.ask("RPUSH q a", "LPOP q") == b":1\r\n$1\r\na\r\n"

@@ -22,7 +22,10 @@ THREADS = 4
 
 @contextmanager
 def running_worker(urls: list[str]) -> Iterator[tuple[Any, subprocess.Popen[bytes]]]:
-    """Run a worker. Yields the module with its tasks, and its process. The result backend can have only one address: the last one."""
+    """Run a worker.
+
+    Yields the module with its tasks, and its process. The result backend can have only one address: the last one.
+    """
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("CELERY_BROKER_URL", ";".join(urls))
         patch.setenv("CELERY_RESULT_BACKEND", urls[-1])
@@ -46,11 +49,18 @@ def test_tasks_retries_and_a_chord(urls: list[str]) -> None:
 
 def test_a_worker_goes_on_when_a_node_dies(cluster: Cluster) -> None:
     leader = cluster.preference_list(b"{celery}")[0]
-    with running_worker([f"redis://{HOST}:{node.port}" for node in cluster.nodes if node is not leader]) as (shop, worker):
+    with running_worker([f"redis://{HOST}:{node.port}" for node in cluster.nodes if node is not leader]) as (
+        shop,
+        worker,
+    ):
         results = [shop.double.delay(number) for number in range(100)]
         wait_until("some tasks are done", results[20].ready, within_s=60)
         leader.kill()
         # Those in the middle of a command when the node dies may have no result.
-        wait_until("the others are done, too", lambda: sum(result.ready() for result in results) >= len(results) - THREADS, within_s=60)
+        wait_until(
+            "the others are done, too",
+            lambda: sum(result.ready() for result in results) >= len(results) - THREADS,
+            within_s=60,
+        )
         assert shop.double.delay(21).get(timeout=20) == 42
         assert worker.poll() is None

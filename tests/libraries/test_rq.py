@@ -53,5 +53,7 @@ def test_a_worker_goes_on_when_a_node_dies(cluster: Cluster) -> None:
         wait_until("some jobs are done", lambda: jobs[5].is_finished, within_s=60)
         leader.kill()
         # The one in the middle of a command when the node dies may fail.
-        wait_until("the others are done, too", lambda: sum(job.is_finished for job in jobs) >= len(jobs) - 1, within_s=60)
+        wait_until(
+            "the others are done, too", lambda: sum(job.is_finished for job in jobs) >= len(jobs) - 1, within_s=60
+        )
         assert worker.poll() is None

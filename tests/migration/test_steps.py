@@ -91,7 +91,13 @@ def before_each_system_call(monkeypatch, action):
 @pytest.fixture
 def with_all_steps(folder, tmp_path):
     """The directory needs every step. Returns the small files after a migration that is not disturbed."""
-    change(folder, "cluster-value", OldValue, settings={"hinted-handoff": "no", "sloppy-quorum": "no"}, resize=Resize(1, 2, PREPARING))
+    change(
+        folder,
+        "cluster-value",
+        OldValue,
+        settings={"hinted-handoff": "no", "sloppy-quorum": "no"},
+        resize=Resize(1, 2, PREPARING),
+    )
     write_atomic(state_path(folder, "resized"), b"1.1")
     files, _ = migrated(shutil.copytree(folder, tmp_path / "undisturbed"))
     assert {"addresses", "inherited-settings"} <= files.keys()
@@ -103,7 +109,9 @@ def with_all_steps(folder, tmp_path):
 def test_a_crash_at_any_system_call_is_made_up_for(folder, with_all_steps, tmp_path, monkeypatch):
     crashes = []
     with monkeypatch.context() as patch:
-        before_each_system_call(patch, lambda: crashes.append(shutil.copytree(folder / "state", tmp_path / f"{len(crashes)}" / "state")))
+        before_each_system_call(
+            patch, lambda: crashes.append(shutil.copytree(folder / "state", tmp_path / f"{len(crashes)}" / "state"))
+        )
         migrated(folder)
     assert len(crashes) > 20
     for state in crashes:
@@ -147,7 +155,11 @@ def test_replicas_are_the_first_different_owners(seed):
 
 @pytest.mark.parametrize(("old_n", "new_n"), [(1, 3), (3, 2)])
 def test_nodes_that_are_a_stage_apart_agree_or_the_later_ring_wins(folder, tmp_path, old_n, new_n):
-    stages = [(old_n, None), *((new_n, Resize(1, old_n, stage)) for stage in (PREPARING, SWITCHED, DROPPING)), (new_n, None)]
+    stages = [
+        (old_n, None),
+        *((new_n, Resize(1, old_n, stage)) for stage in (PREPARING, SWITCHED, DROPPING)),
+        (new_n, None),
+    ]
     rings = []
     for n, resize in stages:
         copy = shutil.copytree(folder, tmp_path / f"stage-{len(rings)}")
@@ -186,7 +198,12 @@ def test_without_a_saved_value_the_configuration_names_the_replicas(folder):
 
 @pytest.mark.parametrize(("stamp", "saved", "configured", "in_force"), [(0, 4, 2, 4), (0, 2, 4, 4), (7, 2, 4, 2)])
 def test_the_configuration_competes_with_a_value_that_no_command_has_made(folder, stamp, saved, configured, in_force):
-    settings = {"replication-factor": str(saved), "conflict-resolution-prefix": "", "tombstone-grace": "60", "request-timeout": "1000"}
+    settings = {
+        "replication-factor": str(saved),
+        "conflict-resolution-prefix": "",
+        "tombstone-grace": "60",
+        "request-timeout": "1000",
+    }
     change(folder, "cluster-value", OldValue, stamp=stamp, actor=bytes(8), settings=settings)
     assert ring_after(folder, "--replication-factor", str(configured)).replica_count == in_force
 

@@ -9,7 +9,8 @@ from tests.support.harness import World
 
 
 def test_the_addresses_of_the_last_process_are_dialled_until_gossip_brings_those_of_all_members() -> None:
-    # Three nodes restarted together whose `cluster-nodes` was out of date. Each link was closed as soon as it made a majority.
+    # Three nodes restarted together whose `cluster-nodes` was out of date. Each link was closed as soon as it made a
+    # majority.
     world = World(3)
     world.run(GUEST_S)
     node = world.nodes[0]

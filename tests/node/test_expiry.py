@@ -27,7 +27,9 @@ def test_values_that_are_only_in_the_tables_expire() -> None:
     assert client("DBSIZE") == 600
     assert process.node.statistics.expired_keys == 600
     process.flush_to_tables()
-    lengths = [len(record) for rows in process.tables.values() for key, record in rows.items() if key.startswith(b"short:")]
+    lengths = [
+        len(record) for rows in process.tables.values() for key, record in rows.items() if key.startswith(b"short:")
+    ]
     assert (len(lengths), max(lengths)) == (600, 34)
     # After that, the tables are not read again.
     world.run(SWEEP_S)

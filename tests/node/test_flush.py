@@ -1,4 +1,7 @@
-"""FLUSHALL hides old records at once, and removes them over many turns. Here its floor arrives late, after newer writes."""
+"""FLUSHALL hides old records at once, and removes them over many turns.
+
+Here its floor arrives late, after newer writes.
+"""
 
 from __future__ import annotations
 

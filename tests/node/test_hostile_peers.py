@@ -1,4 +1,7 @@
-"""A peer that knows the secret and sends malformed messages: its link is closed, or it gets an error. The node goes on."""
+"""A peer that knows the secret and sends malformed messages: its link is closed, or it gets an error.
+
+The node goes on.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,24 @@ from respkv.transport import frames
 from respkv.versions.records import SET, identity, string
 from tests.support.harness import World
 
-ODD: list[Any] = [None, True, -1, 0, 1, 2**31, 2**63, 2**64 - 1, -(2**63), 1.5, "", "x" * 300, b"", b"\x00", b"\xff" * 17, b"\x02" * 18]
+ODD: list[Any] = [
+    None,
+    True,
+    -1,
+    0,
+    1,
+    2**31,
+    2**63,
+    2**64 - 1,
+    -(2**63),
+    1.5,
+    "",
+    "x" * 300,
+    b"",
+    b"\x00",
+    b"\xff" * 17,
+    b"\x02" * 18,
+]
 ODD += [
     b"\x00" * 16 + b"\x03s" + b"\xff" * 20,
     b"\x00" * 16 + b"\x07?" + b"v",
@@ -176,7 +196,9 @@ class ListeningWorld(World):
         super().__init__(count)
 
     def deliver(self, source: str, target: str, frame: bytes) -> None:
-        self.results += [body for kind, sequence, body in frames.messages(frame) if (kind, sequence) == (frames.RESULT, ASKED)]
+        self.results += [
+            body for kind, sequence, body in frames.messages(frame) if (kind, sequence) == (frames.RESULT, ASKED)
+        ]
         super().deliver(source, target, frame)
 
 
@@ -302,8 +324,12 @@ def test_a_malformed_call_is_answered_with_an_error(name: str, argument: object)
     world = ListeningWorld(3)
     process = world.processes[0]
     # After a silence, this node would ask whether the call is still wanted. So let the peer send something first.
-    world.connect(1)("INCR", next(key for key in KEYS if world.processes[1].node.executor.leader_of(key) == process.address.node))
-    assert not feed(world, frames.REQUEST, msgspec.msgpack.encode([name.encode(), msgspec.msgpack.encode(argument)]), sequence=ASKED)
+    world.connect(1)(
+        "INCR", next(key for key in KEYS if world.processes[1].node.executor.leader_of(key) == process.address.node)
+    )
+    assert not feed(
+        world, frames.REQUEST, msgspec.msgpack.encode([name.encode(), msgspec.msgpack.encode(argument)]), sequence=ASKED
+    )
     world.run_until(lambda: bool(world.results))
     assert [answer[:4] for answer in world.results] == [b"-ERR"]
     assert process.node.statistics.internal_errors_total == 0
@@ -342,7 +368,12 @@ def test_a_comparison_of_collections_needs_an_identity(wrong: bytes) -> None:
     # After a silence, this node would ask whether the call is still wanted. So let the peer send something first.
     world.connect(1)("SET", KEY, "v")
     for name, argument in ((b"large", [KEY, False]), (b"large-equal", [KEY, wrong])):
-        world.arrive(0, frame_of(world, frames.REQUEST, msgspec.msgpack.encode([name, msgspec.msgpack.encode(argument)]), sequence=ASKED))
+        world.arrive(
+            0,
+            frame_of(
+                world, frames.REQUEST, msgspec.msgpack.encode([name, msgspec.msgpack.encode(argument)]), sequence=ASKED
+            ),
+        )
         world.run(0.1)
     assert "malformed call large-equal" in world.processes[0].events[-1][1]
     assert world.nodes[0].statistics.internal_errors_total == 0

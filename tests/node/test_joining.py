@@ -33,8 +33,12 @@ FORMER = address_at(port=7002)
 def test_only_an_empty_node_without_others_meets_a_cluster() -> None:
     world = World()
     client = world.connect()
-    assert client.ask("SET mine x", "CLUSTER MEET 127.0.0.1 7009").endswith(b"holds keys, so it cannot join another one\r\n")
-    assert client.ask("DEL mine", "CLUSTER MEET no/host 7009").endswith(b"-ERR Invalid node address specified: no/host:7009\r\n")
+    assert client.ask("SET mine x", "CLUSTER MEET 127.0.0.1 7009").endswith(
+        b"holds keys, so it cannot join another one\r\n"
+    )
+    assert client.ask("DEL mine", "CLUSTER MEET no/host 7009").endswith(
+        b"-ERR Invalid node address specified: no/host:7009\r\n"
+    )
     assert client.ask("CLUSTER MEET 127.0.0.1 7009") == b"+OK\r\n"
     assert world.run_until(lambda: world.processes[0].stopped == turns.START_AGAIN)
     assert World(3).connect().ask("CLUSTER MEET 127.0.0.1 7009").startswith(b"-ERR this node belongs to a cluster")
@@ -47,7 +51,9 @@ def test_a_member_that_misses_another_one_dials_the_addresses_that_it_is_told_fo
     world.crash(2)
     for port in range(1, MEETINGS_MAX + 2):
         assert client.ask(f"CLUSTER MEET 127.0.0.9 {port}") == b"+OK\r\n"
-    assert [each.port for each in node.addresses.to_dial() if each.host == "127.0.0.9"] == list(range(2, MEETINGS_MAX + 2))
+    assert [each.port for each in node.addresses.to_dial() if each.host == "127.0.0.9"] == list(
+        range(2, MEETINGS_MAX + 2)
+    )
     world.run(MEET_S)
     assert node.addresses.to_dial() == node.membership.addresses()
     assert world.processes[0].is_alive
@@ -77,14 +83,18 @@ USERS = {"default": b"off"}
 
 def build(startup: Startup, files: dict[str, bytes], *, listed: list[MemberAddress]) -> Node:
     restoration = startup.restore([], [], now=0.0)
-    return startup.build_node(restoration, files=files, damages=[], listed=listed, rng=random.Random(1), now=0.0, wall_ms=1)
+    return startup.build_node(
+        restoration, files=files, damages=[], listed=listed, rng=random.Random(1), now=0.0, wall_ms=1
+    )
 
 
 def start_after_leaving(addresses: bytes) -> tuple[Startup, Node]:
     """Start a node that has left its cluster. `addresses` is where it was told to go."""
     settings = Settings()
     settings.update({"read-quorum": "1"})
-    value = shared_config.flushed(shared_config.founding_config(settings, {}), 5 << 60, stamp=5 << 60, actor=b"an actor")
+    value = shared_config.flushed(
+        shared_config.founding_config(settings, {}), 5 << 60, stamp=5 << 60, actor=b"an actor"
+    )
     about = {SHARED_CONFIG_FILE: shared_config.encode(value), VOTES_FILE: b"old votes", COMPLETE_NAME: b"1"}
     files = {RING_FILE: b"", ADDRESSES_FILE: addresses, **about}
     startup = Startup(dataclasses.replace(ME, zone="z1"), settings=settings, files=files, users=USERS)
@@ -101,7 +111,11 @@ def test_a_node_that_was_told_of_another_cluster_keeps_nothing_of_its_own() -> N
     assert node.joining.next_due() < math.inf
     # Its own users count until it knows those of the cluster, which must not get them.
     assert (node.context.users.is_open, node.cluster.config.users) == (False, {})
-    assert (node.cluster.ring.epoch, node.cluster.ring.members, node.cluster.is_founded) == (0, (Member(ME.node, "z1"),), False)
+    assert (node.cluster.ring.epoch, node.cluster.ring.members, node.cluster.is_founded) == (
+        0,
+        (Member(ME.node, "z1"),),
+        False,
+    )
     theirs = shared_config.founding_config(Settings(), {})
     assert shared_config.merge(node.cluster.config, theirs) == theirs
 
@@ -139,7 +153,10 @@ def test_a_restarted_node_publishes_the_name_of_its_directory() -> None:
 
 
 def test_a_restarted_node_keeps_the_addresses_of_members_that_it_has_not_met_again() -> None:
-    """It forgot them after 5 seconds. If all nodes of `cluster-nodes` were dead, it found nobody after the next restart."""
+    """It forgot them after 5 seconds.
+
+    If all nodes of `cluster-nodes` were dead, it found nobody after the next restart.
+    """
     world = World(4)
     node, saved = world.nodes[0], dict[str, bytes]()
     node.addresses._save_file = saved.__setitem__
@@ -177,15 +194,22 @@ def test_a_node_that_has_left_closes_clients_that_come_back(command: str, redire
     settings.update({"cluster-redirect": redirect})
     node = build(Startup(ME, settings=settings, files=files), files, listed=[ME])
     node.turn(1.0, 1000, [(turns.CLIENT_OPENED, client, "127.0.0.1:50000", "127.0.0.1:7001") for client in (1, 2)])
-    out = node.turn(2.0, 2000, [(turns.CLIENT_DATA, 1, f"{command}\r\nPING\r\n".encode()), (turns.CLIENT_DATA, 2, b"PING\r\n")])
+    out = node.turn(
+        2.0, 2000, [(turns.CLIENT_DATA, 1, f"{command}\r\nPING\r\n".encode()), (turns.CLIENT_DATA, 2, b"PING\r\n")]
+    )
     refusal = b"-%b this node has left its cluster; nothing was done\r\n" % code
     assert {client: b"".join(parts) for client, parts in out.replies} == {1: refusal, 2: b"+PONG\r\n"}
     assert out.deferred_closes == [1]
 
 
 @pytest.mark.parametrize("lost", [1, 2])
-def test_members_whose_addresses_the_others_have_lost_tell_them_again(monkeypatch: pytest.MonkeyPatch, lost: int) -> None:
-    """The others restarted soon after they had joined. They have links to these, but hear nothing, because these have none to them."""
+def test_members_whose_addresses_the_others_have_lost_tell_them_again(
+    monkeypatch: pytest.MonkeyPatch, lost: int
+) -> None:
+    """The others restarted soon after they had joined.
+
+    They have links to these, but hear nothing, because these have none to them.
+    """
     world = World(lost + 2)
     world.run(GUEST_S + 2)
     newcomers, other = {node.me for node in world.nodes[:lost]}, world.nodes[-1]
@@ -222,7 +246,9 @@ def test_nobody_joins_a_node_that_others_cannot_reach() -> None:
     world.add()
     world.run(5.0)
     assert len(world.nodes[0].cluster.ring.members) == 1
-    assert [text for _, text in world.events if "cluster-announce-ip" in text] == ["others cannot join *: set cluster-announce-ip"]
+    assert [text for _, text in world.events if "cluster-announce-ip" in text] == [
+        "others cannot join *: set cluster-announce-ip"
+    ]
     announce(world, "127.0.0.1")
     assert world.run_until(lambda: len(world.nodes[0].cluster.ring.members) == 2)
 
@@ -230,7 +256,10 @@ def test_nobody_joins_a_node_that_others_cannot_reach() -> None:
 def test_a_node_that_others_cannot_reach_meets_no_cluster() -> None:
     world = World()
     announce(world, "*")
-    assert world.connect().ask("CLUSTER MEET 127.0.0.1 7009") == b"-ERR others cannot reach this node at *: set cluster-announce-ip\r\n"
+    assert (
+        world.connect().ask("CLUSTER MEET 127.0.0.1 7009")
+        == b"-ERR others cannot reach this node at *: set cluster-announce-ip\r\n"
+    )
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "*", "10.0.0.1"])
@@ -271,7 +300,9 @@ def test_a_node_says_that_there_are_more_founders_than_partitions() -> None:
     others = [address_at(port=8000 + number) for number in range(16)]
     startup = Startup(dataclasses.replace(ME, node="0" * 40), settings=settings, files={})
     founding = build(startup, startup.new_files, listed=[ME, *others]).founding
-    answers = {each.node: Application(each.host, each.port, each.cluster_port, "", True, founding.digest()) for each in others}
+    answers = {
+        each.node: Application(each.host, each.port, each.cluster_port, "", True, founding.digest()) for each in others
+    }
     with pytest.raises(NotYetError, match="ring-size 16 is smaller"):
         founding.found_with(answers)
 

@@ -45,7 +45,9 @@ class FaultyWorld(World):
 
     def part(self, sources: list[int], targets: list[int]) -> None:
         """Hold back all further frames between these nodes."""
-        self.cut |= {(self.addresses[source].node, self.addresses[target].node) for source in sources for target in targets}
+        self.cut |= {
+            (self.addresses[source].node, self.addresses[target].node) for source in sources for target in targets
+        }
 
     def heal(self) -> None:
         self.cut.clear()
@@ -70,7 +72,11 @@ class FaultyWorld(World):
     def refused(self) -> str:
         """Return how many late commands PRIMARY has refused."""
         told: bytes = self.connect(PRIMARY)("INFO", "respkv")
-        return next(line.partition(":")[2] for line in told.decode().splitlines() if line.startswith("respkv_late_commands_refused:"))
+        return next(
+            line.partition(":")[2]
+            for line in told.decode().splitlines()
+            if line.startswith("respkv_late_commands_refused:")
+        )
 
 
 def is_timeout(reply: Any) -> bool:
@@ -129,8 +135,12 @@ def test_late_increment_is_not_counted(world: FaultyWorld) -> None:
     assert left("INCR", key) == 3
 
 
-@pytest.mark.parametrize(("prefix", "words"), [("cart:", ["SET", "late"]), ("cart:", ["MSET", "late"]), ("number:", ["INCR"])])
-def test_stopped_process_refuses_commands_that_have_timed_out(world: FaultyWorld, prefix: str, words: list[str]) -> None:
+@pytest.mark.parametrize(
+    ("prefix", "words"), [("cart:", ["SET", "late"]), ("cart:", ["MSET", "late"]), ("number:", ["INCR"])]
+)
+def test_stopped_process_refuses_commands_that_have_timed_out(
+    world: FaultyWorld, prefix: str, words: list[str]
+) -> None:
     (key,) = world.keys(prefix)
     left, right = world.connect(LEFT), world.connect(RIGHT)
     assert right("SET", key, "1") == b"OK"
@@ -201,7 +211,11 @@ def test_commands_after_a_silence_run_in_order(world: FaultyWorld) -> None:
             another.begin("APPEND", key, letter.upper())
         for number in numbers:
             client.begin("INCR", number)
-        assert [client.receive() for _ in range(5)] == [len("abB") - 1 + 4 * round_number, 4 + 4 * round_number, *[round_number + 1] * 3]
+        assert [client.receive() for _ in range(5)] == [
+            len("abB") - 1 + 4 * round_number,
+            4 + 4 * round_number,
+            *[round_number + 1] * 3,
+        ]
         assert [another.receive() for _ in range(2)] == [3 + 4 * round_number, 5 + 4 * round_number]
         assert 0 < world.questions <= 5
     assert client("GET", key) == b"a" + b"bBcC" * 2
@@ -216,7 +230,9 @@ def test_testimony_does_not_become_recent_while_its_call_waits(world: FaultyWorl
     """An acknowledgement that arrived behind a call made it look recent, so SETNX replaced a value that was written meanwhile."""
     node, replicas = world.nodes[PRIMARY], {world.addresses[index].node for index in (LEFT, PRIMARY, RIGHT)}
     by_partition = {node.store.partition(key.encode()): key for key in world.keys("k", 100)}
-    keys = [key for partition, key in by_partition.items() if set(node.coordinator.table.primaries(partition)) == replicas][:2]
+    keys = [
+        key for partition, key in by_partition.items() if set(node.coordinator.table.primaries(partition)) == replicas
+    ][:2]
     clients, right = [world.connect(LEFT), world.connect(LEFT)], world.connect(RIGHT)
     world.hushed = {(world.addresses[LEFT].node, world.addresses[PRIMARY].node)}
     world.run(3.5)  # The nodes compare their data, and then there is a silence.
@@ -226,7 +242,8 @@ def test_testimony_does_not_become_recent_while_its_call_waits(world: FaultyWorl
         world.run(FORWARDED_VERSION_S)
         assert right("SET", key, "meanwhile") == b"OK"
     world.connect(PRIMARY).post(f"SET {{{keys[0]}}} other")
-    # The first call waits for several turns. The second one arrives in the same turn as the acknowledgement and the end of the wait.
+    # The first call waits for several turns. The second one arrives in the same turn as the acknowledgement and the end
+    # of the wait.
     for count in (1, None):
         world.run(0.005)
         arriving = [each for each in world.held if each[0] == world.addresses[LEFT].node][:count]
@@ -280,7 +297,12 @@ class Bench:
     def call(self, sequence: int, name: str = "commands") -> None:
         """Receive a call from node b."""
         call = RpcRequest(
-            node_id("b"), name, b"", lambda answer: self.answers.append((sequence, answer)), came_at=self.lab.turn.now, sequence=sequence
+            node_id("b"),
+            name,
+            b"",
+            lambda answer: self.answers.append((sequence, answer)),
+            came_at=self.lab.turn.now,
+            sequence=sequence,
         )
         if not self.late.keeps(call):
             self.done.append(sequence)

@@ -33,7 +33,9 @@ class Links(World):
 def hold(world: World, count: int) -> None:
     """Store `{t}0`, `{t}1`, ... of 1 MB on all nodes."""
     for node in world.nodes:
-        node.store.merge_pairs([word for number in range(count) for word in (b"{t}%d" % number, string(VALUE, stamp=1, actor=b"a" * 8))])
+        node.store.merge_pairs(
+            [word for number in range(count) for word in (b"{t}%d" % number, string(VALUE, stamp=1, actor=b"a" * 8))]
+        )
 
 
 def mget(count: int) -> list[bytes]:
@@ -67,9 +69,14 @@ def test_mget_that_exceeds_a_queue_is_refused_and_others_of_its_turn_are_answere
         source, target = (0, peer) if keys_are_long else (peer, 0)
         world.arrive(source, (turns.PEER_BACKLOG, world.nodes[target].me, 30 << 20))
     long_keys = [b"{t}%d" % number + b"k" * 60_000 for number in range(600)]
-    commands = ((greedy, packed([b"MGET", *long_keys] if keys_are_long else mget(80))), (modest, packed("GET {t}small")))
+    commands = (
+        (greedy, packed([b"MGET", *long_keys] if keys_are_long else mget(80))),
+        (modest, packed("GET {t}small")),
+    )
     world.arrive(0, *((turns.CLIENT_DATA, client.client_id, command) for client, command in commands))
-    assert greedy.replies(1).startswith(b"-BUSY the request or its answer exceeds the queue of a node (peer-queue-limit)")
+    assert greedy.replies(1).startswith(
+        b"-BUSY the request or its answer exceeds the queue of a node (peer-queue-limit)"
+    )
     assert modest.replies(1) == b"$1\r\nv\r\n"
 
 
@@ -85,13 +92,22 @@ def test_long_writes_are_sent_in_parts() -> None:
 
 @pytest.mark.parametrize("quorum", ["1", "2"])
 def test_long_records_of_many_commands_are_sent_in_parts(quorum: str) -> None:
-    """A short command can write a long record. If those of a turn filled the queues to the replicas, all of them timed out."""
+    """A short command can write a long record.
+
+    If those of a turn filled the queues to the replicas, all of them timed out.
+    """
     world = Links(3, proto_max_bulk_len="1mb", read_quorum=quorum, write_quorum=quorum)
     hold(world, 96)
     leader = next(index for index, node in enumerate(world.nodes) if node.executor.leader_of(b"{t}0") == node.me)
     clients = [world.connect(leader) for _ in range(8)]
-    commands = [b"".join(packed([b"SETRANGE", b"{t}%d" % number, b"0", b"y"]) for number in range(first, 96, 8)) for first in range(8)]
-    world.arrive(leader, *((turns.CLIENT_DATA, client.client_id, command) for client, command in zip(clients, commands, strict=True)))
+    commands = [
+        b"".join(packed([b"SETRANGE", b"{t}%d" % number, b"0", b"y"]) for number in range(first, 96, 8))
+        for first in range(8)
+    ]
+    world.arrive(
+        leader,
+        *((turns.CLIENT_DATA, client.client_id, command) for client, command in zip(clients, commands, strict=True)),
+    )
     assert [client.replies(12) for client in clients] == [b":1000000\r\n" * 12] * 8
     world.run(1.0)
     assert [node.store.get(b"{t}95")[18:20] for node in world.nodes] == [b"yx"] * 3
@@ -103,8 +119,13 @@ def test_string_that_many_commands_of_a_turn_change_is_sent_once() -> None:
     world = Links(3, proto_max_bulk_len="1mb")
     hold(world, 8)
     clients = [world.connect() for _ in range(8)]
-    commands = [b"".join(packed([b"SETRANGE", b"{t}%d" % number, b"%d" % place, b"y"]) for place in range(12)) for number in range(8)]
-    world.arrive(0, *((turns.CLIENT_DATA, client.client_id, command) for client, command in zip(clients, commands, strict=True)))
+    commands = [
+        b"".join(packed([b"SETRANGE", b"{t}%d" % number, b"%d" % place, b"y"]) for place in range(12))
+        for number in range(8)
+    ]
+    world.arrive(
+        0, *((turns.CLIENT_DATA, client.client_id, command) for client, command in zip(clients, commands, strict=True))
+    )
     assert [client.replies(12) for client in clients] == [b":1000000\r\n" * 12] * 8
     world.run(1.0)
     assert [node.store.get(b"{t}7")[18:31] for node in world.nodes] == [b"y" * 12 + b"x"] * 3
@@ -124,7 +145,14 @@ def test_write_that_exceeds_a_queue_becomes_a_hint() -> None:
 
 
 def test_siblings_that_exceed_a_frame_are_refused_until_they_are_resolved() -> None:
-    world = Links(3, proto_max_bulk_len="1mb", conflict_resolution="siblings", read_quorum="2", write_quorum="2", max_siblings="1000")
+    world = Links(
+        3,
+        proto_max_bulk_len="1mb",
+        conflict_resolution="siblings",
+        read_quorum="2",
+        write_quorum="2",
+        max_siblings="1000",
+    )
     clients = [world.connect(index % 2) for index in range(20)]
     for client in clients:
         client.ask("GET k")

@@ -125,7 +125,10 @@ def test_all_nodes_and_repairs_show_which_node_refuses_writes() -> None:
     world.run(3.0)
     failures = msgspec.json.decode(client("RESPKV", "REPAIR", "STATUS"))["total"]["failures"]
     assert failures
-    assert all(failure.endswith(f"{process.node.me[:8]} stores no writes: the disk is nearly full (min-free-disk)") for failure in failures)
+    assert all(
+        failure.endswith(f"{process.node.me[:8]} stores no writes: the disk is nearly full (min-free-disk)")
+        for failure in failures
+    )
     process.arrivals.append((turns.PRESSURE, 1 << 40, False))
     world.run(3.0)
     assert reasons() == ["", "", ""]

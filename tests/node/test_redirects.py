@@ -28,7 +28,11 @@ COMMANDS = [
 def key_at(world: World, index: int, *, is_held: bool) -> str:
     """Return a key of which a node has a copy, or has none."""
     node = world.nodes[index]
-    return next(key for number in count() if node.coordinator.table.holds[node.store.partition((key := f"k{number}").encode())] == is_held)
+    return next(
+        key
+        for number in count()
+        if node.coordinator.table.holds[node.store.partition((key := f"k{number}").encode())] == is_held
+    )
 
 
 def moved(world: World, key: str) -> bytes:
@@ -59,7 +63,9 @@ def test_each_node_and_each_connection_chooses() -> None:
     assert client.ask(f"GET {key}") == moved(world, key)
     assert world.connect(1)("CONFIG", "GET", "cluster-redirect") == [b"cluster-redirect", b"no"]
     assert client.ask("RESPKV REDIRECT NO", f"GET {key}", f"INCR {key}") == b"+OK\r\n$1\r\n1\r\n:2\r\n"
-    assert client.ask("RESPKV REDIRECT maybe", "RESET", f"GET {key}") == b"-ERR syntax error\r\n+RESET\r\n" + moved(world, key)
+    assert client.ask("RESPKV REDIRECT maybe", "RESET", f"GET {key}") == b"-ERR syntax error\r\n+RESET\r\n" + moved(
+        world, key
+    )
 
 
 def test_first_keys_of_a_transaction_decide() -> None:
@@ -82,14 +88,19 @@ def test_nobody_is_sent_to_a_dead_node_or_to_a_fallback() -> None:
         world.crash(index)
         world.run(2.0)
         replies.append(client.ask(f"SET {key} v"))
-    assert replies == [*(b"-MOVED %d 127.0.0.1:%d\r\n" % (key_slot(key.encode()), 7001 + index) for index in replicas[1:]), b"+OK\r\n"]
+    assert replies == [
+        *(b"-MOVED %d 127.0.0.1:%d\r\n" % (key_slot(key.encode()), 7001 + index) for index in replicas[1:]),
+        b"+OK\r\n",
+    ]
 
 
 def test_redirects_end_while_the_data_moves_to_another_node() -> None:
     """Frames to the new node are slow, so the old one has each ring first."""
     world = World(1, cluster_redirect="yes")
     new = world.add(cluster_redirect="yes")
-    assert world.run_until(lambda: len(new.node.cluster.ring.holders) == 2 and not new.node.cluster.ring.stage, within_s=60)
+    assert world.run_until(
+        lambda: len(new.node.cluster.ring.holders) == 2 and not new.node.cluster.ring.stage, within_s=60
+    )
     world.slow_s[0, 1] = 0.2
     clients, keys = [world.connect(0), world.connect(1)], [key_at(world, index, is_held=True) for index in (0, 1)]
     assert clients[0].ask(f"RESPKV LEAVE {world.nodes[0].me}") == b"+OK\r\n"

@@ -10,7 +10,15 @@ from hypothesis import strategies as st
 from respkv.errors import DamageError
 from respkv.node.restore import Restoration
 from respkv.storage.freeze import HINTS_PARTITION
-from respkv.storage.log_format import LOG_CHECKPOINT, LOG_CONFIRMED, LOG_HINTS, LOG_HINTS_DROPPED, LOG_KEYS_DROPPED, LOG_REAPED, LOG_WRITES
+from respkv.storage.log_format import (
+    LOG_CHECKPOINT,
+    LOG_CONFIRMED,
+    LOG_HINTS,
+    LOG_HINTS_DROPPED,
+    LOG_KEYS_DROPPED,
+    LOG_REAPED,
+    LOG_WRITES,
+)
 from respkv.storage.store import Store
 from respkv.versions.records import string, tombstone
 
@@ -25,8 +33,12 @@ Stamped = tuple[bytes, int, bool]
 class Start:
     """The memory that a log and some rows lead to."""
 
-    def __init__(self, log: list[Entry], rows: list[Row] | None = None, *, memory_bytes_max: int = 0, flush_floor: int = 0) -> None:
-        self.restored = Restoration(ring_size=16, flush_floor=flush_floor, hints_bytes_max=0, memory_bytes_max=memory_bytes_max, now=0.0)
+    def __init__(
+        self, log: list[Entry], rows: list[Row] | None = None, *, memory_bytes_max: int = 0, flush_floor: int = 0
+    ) -> None:
+        self.restored = Restoration(
+            ring_size=16, flush_floor=flush_floor, hints_bytes_max=0, memory_bytes_max=memory_bytes_max, now=0.0
+        )
         self.store, self.hints, self.clock = self.restored.store, self.restored.hints, self.restored.clock
         self.restored.replay((kind, body, index + 1) for index, (kind, body) in enumerate(log))
         self.restored.read_tables(rows or [])
@@ -73,7 +85,9 @@ def hint_row(owner: str, key: bytes) -> tuple[int, bytes, bytes]:
 
 
 def test_newest_record_wins() -> None:
-    start = Start([writes(b"a", record(5), b"b", record(1))], [row(b"a", record(3)), row(b"b", record(9)), row(b"c", record(2))])
+    start = Start(
+        [writes(b"a", record(5), b"b", record(1))], [row(b"a", record(3)), row(b"b", record(9)), row(b"c", record(2))]
+    )
     assert [start.store.get(key) for key in (b"a", b"b", b"c")] == [record(5), record(9), record(2)]
     assert sum(start.store.key_counts.live) == 3
     assert start.restored.log_records_count == 1
@@ -82,13 +96,18 @@ def test_newest_record_wins() -> None:
 
 def test_clock_starts_above_all_stamps() -> None:
     assert Start([writes(b"a", record(70))], [row(b"b", record(60))]).clock.last >= 70
-    assert Start([writes(b"a", record(7))], [row(b"b", string(b"v", stamp=90, actor=ACTOR, expire_at_ms=1))]).clock.last >= 90
+    assert (
+        Start([writes(b"a", record(7))], [row(b"b", string(b"v", stamp=90, actor=ACTOR, expire_at_ms=1))]).clock.last
+        >= 90
+    )
     # Rows that do not fit into memory count as well.
     assert Start([], [row(b"a", record(5)), row(b"b", record(95))], memory_bytes_max=1).clock.last >= 95
 
 
 def test_unconfirmed_writes_become_hints_for_all_other_replicas() -> None:
-    start = Start([writes(b"a", record(1)), checkpoint(1), writes(b"b", record(2)), confirmed(1), writes(b"c", record(3))])
+    start = Start(
+        [writes(b"a", record(1)), checkpoint(1), writes(b"b", record(2)), confirmed(1), writes(b"c", record(3))]
+    )
     assert start.owed() == {A: {b"b", b"c"}, B: {b"b", b"c"}}
     assert len(start.restored.unconfirmed_keys()) == 2
     # The hints are in the log, so a second start finds them even after a later confirmation.
@@ -114,7 +133,9 @@ def test_hints_are_restored_from_log_and_tables() -> None:
 def test_last_log_entry_about_a_hint_counts() -> None:
     start = Start([hints(A, b"a", record(1)), hints_dropped(A, b"a", b"b")], [hint_row(A, b"a"), hint_row(A, b"b")])
     assert start.owed() == {}
-    assert {(key, held) for _, key, held in start.hints.changes()} == {(bytes.fromhex(A) + key, None) for key in (b"a", b"b")}
+    assert {(key, held) for _, key, held in start.hints.changes()} == {
+        (bytes.fromhex(A) + key, None) for key in (b"a", b"b")
+    }
     added_again = [hints(A, b"a", record(1)), hints_dropped(A, b"a"), hints(A, b"a", record(2))]
     assert Start(added_again).owed() == {A: {b"a"}}
 
@@ -137,14 +158,20 @@ def test_records_before_flushall_do_not_return() -> None:
     assert start.owed() == {A: {b"b"}, B: {b"b"}}
 
 
-@pytest.mark.parametrize("entry", [(99, b""), (LOG_WRITES, b"\xc1"), (LOG_HINTS, b"\x01"), writes(b"k", bytes(16) + b"\xfes")])
+@pytest.mark.parametrize(
+    "entry", [(99, b""), (LOG_WRITES, b"\xc1"), (LOG_HINTS, b"\x01"), writes(b"k", bytes(16) + b"\xfes")]
+)
 def test_unknown_log_record_is_damage(entry: tuple[int, bytes]) -> None:
     with pytest.raises(DamageError):
         Start([entry])
 
 
-@given(st.lists(st.tuples(st.sampled_from([b"a", b"b", b"c"]), st.integers(1, 20), st.booleans()), max_size=30), st.data())
-def test_result_does_not_depend_on_how_much_was_flushed(entries: list[tuple[bytes, int, bool]], data: st.DataObject) -> None:
+@given(
+    st.lists(st.tuples(st.sampled_from([b"a", b"b", b"c"]), st.integers(1, 20), st.booleans()), max_size=30), st.data()
+)
+def test_result_does_not_depend_on_how_much_was_flushed(
+    entries: list[tuple[bytes, int, bool]], data: st.DataObject
+) -> None:
     log = [writes(key, tombstone(stamp=stamp, actor=ACTOR) if dead else record(stamp)) for key, stamp, dead in entries]
     whole = Start(log)
     part = data.draw(st.integers(0, len(log)))
@@ -152,7 +179,9 @@ def test_result_does_not_depend_on_how_much_was_flushed(entries: list[tuple[byte
     rows = [row(key, flushed.store.get(key)) for key in (b"a", b"b", b"c") if flushed.store.get(key)]
     for kept in (log, log[part:]):
         start = Start(kept, rows)
-        assert [start.store.get(key) for key in (b"a", b"b", b"c")] == [whole.store.get(key) for key in (b"a", b"b", b"c")]
+        assert [start.store.get(key) for key in (b"a", b"b", b"c")] == [
+            whole.store.get(key) for key in (b"a", b"b", b"c")
+        ]
         assert start.store.key_counts.live == whole.store.key_counts.live
         assert start.clock.last == whole.clock.last
 

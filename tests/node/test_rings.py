@@ -35,7 +35,10 @@ def test_a_newer_epoch_is_adopted_and_an_older_one_ignored() -> None:
 
 
 def test_a_node_is_asked_to_stand_in_for_a_new_member_in_the_turn_in_which_it_hears_of_it() -> None:
-    """It took the request for malformed, and closed the link. In other tests, its routes had followed the ring by then."""
+    """It took the request for malformed, and closed the link.
+
+    In other tests, its routes had followed the ring by then.
+    """
     world = World(3)
     sender, node = world.nodes[:2]
     ring = node.cluster.ring.with_members([*node.cluster.ring.members, Member("f" * 40)])

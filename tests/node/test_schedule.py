@@ -37,7 +37,10 @@ def test_replies_wait_for_each_other_only_if_their_commands_have_arrived_togethe
     """A client that sends all the time must not wait at all, and no client for long."""
     world = World(3)
     client = world.connect()
-    first, second = (next(key for key in (b"k%d" % number for number in range(99)) if world.leader_of(key) == index) for index in (1, 2))
+    first, second = (
+        next(key for key in (b"k%d" % number for number in range(99)) if world.leader_of(key) == index)
+        for index in (1, 2)
+    )
     world.processes[2].node.executor.keyspace.reserve(second, b"token", seconds=0.5)
     packets = [bulks([b"INCR", key]) for key in (first, second)]
     for packet in [b"".join(packets)] if is_one_packet else packets:

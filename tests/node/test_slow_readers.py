@@ -49,13 +49,18 @@ def read_all(reader: Connection, size: int) -> bytes:
 
 
 def test_node_without_copies_reads_few_long_values_ahead() -> None:
-    # It learns from the replicas that the values are long. The clients have read short ones before, so many of their GETs begin at once.
+    # It learns from the replicas that the values are long. The clients have read short ones before, so many of their
+    # GETs begin at once.
     world = Traffic(5)
     first = world.nodes[0]
-    keys = [key for key in (b"k%d" % number for number in range(100)) if not first.replica.holds[first.store.partition(key)]][:20]
+    keys = [
+        key for key in (b"k%d" % number for number in range(100)) if not first.replica.holds[first.store.partition(key)]
+    ][:20]
     for node in world.nodes[1:]:
         held = [key for key in keys if node.replica.holds[node.store.partition(key)]]
-        node.store.merge_pairs([word for key in held for word in (key, string(key * (MB // len(key)), stamp=1, actor=b"a" * 8))])
+        node.store.merge_pairs(
+            [word for key in held for word in (key, string(key * (MB // len(key)), stamp=1, actor=b"a" * 8))]
+        )
     clients = [world.connect() for _ in range(CLIENTS)]
     for client in clients:
         for _ in range(5):
@@ -72,7 +77,8 @@ def test_node_without_copies_reads_few_long_values_ahead() -> None:
 
 
 @pytest.mark.parametrize(
-    ("read_quorum", "command", "head"), [("quorum", "GET big", b""), ("one", "GET big", b""), ("one", "MGET big", b"*1\r\n")]
+    ("read_quorum", "command", "head"),
+    [("quorum", "GET big", b""), ("one", "GET big", b""), ("one", "MGET big", b"*1\r\n")],
 )
 def test_unread_pipelines_read_few_long_values_ahead(read_quorum: str, command: str, head: bytes) -> None:
     world = Traffic(3, read_quorum=read_quorum)

@@ -99,7 +99,9 @@ def test_of_two_nodes_only_the_older_one_votes() -> None:
 def test_members_can_leave_the_list() -> None:
     ring = first_ring(MEMBERS, ring_size=64, replica_count=1)
     gone = ring.members[1]
-    emptied = ring.moving_to([tuple(place if place != 1 else 0 for place in replicas) for replicas in ring.sets]).at_stage(3)
+    emptied = ring.moving_to(
+        [tuple(place if place != 1 else 0 for place in replicas) for replicas in ring.sets]
+    ).at_stage(3)
     left = emptied.with_members([member for member in ring.members if member != gone], is_due=False)
     assert left.placements == emptied.placements
 
@@ -113,7 +115,9 @@ def test_nodes_that_were_told_to_leave_stay_if_all_others_are_lost() -> None:
 
 
 @given(st.integers(1, 12), st.sampled_from([16, 64, 1024]), st.integers(1, 2**32 - 1), st.data())
-def test_a_ring_survives_encoding_but_not_truncation(count: int, ring_size: int, epoch: int, data: st.DataObject) -> None:
+def test_a_ring_survives_encoding_but_not_truncation(
+    count: int, ring_size: int, epoch: int, data: st.DataObject
+) -> None:
     members = [Member(node_id_at("10.0.0.1", number), f"z{number % 3}") for number in range(count)]
     ring = msgspec.structs.replace(first_ring(members, ring_size=ring_size), epoch=epoch)
     encoded = ring.encoded

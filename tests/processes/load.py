@@ -157,7 +157,13 @@ class Load(Clients[Writer]):
         """Each writer starts with another node."""
         super().__init__(
             [
-                Writer(f"{name}{index}", ports_from(nodes, index), keys_count=keys_count, pause_s=pause_s, value_bytes=value_bytes)
+                Writer(
+                    f"{name}{index}",
+                    ports_from(nodes, index),
+                    keys_count=keys_count,
+                    pause_s=pause_s,
+                    value_bytes=value_bytes,
+                )
                 for index in range(writers_count)
             ]
         )
@@ -173,9 +179,13 @@ class Load(Clients[Writer]):
                 held = values[key]
                 numbers = [int(value) if isinstance(value, bytes) else -1 for value in held]
                 too_old = min(numbers) < acknowledged
-                invented = max(numbers) > writer.attempted[key] or any((key, number) in writer.refused for number in numbers)
+                invented = max(numbers) > writer.attempted[key] or any(
+                    (key, number) in writer.refused for number in numbers
+                )
                 if too_old or invented or len(set(numbers)) > 1:
-                    problems.append(f"{key!r}: replicas hold {numbers}, acknowledged is {acknowledged}, last tried {writer.attempted[key]}")
+                    problems.append(
+                        f"{key!r}: replicas hold {numbers}, acknowledged is {acknowledged}, last tried {writer.attempted[key]}"
+                    )
         return problems
 
     def check_replicas(self, cluster: Cluster, *, n: int = 3) -> None:

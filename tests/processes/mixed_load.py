@@ -57,7 +57,12 @@ class Restart:
 
     def has_closed(self, entry):
         """Return whether a command has no reply because its node stopped. A client may notice that late."""
-        return entry.reply is NO_REPLY and entry.port == self.port and entry.ended_at >= self.told_at and entry.sent_at <= self.back_at
+        return (
+            entry.reply is NO_REPLY
+            and entry.port == self.port
+            and entry.ended_at >= self.told_at
+            and entry.sent_at <= self.back_at
+        )
 
 
 class MixedClient(Client):
@@ -84,7 +89,10 @@ class MixedClient(Client):
                 [("RPOP", source)],
                 [("LMOVE", source, target, "RIGHT", "LEFT")],
                 [("BLPOP", source, target, "0.01")],
-                [("XADD", "jobs", "*", "name", name), ("XREADGROUP", "GROUP", "all", self.name, "BLOCK", 10, "STREAMS", "jobs", ">")],
+                [
+                    ("XADD", "jobs", "*", "name", name),
+                    ("XREADGROUP", "GROUP", "all", self.name, "BLOCK", 10, "STREAMS", "jobs", ">"),
+                ],
                 [("PUBLISH", "news", name), ("SCAN", 0, "COUNT", 5)],
                 [("DBSIZE",)],
             ]
@@ -102,7 +110,9 @@ class MixedClient(Client):
                     entry.reply = reply
                     self.count(reply)
                 if entry.words == ("EXEC",):
-                    for queued, inner in zip(entries[1:-1], reply if isinstance(reply, list) else itertools.repeat(reply), strict=False):
+                    for queued, inner in zip(
+                        entries[1:-1], reply if isinstance(reply, list) else itertools.repeat(reply), strict=False
+                    ):
                         queued.reply = inner
         except OSError:
             self._ports.append(self._ports.pop(0))
@@ -120,7 +130,10 @@ class MixedLoad(Clients[MixedClient]):
         self._lists = lists = [f"q{key}" if reserves else f"{{q}}{key}" for key in KEYS]
         assert cluster[0].ask("XGROUP", "CREATE", "jobs", "all", "0", "MKSTREAM") == b"OK"
         super().__init__(
-            [MixedClient(f"c{index}", ports_from(cluster.nodes, index), pause_s=pause_s, lists=lists) for index in range(clients_count)]
+            [
+                MixedClient(f"c{index}", ports_from(cluster.nodes, index), pause_s=pause_s, lists=lists)
+                for index in range(clients_count)
+            ]
         )
 
     @property
@@ -161,11 +174,19 @@ class MixedLoad(Clients[MixedClient]):
         return numbers, taken
 
     def check_ledger(self, *, may_be_done):
-        """Check that every acknowledged write is there. `may_be_done` says whether another command may have had an effect."""
+        """Check that every acknowledged write is there.
+
+        `may_be_done` says whether another command may have had an effect.
+        """
         acknowledged = [entry for entry in self.entries if entry.is_acknowledged]
         unsure = [entry.words for entry in self.entries if not entry.is_acknowledged and may_be_done(entry)]
         numbers, taken = self.results()
-        strings = {key: entry.words[2].encode() for entry in acknowledged if entry.words[0] in {"SET", "MSET"} for key in entry.words[1::2]}
+        strings = {
+            key: entry.words[2].encode()
+            for entry in acknowledged
+            if entry.words[0] in {"SET", "MSET"}
+            for key in entry.words[1::2]
+        }
         with self._cluster[0].connect() as wire:
             assert dict(zip(strings, wire.ask_all([("GET", key) for key in strings]), strict=True)) == strings
             for key, returned in numbers.items():

@@ -1,4 +1,7 @@
-"""Network namespaces, for tests that listen beyond the loopback interface. Nothing outside a namespace can reach what listens in it."""
+"""Network namespaces, for tests that listen beyond the loopback interface.
+
+Nothing outside a namespace can reach what listens in it.
+"""
 
 from __future__ import annotations
 

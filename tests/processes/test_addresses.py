@@ -47,10 +47,15 @@ def two_machines(folder: Path) -> None:
                 node.start("--bind", "127.0.0.1", node.host)
             cluster.wait_ready()
 
-            hidden = NodeProcess("hidden", folder=folder / "hidden", directives=[*directives, "--cluster-nodes", cluster[1].address])
+            hidden = NodeProcess(
+                "hidden", folder=folder / "hidden", directives=[*directives, "--cluster-nodes", cluster[1].address]
+            )
             cluster.nodes.append(hidden)
             hidden.start()
-            wait_until("it says why it cannot join", lambda: "announces 127.0.0.1, which other machines cannot reach" in hidden.log())
+            wait_until(
+                "it says why it cannot join",
+                lambda: "announces 127.0.0.1, which other machines cannot reach" in hidden.log(),
+            )
             assert len(cluster[1].ring().members) == 2
 
 

@@ -98,8 +98,13 @@ def test_backups_go_to_redis_and_back(
 
 
 @pytest.mark.parametrize("is_changed", [False, True])
-def test_a_long_list_is_copied_as_it_was_at_one_moment(cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *, is_changed: bool) -> None:
-    """Each pop between two pieces shifted the indexes, and dropped an element. No test changed a list while it was copied."""
+def test_a_long_list_is_copied_as_it_was_at_one_moment(
+    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, *, is_changed: bool
+) -> None:
+    """Each pop between two pieces shifted the indexes, and dropped an element.
+
+    No test changed a list while it was copied.
+    """
     monkeypatch.setattr(redis_source, "GROUP_BYTES_MAX", 5000)
     monkeypatch.setattr(redis_source, "PIECE_BYTES", 5000)
     cluster[1].ask("DEL", "queue", "copy:queue")
@@ -171,13 +176,16 @@ def test_a_backup_has_all_keys_whatever_the_scan_scope(cluster: Cluster, tmp_pat
     assert sorted(entry.key for entry in entries_in(tmp_path / "dump.rdb")) == keys
 
 
-def test_a_backup_names_keys_with_concurrent_values(cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_backup_names_keys_with_concurrent_values(
+    cluster: Cluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     node = cluster[0]
     node.ask("FLUSHALL")
     node.ask("CONFIG", "SET", "conflict-resolution-prefix", "cart: siblings")
     try:
         wait_until(
-            "all nodes keep siblings", lambda: all(each.ask("CONFIG", "GET", "conflict-resolution-prefix")[1] for each in cluster.running)
+            "all nodes keep siblings",
+            lambda: all(each.ask("CONFIG", "GET", "conflict-resolution-prefix")[1] for each in cluster.running),
         )
         node.ask("MSET", "cart:1", "milk", "cart:2", "tea")
         node.ask("RPUSH", "cart:3", "jam")
@@ -187,7 +195,11 @@ def test_a_backup_names_keys_with_concurrent_values(cluster: Cluster, tmp_path: 
         assert respkv("backup", tmp_path / "dump.rdb", "-p", node.port) == 1
     finally:
         node.ask("CONFIG", "SET", "conflict-resolution-prefix", "")
-    assert capsys.readouterr().out.splitlines()[1].startswith("not saved: cart:1: of its concurrent values only the newest")
+    assert (
+        capsys.readouterr()
+        .out.splitlines()[1]
+        .startswith("not saved: cart:1: of its concurrent values only the newest")
+    )
     assert len(entries_in(tmp_path / "dump.rdb")) == 3
 
 

@@ -39,13 +39,17 @@ def test_settings_survive_restarts_and_reach_nodes_that_were_down(tmp_path: Path
         cluster.start()
         assert node.ask("CONFIG", "SET", "timeout", "77") == b"OK"
         assert node.ask("CONFIG", "REWRITE") == b"OK"
-        wait_until("the file is rewritten", lambda: conf.read_text().startswith("# a comment\nloglevel notice\ntimeout 77\n"))
+        wait_until(
+            "the file is rewritten", lambda: conf.read_text().startswith("# a comment\nloglevel notice\ntimeout 77\n")
+        )
         assert str(away.ask("CONFIG", "REWRITE")) == "ERR The server is running without a config file"
         away.kill()
         cluster.wait_seen_down(away)
         assert node.ask("CONFIG", "SET", "read-quorum", "one", "write-quorum", "all", "request-timeout", "750") == b"OK"
         away.start()
-        wait_until("it learns the settings", lambda: values_of(away, "read-quorum", "request-timeout") == ["one", "750"])
+        wait_until(
+            "it learns the settings", lambda: values_of(away, "read-quorum", "request-timeout") == ["one", "750"]
+        )
         cluster.kill_all()
         for each in cluster.nodes:
             each.start("--write-quorum", "2")
@@ -54,7 +58,9 @@ def test_settings_survive_restarts_and_reach_nodes_that_were_down(tmp_path: Path
             # A node may have died before it had saved them. Then the others tell it.
             wait_until(
                 f"{each.name} has the settings",
-                lambda each=each: values_of(each, "read-quorum", "write-quorum", "request-timeout") == ["one", "all", "750"],  # type: ignore[misc]
+                lambda each=each: (
+                    values_of(each, "read-quorum", "write-quorum", "request-timeout") == ["one", "all", "750"]
+                ),  # type: ignore[misc]
             )
         assert values_of(node, "timeout") == ["77"]
         assert "write-quorum is all, as CONFIG SET made it, not 2 as the file says" in node.log()

@@ -92,7 +92,9 @@ def test_a_node_is_killed_and_started_and_the_network_cut_from_the_page(tmp_path
     with supervised(tmp_path / "data", *arguments) as up, contextlib.ExitStack() as stack:
         assert f"console -p {first}" in up.read_until("Ctrl-C stops all nodes.")
         address = stack.enter_context(console(first))
-        browser = stack.enter_context(sync_playwright()).chromium.launch(executable_path=shutil.which("chromium"), args=OFFLINE)
+        browser = stack.enter_context(sync_playwright()).chromium.launch(
+            executable_path=shutil.which("chromium"), args=OFFLINE
+        )
         page = browser.new_page()
         errors: list[object] = []
         page.on("pageerror", errors.append)

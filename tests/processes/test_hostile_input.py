@@ -50,7 +50,13 @@ def test_commands_before_the_end_of_input_are_answered(cluster: Cluster) -> None
     """`printf ... | nc -N` closes its side at once, before the replies are there."""
     for node in cluster.nodes:
         with node.connect() as wire:
-            wire.send(packed("SET", "h:fin", "x") + packed("GET", "h:fin") + packed("INCR", "h:fin:n") + packed("DBSIZE") + packed("GET"))
+            wire.send(
+                packed("SET", "h:fin", "x")
+                + packed("GET", "h:fin")
+                + packed("INCR", "h:fin:n")
+                + packed("DBSIZE")
+                + packed("GET")
+            )
             wire.socket.shutdown(socket.SHUT_WR)
             received = wire.bytes_until_close()
         assert re.fullmatch(rb"\+OK\r\n\$1\r\nx\r\n:\d+\r\n:\d+\r\n-ERR wrong number [^\r]*\r\n", received), received
@@ -119,7 +125,9 @@ def test_a_client_with_too_many_unread_replies_is_closed(cluster: Cluster) -> No
             wire.send(packed("MGET", *["h:big"] * 45))
             wait_until(
                 "it is closed",
-                lambda node=node, closed=closed: node.info("respkv")["respkv_clients_closed_for_unread_replies"] > closed,  # type: ignore[misc]
+                lambda node=node, closed=closed: (
+                    node.info("respkv")["respkv_clients_closed_for_unread_replies"] > closed
+                ),  # type: ignore[misc]
             )
         assert node.ask("STRLEN", "h:big") == MB
 

@@ -20,11 +20,22 @@ def test_keys_are_copied_from_a_server_with_a_password(cluster: Cluster, tmp_pat
     """`cli/test_importing.py` compares values of all types."""
     (port,) = free_ports(1)
     source: Any
-    with stock_server(tmp_path, "--port", str(port), "--requirepass", "secret"), redis.Redis(port=port, password="secret") as source:
+    with (
+        stock_server(tmp_path, "--port", str(port), "--requirepass", "secret"),
+        redis.Redis(port=port, password="secret") as source,
+    ):
         words = [b"%d" % number for number in range(1000)]
         source.mset({b"import:%b" % word: word for word in words})
         source.rpush("import:list", *words)
-        command = [sys.executable, "-m", "respkv", "import", f"redis://:secret@127.0.0.1:{port}", "--port", str(cluster[0].port)]
+        command = [
+            sys.executable,
+            "-m",
+            "respkv",
+            "import",
+            f"redis://:secret@127.0.0.1:{port}",
+            "--port",
+            str(cluster[0].port),
+        ]
         done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.startswith("1001 keys copied"), done.stdout
@@ -33,10 +44,23 @@ def test_keys_are_copied_from_a_server_with_a_password(cluster: Cluster, tmp_pat
 
 
 def test_keys_of_another_cluster_are_copied_once(cluster: Cluster) -> None:
-    # They were copied once for each node, because every node is a master and returns all keys. Only Redis was tested as a source.
+    # They were copied once for each node, because every node is a master and returns all keys. Only Redis was tested as
+    # a source.
     with cluster[0].client() as ours:
         ours.mset({f"once:{number}": number for number in range(10)})
     source = f"redis://127.0.0.1:{cluster[1].port}"
-    command = [sys.executable, "-m", "respkv", "import", source, "--match", "once:*", "--prefix", "2:", "--port", str(cluster[0].port)]
+    command = [
+        sys.executable,
+        "-m",
+        "respkv",
+        "import",
+        source,
+        "--match",
+        "once:*",
+        "--prefix",
+        "2:",
+        "--port",
+        str(cluster[0].port),
+    ]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert done.stdout.startswith("10 keys copied"), done.stdout + done.stderr

@@ -35,7 +35,9 @@ def lone(tmp_path: Path) -> Iterator[NodeProcess]:
 
 def manage(command: str, *arguments: str, code: int = 0) -> str:
     """Run `redis-cli --cluster`, check its exit code, and return its output."""
-    done = subprocess.run(["redis-cli", "--cluster", command, *arguments], capture_output=True, text=True, timeout=100, check=False)
+    done = subprocess.run(
+        ["redis-cli", "--cluster", command, *arguments], capture_output=True, text=True, timeout=100, check=False
+    )
     assert done.returncode == code, done.stdout + done.stderr
     return done.stdout + done.stderr
 

@@ -1,4 +1,7 @@
-"""Nodes whose address space is limited survive short commands that ask for ten gigabytes. `commands/test_budgets.py` has more of them."""
+"""Nodes whose address space is limited survive short commands that ask for ten gigabytes.
+
+`commands/test_budgets.py` has more of them.
+"""
 
 from __future__ import annotations
 
@@ -29,8 +32,14 @@ REFUSED: list[list[Word]] = [
 
 def test_nodes_refuse_what_does_not_fit(tmp_path: Path) -> None:
     """One of the two nodes holds the keys, and the other one has to fetch them."""
-    with running_cluster(tmp_path, count=2, directives=["--replication-factor", "1", "--request-timeout", "20000"]) as cluster:
-        writes: list[list[Word]] = [["SET", "{k}s", VALUE], ["HSET", "{k}h", "f", VALUE], ["XADD", "{k}x", "*", "f", VALUE]]
+    with running_cluster(
+        tmp_path, count=2, directives=["--replication-factor", "1", "--request-timeout", "20000"]
+    ) as cluster:
+        writes: list[list[Word]] = [
+            ["SET", "{k}s", VALUE],
+            ["HSET", "{k}h", "f", VALUE],
+            ["XADD", "{k}x", "*", "f", VALUE],
+        ]
         writes.append(["RPUSH", "{k}l", *["s"] * TIMES])
         for words in writes:
             assert not is_error(cluster[0].ask(*words))

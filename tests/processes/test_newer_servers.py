@@ -60,7 +60,10 @@ def copy(way: str, source: Any, cluster: Cluster, folder: Path) -> int:
 
 
 def pending_of(client: Any, key: str) -> list[tuple[Any, ...]]:
-    return [(each["message_id"], each["consumer"], each["times_delivered"]) for each in client.xpending_range(key, "g", "-", "+", 9)]
+    return [
+        (each["message_id"], each["consumer"], each["times_delivered"])
+        for each in client.xpending_range(key, "g", "-", "+", 9)
+    ]
 
 
 @pytest.mark.parametrize("way", ["import", "restore"])
@@ -76,7 +79,9 @@ def test_their_data_comes_in(cluster: Cluster, ours: Any, theirs: Any, program: 
     assert copy(way, theirs, cluster, tmp_path) == 0
     found, expected = contents(ours), contents(theirs)
     assert {key: value for key, (_, value) in found.items()} == {key: value for key, (_, value) in expected.items()}
-    assert {key: expiry for key, (expiry, _) in found.items()} == pytest.approx({key: at for key, (at, _) in expected.items()}, rel=1e-8)
+    assert {key: expiry for key, (expiry, _) in found.items()} == pytest.approx(
+        {key: at for key, (at, _) in expected.items()}, rel=1e-8
+    )
     assert pending_of(ours, "sizes") == pending_of(theirs, "sizes")
     assert ours.fcall("hello", 0) == b"hi"
     # What has come in can leave again.
@@ -113,7 +118,10 @@ def test_what_respkv_cannot_hold_is_named_and_the_rest_is_copied(
     if program == "redis-8":
         theirs.execute_command("VADD", "vectors", "VALUES", 2, 1, 2, "element")
         theirs.execute_command("ARINSERT", "array", "short", 1, 3.5, "a text that is stored on its own")
-        reasons = ["vectors: respkv cannot hold values of this type (module vectorset)", "array: respkv cannot hold values of this type"]
+        reasons = [
+            "vectors: respkv cannot hold values of this type (module vectorset)",
+            "array: respkv cannot hold values of this type",
+        ]
     else:
         theirs.function_load("#!lua name=other\nserver.register_function('f', function() return 1 end)")
         reasons = ["the function library other: the cluster answered: "]
@@ -123,7 +131,9 @@ def test_what_respkv_cannot_hold_is_named_and_the_rest_is_copied(
     failures = [line.partition(": ")[2] for line in lines if line.startswith("not ")]
     assert len(failures) == 1 + len(reasons), lines
     assert all(any(line.startswith(reason) for line in failures) for reason in reasons), lines
-    assert {f"{names}: {FIELDS_EXPIRE}" for names in (r"large, small\x1b[2J", r"small\x1b[2J, large")} & set(failures), lines
+    assert {f"{names}: {FIELDS_EXPIRE}" for names in (r"large, small\x1b[2J", r"small\x1b[2J, large")} & set(
+        failures
+    ), lines
     assert {key: ours.get(key) for key in ours.scan_iter()} == strings
     assert ours.fcall("hello", 0) == b"hi"
 

@@ -57,7 +57,10 @@ def wait_parted(left: list[NodeProcess], right: list[NodeProcess]) -> None:
     for group, others in ((left, right), (right, left)):
         for node in group:
             down = str(len(others))
-            wait_until(f"{node.name} sees {down} down", lambda node=node, down=down: node.info("respkv")["respkv_nodes_down"] == down)  # type: ignore[misc]
+            wait_until(
+                f"{node.name} sees {down} down",
+                lambda node=node, down=down: node.info("respkv")["respkv_nodes_down"] == down,
+            )  # type: ignore[misc]
 
 
 def words_of(node: NodeProcess, key: bytes) -> set[bytes]:
@@ -108,7 +111,9 @@ MERGED = [
         [[b"%d-1" % (1 + n), [b"f", b"0ba"[n : n + 1]]] for n in range(3)],
     ),
     Merged("XADD k 1-1 f 0", "XADD k 5-1 f 1", "XADD k 5-1 f 2", "XREVRANGE k + - COUNT 1", [[b"5-1", [b"f", b"2"]]]),
-    Merged("XGROUP CREATE k g 0 MKSTREAM", "XGROUP SETID k g 5-1", "XGROUP DESTROY k g", "XGROUP CREATECONSUMER k g c", 1),
+    Merged(
+        "XGROUP CREATE k g 0 MKSTREAM", "XGROUP SETID k g 5-1", "XGROUP DESTROY k g", "XGROUP CREATECONSUMER k g c", 1
+    ),
     Merged("RPUSH k a b c", "LPOP k", "LPOP k", "LRANGE k 0 -1", [b"b", b"c"]),
     Merged("SET k 1", "INCR k", "SET k 5", "GET k", b"5"),
     Merged("SADD k a", "SADD k b", "SET k text", "GET k", b"text"),
@@ -157,17 +162,25 @@ class Healed:
     deleted: list[bytes]
     """Keys that one side has deleted."""
     tags: list[bytes]
-    """Hash tags of the keys with other types. The first one has a single replica on the left side, the second one has two."""
+    """Hash tags of the keys with other types. The first one has a single replica on the left side, the second one has
+    two."""
 
 
 @pytest.fixture(scope="module")
 def healed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Healed]:
     directives = ["--conflict-resolution-prefix", "cart: siblings"]
     folder = tmp_path_factory.mktemp("partition")
-    with running_cluster(folder, count=5, hosts=HOSTS, directives=directives) as cluster, contextlib.ExitStack() as stack:
+    with (
+        running_cluster(folder, count=5, hosts=HOSTS, directives=directives) as cluster,
+        contextlib.ExitStack() as stack,
+    ):
         left, right = cluster.nodes[:2], cluster.nodes[2:]
         tags = [
-            next(tag for tag in map(b"%d".__mod__, range(1000)) if sum(node in left for node in cluster.preference_list(tag)[:3]) == count)
+            next(
+                tag
+                for tag in map(b"%d".__mod__, range(1000))
+                if sum(node in left for node in cluster.preference_list(tag)[:3]) == count
+            )
             for count in (1, 2)
         ]
         with cluster[0].connect() as wire:

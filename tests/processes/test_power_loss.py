@@ -135,7 +135,9 @@ def test_a_node_with_a_damaged_log_counts_only_after_it_was_repaired(three: Clus
     three.wait_settled()
     load.check_replicas(three)
     # It has set aside what was left and copied all of it: what was found stays known, and the reason is the right one.
-    wait_until("it was rebuilt for the damage", lambda: "it was damaged, and other nodes have all of it" in damaged.log())
+    wait_until(
+        "it was rebuilt for the damage", lambda: "it was damaged, and other nodes have all of it" in damaged.log()
+    )
     assert "away for too long" not in damaged.log()
     wait_until("it is complete", lambda: damaged.info("respkv").get("respkv_rebuilding") == "0")
     assert damaged.info("respkv")["respkv_damages"] == "1"
@@ -177,4 +179,7 @@ def test_a_node_with_a_damaged_table_copies_what_it_lost(five: Cluster) -> None:
     load.check_replicas(five)
     keys = five[0].ask("KEYS", "*")
     own = sum(node in five.preference_list(key)[:3] for key in keys)
-    wait_until("it has all its keys", lambda: next(int(each["keys"]) for each in node.status()["nodes"] if each["id"] == node.id) == own)
+    wait_until(
+        "it has all its keys",
+        lambda: next(int(each["keys"]) for each in node.status()["nodes"] if each["id"] == node.id) == own,
+    )

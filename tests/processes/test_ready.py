@@ -54,7 +54,10 @@ def test_only_a_node_that_serves_passes_the_probe(tmp_path: Path, capsys: pytest
             assert client.set("k", "v")
         assert respkv("ready", "-p", node.port) == 2
         other.kill()
-        wait_until("it is alone", lambda: answer() == (1, "not ready: 16384 of 16384 slots have no quorum, and 1 of 2 nodes count"))
+        wait_until(
+            "it is alone",
+            lambda: answer() == (1, "not ready: 16384 of 16384 slots have no quorum, and 1 of 2 nodes count"),
+        )
         (tmp_path / "respkv.conf").unlink()
         assert respkv(*probe) == 1
         assert "respkv.conf" in capsys.readouterr().err
@@ -65,7 +68,9 @@ def test_the_exporter_waits_for_the_nodes_and_serves_only_their_figures(tmp_path
         node = cluster[0]
         words = [*command_in_both_files("metrics", folder=tmp_path), "-p", str(node.port), "--listen", "0"]
         command = [sys.executable, "-m", "respkv", *words]
-        with subprocess.Popen(command, cwd=ROOT, stdout=subprocess.PIPE, text=True, preexec_fn=dying_with(os.getpid())) as exporter:  # noqa: PLW1509
+        with subprocess.Popen(
+            command, cwd=ROOT, stdout=subprocess.PIPE, text=True, preexec_fn=dying_with(os.getpid())
+        ) as exporter:  # noqa: PLW1509
             try:
                 assert exporter.stdout is not None
                 place = urlsplit(exporter.stdout.readline().strip()).netloc

@@ -36,7 +36,9 @@ def node(filled: Cluster) -> NodeProcess:
 
 def cli(node: NodeProcess, *arguments: str, stdin: bytes = b"", code: int = 0) -> str:
     """Run redis-cli, check its exit code, and return its output."""
-    done = subprocess.run(["redis-cli", "-p", str(node.port), *arguments], input=stdin, capture_output=True, timeout=60, check=False)
+    done = subprocess.run(
+        ["redis-cli", "-p", str(node.port), *arguments], input=stdin, capture_output=True, timeout=60, check=False
+    )
     output = done.stdout.decode()
     assert done.returncode == code, output + done.stderr.decode()
     assert done.stderr == b"", done.stderr
@@ -85,7 +87,9 @@ def test_bigkeys_and_memkeys(node: NodeProcess) -> None:
 def test_stat(filled: Cluster) -> None:
     with contextlib.ExitStack() as stack:
         processes = [
-            stack.enter_context(subprocess.Popen(["redis-cli", "-p", str(node.port), "-i", "0.01", "--stat"], stdout=subprocess.PIPE))
+            stack.enter_context(
+                subprocess.Popen(["redis-cli", "-p", str(node.port), "-i", "0.01", "--stat"], stdout=subprocess.PIPE)
+            )
             for node in filled.nodes[:2]
         ]
         for process in processes:
@@ -112,7 +116,10 @@ def test_latency(node: NodeProcess) -> None:
 def test_cluster_commands(filled: Cluster, node: NodeProcess, command: str) -> None:
     address = f"127.0.0.1:{node.port}"
     done = subprocess.run(
-        ["redis-cli", "--cluster", command, address, *(["PING"] if command == "call" else [])], capture_output=True, timeout=60, check=False
+        ["redis-cli", "--cluster", command, address, *(["PING"] if command == "call" else [])],
+        capture_output=True,
+        timeout=60,
+        check=False,
     )
     output = done.stdout.decode() + done.stderr.decode()
     assert done.returncode == 0, output
@@ -134,7 +141,9 @@ def test_on_a_terminal(node: NodeProcess) -> None:
     ours, theirs = pty.openpty()
     environment = os.environ | {"TERM": "dumb"}
     try:
-        with subprocess.Popen(["redis-cli", "-p", str(node.port)], stdin=theirs, stdout=theirs, stderr=theirs, env=environment) as process:
+        with subprocess.Popen(
+            ["redis-cli", "-p", str(node.port)], stdin=theirs, stdout=theirs, stderr=theirs, env=environment
+        ) as process:
             os.close(theirs)
             shown = ""
             lines = {
@@ -174,7 +183,22 @@ def check_of(node: NodeProcess) -> str:
 
 
 BENCHMARKS = [
-    *("PING_INLINE", "PING_MBULK", "SET", "GET", "INCR", "LPUSH", "RPUSH", "LPOP", "RPOP", "SADD", "HSET", "SPOP", "ZADD", "ZPOPMIN"),
+    *(
+        "PING_INLINE",
+        "PING_MBULK",
+        "SET",
+        "GET",
+        "INCR",
+        "LPUSH",
+        "RPUSH",
+        "LPOP",
+        "RPOP",
+        "SADD",
+        "HSET",
+        "SPOP",
+        "ZADD",
+        "ZPOPMIN",
+    ),
     "LPUSH (needed to benchmark LRANGE)",
     *(f"LRANGE_{count} (first {count} elements)" for count in (100, 300, 500, 600)),
     "MSET (10 keys)",
@@ -187,7 +211,10 @@ def test_redis_benchmark(filled: Cluster, index: int, arguments: str) -> None:
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
     assert (done.returncode, done.stderr) == (0, ""), done.stdout + done.stderr
     assert "rror" not in done.stdout
-    rates = {row["test"]: float(row["rps"]) for row in csv.DictReader(done.stdout[done.stdout.index('"test"') :].splitlines())}
+    rates = {
+        row["test"]: float(row["rps"])
+        for row in csv.DictReader(done.stdout[done.stdout.index('"test"') :].splitlines())
+    }
     # Version 7.2 also measures XADD.
     assert [name for name in rates if name != "XADD"] == BENCHMARKS
     assert min(rates.values()) > 0

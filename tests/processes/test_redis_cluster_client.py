@@ -99,7 +99,9 @@ def test_scripts_and_functions(client: Any) -> None:
     sha1 = client.script_load("return redis.call('INCR', KEYS[1])")
     assert [client.evalsha(sha1, 1, key) for key in KEYS[:20]] == [1] * 20
     # The client sends these to every node.
-    client.function_load("#!lua name=lib\nredis.register_function('up', function(keys) return redis.call('INCR', keys[1]) end)")
+    client.function_load(
+        "#!lua name=lib\nredis.register_function('up', function(keys) return redis.call('INCR', keys[1]) end)"
+    )
     assert [client.fcall("up", 1, key) for key in KEYS[:20]] == [2] * 20
     client.function_delete("lib")
     with pytest.raises(redis.ResponseError, match="Function not found"):
@@ -122,7 +124,10 @@ def test_a_dead_node_stops_no_client(cluster: Cluster, client: Any) -> None:
             wait_until("the slots are shown under those who live", lambda fresh=fresh: knows_none_of(fresh, dead.port))  # type: ignore[misc]
             write_all(fresh, "after")
             assert {fresh.get(key) for key in KEYS} == {b"after"}
-            wait_until("the writes are everywhere", lambda: {node.info()["respkv_batches_in_flight"] for node in cluster.running} == {"0"})
+            wait_until(
+                "the writes are everywhere",
+                lambda: {node.info()["respkv_batches_in_flight"] for node in cluster.running} == {"0"},
+            )
             assert fresh.dbsize(**({"target_nodes": PRIMARIES} if scope == "primary" else {})) == len(KEYS)
             found = list(fresh.scan_iter())
             assert set(found) == {key.encode() for key in KEYS}

@@ -22,7 +22,9 @@ def wait_resized(cluster: Cluster, n: int) -> None:
     for node in cluster.nodes:
         wait_until(
             f"{node.name} counts {n} replicas",
-            lambda node=node: (info := node.info("quorum", "ring"))["respkv_ring_change"] == "" and info["respkv_n"] == str(n),  # type: ignore[misc]
+            lambda node=node: (
+                (info := node.info("quorum", "ring"))["respkv_ring_change"] == "" and info["respkv_n"] == str(n)
+            ),  # type: ignore[misc]
         )
 
 
@@ -38,7 +40,9 @@ def check_copies(cluster: Cluster, load: Load, n: int) -> None:
         own = sum(node in cluster.preference_list(key)[:n] for key in keys)
         wait_until(
             f"{node.name} holds only its {own} keys",
-            lambda node=node, own=own: [each["keys"] for each in node.status()["nodes"] if each["id"] == node.id] == [own],  # type: ignore[misc]
+            lambda node=node, own=own: (
+                [each["keys"] for each in node.status()["nodes"] if each["id"] == node.id] == [own]
+            ),  # type: ignore[misc]
         )
 
 
@@ -60,14 +64,32 @@ def test_n_changes_while_clients_write(tmp_path: Path) -> None:
 def test_redis_benchmark_sees_no_error_while_n_grows(tmp_path: Path) -> None:
     """It would end at the first error."""
     with running_cluster(tmp_path, count=3, directives=["--replication-factor", "2"]) as cluster:
-        command = ["redis-benchmark", "-p", str(cluster[0].port), "-c", "10", "-r", "5000", "-t", "set,get", "-n", "1000", "-l"]
+        command = [
+            "redis-benchmark",
+            "-p",
+            str(cluster[0].port),
+            "-c",
+            "10",
+            "-r",
+            "5000",
+            "-t",
+            "set,get",
+            "-n",
+            "1000",
+            "-l",
+        ]
 
         def wait_for_requests() -> None:
             """Wait for a few rounds of both tests."""
             wanted = int(cluster[0].info("stats")["total_commands_processed"]) + 4000
-            wait_until("redis-benchmark goes on", lambda: int(cluster[0].info("stats")["total_commands_processed"]) > wanted)
+            wait_until(
+                "redis-benchmark goes on", lambda: int(cluster[0].info("stats")["total_commands_processed"]) > wanted
+            )
 
-        with (tmp_path / "benchmark").open("wb") as output, subprocess.Popen(command, stdout=output, stderr=output) as benchmark:
+        with (
+            (tmp_path / "benchmark").open("wb") as output,
+            subprocess.Popen(command, stdout=output, stderr=output) as benchmark,
+        ):
             try:
                 wait_for_requests()
                 resize(cluster, 3)
@@ -91,7 +113,9 @@ def test_a_node_that_was_down_for_too_long_is_rebuilt_without_its_old_data(tmp_p
         with cluster[0].connect() as wire:
             assert wire.ask("DEL", *keys) == len(keys)
         for node in others:
-            wait_until(f"{node.name} knows the mark", lambda node=node: node.info("respkv")["respkv_nodes_to_rebuild"] == "1")  # type: ignore[misc]
+            wait_until(
+                f"{node.name} knows the mark", lambda node=node: node.info("respkv")["respkv_nodes_to_rebuild"] == "1"
+            )  # type: ignore[misc]
         with Load(others, writers_count=2) as load:
             load.wait_more(300)
             victim.start()
@@ -100,7 +124,9 @@ def test_a_node_that_was_down_for_too_long_is_rebuilt_without_its_old_data(tmp_p
             load.stop()
         assert set(load.outcomes()) == {"acknowledged"}, load.outcomes()
         for node in cluster.nodes:
-            wait_until(f"{node.name} knows the end", lambda node=node: node.info("respkv")["respkv_nodes_to_rebuild"] == "0")  # type: ignore[misc]
+            wait_until(
+                f"{node.name} knows the end", lambda node=node: node.info("respkv")["respkv_nodes_to_rebuild"] == "0"
+            )  # type: ignore[misc]
         assert (victim.folder / "tables.set-aside").exists()
         assert victim.log().count("serves clients on port") == 3
         check_copies(cluster, load, 3)

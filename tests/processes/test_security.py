@@ -106,7 +106,13 @@ def test_a_recorded_handshake_cannot_be_replayed(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize(
     "packet",
-    [b"\xff\xff\xff\xff\x00", b"\x00\x04\x00\x01\x00", b"\x00\x00\x00\x01\xff\x00", b"\x00\x00\x00\x05\x00abcde", b"\x00\x00\x00\x00\x00"],
+    [
+        b"\xff\xff\xff\xff\x00",
+        b"\x00\x04\x00\x01\x00",
+        b"\x00\x00\x00\x01\xff\x00",
+        b"\x00\x00\x00\x05\x00abcde",
+        b"\x00\x00\x00\x00\x00",
+    ],
 )
 def test_invalid_frames_from_a_member_close_only_its_link(cluster: Cluster, packet: bytes) -> None:
     """The link is closed before any memory is allocated, and the member can dial again."""
@@ -150,9 +156,14 @@ def test_a_node_with_another_secret_cannot_join(tmp_path: Path) -> None:
         wrong.start("--cluster-secret", "another secret altogether")
         wait_until(
             "both sides say so",
-            lambda: "does not know the cluster's secret" in wrong.log() + right[0].log() or "refused in the handshake" in wrong.log(),
+            lambda: (
+                "does not know the cluster's secret" in wrong.log() + right[0].log()
+                or "refused in the handshake" in wrong.log()
+            ),
         )
-        wait_until("the two see each other", lambda: all(node.info("respkv")["respkv_nodes_up"] == "2" for node in right))
+        wait_until(
+            "the two see each other", lambda: all(node.info("respkv")["respkv_nodes_up"] == "2" for node in right)
+        )
         assert wrong.info("respkv")["respkv_nodes_up"] == "1"
         assert is_error(wrong.ask("SET", "k", "x"), "NOQUORUM")
 
@@ -198,7 +209,9 @@ def test_protected_mode(tmp_path: Path) -> None:
 
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
-    with running_cluster(tmp_path_factory.mktemp("guarded"), count=1, directives=["--requirepass", PASSWORD], start=False) as cluster:
+    with running_cluster(
+        tmp_path_factory.mktemp("guarded"), count=1, directives=["--requirepass", PASSWORD], start=False
+    ) as cluster:
         node = cluster[0]
         node.start()
         wait_until("it answers", lambda: is_error(node.ask("PING"), "NOAUTH"))

@@ -75,9 +75,13 @@ def test_commands_that_read_first_find_keys_that_are_not_in_memory(cluster: Clus
     with cluster[1].connect() as wire:
         assert set(wire.ask_all([("SET", key(index), "second") for index in first])) == {b"OK"}
         assert set(wire.ask_all([("DEL", key(index)) for index in second])) == {1}
-        assert wire.ask_all([("APPEND", key(index), "!") for index in third]) == [len(b"first %d!" % index) for index in third]
+        assert wire.ask_all([("APPEND", key(index), "!") for index in third]) == [
+            len(b"first %d!" % index) for index in third
+        ]
         assert set(wire.ask_all([("SET", key(index), "never", "NX") for index in fourth])) == {None}
-        assert wire.ask_all([("GETSET", key(index), "second") for index in fourth]) == [b"first %d" % index for index in fourth]
+        assert wire.ask_all([("GETSET", key(index), "second") for index in fourth]) == [
+            b"first %d" % index for index in fourth
+        ]
         assert set(wire.ask_all([("EXISTS", key(index)) for index in second])) == {0}
     cluster.wait_settled()
     for number in range(3):

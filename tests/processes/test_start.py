@@ -76,7 +76,9 @@ def test_the_log_says_how_to_load_a_file_of_redis_in_the_directory(tmp_path: Pat
         (["--dir", "/proc/nowhere"], "dir: cannot make the directory /proc/nowhere: No such file or directory"),
     ],
 )
-def test_wrong_settings_are_refused_before_anything_is_written(tmp_path: Path, directives: list[str], sentence: str) -> None:
+def test_wrong_settings_are_refused_before_anything_is_written(
+    tmp_path: Path, directives: list[str], sentence: str
+) -> None:
     node = lone_node(tmp_path)
     said = refused(node, *directives)
     assert sentence in said

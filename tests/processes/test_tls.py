@@ -35,13 +35,27 @@ class Authority:
         self.folder = folder
         folder.mkdir()
         usage = "keyUsage=critical,keyCertSign,cRLSign"
-        self._openssl("req", "-x509", *EC, "-nodes", "-subj", "/CN=CA", "-addext", usage, "-keyout", "ca.key", "-out", "ca.crt")
+        self._openssl(
+            "req", "-x509", *EC, "-nodes", "-subj", "/CN=CA", "-addext", usage, "-keyout", "ca.key", "-out", "ca.crt"
+        )
 
     def issue(self, name: str, *, days: int = 2, passphrase: str = "") -> None:
         """Make a certificate and its key. With -1 day it has expired."""
         secrecy = ["-passout", f"pass:{passphrase}"] if passphrase else ["-nodes"]
         names = f"subjectAltName=IP:{HOST}"
-        self._openssl("req", *EC, *secrecy, "-subj", f"/CN={name}", "-addext", names, "-keyout", f"{name}.key", "-out", f"{name}.csr")
+        self._openssl(
+            "req",
+            *EC,
+            *secrecy,
+            "-subj",
+            f"/CN={name}",
+            "-addext",
+            names,
+            "-keyout",
+            f"{name}.key",
+            "-out",
+            f"{name}.csr",
+        )
         signer = ["-CA", "ca.crt", "-CAkey", "ca.key", "-CAcreateserial", "-copy_extensions", "copy"]
         self._openssl("x509", "-req", "-in", f"{name}.csr", *signer, "-days", str(days), "-out", f"{name}.crt")
 
@@ -72,7 +86,15 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 def secure(tmp_path_factory: pytest.TempPathFactory, authority: Authority) -> Iterator[Cluster]:
     """Three nodes that talk with TLS. Each has a plain port and one with TLS for clients."""
     files = ["--tls-cert-file", authority.path("node.crt"), "--tls-key-file", authority.path("node.key")]
-    directives = [*files, "--tls-key-file-pass", PASSPHRASE, "--tls-ca-cert-file", authority.path("ca.crt"), "--tls-cluster", "yes"]
+    directives = [
+        *files,
+        "--tls-key-file-pass",
+        PASSPHRASE,
+        "--tls-ca-cert-file",
+        authority.path("ca.crt"),
+        "--tls-cluster",
+        "yes",
+    ]
     with running_cluster(tmp_path_factory.mktemp("secure"), count=3, directives=directives, start=False) as cluster:
         for node, port in zip(cluster.nodes, free_ports(3), strict=True):
             node.arguments += ["--tls-port", str(port)]
@@ -89,7 +111,9 @@ def secure_wire(port: int, context: ssl.SSLContext) -> Wire:
 
 
 def redis_cli(port: int, *arguments: str) -> str:
-    done = subprocess.run(["redis-cli", "-p", str(port), *arguments], capture_output=True, text=True, timeout=60, check=False)
+    done = subprocess.run(
+        ["redis-cli", "-p", str(port), *arguments], capture_output=True, text=True, timeout=60, check=False
+    )
     return done.stdout + done.stderr
 
 
@@ -103,7 +127,9 @@ def test_only_certificates_of_the_ca_are_accepted(secure: Cluster, authority: Au
         return redis_cli(port, *ca, "--cert", owner.path(f"{name}.crt"), "--key", owner.path(f"{name}.key"), "PING")
 
     assert answer(authority, "client") == "PONG\n"
-    assert "PONG" not in answer(authority, "expired") + answer(stranger, "client") + redis_cli(port, *ca, "PING") + redis_cli(port, "PING")
+    assert "PONG" not in answer(authority, "expired") + answer(stranger, "client") + redis_cli(
+        port, *ca, "PING"
+    ) + redis_cli(port, "PING")
     assert "PONG" not in redis_cli(node.port, *ca, "PING")
     for reason in (
         "certificate has expired",
@@ -124,7 +150,10 @@ def test_nodes_only_talk_to_nodes_with_a_certificate(secure: Cluster, authority:
     with wire_to(node.cluster_port) as wire:
         wire.send(b"respkv\x00\x01" + bytes(100))
         wire.bytes_until_close()
-    with contextlib.suppress(ssl.SSLError, ConnectionError), secure_wire(node.cluster_port, authority.context()) as wire:
+    with (
+        contextlib.suppress(ssl.SSLError, ConnectionError),
+        secure_wire(node.cluster_port, authority.context()) as wire,
+    ):
         assert wire.bytes_until_close() == b""
     # With a certificate, the nodes' own handshake begins.
     with secure_wire(node.cluster_port, authority.context("client")) as wire:
@@ -149,23 +178,32 @@ def test_cluster_clients_learn_the_ports_with_tls(secure: Cluster, authority: Au
 
 
 def test_certificates_of_the_manual_pass_the_strict_check_of_python_3_13(tmp_path: Path) -> None:
-    (commands,) = [block for block in (ROOT / "conf/README.md").read_text().split("```") if block.startswith("sh\nopenssl req")]
+    (commands,) = [
+        block for block in (ROOT / "conf/README.md").read_text().split("```") if block.startswith("sh\nopenssl req")
+    ]
     check = "openssl verify -x509_strict -CAfile ca.crt node.crt client.crt"
-    done = subprocess.run(["sh", "-ec", commands.removeprefix("sh") + check], cwd=tmp_path, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        ["sh", "-ec", commands.removeprefix("sh") + check], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
     assert done.stdout == "node.crt: OK\nclient.crt: OK\n", done.stderr
 
 
 def test_the_command_line_connects_with_tls(secure: Cluster, authority: Authority) -> None:
     files = {"RESPKV_CERT": authority.path("client.crt"), "RESPKV_KEY": authority.path("client.key")}
     command = ["status", "--tls", "--cacert", authority.path("ca.crt"), "-p", str(tls_port(secure[1]))]
-    done = subprocess.run([sys.executable, "-m", "respkv", *command], cwd=ROOT, env=os.environ | files, capture_output=True, check=False)
+    done = subprocess.run(
+        [sys.executable, "-m", "respkv", *command], cwd=ROOT, env=os.environ | files, capture_output=True, check=False
+    )
     assert done.returncode == 0, done.stderr
     # `respkv console` connects to the others at these ports.
     assert all(f"{HOST}:{tls_port(node)} ".encode() in done.stdout for node in secure.nodes)
 
 
 def send_until_blocked(wire: Wire, data: bytes) -> None:
-    """Send data, and take replies only when the node reads no more. Two threads must not use the same TLS connection at once."""
+    """Send data, and take replies only when the node reads no more.
+
+    Two threads must not use the same TLS connection at once.
+    """
     connection, left = wire.socket, memoryview(data)
     timeout_s = connection.gettimeout()
     connection.setblocking(False)
@@ -185,7 +223,8 @@ def test_long_pipelines_arrive_whole(secure: Cluster, authority: Authority) -> N
     with secure_wire(tls_port(secure[0]), authority.context("client")) as wire:
         assert wire.ask("SET", "long", value) == b"OK"
         commands = b"".join(
-            packed("ECHO", f"{number:06}" * (number % 50)) + packed("GET", "long") * (number % 100 == 0) for number in range(5000)
+            packed("ECHO", f"{number:06}" * (number % 50)) + packed("GET", "long") * (number % 100 == 0)
+            for number in range(5000)
         )
         send_until_blocked(wire, commands)
         for number in range(5000):
@@ -208,7 +247,10 @@ def test_certificates_are_read_again(secure: Cluster, authority: Authority) -> N
         old = serial(before)
         authority.issue("node", passphrase=PASSPHRASE)
         refusal = before.ask("CONFIG", "SET", "tls-key-file-pass", "wrong passphrase", "timeout", 77)
-        assert is_error(refusal, "ERR CONFIG SET failed (possibly related to argument 'tls-key-file-pass') - cannot use tls-cert-file")
+        assert is_error(
+            refusal,
+            "ERR CONFIG SET failed (possibly related to argument 'tls-key-file-pass') - cannot use tls-cert-file",
+        )
         assert node.ask("CONFIG", "GET", "timeout") == [b"timeout", b"0"]
         with secure_wire(tls_port(node), context) as wire:
             assert serial(wire) == old
@@ -234,7 +276,9 @@ def test_silent_connections_keep_nobody_out(secure: Cluster, authority: Authorit
     with contextlib.ExitStack() as stack:
         silent: list[socket.socket] = []
         for _ in range(60):
-            silent.append(stack.enter_context(socket.create_connection((HOST, tls_port(node)), timeout=HANDSHAKE_S + 20)))
+            silent.append(
+                stack.enter_context(socket.create_connection((HOST, tls_port(node)), timeout=HANDSHAKE_S + 20))
+            )
             silent[-1].sendall(half)
         with secure_wire(tls_port(node), context) as wire:
             assert wire.ask("PING") == b"PONG"

@@ -114,7 +114,12 @@ def is_alive(pid: int) -> bool:
 
 def respkv(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "respkv", *arguments], cwd=ROOT, capture_output=True, text=True, timeout=PATIENCE_S, check=False
+        [sys.executable, "-m", "respkv", *arguments],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=False,
     )
 
 
@@ -141,7 +146,10 @@ def test_a_node_dies_and_is_started_by_hand(tmp_path: Path) -> None:
         assert f"n3 (port {port}, process {pid}) was ended by SIGKILL." in up.said
         wait_until("the others notice", lambda: fields_of(first)["respkv_nodes_up"] == "2")
         status = respkv("status", "-p", str(first), "--json")
-        assert (status.returncode, [node["state"] for node in json.loads(status.stdout)["nodes"]].count("down")) == (1, 1)
+        assert (status.returncode, [node["state"] for node in json.loads(status.stdout)["nodes"]].count("down")) == (
+            1,
+            1,
+        )
         assert {ask(each, "SET", "k", "while n3 is down") for each, _, _ in nodes.values() if each != port} == {b"OK"}
         key = respkv("key", "-p", str(first), "k")
         assert (key.returncode, key.stderr) in {(0, ""), (1, "")}
@@ -199,7 +207,9 @@ def test_a_cluster_is_started_again_with_its_data_and_one_more_node(tmp_path: Pa
         wait_until("its nodes end", lambda: not any(is_alive(pid) for pid in pids))
 
 
-def test_wrong_arguments_are_refused_before_anything_is_written(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_wrong_arguments_are_refused_before_anything_is_written(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     def refusal(folder: Path, *arguments: str, first_port: int = 7001) -> str:
         assert running.respkv("up", "--dir", folder, "--nodes", 3, *arguments, "--port", first_port) == EXIT_PROBLEM
         assert not folder.exists()

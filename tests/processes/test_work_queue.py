@@ -63,7 +63,8 @@ class Mover(Client):
 class Work:
     """Ten producers, and ten workers for each of two queues.
 
-    The lists of the workers that move jobs have the same hash tag as their queue. So the leader moves a job in one step.
+    The lists of the workers that move jobs have the same hash tag as their queue. So the leader moves a job in one
+    step.
     """
 
     def __init__(self, cluster: Cluster, name: str) -> None:
@@ -78,7 +79,9 @@ class Work:
         """Let the workers take all jobs. Returns the jobs that were taken from each queue, and how often."""
         self.producers.stop()
         with self.cluster[0].connect() as wire:
-            wait_until("both queues are empty", lambda: wire.ask_all([("LLEN", queue) for queue in self.queues]) == [0, 0])
+            wait_until(
+                "both queues are empty", lambda: wire.ask_all([("LLEN", queue) for queue in self.queues]) == [0, 0]
+            )
             self.poppers.stop()
             self.movers.stop()
             lists = wire.ask_all([("LRANGE", mover.name, 0, -1) for mover in self.movers.clients])

@@ -29,7 +29,9 @@ def tracking(world: World, index: int, *options: str) -> Connection:
 
 
 @pytest.mark.parametrize(("copies", "quorum"), [("3", "2"), ("3", "1"), ("1", "1")])
-def test_keys_that_were_read_through_one_node_and_written_through_another_are_invalidated(copies: str, quorum: str) -> None:
+def test_keys_that_were_read_through_one_node_and_written_through_another_are_invalidated(
+    copies: str, quorum: str
+) -> None:
     world = World(5, replication_factor=copies, read_quorum=quorum, write_quorum=quorum)
     reader, writer = tracking(world, 0), world.connect(1)
     writer.ask("SADD set x", "MSET a 1 b 1 c 1 d 1", "SET e 1 PX 3000")
@@ -119,7 +121,17 @@ def test_options() -> None:
     listener, redirecting = world.connect(0), world.connect(0)
     listener.ask("SUBSCRIBE __redis__:invalidate")
     redirecting.ask(f"CLIENT TRACKING ON REDIRECT {listener.client_id}", "GET user:1")
-    optin.ask("GET user:1", "CLIENT CACHING YES", "GET user:2", "GET user:3", "CLIENT CACHING YES", "MULTI", "GET m", "GET n", "EXEC")
+    optin.ask(
+        "GET user:1",
+        "CLIENT CACHING YES",
+        "GET user:2",
+        "GET user:3",
+        "CLIENT CACHING YES",
+        "MULTI",
+        "GET m",
+        "GET n",
+        "EXEC",
+    )
     optout.ask("GET user:1", "CLIENT CACHING NO", "GET user:2", "GET user:3")
     noloop.ask("GET user:1", "GET user:2", "SET user:1 own")
     tracked = world.nodes[0].tracking

@@ -94,7 +94,12 @@ def test_both_have_what_either_had(start: int, monkeypatch: pytest.MonkeyPatch) 
     for seed in range(start, start + 40):
         history = History(random.Random(seed))
         history.play()
-        for left, right in (history.copies[:2], history.copies[1::-1], [history.copies[0], b""], [b"", history.copies[0]]):
+        for left, right in (
+            history.copies[:2],
+            history.copies[1::-1],
+            [history.copies[0], b""],
+            [b"", history.copies[0]],
+        ):
             first, second = Replica(left), Replica(right)
             assert first.sync_with(second)
             assert first.contents() == second.contents() == contents(merge(left, right)), f"seed {seed}"
@@ -165,7 +170,10 @@ def test_an_expired_string_does_not_come_back_from_the_log(begins: bool) -> None
 
 
 def test_a_node_that_has_given_its_copy_away_keeps_nothing() -> None:
-    """It adopted the floor of the other copy, as a tombstone that nobody removed. Other tests did not change the ring meanwhile."""
+    """It adopted the floor of the other copy, as a tombstone that nobody removed.
+
+    Other tests did not change the ring meanwhile.
+    """
     collection = large(count=1000)
     collection.raise_floor(pack_stamp(1) + b"an actor")
     first = Replica(b"")
@@ -200,7 +208,9 @@ def test_a_copy_is_released_when_nobody_asks_for_it_any_more() -> None:
         replica.local.turn.now = now
         replica.answers.tick()
     assert replica.answers.next_due() == math.inf
-    replica.calls["large-ranges"](RpcRequest("a", "large-ranges", msgspec.msgpack.encode((KEY, [])), found.append, came_at=0.0))
+    replica.calls["large-ranges"](
+        RpcRequest("a", "large-ranges", msgspec.msgpack.encode((KEY, [])), found.append, came_at=0.0)
+    )
     assert found[1].startswith(b"-ERR it has forgotten")
 
 
@@ -211,7 +221,8 @@ def test_old_elements_stay_if_only_one_replica_knows_that_the_expiry_was_removed
     collection.set_expiry(pack_stamp((1 << 50) + 2001) + b"an actor", records.FOREVER)
     for number in range(5000):
         collection.part(HASH, pack_stamp((1 << 52) + number) + b"an actor").put(b"later:%012d" % number, b"value")
-    # Without the expiry, the elements that were written before this change would seem to come from a leader that did not know of any.
+    # Without the expiry, the elements that were written before this change would seem to come from a leader that did
+    # not know of any.
     collection.set_expiry(pack_stamp(1 << 53) + b"an actor", 1 << 41)
     second = Replica(collection.pack())
     assert first.sync_with(second)

@@ -124,4 +124,6 @@ def test_both_replicas_are_equal_after_an_exchange(mine: dict[str, bytes], their
         # A key takes two rounds at most.
         assert len(found) <= 2 * len(a.keys() | b.keys())
     # Values of one version are not compared: an actor never writes two of them.
-    assert {key: records.identity(record) for key, record in a.items()} == {key: records.identity(record) for key, record in b.items()}
+    assert {key: records.identity(record) for key, record in a.items()} == {
+        key: records.identity(record) for key, record in b.items()
+    }

@@ -17,7 +17,9 @@ def test_only_the_latest_exchange_counts_as_a_comparison_in_the_present_epoch() 
     answers: list[bytes] = []
 
     def ask(source: str, name: str, argument: object) -> None:
-        node.rpc_server.serve(RpcRequest(source, name, msgspec.msgpack.encode(argument), answers.append, came_at=world.now))
+        node.rpc_server.serve(
+            RpcRequest(source, name, msgspec.msgpack.encode(argument), answers.append, came_at=world.now)
+        )
 
     request = RootsRequest(node.cluster.ring.epoch, 0)
     ask(slow.me, "tree-roots", request)

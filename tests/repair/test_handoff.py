@@ -6,7 +6,13 @@ import math
 
 import pytest
 
-from respkv.repair.handoff import ANSWER_S, BATCH_BYTES_MAX, BATCH_KEYS_MAX, REST_AFTER_FAILURE_S, REST_BEFORE_UNSENDABLE_S
+from respkv.repair.handoff import (
+    ANSWER_S,
+    BATCH_BYTES_MAX,
+    BATCH_KEYS_MAX,
+    REST_AFTER_FAILURE_S,
+    REST_BEFORE_UNSENDABLE_S,
+)
 from respkv.storage.log_format import LOG_HINTS, LOG_HINTS_DROPPED, LOG_KEYS_DROPPED
 from respkv.transport.bounds import transfer_s
 from tests.repair.holder import A, B, C, Holder, string

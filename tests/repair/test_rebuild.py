@@ -103,7 +103,10 @@ def test_members_of_a_new_cluster_have_nothing_to_copy(count: int) -> None:
 
 
 def test_long_records_do_not_slow_down_the_pace() -> None:
-    """Their transfer takes time, which does not mean that the source is busy with clients. Each would cost a second otherwise."""
+    """Their transfer takes time, which does not mean that the source is busy with clients.
+
+    Each would cost a second otherwise.
+    """
     world = World(3)
     fill(world, 20, size=1_000_000)
     world.run(2.0)

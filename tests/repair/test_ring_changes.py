@@ -31,11 +31,18 @@ def change(world: World, n: int, *more: str, index: int = 0) -> None:
 def is_settled(node: Node) -> bool:
     """Whether all partitions are where they belong."""
     ring = node.cluster.ring
-    return not ring.stage and not ring.is_due and node.ring_changes.replica_count(ring) == ring.replica_count and node.cluster.is_founded
+    return (
+        not ring.stage
+        and not ring.is_due
+        and node.ring_changes.replica_count(ring) == ring.replica_count
+        and node.cluster.is_founded
+    )
 
 
 def settle(world: World) -> None:
-    assert world.run_until(lambda: all(map(is_settled, world.nodes)), within_s=60.0), [node.cluster.ring.stage for node in world.nodes]
+    assert world.run_until(lambda: all(map(is_settled, world.nodes)), within_s=60.0), [
+        node.cluster.ring.stage for node in world.nodes
+    ]
     world.run(3.0)
 
 
@@ -104,7 +111,9 @@ def test_a_plan_says_what_moves_and_fits_only_its_ring() -> None:
     assert shares[leaving][1] == 0
     assert plan["copies"] == shares[leaving][0]
     assert sum(after for _, after in shares.values()) == 3 * 64
-    assert client.ask(f"RESPKV LEAVE {leaving} EPOCH 7").startswith(b"-ERR the ring is now of epoch 1, and the plan was for 7")
+    assert client.ask(f"RESPKV LEAVE {leaving} EPOCH 7").startswith(
+        b"-ERR the ring is now of epoch 1, and the plan was for 7"
+    )
     assert client.ask("RESPKV LEAVE PLAN") == b"-ERR syntax error\r\n"
     assert client.ask(f"RESPKV LEAVE {leaving} EPOCH 1") == b"+OK\r\n"
 
@@ -120,7 +129,9 @@ def test_a_change_waits_for_a_node_that_is_away_until_that_leaves() -> None:
     assert ring.is_due
     assert len(ring.members) == 5
     assert world.connect(0).ask(f"RESPKV LEAVE {world.nodes[3].me}") == b"+OK\r\n"
-    assert world.run_until(lambda: all(is_settled(node) for node in world.nodes if node is not world.nodes[3]), within_s=60.0)
+    assert world.run_until(
+        lambda: all(is_settled(node) for node in world.nodes if node is not world.nodes[3]), within_s=60.0
+    )
     ring = world.nodes[0].cluster.ring
     assert world.nodes[3].me not in {node for partition in range(64) for node in ring.placements[partition].stored}
     assert all(world.connect(4).ask(f"GET key:{number}") == b"$5\r\nvalue\r\n" for number in range(100))
@@ -270,7 +281,9 @@ def test_the_ring_names_the_new_directory_of_a_node_that_has_lost_its_own(count:
     assert world.run_until(lambda: node.ring_paxos.votes.disk in {member.disk for member in node.cluster.ring.members})
     node.ring_paxos.votes = Votes("new")
     node.membership.publish(DISK, "new")
-    assert world.run_until(lambda: all("new" in {member.disk for member in each.cluster.ring.members} for each in world.nodes))
+    assert world.run_until(
+        lambda: all("new" in {member.disk for member in each.cluster.ring.members} for each in world.nodes)
+    )
 
 
 def test_two_nodes_go_on_after_three_were_lost() -> None:
@@ -283,8 +296,12 @@ def test_two_nodes_go_on_after_three_were_lost() -> None:
     client, left = world.connect(0), [world.nodes[0], world.nodes[3]]
     # The lost nodes were about to choose this ring.
     votes, ring = left[1].ring_paxos.votes, left[1].cluster.ring.with_members(left[1].cluster.ring.members)
-    left[1].ring_paxos.votes = Votes(votes.disk, epoch=ring.epoch, promised=(1, "ab"), accepted=(1, "ab"), ring=ring.encoded)
-    assert client.ask(f"RESPKV LEAVE {lost[0]}").startswith(b"-NOQUORUM 3 of the 5 nodes that choose the ring have to answer")
+    left[1].ring_paxos.votes = Votes(
+        votes.disk, epoch=ring.epoch, promised=(1, "ab"), accepted=(1, "ab"), ring=ring.encoded
+    )
+    assert client.ask(f"RESPKV LEAVE {lost[0]}").startswith(
+        b"-NOQUORUM 3 of the 5 nodes that choose the ring have to answer"
+    )
     assert b"cannot be reached either" in client.ask(f"RESPKV RECOVER WITHOUT {lost[0]}")
     assert client.ask(f"RESPKV RECOVER WITHOUT {world.nodes[3].me}").startswith(b"-ERR")
     assert client.ask(f"RESPKV RECOVER WITHOUT {' '.join(lost)}") == b"+OK\r\n"
@@ -311,7 +328,9 @@ def test_either_of_two_nodes_goes_on_without_the_other(lost: int) -> None:
 
 def test_impossible_quorums_are_refused() -> None:
     world = World(5, replication_factor="3", write_quorum="3")
-    assert b"write-quorum 3 is more than replication-factor 2" in world.connect(0).ask("CONFIG SET replication-factor 2")
+    assert b"write-quorum 3 is more than replication-factor 2" in world.connect(0).ask(
+        "CONFIG SET replication-factor 2"
+    )
     change(world, 2, "write-quorum", "2")
     settle(world)
     assert [node.coordinator.quorum.n for node in world.nodes] == [2] * 5

@@ -57,7 +57,9 @@ LATER = records.without_expired_value(records.with_expiry(string("v", 1), stamp=
     ("record", "written_at", "expired_at"),
     [
         pytest.param(TOMBSTONE, NOW_MS, 0, id="tombstone"),
-        pytest.param(records.without_expired_value(string("v", 1, expires=NOW_MS), NOW_MS), 0, NOW_MS, id="expired value"),
+        pytest.param(
+            records.without_expired_value(string("v", 1, expires=NOW_MS), NOW_MS), 0, NOW_MS, id="expired value"
+        ),
         pytest.param(LATER, NOW_MS, 0, id="expiry that was set later"),
         pytest.param(RESOLVED, 30, 0, id="siblings, by their newest write"),
     ],
@@ -65,7 +67,9 @@ LATER = records.without_expired_value(records.with_expiry(string("v", 1), stamp=
 def test_record_is_ripe_after_the_grace_period(record: bytes, written_at: int, expired_at: int) -> None:
     def ripe(age_ms: int) -> bool:
         clock = stamp(written_at + age_ms) if written_at else stamp(10 * NOW_MS)
-        return is_ripe(record, clock=clock, wall_ms=expired_at + age_ms if expired_at else 10 * NOW_MS, grace_ms=GRACE_MS)
+        return is_ripe(
+            record, clock=clock, wall_ms=expired_at + age_ms if expired_at else 10 * NOW_MS, grace_ms=GRACE_MS
+        )
 
     assert [ripe(GRACE_MS - 1), ripe(GRACE_MS)] == [False, True]
 

@@ -86,7 +86,10 @@ def test_pattern(pattern: bytes, text: bytes, *, expected: bool) -> None:
     assert matches(pattern, text) is expected
 
 
-@given(st.text(alphabet="**?[]^-\\abc", max_size=10).map(str.encode), st.text(alphabet="abc-]^\\", min_size=1, max_size=7).map(str.encode))
+@given(
+    st.text(alphabet="**?[]^-\\abc", max_size=10).map(str.encode),
+    st.text(alphabet="abc-]^\\", min_size=1, max_size=7).map(str.encode),
+)
 @example(b"*[ab]*[bc]", b"cacb")
 def test_equal_to_the_reference(pattern: bytes, text: bytes) -> None:
     assert matches(pattern, text) is reference(pattern, text)

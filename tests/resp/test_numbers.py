@@ -43,7 +43,13 @@ def test_malformed_integers(data: bytes) -> None:
 def test_cursors() -> None:
     assert parse_cursor(b"0") == 0
     assert parse_cursor(b"18446744073709551615") == UNSIGNED_MAX
-    assert [parse_cursor(data) for data in (b"", b"+1", b"-1", b"-18446744073709551615", b"0" * 5000 + b"7")] == [0, 1, UNSIGNED_MAX, 1, 7]
+    assert [parse_cursor(data) for data in (b"", b"+1", b"-1", b"-18446744073709551615", b"0" * 5000 + b"7")] == [
+        0,
+        1,
+        UNSIGNED_MAX,
+        1,
+        7,
+    ]
     for data in (b"abc", b"-", b"1_0", b" 1", b"1\n", b"18446744073709551616", b"-18446744073709551616", b"9" * 5000):
         with pytest.raises(ClientError, match=r"^invalid cursor$"):
             parse_cursor(data)
@@ -93,7 +99,11 @@ RECORDED = [
     (b"1234567890.1", b"0.1", b"1234567890.19999999995343387"),
     (b"-1234567890.1", b"-0.1", b"-1234567890.19999999995343387"),
     (b"5.0e3", b"2.0e2", b"5200"),
-    (b"1e100", b"1", b"9999999999999999999669353532207342619498699019828496079271391541752018669482644324418977840117055488"),
+    (
+        b"1e100",
+        b"1",
+        b"9999999999999999999669353532207342619498699019828496079271391541752018669482644324418977840117055488",
+    ),
     (b"-1.5", b"1.5", b"0"),
     (b"9007199254740993", b"0", b"9007199254740993"),
     (b"18446744073709551615", b"0.5", b"18446744073709551616"),
@@ -179,7 +189,10 @@ def test_scores_lose_no_digit(score: float) -> None:
 
 @pytest.mark.parametrize("start", [b"1", b"1.", b"1e"])
 def test_a_long_word_that_is_almost_a_number_is_refused_quickly(start: bytes) -> None:
-    """The pattern took quadratic time, so one ZADD could stop a node. Other tests have only short words, or valid ones."""
+    """The pattern took quadratic time, so one ZADD could stop a node.
+
+    Other tests have only short words, or valid ones.
+    """
     began = time.process_time()
     with pytest.raises(NotAFloatError):
         parse_double(start + b"0" * 10_000 + b"x")

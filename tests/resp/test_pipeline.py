@@ -10,7 +10,9 @@ from respkv.resp.pipeline import SIZE_MAX, take_commands
 
 
 def encode(*arguments: bytes) -> bytes:
-    return b"*%d\r\n" % len(arguments) + b"".join(b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments)
+    return b"*%d\r\n" % len(arguments) + b"".join(
+        b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments
+    )
 
 
 def take(data: bytes) -> tuple[list[list[bytes]], bytes]:
@@ -23,7 +25,8 @@ SET, GET, PING = [b"SET", b"k", b"v"], [b"GET", b"k"], [b"PING"]
 
 
 @pytest.mark.parametrize(
-    "commands", [[], [SET], [[b"\r\n", b""]], [PING], [SET] * 5, [GET] * 5, [SET, GET, SET, PING, GET, GET], [[b"a"] * 1024, SET]]
+    "commands",
+    [[], [SET], [[b"\r\n", b""]], [PING], [SET] * 5, [GET] * 5, [SET, GET, SET, PING, GET, GET], [[b"a"] * 1024, SET]],
 )
 def test_complete_commands_leave_no_bytes(commands: list[list[bytes]]) -> None:
     assert take(b"".join(encode(*command) for command in commands)) == (commands, b"")
@@ -62,7 +65,13 @@ def test_unusual_commands_are_returned(odd: bytes) -> None:
         assert take(start + rest) == (before, rest)
 
 
-@given(st.lists(st.sampled_from([encode(*SET), encode(*GET), b"*2\r\n", b"*3\r\n", b"$1\r\n", b"$3\r\n", b"$0", b"1", b"\r\n", b"\n"])))
+@given(
+    st.lists(
+        st.sampled_from(
+            [encode(*SET), encode(*GET), b"*2\r\n", b"*3\r\n", b"$1\r\n", b"$3\r\n", b"$0", b"1", b"\r\n", b"\n"]
+        )
+    )
+)
 def test_no_byte_is_lost(fragments: list[bytes]) -> None:
     data = b"".join(fragments)
     commands, rest = take(data)

@@ -13,7 +13,9 @@ from respkv.resp.reader import RequestReader
 
 
 def encode(*arguments: bytes) -> bytes:
-    return b"*%d\r\n" % len(arguments) + b"".join(b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments)
+    return b"*%d\r\n" % len(arguments) + b"".join(
+        b"$%d\r\n%b\r\n" % (len(argument), argument) for argument in arguments
+    )
 
 
 def read(data: bytes, **options: bool) -> tuple[list[list[bytes]], bytes | None]:
@@ -28,7 +30,10 @@ def protocol_error(text: str) -> bytes:
 
 
 MALFORMED = [
-    *((b"*%b\r\n" % count, "invalid multibulk length") for count in (b"abc", b"", b"+1", b" 1", b"01", b"1.5", b"-0", b"1_0", b"1 ")),
+    *(
+        (b"*%b\r\n" % count, "invalid multibulk length")
+        for count in (b"abc", b"", b"+1", b" 1", b"01", b"1.5", b"-0", b"1_0", b"1 ")
+    ),
     (b"*2147483648\r\n", "invalid multibulk length"),
     (b"*20000000000000000000\r\n", "invalid multibulk length"),
     (b"*1048577\r\n", "invalid multibulk length"),  # our own limit; Redis takes up to 2147483647
@@ -37,7 +42,10 @@ MALFORMED = [
     (b"*1\r\n:1\r\n", "expected '$', got ':'"),
     (b"*1\r\n*1\r\n", "expected '$', got '*'"),
     (b"*1\r\n\r\n", "expected '$', got ' '"),
-    *((b"*1\r\n$%b\r\n" % size, "invalid bulk length") for size in (b"-1", b"abc", b"", b"+4", b"04", b"1_0", b"99999999999999999999")),
+    *(
+        (b"*1\r\n$%b\r\n" % size, "invalid bulk length")
+        for size in (b"-1", b"abc", b"", b"+4", b"04", b"1_0", b"99999999999999999999")
+    ),
     (b"*1\r\n$536870913\r\n", "invalid bulk length"),
     (b"*2\r\n$3\r\nGET\r\n$536870913\r\n", "invalid bulk length"),
     (b"*1\r\n$" + b"1" * 65600, "too big bulk count string"),
@@ -127,7 +135,10 @@ class TestWithoutAuthentication:
     )
     def test_limits_are_small(self, data: bytes, text: str) -> None:
         assert read(data, authenticated=False) == ([], protocol_error(text))
-        assert read(encode(*[b"x"] * 10) + encode(b"x" * 16384), authenticated=False) == ([[b"x"] * 10, [b"x" * 16384]], None)
+        assert read(encode(*[b"x"] * 10) + encode(b"x" * 16384), authenticated=False) == (
+            [[b"x"] * 10, [b"x" * 16384]],
+            None,
+        )
 
     @pytest.mark.parametrize("more", [encode(*[b"x"] * 11), encode(b"ECHO", b"x" * 16385)])
     def test_long_commands_after_auth_in_the_same_packet_wait_for_its_reply(self, more: bytes) -> None:
@@ -205,7 +216,20 @@ class TestLimits:
 
 words = st.one_of(
     st.binary(max_size=20),
-    st.sampled_from([b"", b"\r\n", b"\r", b"\n", b"$3\r\nfoo\r\n", b"*1\r\n", b"\r\n*1\r\n$4\r\nPING\r\n", b"-1", b"x" * 100, b"x" * 5000]),
+    st.sampled_from(
+        [
+            b"",
+            b"\r\n",
+            b"\r",
+            b"\n",
+            b"$3\r\nfoo\r\n",
+            b"*1\r\n",
+            b"\r\n*1\r\n$4\r\nPING\r\n",
+            b"-1",
+            b"x" * 100,
+            b"x" * 5000,
+        ]
+    ),
 )
 commands_of_words = st.lists(st.lists(words, min_size=1, max_size=5), max_size=20)
 
@@ -256,10 +280,36 @@ def test_the_bytes_after_a_value_are_checked() -> None:
 fragments = st.one_of(
     st.binary(max_size=10),
     st.sampled_from(
-        [b"*", b"$", b"\r\n", b"\n", b"\r", b"*1\r\n", b"*2\r\n", b"*3\r\n", b"$0\r\n", b"$1\r\n", b"$3\r\n", b"GET", b'"', b"\0"]
+        [
+            b"*",
+            b"$",
+            b"\r\n",
+            b"\n",
+            b"\r",
+            b"*1\r\n",
+            b"*2\r\n",
+            b"*3\r\n",
+            b"$0\r\n",
+            b"$1\r\n",
+            b"$3\r\n",
+            b"GET",
+            b'"',
+            b"\0",
+        ]
     ),
     st.sampled_from(
-        [b"+OK\r\n", b":1\r\n", b"|1\r\n", b"%1\r\n", b"~1\r\n", b">1\r\n", b"=7\r\ntxt:abc\r\n", b"_\r\n", b"#t\r\n", b",1\r\n"]
+        [
+            b"+OK\r\n",
+            b":1\r\n",
+            b"|1\r\n",
+            b"%1\r\n",
+            b"~1\r\n",
+            b">1\r\n",
+            b"=7\r\ntxt:abc\r\n",
+            b"_\r\n",
+            b"#t\r\n",
+            b",1\r\n",
+        ]
     ),
     st.builds(encode, words),
     st.builds(encode, words, words),
@@ -267,7 +317,11 @@ fragments = st.one_of(
 )
 
 
-@given(st.lists(fragments, max_size=30).map(b"".join), st.lists(st.integers(min_value=0, max_value=2**20), max_size=4), st.booleans())
+@given(
+    st.lists(fragments, max_size=30).map(b"".join),
+    st.lists(st.integers(min_value=0, max_value=2**20), max_size=4),
+    st.booleans(),
+)
 def test_the_fast_path_agrees_with_the_parser_on_any_bytes(data: bytes, cuts: list[int], authenticated: bool) -> None:  # noqa: FBT001
     """Only whole commands take the fast path, so the same bytes, one by one, do not."""
     outcomes = []

@@ -23,13 +23,36 @@ def test_encoded_values_are_exactly_one_reply(value: object, resp: int, cut: int
 
 
 @pytest.mark.parametrize(
-    "data", [b"+OK\r\n", b"-ERR no\r\n", b":-5\r\n", b"_\r\n", b"#t\r\n", b",1.5\r\n", b"$-1\r\n", b"*-1\r\n", b"%1\r\n+a\r\n:1\r\n"]
+    "data",
+    [
+        b"+OK\r\n",
+        b"-ERR no\r\n",
+        b":-5\r\n",
+        b"_\r\n",
+        b"#t\r\n",
+        b",1.5\r\n",
+        b"$-1\r\n",
+        b"*-1\r\n",
+        b"%1\r\n+a\r\n:1\r\n",
+    ],
 )
 def test_replies(data: bytes) -> None:
     assert are_replies(data)
 
 
-MALFORMED = [b"", b"\r\n", b"OK\r\n", b"+OK", b":x\r\n", b":\r\n", b"$5\r\nabc\r\n", b"$x\r\n", b"?1\r\n", b"?-1\r\n", b"$3\r\nabcde"]
+MALFORMED = [
+    b"",
+    b"\r\n",
+    b"OK\r\n",
+    b"+OK",
+    b":x\r\n",
+    b":\r\n",
+    b"$5\r\nabc\r\n",
+    b"$x\r\n",
+    b"?1\r\n",
+    b"?-1\r\n",
+    b"$3\r\nabcde",
+]
 MALFORMED += [b"$99999999999999999999\r\n", b"*1000000000\r\n", b"*2\r\n:1\r\n", b"%1\r\n:1\r\n"]
 
 

@@ -64,7 +64,14 @@ def decoded(reply: bytes) -> object:
 def test_clients_decode_nested_values() -> None:
     value = {b"server": [b"redis", 7, None, True, 1.5], b"modules": [], b"more": {b"a": {b"b": b"c"}}}
     assert decoded(writer.encode(value, 3)) == value
-    assert decoded(writer.encode(value, 2)) == [b"server", [b"redis", 7, None, 1, b"1.5"], b"modules", [], b"more", [b"a", [b"b", b"c"]]]
+    assert decoded(writer.encode(value, 2)) == [
+        b"server",
+        [b"redis", 7, None, 1, b"1.5"],
+        b"modules",
+        [],
+        b"more",
+        [b"a", [b"b", b"c"]],
+    ]
     assert writer.encode({"x"}, 3) == b"~1\r\n$1\r\nx\r\n"
     assert writer.encode(("grün", "\udcff"), 2) == b"*2\r\n$5\r\ngr\xc3\xbcn\r\n$1\r\n\xff\r\n"
 

@@ -15,7 +15,9 @@ KEYS = ["SET a b", "HSET h a 1", "SADD s a", "ZADD z 1.5 a"]
 
 
 def new_machine() -> Machine:
-    return Machine(memory_bytes_max=MEMORY_BYTES, redis_version="7.0.15", log=lambda level, text: LOGGED.append((level, text)))
+    return Machine(
+        memory_bytes_max=MEMORY_BYTES, redis_version="7.0.15", log=lambda level, text: LOGGED.append((level, text))
+    )
 
 
 ERRORS = {
@@ -50,7 +52,9 @@ def answer(words: list[bytes], resp: int) -> bytes:
 class Answers(Caller):
     """Runs commands with a function, and lets scripts run until another one returns True."""
 
-    def __init__(self, call: Callable[[list[bytes], int], bytes] = answer, *, is_over: Callable[[], bool] = bool) -> None:
+    def __init__(
+        self, call: Callable[[list[bytes], int], bytes] = answer, *, is_over: Callable[[], bool] = bool
+    ) -> None:
         super().__init__(float, 0.0)
         self._call, self._is_over = call, is_over
 
@@ -61,7 +65,9 @@ class Answers(Caller):
         return self._is_over()
 
 
-def evaluate(machine: Machine, script: bytes, keys: Sequence[bytes] = (), arguments: Sequence[bytes] = (), *, resp: int = 2) -> bytes:
+def evaluate(
+    machine: Machine, script: bytes, keys: Sequence[bytes] = (), arguments: Sequence[bytes] = (), *, resp: int = 2
+) -> bytes:
     """Compile and run a script."""
     try:
         compiled = machine.compile(script)

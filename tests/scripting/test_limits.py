@@ -78,7 +78,10 @@ def test_script_without_memory_fails(machine: Machine, script: bytes) -> None:
 def test_repeated_string_is_refused_and_leaves_nothing_behind(machine: Machine, use: bytes) -> None:
     reply = evaluate(machine, b"local s, t = ('x'):rep(1e6), {} for i = 1, 200 do t[i] = s end " + use)
     assert reply.startswith(b"-ERR not enough memory")
-    assert evaluate(machine, b"for _ = 1, 12 do collectgarbage() end return collectgarbage('count') < 8000 and 1 or 0") == b":1\r\n"
+    assert (
+        evaluate(machine, b"for _ = 1, 12 do collectgarbage() end return collectgarbage('count') < 8000 and 1 or 0")
+        == b":1\r\n"
+    )
 
 
 @pytest.mark.parametrize("count", [8_000, 30_000])

@@ -7,12 +7,26 @@ import pytest
 from respkv.scripting.machine import Machine
 from tests.scripting.commands import evaluate, new_machine
 
-MISSING = ["python", "respkv", "debug", "io", "os", "package", "require", "dofile", "loadfile", "module", "newproxy", "getfenv", "setfenv"]
+MISSING = [
+    "python",
+    "respkv",
+    "debug",
+    "io",
+    "os",
+    "package",
+    "require",
+    "dofile",
+    "loadfile",
+    "module",
+    "newproxy",
+    "getfenv",
+    "setfenv",
+]
 
 SHARED = ["_G", "redis", "cjson", "cmsgpack", "struct", "bit", "string", "table", "math", "coroutine"]
 
-# Each of these gave scripts a Python object, damaged memory, or overflowed the stack of the process in some version of Redis, lupa or this
-# room. The replies begin with these bytes.
+# Each of these gave scripts a Python object, damaged memory, or overflowed the stack of the process in some version of
+# Redis, lupa or this room. The replies begin with these bytes.
 ATTACKS = {
     "bytecode": ("return tostring(loadstring(string.dump(function() end)))", b"$3\r\nnil"),
     "bytecode in pieces": (
@@ -20,25 +34,40 @@ ATTACKS = {
         return tostring(load(function() position = position + 1 return code:sub(position, position) end))""",
         b"$3\r\nnil",
     ),
-    "the environment of functions": ("return tostring(string.format == getmetatable('').__index)", b"-ERR user_script:1: attempt to index"),
+    "the environment of functions": (
+        "return tostring(string.format == getmetatable('').__index)",
+        b"-ERR user_script:1: attempt to index",
+    ),
     "an error of a Python function": ("local _, problem = pcall(redis.call, {}) return type(problem)", b"$6\r\nstring"),
     "an error of a Python function in xpcall": (
         "local kinds = {} xpcall(redis.call, function(problem) kinds[1] = type(problem) end) return kinds",
         b"*1\r\n$5\r\ntable",
     ),
-    "unpack with numbers that overflow": ("return {unpack({}, -2147483648, 2147483647)}", b"-ERR user_script:1: too many results"),
+    "unpack with numbers that overflow": (
+        "return {unpack({}, -2147483648, 2147483647)}",
+        b"-ERR user_script:1: too many results",
+    ),
     "unpack with a negative count": ("return {unpack({}, 0, 2147483647)}", b"-ERR user_script:1: too many results"),
     "a pattern that overflows the stack": (
         "return ('a'):rep(1e6):find(('a?'):rep(1e6))",
         b"-ERR user_script:1: pattern too complex",
     ),
-    "a name that is freed": ("for i = 1, 500 do loadstring(('x = \"' .. i .. '\" '):rep(99), i .. '\\0') end return 1", b":1"),
-    "recursion of a callback": ("local function f() return ('x'):gsub('x', f) end return f()", b"-ERR C stack overflow"),
+    "a name that is freed": (
+        "for i = 1, 500 do loadstring(('x = \"' .. i .. '\" '):rep(99), i .. '\\0') end return 1",
+        b":1",
+    ),
+    "recursion of a callback": (
+        "local function f() return ('x'):gsub('x', f) end return f()",
+        b"-ERR C stack overflow",
+    ),
     "recursion of __index": (
         "return setmetatable({}, {__index = function(t, name) return t[name] end}).x",
         b"-ERR user_script:1: C stack overflow",
     ),
-    "recursion of coroutines": ("local function f() return coroutine.wrap(f)() end return f()", b"-ERR user_script:1: "),
+    "recursion of coroutines": (
+        "local function f() return coroutine.wrap(f)() end return f()",
+        b"-ERR user_script:1: ",
+    ),
     "nested brackets": ("return tostring(loadstring('return ' .. ('('):rep(1e5)))", b"$3\r\nnil"),
     "a table that contains itself": ("local t = {} t[1] = t return t", b"*1\r\n*1\r\n"),
 }
@@ -56,7 +85,14 @@ def test_scripts_cannot_reach(machine: Machine, name: str) -> None:
 
 @pytest.mark.parametrize("name", SHARED)
 def test_scripts_cannot_change(machine: Machine, name: str) -> None:
-    for change in ("{}.x = 1", "rawset({}, 'x', 1)", "table.insert({}, 1)", "setmetatable({}, {{}})", "getmetatable({}).x = 1", "{} = 1"):
+    for change in (
+        "{}.x = 1",
+        "rawset({}, 'x', 1)",
+        "table.insert({}, 1)",
+        "setmetatable({}, {{}})",
+        "getmetatable({}).x = 1",
+        "{} = 1",
+    ):
         assert evaluate(machine, change.format(name).encode()).startswith(b"-ERR"), change
     assert evaluate(machine, f"return {name}[1]".encode())[:1] in b"$-"
 

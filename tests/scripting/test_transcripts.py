@@ -36,7 +36,9 @@ def stock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
 @pytest.mark.parametrize("resp", [2, 3])
 @pytest.mark.parametrize("name", NAMES)
 def test_scripts_get_the_replies_of_redis(machine: Machine, name: str, resp: int) -> None:
-    replies = [(script, shown(evaluate(machine, script, resp=resp)), expected[resp]) for script, expected in entries(name)]
+    replies = [
+        (script, shown(evaluate(machine, script, resp=resp)), expected[resp]) for script, expected in entries(name)
+    ]
     assert [each for each in replies if each[1] != each[2]] == []
 
 
@@ -59,7 +61,9 @@ def test_transcripts_are_true(stock: Path, name: str, resp: int) -> None:
 def play_library(text: bytes, load: Callable[[bytes], bytes], call: Callable[[str], bytes]) -> str:
     """Load a library and call its functions. Returns all replies."""
     loaded = load(text)
-    names = [] if loaded.startswith(b"-") else re.findall(r"(?:function_name=|register_function\()'(\w+)'", text.decode())
+    names = (
+        [] if loaded.startswith(b"-") else re.findall(r"(?:function_name=|register_function\()'(\w+)'", text.decode())
+    )
     return " ".join(shown(reply) for reply in (loaded, *map(call, names)))
 
 

@@ -1,7 +1,7 @@
 """Reads transcripts: scripts and their replies, separated by empty lines.
 
-`2>` precedes the reply in RESP2, and `3>` that in RESP3 if it differs. Line ends of replies are shown as `|`, and hashes of scripts
-as `...`.
+`2>` precedes the reply in RESP2, and `3>` that in RESP3 if it differs. Line ends of replies are shown as `|`, and
+hashes of scripts as `...`.
 """
 
 from __future__ import annotations

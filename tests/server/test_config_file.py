@@ -72,7 +72,9 @@ def test_only_the_first_errors_of_an_acl_file_are_shown() -> None:
     assert str(caught.value).count("users.acl:") == 20
 
 
-@pytest.mark.parametrize("content", [b"user a" + b" (+get)" * 10, b"user a (+get) (+get) (+get)\nuser b (+get) (+get) (+get)"])
+@pytest.mark.parametrize(
+    "content", [b"user a" + b" (+get)" * 10, b"user a (+get) (+get) (+get)\nuser b (+get) (+get) (+get)"]
+)
 def test_selectors_are_limited(content: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     assert users_in(content)
     monkeypatch.setattr(users, "SELECTORS_MAX", 6)

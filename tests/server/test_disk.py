@@ -79,7 +79,9 @@ class Running:
 
 
 @contextlib.asynccontextmanager
-async def running(path: Path, *, tables: Tables | None = None, options: TablesOptions | None = None) -> AsyncIterator[Running]:
+async def running(
+    path: Path, *, tables: Tables | None = None, options: TablesOptions | None = None
+) -> AsyncIterator[Running]:
     directory = DataDirectory(path)
     recovery = directory.recover(owner=b"o" * 20, options=options)
     assert list(recovery.replay()) == []
@@ -132,7 +134,14 @@ async def test_keys_are_loaded_in_the_requested_order(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
         assert run.tables.write([(1, b"%d" % number, b"r%d" % number) for number in range(500)])
         many = [(1, b"%d" % (number % 600)) for number in range(3 * KEYS_PER_LOAD + 5)]
-        run.obey(loads=[(7, [(1, b"3"), (2, b"3"), (1, b"1")]), (8, many), (9, []), *((100 + n, [(1, b"%d" % n)]) for n in range(300))])
+        run.obey(
+            loads=[
+                (7, [(1, b"3"), (2, b"3"), (1, b"1")]),
+                (8, many),
+                (9, []),
+                *((100 + n, [(1, b"%d" % n)]) for n in range(300)),
+            ]
+        )
         await run.inbox.wait_for(LOADED, count=303)
         answers = {token: records for _, token, records in run.inbox.of(LOADED)}
         assert answers[7] == [b"r3", None, b"r1"]
@@ -167,7 +176,9 @@ async def test_log_segments_are_deleted_after_a_freeze(tmp_path: Path) -> None:
 
 async def test_other_tasks_run_during_a_freeze(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
-        freeze = Freeze([[(1, b"%d" % (500 * batch + number), bytes(50)) for number in range(500)] for batch in range(20)])
+        freeze = Freeze(
+            [[(1, b"%d" % (500 * batch + number), bytes(50)) for number in range(500)] for batch in range(20)]
+        )
         run.obey(freeze=freeze)
         seen = []
         with trio.fail_after(PATIENCE_S):
@@ -179,7 +190,8 @@ async def test_other_tasks_run_during_a_freeze(tmp_path: Path) -> None:
 
 
 async def test_a_freeze_leaves_memory_after_it_was_written(tmp_path: Path) -> None:
-    # The waiting task kept the last freeze: the names of up to three million keys, and records of 64 MB. Nothing looked at memory.
+    # The waiting task kept the last freeze: the names of up to three million keys, and records of 64 MB. Nothing looked
+    # at memory.
     async with running(tmp_path) as run:
         freeze = Freeze([[(1, b"key", b"record")]])
         is_there = weakref.ref(freeze)
@@ -242,8 +254,12 @@ async def test_scans_return_pages_in_the_order_of_hashes(tmp_path: Path) -> None
     async with running(tmp_path) as run:
         keys = sorted((b"key:%d" % number for number in range(2_000)), key=xxh64_intdigest)
         for start in range(0, 2_000, 500):
-            assert run.tables.write([(partition, key, key) for partition in (3, 4) for key in keys[start : start + 250]])
-            assert run.tables.write([(partition, key, key) for partition in (3, 4) for key in keys[start + 250 : start + 500]])
+            assert run.tables.write(
+                [(partition, key, key) for partition in (3, 4) for key in keys[start : start + 250]]
+            )
+            assert run.tables.write(
+                [(partition, key, key) for partition in (3, 4) for key in keys[start + 250 : start + 500]]
+            )
         found: list[tuple[bytes, bytes]] = []
         next_hash: int | None = 0
         token = 0
@@ -261,18 +277,26 @@ async def test_scan_returns_all_rows_with_the_same_hash(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
         for number in range(4):
             rows: list[tuple[bytes, bytes | None]] = [
-                (b"\0\3" + place.to_bytes(8, "big") + b"%d" % (400 * number + step), b"r") for place in (5, 9) for step in range(200)
+                (b"\0\3" + place.to_bytes(8, "big") + b"%d" % (400 * number + step), b"r")
+                for place in (5, 9)
+                for step in range(200)
             ]
             assert run.tables.write_raw(rows)
         run.obey(scans=[(1, 3, 0, 10), (2, 3, 6, 10), (3, 3, 10, 10)])
         answers = await run.inbox.wait_for(SCANNED, count=3)
-        assert [(token, len(found), next_hash) for _, token, found, next_hash in answers] == [(1, 800, 9), (2, 800, None), (3, 0, None)]
+        assert [(token, len(found), next_hash) for _, token, found, next_hash in answers] == [
+            (1, 800, 9),
+            (2, 800, None),
+            (3, 0, None),
+        ]
 
 
 async def test_purge_deletes_old_records_in_the_background(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
         for start in range(0, 5_000, 500):
-            batch: list[Row] = [(number % 9, b"%d" % number, number.to_bytes(8, "big")) for number in range(start, start + 500)]
+            batch: list[Row] = [
+                (number % 9, b"%d" % number, number.to_bytes(8, "big")) for number in range(start, start + 500)
+            ]
             assert run.tables.write(batch)
         run.obey(purge_below=(1_000).to_bytes(8, "big"))
         await trio.lowlevel.checkpoint()
@@ -285,7 +309,11 @@ async def test_purge_deletes_old_records_in_the_background(tmp_path: Path) -> No
 
 async def test_purge_frees_disk_space(tmp_path: Path) -> None:
     async with running(tmp_path) as run:
-        run.obey(freeze=Freeze([[(1, b"%d" % number, number.to_bytes(8, "big") + os.urandom(3_000)) for number in range(100)]]))
+        run.obey(
+            freeze=Freeze(
+                [[(1, b"%d" % number, number.to_bytes(8, "big") + os.urandom(3_000)) for number in range(100)]]
+            )
+        )
         await run.inbox.wait_for(FLUSHED)
         assert run.tables.size_bytes() > 300_000
         run.obey(purge_below=(90).to_bytes(8, "big"))
@@ -324,7 +352,11 @@ async def test_reported_space_excludes_what_a_compaction_needs(tmp_path: Path) -
 async def test_stall_is_counted_and_ends(tmp_path: Path) -> None:
     async with running(tmp_path, options=TablesOptions(write_buffer_bytes=1 << 16)) as run:
         record = os.urandom(3_000)
-        run.obey(freeze=Freeze([[(1, b"%d" % (100 * batch + number), record) for number in range(100)] for batch in range(60)]))
+        run.obey(
+            freeze=Freeze(
+                [[(1, b"%d" % (100 * batch + number), record) for number in range(100)] for batch in range(60)]
+            )
+        )
         await run.inbox.wait_for(FLUSHED)
         assert len(list(run.tables.rows())) == 6_000
         statistics = run.disk.statistics()
@@ -366,7 +398,10 @@ async def test_damaged_tables_end_the_disk_and_are_rebuilt_by_the_next_start(tmp
     async with running(tmp_path) as run:
         run.obey(
             freeze=Freeze(
-                [[(partition, key, os.urandom(40)) for partition, key in keys[start : start + 500]] for start in range(0, 4_000, 500)]
+                [
+                    [(partition, key, os.urandom(40)) for partition, key in keys[start : start + 500]]
+                    for start in range(0, 4_000, 500)
+                ]
             )
         )
         await run.inbox.wait_for(FLUSHED)

@@ -83,12 +83,17 @@ def other_at(port: int, host: str = "127.0.0.1") -> list[MemberAddress]:
 
 
 async def test_a_node_that_has_two_addresses_is_reached_at_the_other_one_if_the_first_is_given_up() -> None:
-    """CLUSTER MEET may name a node by another address than it announces. The former is dialled only until the latter is known."""
+    """CLUSTER MEET may name a node by another address than it announces.
+
+    The former is dialled only until the latter is known.
+    """
     greeted: list[str] = []
     async with dialling() as links, trio.open_nursery() as nursery:
         port = await listen(nursery, partial(greet, greeted=greeted))
         await listen(nursery, partial(greet, greeted=greeted), host="127.0.0.2", port=port)
-        met, announced = (MemberAddress(node=OTHER, host=host, port=1, cluster_port=port) for host in ("127.0.0.1", "127.0.0.2"))
+        met, announced = (
+            MemberAddress(node=OTHER, host=host, port=1, cluster_port=port) for host in ("127.0.0.1", "127.0.0.2")
+        )
         links.addresses = [met]
         await wait_until(lambda: OTHER in links.peers.links)
         links.addresses = [met, announced]
@@ -125,7 +130,9 @@ async def test_an_address_that_does_not_answer_is_reported(monkeypatch: pytest.M
             assert links.events == [f"no link to 127.0.0.1:{port}: timed out"]
 
 
-async def test_a_slow_handshake_goes_on_beside_later_attempts_and_only_one_is_completed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_handshake_goes_on_beside_later_attempts_and_only_one_is_completed(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(server_links, "ATTEMPT_INTERVAL_S", 0.02)
     received: list[bytearray] = []
     ended: list[int] = []
@@ -171,7 +178,9 @@ async def test_an_attempt_that_gets_no_answer_does_not_delay_the_next_one(monkey
         nursery.cancel_scope.cancel()
 
 
-@pytest.mark.parametrize(("first_of_bind", "source"), [("::1", "127.0.0.1"), ("localhost", "127.0.0.1"), ("127.0.0.7", "127.0.0.7")])
+@pytest.mark.parametrize(
+    ("first_of_bind", "source"), [("::1", "127.0.0.1"), ("localhost", "127.0.0.1"), ("127.0.0.7", "127.0.0.7")]
+)
 async def test_links_leave_from_the_first_address_of_bind_only_if_it_fits(first_of_bind: str, source: str) -> None:
     async with dialling(source_host=first_of_bind) as links, trio.open_nursery() as nursery:
         links.addresses = other_at(await listen(nursery, partial(greet, greeted=[])))
@@ -222,9 +231,16 @@ async def test_a_slow_look_up_neither_counts_for_the_handshake_nor_delays_the_ne
         nursery.cancel_scope.cancel()
 
 
-async def test_the_addresses_of_a_name_outlive_the_resolver_but_not_the_name(resolver: Resolver, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_addresses_of_a_name_outlive_the_resolver_but_not_the_name(
+    resolver: Resolver, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(names, "PATIENCE_S", 3600.0)
-    for answer in (["127.0.0.1"], OSError(socket.EAI_AGAIN, "away"), ["127.0.0.2"], OSError(socket.EAI_NONAME, "no such name")):
+    for answer in (
+        ["127.0.0.1"],
+        OSError(socket.EAI_AGAIN, "away"),
+        ["127.0.0.2"],
+        OSError(socket.EAI_NONAME, "no such name"),
+    ):
         resolver.answers.put(answer)
     async with trio.open_nursery() as nursery:
         host = names.Host("node2", nursery)

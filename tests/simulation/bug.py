@@ -32,7 +32,12 @@ BUGS: dict[str, Bug] = {}
 
 
 def bug(
-    name: str, *, faults: tuple[str, ...] | None = None, rare: str = "", directives: dict[str, str] | None = None, **changes: Any
+    name: str,
+    *,
+    faults: tuple[str, ...] | None = None,
+    rare: str = "",
+    directives: dict[str, str] | None = None,
+    **changes: Any,
 ) -> Callable[[Callable[[], list[Patch]]], None]:
     """Register a function that returns the patches of a bug."""
 

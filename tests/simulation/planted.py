@@ -1,6 +1,7 @@
-"""Planted bugs: known ways to lose data. The checks of the simulator have to find each of them, which shows that they can fail.
+"""Planted bugs: known ways to lose data.
 
-The bugs are in the folder `bugs`, by the part of the node that they change.
+The checks of the simulator have to find each of them, which shows that they can fail. The bugs are in the folder
+`bugs`, by the part of the node that they change.
 """
 
 from __future__ import annotations
@@ -56,17 +57,23 @@ SCENES: dict[str, Callable[[], None]] = {
     "copied directory votes": rare_rings.test_the_votes_of_a_copied_directory_do_not_count,
     "empty node counts": test_rare_orders.test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing,
     "fold is an ordinary write": partial(
-        test_shortening.test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_a_fold, "HINCRBY {} f 10", "HDEL {} f"
+        test_shortening.test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_a_fold,
+        "HINCRBY {} f 10",
+        "HDEL {} f",
     ),
     "forgotten node is read": test_forgotten_nodes.test_old_copies_are_not_read_while_they_are_handed_over,
     "former replicas unaware": test_rare_orders.test_a_replica_that_is_cut_off_while_it_leaves_returns_no_old_value,
     "hints kept for removed nodes": moves.test_hints_for_a_node_that_has_left_go_to_the_present_replicas,
-    "hints not consulted": partial(test_returns.test_incr_append_and_del_see_writes_that_two_returned_replicas_lack, are_cut_off=False),
+    "hints not consulted": partial(
+        test_returns.test_incr_append_and_del_see_writes_that_two_returned_replicas_lack, are_cut_off=False
+    ),
     "id kept without disk": test_lost_disks.test_a_majority_without_disks_changes_nothing_before_an_operator_says_so,
     "leftovers lost": test_rare_orders.test_a_former_replica_hands_on_what_only_it_has,
     "listing believes one replica": test_listings.test_equal_counts_do_not_hide_that_replicas_lack_different_keys,
     "log tail not owed": test_rare_orders.test_a_node_that_starts_sends_what_only_its_log_has,
-    "lone node founds": partial(test_joining.test_a_node_that_knows_no_others_founds_a_cluster_unless_some_may_have_joined_it, "10.0.0.1"),
+    "lone node founds": partial(
+        test_joining.test_a_node_that_knows_no_others_founds_a_cluster_unless_some_may_have_joined_it, "10.0.0.1"
+    ),
     "lost nodes forgotten at once": rare_rings.test_lost_nodes_that_return_after_a_recovery_hand_on_what_only_they_have,
     "lost nodes waited for": moves.test_dead_nodes_can_leave_although_they_are_most_replicas_of_some_keys,
     "lowest ballot wins": test_ring_paxos.test_a_proposer_that_restarts_does_not_use_its_ballots_again,
@@ -81,13 +88,19 @@ SCENES: dict[str, Callable[[], None]] = {
     "only newcomers compare": rare_rings.test_the_replica_that_remains_is_compared_anew_before_it_is_read_alone,
     "question shared too late": test_rare_orders.test_a_command_does_not_use_answers_that_are_older_than_itself,
     "read repair left to hints": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
-    "reaped stamp not copied": partial(test_reaper.test_write_that_arrives_after_its_tombstone_was_deleted_is_ignored, is_rebuilt=True),
+    "reaped stamp not copied": partial(
+        test_reaper.test_write_that_arrives_after_its_tombstone_was_deleted_is_ignored, is_rebuilt=True
+    ),
     "reaped while moving": test_rare_orders.test_tombstones_stay_while_partitions_move,
     "rebuilt unjudged": test_absences.test_nobody_is_marked_while_another_replica_lacks_data,
     "replica removes expired elements": test_rare_orders.test_a_replica_that_hears_late_of_persist_still_has_the_elements,
     "reply before what it saw": test_rare_orders.test_a_reply_tells_of_no_element_that_lacks_its_quorum,
-    "reservations left behind": partial(test_handover.test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader, "stops"),
-    "returning leader overlaps": partial(test_handover.test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader, "returns"),
+    "reservations left behind": partial(
+        test_handover.test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader, "stops"
+    ),
+    "returning leader overlaps": partial(
+        test_handover.test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader, "returns"
+    ),
     "ring announced unsaved": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "stale read counted": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
     "stand-in leads": test_rare_orders.test_stand_ins_do_not_show_their_part_of_a_collection_as_the_whole,
@@ -99,7 +112,8 @@ SCENES: dict[str, Callable[[], None]] = {
     "votes forgotten": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "write answered early": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
 }
-"""Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the others."""
+"""Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
+others."""
 
 
 def adapt(scenario: Scenario, bug: Bug) -> Scenario:
@@ -107,9 +121,13 @@ def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     if bug.rare:
         scenario = RARE[bug.rare][1](scenario, random.Random(scenario.seed))
     # Anti-entropy and full hints would hide most bugs.
-    directives = {name: text for name, text in scenario.directives.items() if name not in {"max-hints-size", "read-repair"}}
+    directives = {
+        name: text for name, text in scenario.directives.items() if name not in {"max-hints-size", "read-repair"}
+    }
     directives |= {"anti-entropy-interval": "0", **bug.directives}
-    return replace(scenario, faults=scenario.faults if bug.faults is None else bug.faults, directives=directives, **bug.changes)
+    return replace(
+        scenario, faults=scenario.faults if bug.faults is None else bug.faults, directives=directives, **bug.changes
+    )
 
 
 @contextmanager
@@ -129,7 +147,10 @@ def planted(bug: Bug) -> Iterator[None]:
 
 
 def fails_its_scene(name: str) -> bool:
-    """Return whether an assertion fails in the scene of a bug. Other errors mean that the bug no longer fits the code."""
+    """Return whether an assertion fails in the scene of a bug.
+
+    Other errors mean that the bug no longer fits the code.
+    """
     try:
         with planted(BUGS[name]):
             SCENES[name]()

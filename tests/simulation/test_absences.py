@@ -71,7 +71,9 @@ def test_node_that_was_away_for_too_long_is_rebuilt_and_brings_nothing_back() ->
 
 @pytest.mark.parametrize("max_downtime_s", [10, 600])
 def test_nobody_copies_from_a_node_that_has_to_set_aside_its_data(max_downtime_s: int) -> None:
-    scene = Scene(nodes=5, directives={**FIVE, "max-downtime": str(max_downtime_s), "tombstone-grace": "5"}, sync_s=(0.3, 0.5))
+    scene = Scene(
+        nodes=5, directives={**FIVE, "max-downtime": str(max_downtime_s), "tombstone-grace": "5"}, sync_s=(0.3, 0.5)
+    )
     key = scene.key_of(primary=4)
     _, lost, other = [process.index for process in scene.world.primaries(key.encode())]
     assert scene.ask(0, f"SET {key} old") == [b"OK"]
@@ -243,7 +245,10 @@ def test_node_whose_writes_may_be_nowhere_else_is_not_marked() -> None:
 
 
 def find_damage(scene: Scene, index: int, key: str) -> None:
-    """A node finds damage in its log. Its old data has a value that was deleted, and whose tombstone was deleted everywhere."""
+    """A node finds damage in its log.
+
+    Its old data has a value that was deleted, and whose tombstone was deleted everywhere.
+    """
     node = scene.node(index)
     old = records.string(b"old", stamp=(node.context.turn.wall_ms - 60_000) << 16, actor=b"long ago")
     node.store.merge(node.store.partition(key.encode()), key.encode(), old)
@@ -314,7 +319,9 @@ def test_two_sides_of_a_cut_cannot_have_each_other_rebuilt() -> None:
     scene.cut(*cut)
     scene.process(2).start()
     scene.run(10.0)
-    refused = scene.ask(0, f"RESPKV REBUILD {scene.process(1).me}") + scene.ask(1, f"RESPKV REBUILD {scene.process(0).me}")
+    refused = scene.ask(0, f"RESPKV REBUILD {scene.process(1).me}") + scene.ask(
+        1, f"RESPKV REBUILD {scene.process(0).me}"
+    )
     assert all(str(reply).startswith("ERR this node cannot reach more than half of the members") for reply in refused)
     scene.mend(*cut)
     settle(scene)

@@ -79,7 +79,9 @@ def working(scene: Scene) -> int:
 
 @pytest.mark.parametrize("directives", [{}, ON_DISK], ids=["in memory", "on disk"])
 def test_a_replica_that_missed_writes_without_hints_is_repaired_when_it_returns(directives: dict[str, str]) -> None:
-    scene = Scene(nodes=3, directives={**NO_HINTS, **directives, "anti-entropy-interval": "600"}, memtable_bytes=1 << 12)
+    scene = Scene(
+        nodes=3, directives={**NO_HINTS, **directives, "anti-entropy-interval": "600"}, memtable_bytes=1 << 12
+    )
     differ(scene, 120 if directives else 40)
     assert scene.node(0).store.resident == (not directives)
     mend(scene)
@@ -212,7 +214,12 @@ def test_replicas_that_are_away_are_reported() -> None:
     gone, partition = scene.process(3), scene.node(0).store.partition(key.encode())
     gone.kill()
     scene.run(5.0)
-    for words, unreached in (("", [gone.me]), (f"NODE {gone.me}", [gone.me]), (f"PARTITION {partition}", []), ("STATUS", [])):
+    for words, unreached in (
+        ("", [gone.me]),
+        (f"NODE {gone.me}", [gone.me]),
+        (f"PARTITION {partition}", []),
+        ("STATUS", []),
+    ):
         assert repair(scene, 0, words)["unreached"] == unreached, words
 
 
@@ -233,7 +240,10 @@ def test_writes_on_their_way_are_not_repaired() -> None:
 
 @pytest.mark.parametrize("begins", [True, False])
 def test_a_collection_is_repaired_while_it_is_written(*, begins: bool) -> None:
-    """It was skipped like a busy string, but its deltas lack the older elements. Earlier tests repaired only after the writes had ended."""
+    """It was skipped like a busy string, but its deltas lack the older elements.
+
+    Earlier tests repaired only after the writes had ended.
+    """
     scene = Scene(nodes=2, directives={**NEVER, "replication-factor": "2", "read-quorum": "one", "write-quorum": "one"})
     key = scene.key_of(primary=0)
     assert scene.ask(0, f"SADD {key} old") == [1]
@@ -319,7 +329,9 @@ def test_an_exchange_ends_when_its_link_breaks_or_the_other_node_dies(monkeypatc
 
 @pytest.mark.parametrize(("slowness", "count"), [(100.0, 120), (1000.0, 30)], ids=["many reads", "long reads"])
 def test_an_exchange_waits_for_a_slow_disk(slowness: float, count: int) -> None:
-    scene = Scene(nodes=3, directives={**NO_HINTS, "anti-entropy-interval": "600", "maxmemory": "500"}, memtable_bytes=1 << 10)
+    scene = Scene(
+        nodes=3, directives={**NO_HINTS, "anti-entropy-interval": "600", "maxmemory": "500"}, memtable_bytes=1 << 10
+    )
     differ(scene, count)
     for process, node in scene.world.nodes():
         assert not node.store.resident
@@ -332,7 +344,9 @@ def test_an_exchange_waits_for_a_slow_disk(slowness: float, count: int) -> None:
 
 
 def test_the_trees_are_rebuilt_after_flushall() -> None:
-    scene = Scene(nodes=3, directives={**ON_DISK, "anti-entropy-interval": "2", "sloppy-quorum": "no"}, memtable_bytes=1 << 12)
+    scene = Scene(
+        nodes=3, directives={**ON_DISK, "anti-entropy-interval": "2", "sloppy-quorum": "no"}, memtable_bytes=1 << 12
+    )
     fill(scene, 60, f"old{PADDING}")
     scene.cut(*both_ways(2, 0, 1))
     scene.run(8.0)
@@ -415,6 +429,8 @@ def test_the_changes_that_wait_for_the_trees_are_bounded(monkeypatch: pytest.Mon
     node = Scene(nodes=1, directives=NEVER).node(0)
     for turn in range(300):
         keys = [b"%d:%d" % (turn, number) for number in range(600)]
-        node.store.merge_pairs([word for key in keys for word in (key, records.string(b"v", stamp=turn + 1, actor=bytes(8)))])
+        node.store.merge_pairs(
+            [word for key in keys for word in (key, records.string(b"v", stamp=turn + 1, actor=bytes(8)))]
+        )
         node.anti_entropy.follow()
     assert node.store.changes.count() < 20_000

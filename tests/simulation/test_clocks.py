@@ -19,7 +19,8 @@ def ahead_ms(scene: Scene, index: int) -> float:
 
 @pytest.mark.parametrize("hours", [-25.0, 23.9, 25.0])
 def test_a_single_wrong_reading_of_the_clock_has_no_effect(hours: float) -> None:
-    # After a jump of more than a day, every peer refused the node until it restarted. After a smaller one, all clocks followed it.
+    # After a jump of more than a day, every peer refused the node until it restarted. After a smaller one, all clocks
+    # followed it.
     scene = Scene()
     assert scene.ask(0, "SET a 1 EX 1000") == [b"OK"]
     scene.skew(1, hours * HOUR_MS)

@@ -43,7 +43,14 @@ QUESTIONS = (
     "GET counter{%s}",
     "EXISTS gone{%s}",
 )
-FOUND = [[b"b", b"9", b"c", b"3", b"d", b"4", b"n", b"7"], [b"b", b"c", b"d"], [b"c", b"3", b"a", b"6"], [b"z", b"b", b"c", b"d"], b"6", 0]
+FOUND = [
+    [b"b", b"9", b"c", b"3", b"d", b"4", b"n", b"7"],
+    [b"b", b"c", b"d"],
+    [b"c", b"3", b"a", b"6"],
+    [b"z", b"b", b"c", b"d"],
+    b"6",
+    0,
+]
 TAGS = [str(number) for number in range(12)]
 
 
@@ -57,7 +64,11 @@ def contents(process: Process, key: bytes) -> object:
     """Return what a node holds of a key, in any order."""
     record = held_record(process, key)
     collection = open_record(record)
-    return identity(record), {kind: dict(part.cells.items()) for kind, part in collection.parts.items()}, collection.gone
+    return (
+        identity(record),
+        {kind: dict(part.cells.items()) for kind, part in collection.parts.items()},
+        collection.gone,
+    )
 
 
 def check_equal(scene: Scene) -> None:
@@ -171,12 +182,19 @@ def test_change_of_the_replication_factor() -> None:
 
 
 def collections_count(scene: Scene) -> int:
-    return sum(is_collection(record) for _, node in scene.world.nodes() for shard in node.store.shards for record in shard.values())
+    return sum(
+        is_collection(record)
+        for _, node in scene.world.nodes()
+        for shard in node.store.shards
+        for record in shard.values()
+    )
 
 
 @pytest.mark.parametrize("from_tables", [False, True])
 def test_expired_collections_are_deleted_by_their_leaders(*, from_tables: bool) -> None:
-    scene = Scene(directives={"sloppy-quorum": "no", "tombstone-grace": "1000", **({"maxmemory": "2000"} if from_tables else {})})
+    scene = Scene(
+        directives={"sloppy-quorum": "no", "tombstone-grace": "1000", **({"maxmemory": "2000"} if from_tables else {})}
+    )
     play(scene, 0, ("SADD set{%s} a b", "PEXPIRE set{%s} 6000", "SADD stays{%s} a"))
     if from_tables:
         freeze(scene)
@@ -208,7 +226,9 @@ def test_flushall_removes_all_elements() -> None:
         process.start()
     scene.run(3.0)
     scene.wait_for_rest()
-    assert [scene.ask(2, f"SMEMBERS set{{{tag}}}", f"EXISTS hash{{{tag}}}") for tag in TAGS] == [[[b"new"], 0]] * len(TAGS)
+    assert [scene.ask(2, f"SMEMBERS set{{{tag}}}", f"EXISTS hash{{{tag}}}") for tag in TAGS] == [[[b"new"], 0]] * len(
+        TAGS
+    )
     check_equal(scene)
 
 
@@ -224,7 +244,11 @@ def test_little_memory() -> None:
 
 def test_reads_repair_collections_that_leave_memory_meanwhile() -> None:
     quorums = {"read-quorum": "one", "write-quorum": "one", "sloppy-quorum": "no", "max-hint-window": "0"}
-    scene = Scene(directives={**quorums, "anti-entropy-interval": "0", "maxmemory": "2000"}, memtable_bytes=1 << 13, delay_s=(0.01, 0.02))
+    scene = Scene(
+        directives={**quorums, "anti-entropy-interval": "0", "maxmemory": "2000"},
+        memtable_bytes=1 << 13,
+        delay_s=(0.01, 0.02),
+    )
     scene.process(1).kill()
     scene.process(2).kill()
     scene.run(10.0)
@@ -245,8 +269,14 @@ def test_reads_repair_collections_that_leave_memory_meanwhile() -> None:
 
 
 def test_a_stand_in_without_the_collection_is_not_aligned_with() -> None:
-    """Two of three replicas are down. Comparing their stand-ins with the last one, element by element, made each command time out."""
-    scene = Scene(nodes=5, directives={"replication-factor": "3", "read-quorum": "2", "write-quorum": "2", "anti-entropy-interval": "0"})
+    """Two of three replicas are down.
+
+    Comparing their stand-ins with the last one, element by element, made each command time out.
+    """
+    scene = Scene(
+        nodes=5,
+        directives={"replication-factor": "3", "read-quorum": "2", "write-quorum": "2", "anti-entropy-interval": "0"},
+    )
     words = " ".join(f"f{number} {number}" for number in range(600))
     assert scene.ask(0, f"HSET large {words}") == [600]
     first, *others = scene.world.primaries(b"large")
@@ -266,7 +296,10 @@ def test_a_stand_in_without_the_collection_is_not_aligned_with() -> None:
 
 
 def test_a_longer_expiry_on_one_side_of_a_cut_keeps_a_collection() -> None:
-    """The other side deleted it at the old time. Earlier tests had a strict quorum, and random seeds excuse keys that had an expiry."""
+    """The other side deleted it at the old time.
+
+    Earlier tests had a strict quorum, and random seeds excuse keys that had an expiry.
+    """
     scene = Scene(nodes=5)
     keys = [tag for tag in TAGS if any(process.index < 2 for process in scene.world.primaries(tag.encode()))]
     for key in keys:

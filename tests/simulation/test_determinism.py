@@ -23,5 +23,7 @@ print(*(play(draw(seed, forced=forced)).digest for seed, forced in {seeds}.items
 def test_a_seed_gives_the_same_run_in_every_process() -> None:
     digests = [str(play(draw(seed, forced=forced), keep_trace=True).digest) for seed, forced in SEEDS.items()]
     environment = {**os.environ, "PYTHONHASHSEED": "77", "PYTHONPATH": str(ROOT)}
-    done = subprocess.run([sys.executable, "-c", PROGRAM.format(seeds=SEEDS)], env=environment, capture_output=True, text=True, check=True)
+    done = subprocess.run(
+        [sys.executable, "-c", PROGRAM.format(seeds=SEEDS)], env=environment, capture_output=True, text=True, check=True
+    )
     assert done.stdout.split() == digests

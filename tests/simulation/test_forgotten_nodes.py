@@ -1,4 +1,7 @@
-"""A node starts with its old directory after it was forgotten. Meanwhile its keys were deleted, reaped and used again."""
+"""A node starts with its old directory after it was forgotten.
+
+Meanwhile its keys were deleted, reaped and used again.
+"""
 
 from __future__ import annotations
 
@@ -81,12 +84,19 @@ def test_old_copies_are_not_read_while_they_are_handed_over() -> None:
     forget(scene)
     delete_and_reap(scene, keys)
     scene.process(OLD).start()
-    scene.wait_until(lambda: scene.process(OLD).me in scene.node(0).live.usable() & scene.node(0).cluster.members, step_s=0.01)
+    scene.wait_until(
+        lambda: scene.process(OLD).me in scene.node(0).live.usable() & scene.node(0).cluster.members, step_s=0.01
+    )
     scene.run(0.1)
-    assert scene.ask(0, *(f"SADD {key} new" for key in keys[::2]), *(f"SCARD {key}" for key in keys[::2])) == [1] * len(keys)
+    assert scene.ask(0, *(f"SADD {key} new" for key in keys[::2]), *(f"SCARD {key}" for key in keys[::2])) == [1] * len(
+        keys
+    )
     scene.process(1).kill()
     scene.run(1.0)
-    assert scene.node(OLD).membership.application_value(scene.process(OLD).me, CLEANUP) != f"{scene.node(OLD).cluster.ring.epoch}.0"
+    assert (
+        scene.node(OLD).membership.application_value(scene.process(OLD).me, CLEANUP)
+        != f"{scene.node(OLD).cluster.ring.epoch}.0"
+    )
     for index in (0, OLD):
         assert 1 not in scene.ask(index, *(f"SISMEMBER {key} old" for key in keys))
         scene.ask(index, *(f"SADD {key} new" for key in keys))
@@ -96,7 +106,10 @@ def test_old_copies_are_not_read_while_they_are_handed_over() -> None:
 
 
 def test_a_forgotten_node_hands_over_later_writes_that_only_it_has() -> None:
-    """It was cut off, and went on serving. What it wrote over a key that the others have deleted is lost with that key."""
+    """It was cut off, and went on serving.
+
+    What it wrote over a key that the others have deleted is lost with that key.
+    """
     scene = Scene(directives={**QUICK_REAPING, "read-quorum": "one", "write-quorum": "one"})
     scene.ask(0, "SADD kept a", "SADD reused old", "INCRBY counter 100", "SET lock old")
     scene.wait_for_rest()
@@ -110,7 +123,13 @@ def test_a_forgotten_node_hands_over_later_writes_that_only_it_has() -> None:
     scene.run(2.0)
     scene.mend(*cut, breaks=True)
     wait_for_return(scene)
-    assert scene.ask(0, "SCARD kept", "GET fresh", "SMEMBERS reused", "GET counter", "GET lock") == [2, b"v", [b"new"], b"1", None]
+    assert scene.ask(0, "SCARD kept", "GET fresh", "SMEMBERS reused", "GET counter", "GET lock") == [
+        2,
+        b"v",
+        [b"new"],
+        b"1",
+        None,
+    ]
 
 
 def test_a_lost_node_that_is_still_a_member_hands_over_old_elements() -> None:

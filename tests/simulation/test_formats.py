@@ -59,7 +59,10 @@ def test_a_command_names_the_nodes_that_are_behind_or_away_and_nothing_is_marked
     away = scene.process(2).me[:8]
     (address,) = (each for each in scene.node(0).membership.addresses() if each.node == scene.process(1).me)
     (reply,) = scene.ask(0, "RESPKV FORMAT 3")
-    assert f"behind and must be upgraded: {address.node[:8]} at {address.host}:{address.port} (respkv 0.1.0, format 2);" in str(reply)
+    assert (
+        f"behind and must be upgraded: {address.node[:8]} at {address.host}:{address.port} (respkv 0.1.0, format 2);"
+        in str(reply)
+    )
     assert f"away and must be started, or removed from the cluster: {away} at " in str(reply)
     assert not scene.node(0).upgrades.want(3)
     scene.run(1.0)

@@ -135,7 +135,9 @@ def test_no_command_fails_or_is_repeated_while_a_node_stops_and_returns(nodes, s
 
 def keys_led_by(scene, index, count):
     node = scene.node(index)
-    return list(itertools.islice((f"k{n}" for n in itertools.count() if node.executor.leader_of(b"k%d" % n) == node.me), count))
+    return list(
+        itertools.islice((f"k{n}" for n in itertools.count() if node.executor.leader_of(b"k%d" % n) == node.me), count)
+    )
 
 
 def stream(scene, index, lines, *, seconds):
@@ -162,7 +164,10 @@ def test_pipelines_keep_their_order_and_get_each_number_once(change):
     for seed in range(2):
         scene = Scene(nodes=3, seed=seed, delay_s=(0.0005, 0.01))
         key = come_and_go(scene, change)
-        readers = [stream(scene, index, itertools.repeat(f"INCR {key}"), seconds=0.15 if change == "stops" else 0.4) for index in (1, 2)]
+        readers = [
+            stream(scene, index, itertools.repeat(f"INCR {key}"), seconds=0.15 if change == "stops" else 0.4)
+            for index in (1, 2)
+        ]
         scene.run(1.0)
         assert all(reader.replies == sorted(reader.replies) for reader in readers)
         numbers = readers[0].replies + readers[1].replies
@@ -247,7 +252,12 @@ def test_clients_of_a_stopping_node_see_the_new_masters_and_are_closed_between_r
     assert scene.process(0).me.encode() not in {master[2] for _, _, master, *_ in slots}
     scene.wait_until(lambda: not operator.is_open, within_s=1.0, step_s=0.0005)
     assert not scene.process(0).is_running(operator.incarnation)
-    assert (blocked.replies, slow.replies, late.replies, operator.replies) == ([None, None], [b"OK", None], [None], [None])
+    assert (blocked.replies, slow.replies, late.replies, operator.replies) == (
+        [None, None],
+        [b"OK", None],
+        [None],
+        [None],
+    )
     assert {request.outcome for client in (blocked, *others) for request in client.history.requests} == {Outcome.OPEN}
     assert scene.ask(1, "MGET behind slow", f"RPUSH {queue} x", f"LLEN {queue}") == [[None, None], 1, 1]
 
@@ -310,7 +320,10 @@ def test_a_key_is_free_once_the_process_that_reserved_it_has_ended():
 
 
 def test_a_repair_that_ends_does_not_fail_the_commands_that_wait_for_the_same_collection():
-    """A former leader has no deputy. If the returning node is ahead, commands wait until the two have compared their copies."""
+    """A former leader has no deputy.
+
+    If the returning node is ahead, commands wait until the two have compared their copies.
+    """
     scene = Scene(nodes=3, delay_s=(0.001, 0.001))
     scene.ask(0, "RPUSH long " + " ".join(map(str, range(600))))
     scene.wait_for_rest()

@@ -1,4 +1,7 @@
-"""After a network cut, a group still has to get entries with lower IDs than its position. So do the groups in copies of the stream."""
+"""After a network cut, a group still has to get entries with lower IDs than its position.
+
+So do the groups in copies of the stream.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,11 @@ from tests.simulation.scene import Scene, both_ways
 @pytest.mark.parametrize("is_noted", [False, True])
 def test_copies_of_a_stream_deliver_its_late_entries(*, is_noted: bool) -> None:
     scene = Scene(nodes=5)
-    key = next(f"{{{tag}}}" for tag in range(99) if {each.index < 2 for each in scene.world.primaries(b"%d" % tag)} == {False, True})
+    key = next(
+        f"{{{tag}}}"
+        for tag in range(99)
+        if {each.index < 2 for each in scene.world.primaries(b"%d" % tag)} == {False, True}
+    )
     assert scene.ask(0, f"XGROUP CREATE {key} g 0 MKSTREAM") == [b"OK"]
     scene.wait_for_rest()
     cut = both_ways(0, 2, 3, 4) + both_ways(1, 2, 3, 4)
@@ -29,9 +36,15 @@ def test_copies_of_a_stream_deliver_its_late_entries(*, is_noted: bool) -> None:
         scene.ask(4, f"XDEL {key} 1-0")
     payload, *copied = scene.ask(4, f"DUMP {key}", f"COPY {key} {key}near", f"COPY {key} far")
     assert isinstance(payload, bytes)
-    assert [*copied, *Reader(scene.world, scene.process(4)).ask([b"RESTORE", b"restored", b"0", payload])] == [1, 1, b"OK"]
+    assert [*copied, *Reader(scene.world, scene.process(4)).ask([b"RESTORE", b"restored", b"0", payload])] == [
+        1,
+        1,
+        b"OK",
+    ]
     for name in ("restored", f"{key}near", "far", key):
-        replies: Any = scene.ask(4, f"XPENDING {name} g", f"XREADGROUP GROUP g c STREAMS {name} >", f"XINFO CONSUMERS {name} g")
+        replies: Any = scene.ask(
+            4, f"XPENDING {name} g", f"XREADGROUP GROUP g c STREAMS {name} >", f"XINFO CONSUMERS {name} g"
+        )
         assert replies[0] == [1, b"5-0", b"5-0", [[b"c", b"1"]]], name
         assert [entry_id for entry_id, _ in replies[1][0][1]] == [b"2-0", b"3-0", b"6-0"], name
         assert len(replies[2]) == 1, name

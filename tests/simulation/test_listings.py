@@ -51,7 +51,11 @@ def let_all_replicas_differ(scene: Scene) -> list[str]:
     """Each replica lacks a third of the keys, and has keys that were deleted. Returns the keys that exist."""
     scene.ask(0, *(f"SET gone{away}:{number} v" for away in range(3) for number in range(20)))
     for away in range(3):
-        write_without(scene, away, *(line for number in range(20) for line in (f"SET k{away}:{number} v", f"DEL gone{away}:{number}")))
+        write_without(
+            scene,
+            away,
+            *(line for number in range(20) for line in (f"SET k{away}:{number} v", f"DEL gone{away}:{number}")),
+        )
     return [f"k{away}:{number}" for away in range(3) for number in range(20)]
 
 
@@ -64,7 +68,9 @@ def test_keys_are_listed_that_each_replica_lacks_and_deleted_ones_are_not(more: 
 def test_nodes_of_an_earlier_release_are_asked_by_the_calls_that_they_know(monkeypatch: pytest.MonkeyPatch) -> None:
     publish, table = Membership.publish, Scans.table
     monkeypatch.setattr(Membership, "publish", lambda self, key, value: key == FORMAT or publish(self, key, value))
-    monkeypatch.setattr(Scans, "table", lambda self: {name: table(self)[name] for name in ("count", "scan", "random", "key")})
+    monkeypatch.setattr(
+        Scans, "table", lambda self: {name: table(self)[name] for name in ("count", "scan", "random", "key")}
+    )
     scene = Scene(directives=NO_REPAIRS)
     scene.ask(0, "SET gone v")
     write_without(scene, 2, "DEL gone", "SET a v", "SADD b v", "SET c v")
@@ -81,7 +87,15 @@ def test_equal_counts_do_not_hide_that_replicas_lack_different_keys() -> None:
 
 def test_the_newest_type_and_expiry_count() -> None:
     scene = Scene(directives=NO_REPAIRS)
-    scene.ask(0, "SADD emptied a", "RPUSH retyped a", "SET expired v", "HSET ended a 1", "SET kept v PX 3000", "SADD halves a b")
+    scene.ask(
+        0,
+        "SADD emptied a",
+        "RPUSH retyped a",
+        "SET expired v",
+        "HSET ended a 1",
+        "SET kept v PX 3000",
+        "SADD halves a b",
+    )
     write_without(scene, 2, "SREM emptied a", "SET retyped v", "PEXPIRE expired 1", "PEXPIRE ended 1", "PERSIST kept")
     assert_listed(scene, ["retyped", "kept", "halves"])
     assert [scan(scene, 2, f"TYPE {name}") for name in ("list", "string")] == [[], [b"kept", b"retyped"]]
@@ -131,7 +145,9 @@ def test_fallbacks_answer_for_replicas_that_are_down() -> None:
     """The only live replica was away, and fallbacks have acknowledged the write."""
     scene = Scene(nodes=5, directives={"anti-entropy-interval": "0", "read-repair": "off"})
     first, *others = scene.world.primaries(b"k")
-    fallbacks = tuple(process.index for process in scene.world.processes if process is not first and process not in others)
+    fallbacks = tuple(
+        process.index for process in scene.world.processes if process is not first and process not in others
+    )
     for process in (first, *others):
         process.kill()
     scene.run(3.0)

@@ -110,15 +110,22 @@ def far_behind(monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int = 3, **
     key = scene.key_of(primary=0)
     scene.process(away).kill()
     scene.run(3.0)
-    assert scene.ask(2, *(f"RPUSH {key} {' '.join(map(str, range(first, first + 5)))}" for first in range(0, 1000, 5)))[-1] == 1000
+    assert (
+        scene.ask(2, *(f"RPUSH {key} {' '.join(map(str, range(first, first + 5)))}" for first in range(0, 1000, 5)))[-1]
+        == 1000
+    )
     scene.process(away).start()
     scene.wait_until(scene.world.is_connected, step_s=0.01)
     scene.run(1.2)
     return scene, key
 
 
-@pytest.mark.parametrize(("away", "nodes", "hints"), [(0, 3, "1gb"), (0, 5, "1gb"), (0, 3, "1"), (1, 3, "1gb"), (1, 3, "1")])
-def test_a_queue_takes_commands_while_a_replica_catches_up(monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int, hints: str) -> None:
+@pytest.mark.parametrize(
+    ("away", "nodes", "hints"), [(0, 3, "1gb"), (0, 5, "1gb"), (0, 3, "1"), (1, 3, "1gb"), (1, 3, "1")]
+)
+def test_a_queue_takes_commands_while_a_replica_catches_up(
+    monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int, hints: str
+) -> None:
     scene, key = far_behind(monkeypatch, away=away, nodes=nodes, **{"max-hints-size": hints})
     count = 0
     while len(set(lengths(scene, key))) > 1:

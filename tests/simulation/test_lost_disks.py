@@ -82,9 +82,14 @@ def test_a_node_that_cannot_be_replaced_yet_is_named_once_on_each_log() -> None:
 def test_copies_for_a_lost_node_without_replicas_reach_the_next_one(maxmemory: str) -> None:
     """They kept the ring from changing, and waited for the change to tell them where to go.
 
-    If values are only on disk, a node also waited for partitions of live nodes, although it had no copies of them any more.
+    If values are only on disk, a node also waited for partitions of live nodes, although it had no copies of them any
+    more.
     """
-    scene = Scene(nodes=3, directives={"replication-factor": "1", "sloppy-quorum": "yes", "maxmemory": maxmemory}, memtable_bytes=1 << 10)
+    scene = Scene(
+        nodes=3,
+        directives={"replication-factor": "1", "sloppy-quorum": "yes", "maxmemory": maxmemory},
+        memtable_bytes=1 << 10,
+    )
     scene.process(2).kill(wiped=True)
     scene.run(6.0)
     assert scene.ask(0, *(f"SET {key} v" for key in KEYS)) == [b"OK"] * len(KEYS)
@@ -145,7 +150,10 @@ def test_founders_that_have_all_lost_their_disks_hear_of_nodes_that_joined_later
 
 
 def test_founders_without_disks_listen_until_members_have_dialled_them_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a power cut the members noticed them a second after their start. By then they had founded a second cluster."""
+    """After a power cut the members noticed them a second after their start.
+
+    By then they had founded a second cluster.
+    """
     monkeypatch.setattr(network, "SYN_AGAIN_S", (1.15, 1.15))
     scene = Scene(nodes=4, newcomers=1, directives=STRICT)
     scene.world.grow()
@@ -178,7 +186,10 @@ def test_a_founder_that_comes_minutes_later_is_waited_for() -> None:
 
 
 def test_a_member_that_returns_late_is_not_replaced_by_another_one_that_got_its_address() -> None:
-    """Containers that restart may get each other's addresses. The late one was told to leave, and its writes were not read any more."""
+    """Containers that restart may get each other's addresses.
+
+    The late one was told to leave, and its writes were not read any more.
+    """
     scene = filled(3)
     late, early = scene.process(1), scene.process(2)
     scene.run(20.0)

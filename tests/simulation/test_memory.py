@@ -21,7 +21,9 @@ def test_log_that_a_node_starts_with_counts_towards_the_next_freeze() -> None:
 
 
 def test_keys_that_expire_in_the_tables_do_not_fill_memory() -> None:
-    scene = Scene(nodes=1, directives={"maxmemory": str(MAXMEMORY), "tombstone-grace": "100000"}, memtable_bytes=MEMTABLE_BYTES)
+    scene = Scene(
+        nodes=1, directives={"maxmemory": str(MAXMEMORY), "tombstone-grace": "100000"}, memtable_bytes=MEMTABLE_BYTES
+    )
     for hundred in range(30):
         scene.ask(0, *(f"SET k{hundred}.{number} v EX 20" for number in range(100)))
     scene.run(30.0)

@@ -1,7 +1,7 @@
 """Blocked clients are served in the order of waiting while the leader of their key changes.
 
-Earlier tests pushed long after the takeover, or at one fixed moment. Their nodes all gave up the leader at the same time, no leader came
-back from a pause, and no client waited for several leaders.
+Earlier tests pushed long after the takeover, or at one fixed moment. Their nodes all gave up the leader at the same
+time, no leader came back from a pause, and no client waited for several leaders.
 """
 
 from __future__ import annotations
@@ -69,7 +69,9 @@ def served(seed: int) -> list[object]:
     index = rng.choice(others)
     pushing = scene.send(index, f"RPUSH {key} 0 1 2 3 4 5")
     clients.append(scene.send(index, command))
-    scene.wait_until(lambda: not any(client.waiting for client in clients) or pushing.replies[0] not in {None, 6}, within_s=8.0)
+    scene.wait_until(
+        lambda: not any(client.waiting for client in clients) or pushing.replies[0] not in {None, 6}, within_s=8.0
+    )
     assert pushing.replies == [6], "the push went to the former leader, so this seed tests nothing: choose another one"
     return [last_of(client.replies) for client in clients]
 
@@ -153,7 +155,10 @@ def test_waits_keep_their_order_if_the_replicas_do_not_answer_for_a_moment() -> 
 
 
 def test_a_short_timeout_does_not_end_before_a_leader_has_looked() -> None:
-    """It returned nil although the list had elements. Other tests of silent leaders wait for long, or for an empty list."""
+    """It returned nil although the list had elements.
+
+    Other tests of silent leaders wait for long, or for an empty list.
+    """
     scene = Scene(nodes=3)
     key = scene.key_of(primary=0)
     assert scene.ask(1, f"RPUSH {key} 0") == [1]
@@ -162,7 +167,10 @@ def test_a_short_timeout_does_not_end_before_a_leader_has_looked() -> None:
 
 
 def test_busy_consumers_of_several_queues_leave_no_key_reserved() -> None:
-    """A wait survived its release while it was held, and reserved its key for nobody. Other tests have one producer at a time."""
+    """A wait survived its release while it was held, and reserved its key for nobody.
+
+    Other tests have one producer at a time.
+    """
     scene, rng = Scene(nodes=3, delay_s=(0.0005, 0.004)), random.Random(0)
     keys = [scene.key_of(primary=index) for index in range(3)]
     consumers = [scene.send(index % 3, *[f"BRPOP {' '.join(keys)} 0"] * 12) for index in range(10)]

@@ -8,7 +8,8 @@ from respkv.simulation.scenario import draw
 from tests.simulation.bug import BUGS
 from tests.simulation.planted import SCENES, adapt, expose, fails_its_scene
 
-# One or two bugs for each check, and a seed that shows them. `tools/simulate.py --planted` finds such seeds for all bugs.
+# One or two bugs for each check, and a seed that shows them. `tools/simulate.py --planted` finds such seeds for all
+# bugs.
 SHOWN_BY = {
     "acknowledgement forgotten": 2,
     "clock not absorbed": 1,

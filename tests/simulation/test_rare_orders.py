@@ -1,4 +1,7 @@
-"""Orders of events that random seeds hardly ever play. Each of these tests fails with a planted bug, see `planted.SCENES`."""
+"""Orders of events that random seeds hardly ever play.
+
+Each of these tests fails with a planted bug, see `planted.SCENES`.
+"""
 
 from __future__ import annotations
 
@@ -244,7 +247,11 @@ def test_a_later_write_wins_although_its_coordinator_has_not_heard_of_a_fast_clo
     scene = Scene(directives=STRICT, delay_s=(0.001, 0.001))
     scene.world.network.slowness.update({(1, 0): 30.0, (2, 0): 30.0})
     scene.skew(1, 400.0)
-    assert scene.ask(1, "SET k earlier") + scene.ask(0, "SET k later") + scene.ask(2, "GET k") == [b"OK", b"OK", b"later"]
+    assert scene.ask(1, "SET k earlier") + scene.ask(0, "SET k later") + scene.ask(2, "GET k") == [
+        b"OK",
+        b"OK",
+        b"later",
+    ]
 
 
 def test_what_one_quorum_has_read_is_read_by_every_other_one() -> None:

@@ -1,4 +1,7 @@
-"""Orders of events in changes of the ring that random seeds hardly ever play. Each fails with a planted bug, see `planted.SCENES`."""
+"""Orders of events in changes of the ring that random seeds hardly ever play.
+
+Each fails with a planted bug, see `planted.SCENES`.
+"""
 
 from __future__ import annotations
 
@@ -111,7 +114,10 @@ def test_a_node_that_gets_its_partitions_back_brings_back_no_deleted_keys() -> N
     scene = Scene(nodes=4, directives={**NO_REPAIRS, "tombstone-grace": "1"})
     keys, node = [f"k{number}" for number in range(300)], scene.process(3).me
     write(scene, "v", keys)
-    assert scene.ask(3, *(f"CONFIG SET {name} {rate}" for name, rate in SLOW.items()), f"RESPKV LEAVE {node}") == [b"OK"] * 3
+    assert (
+        scene.ask(3, *(f"CONFIG SET {name} {rate}" for name, rate in SLOW.items()), f"RESPKV LEAVE {node}")
+        == [b"OK"] * 3
+    )
     scene.wait_until(lambda: node not in scene.node(0).cluster.ring.holders, within_s=300.0)
     assert scene.ask(0, f"DEL {' '.join(keys)}") == [300]
     scene.run(15.0)

@@ -25,7 +25,8 @@ REAPED_S = 25.0
 def reapable(scene: Scene) -> int:
     """Return how many remains all nodes have."""
     return sum(
-        sum(map(len, node.store.key_counts.reapable)) + sum(node.store.key_counts.reapable_dropped) for _, node in scene.world.nodes()
+        sum(map(len, node.store.key_counts.reapable)) + sum(node.store.key_counts.reapable_dropped)
+        for _, node in scene.world.nodes()
     )
 
 
@@ -63,7 +64,8 @@ def test_deleted_and_expired_keys_leave_memory_and_tables() -> None:
 
 
 def test_tombstones_are_reaped_as_fast_as_clients_can_make_them() -> None:
-    # A node reaped 1,300 keys per second at most, so a busy cache filled its memory with tombstones. Other tests delete few keys.
+    # A node reaped 1,300 keys per second at most, so a busy cache filled its memory with tombstones. Other tests delete
+    # few keys.
     scene = Scene(nodes=1, directives=GRACE)
     for start in range(0, 20_000, 10_000):
         keys = [f"k{number}" for number in range(start, start + 10_000)]
@@ -75,7 +77,11 @@ def test_tombstones_are_reaped_as_fast_as_clients_can_make_them() -> None:
 def test_deleted_and_expired_collections_leave_memory_and_tables() -> None:
     scene = Scene(nodes=5, directives=GRACE, memtable_bytes=1 << 13)
     for number in range(30):
-        assert scene.ask(number % 5, f"HSET k{number} f v", f"SADD e{number} a b", f"PEXPIRE e{number} 500") == [1, 2, 1]
+        assert scene.ask(number % 5, f"HSET k{number} f v", f"SADD e{number} a b", f"PEXPIRE e{number} 500") == [
+            1,
+            2,
+            1,
+        ]
         assert scene.ask(number % 5, f"INCR c{number}", f"DEL k{number} c{number}") == [1, 2]
     scene.run(3.0)
     scene.wait_until(lambda: not reapable(scene))

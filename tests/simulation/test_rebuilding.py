@@ -77,7 +77,10 @@ def test_a_damaged_log_is_replaced_by_copies_from_other_nodes() -> None:
 
 
 def test_nodes_that_are_rebuilt_at_the_same_time_read_large_collections_from_each_other() -> None:
-    """Each of them needs all that the others may still have. They sent each other everything but these, and copied for ever."""
+    """Each of them needs all that the others may still have.
+
+    They sent each other everything but these, and copied for ever.
+    """
     scene = Scene(nodes=3)
     members = " ".join(f"m{number}" for number in range(1000))
     assert scene.ask(0, f"SADD k {members}") == [1000]
@@ -146,7 +149,8 @@ def test_transfer_waits_longer_for_slow_nodes(monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_rebuilt_node_lets_no_read_go_back_in_time() -> None:
-    # With W = N one source was enough for acknowledged writes. This one was never acknowledged, but a client had read it.
+    # With W = N one source was enough for acknowledged writes. This one was never acknowledged, but a client had read
+    # it.
     directives = {"sloppy-quorum": "no", "max-hints-size": "1", "write-quorum": "all", "anti-entropy-interval": "0"}
     scene = Scene(nodes=3, directives=directives)
     links = [(0, 1), (0, 2), (1, 0), (2, 0)]

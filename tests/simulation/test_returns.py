@@ -9,8 +9,8 @@ from tests.simulation.scene import Scene, both_ways
 
 @pytest.mark.parametrize("are_cut_off", [False, True])
 def test_incr_append_and_del_see_writes_that_two_returned_replicas_lack(*, are_cut_off: bool) -> None:
-    # If the third replica was slow, the other two answered "no such key", which was enough for R=2. So INCR began at 1, APPEND kept only
-    # the new part, and DEL deleted nothing.
+    # If the third replica was slow, the other two answered "no such key", which was enough for R=2. So INCR began at 1,
+    # APPEND kept only the new part, and DEL deleted nothing.
     scene = Scene(nodes=5, directives={"handoff-rate-min": "1024", "handoff-rate-max": "1024"})
     pairs = both_ways(0, 2, 3, 4) + both_ways(1, 2, 3, 4)
     if are_cut_off:
@@ -19,7 +19,11 @@ def test_incr_append_and_del_see_writes_that_two_returned_replicas_lack(*, are_c
         scene.process(0).kill()
         scene.process(1).kill()
     scene.run(4.0)
-    names = [name for name in map(str, range(999)) if {0, 1} <= {process.index for process in scene.world.primaries(name.encode())}]
+    names = [
+        name
+        for name in map(str, range(999))
+        if {0, 1} <= {process.index for process in scene.world.primaries(name.encode())}
+    ]
     # The first hints are delivered at once, so these fill them.
     assert scene.ask(4, *(f"SET first{{{name}}} {'x' * 100}" for name in names)) == [b"OK"] * len(names)
     for name in names[:20]:

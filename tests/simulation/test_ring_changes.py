@@ -49,10 +49,14 @@ def test_a_node_that_was_removed_while_it_was_away_returns_without_deleted_keys(
 def test_two_operators_at_once_change_the_ring_one_after_the_other() -> None:
     scene = Scene(nodes=6, directives=SIX)
     fill(scene)
-    plans = [json.loads(cast("bytes", scene.ask(index, f"RESPKV LEAVE {scene.process(5).me} PLAN")[0])) for index in (0, 1)]
+    plans = [
+        json.loads(cast("bytes", scene.ask(index, f"RESPKV LEAVE {scene.process(5).me} PLAN")[0])) for index in (0, 1)
+    ]
     assert plans[0] == plans[1]
     leaving = [scene.process(4).me, scene.process(5).me]
-    readers = [scene.send(index, f"RESPKV LEAVE {node} EPOCH {plans[0]['epoch']}") for index, node in enumerate(leaving)]
+    readers = [
+        scene.send(index, f"RESPKV LEAVE {node} EPOCH {plans[0]['epoch']}") for index, node in enumerate(leaving)
+    ]
     scene.run(3.0)
     replies = sorted(str(reader.replies[0]) for reader in readers)
     assert replies[1] == "b'OK'" or replies[0] == "b'OK'"
@@ -118,7 +122,10 @@ def test_replicas_are_divided_among_new_zones() -> None:
 
 
 def test_of_two_nodes_a_dead_one_leaves() -> None:
-    """The other one was no majority of the two. So it waited for the data of the dead one for ever, and refused clients."""
+    """The other one was no majority of the two.
+
+    So it waited for the data of the dead one for ever, and refused clients.
+    """
     scene = Scene(nodes=2, directives={"sloppy-quorum": "no"})
     fill(scene)
     older, younger = sorted(scene.world.processes, key=lambda process: process.me)
@@ -134,7 +141,10 @@ def test_of_two_nodes_a_dead_one_leaves() -> None:
 
 
 def test_clients_go_on_while_two_dead_nodes_of_five_leave() -> None:
-    """The three others were no quorum of both replica sets, and nobody was left to stand in. Earlier tests only read after the change."""
+    """The three others were no quorum of both replica sets, and nobody was left to stand in.
+
+    Earlier tests only read after the change.
+    """
     scene = Scene(nodes=5)
     fill(scene)
     for index in (3, 4):
@@ -148,7 +158,10 @@ def test_clients_go_on_while_two_dead_nodes_of_five_leave() -> None:
     count = 0
     while scene.node(0).cluster.ring.stage:
         count += 1
-        assert scene.ask(count % 3, *(f"GET {key}" for key in KEYS), *(f"INCR n{key}" for key in KEYS)) == [b"v"] * 60 + [count] * 60
+        assert (
+            scene.ask(count % 3, *(f"GET {key}" for key in KEYS), *(f"INCR n{key}" for key in KEYS))
+            == [b"v"] * 60 + [count] * 60
+        )
         scene.run(10.0)
 
 
@@ -173,13 +186,17 @@ def test_a_whole_zone_can_die() -> None:
     for index in (1, 4):
         scene.process(index).kill()
     scene.run(6.0)
-    assert scene.ask(0, *(f"SET {key} v" for key in KEYS), *(f"GET {key}" for key in KEYS)) == [b"OK"] * 60 + [b"v"] * 60
+    assert (
+        scene.ask(0, *(f"SET {key} v" for key in KEYS), *(f"GET {key}" for key in KEYS)) == [b"OK"] * 60 + [b"v"] * 60
+    )
 
 
 def test_new_replicas_are_not_read_before_they_were_compared() -> None:
     slow = {"handoff-rate-min": "1024", "handoff-rate-max": "1024"}
     scene = Scene(
-        nodes=4, newcomers=1, directives={**SIX, **slow, "max-hint-window": "0", "anti-entropy-interval": "0", "read-repair": "off"}
+        nodes=4,
+        newcomers=1,
+        directives={**SIX, **slow, "max-hint-window": "0", "anti-entropy-interval": "0", "read-repair": "off"},
     )
     cut = both_ways(2, 0, 1)
     scene.cut(*cut)
@@ -236,7 +253,11 @@ def test_data_moves_away_from_nodes_whose_disks_are_nearly_full(full: Sequence[i
     for index in full:
         scene.process(index).press(free_bytes=1 << 40)
     scene.wait_for_rest()
-    assert scene.ask(1, "DBSIZE", "LLEN l", "GET k0") == [62, 3 if len(full) == 1 else 2, b"w" if len(full) == 1 else b"v"]
+    assert scene.ask(1, "DBSIZE", "LLEN l", "GET k0") == [
+        62,
+        3 if len(full) == 1 else 2,
+        b"w" if len(full) == 1 else b"v",
+    ]
     assert scene.differences() + scene.strays() == []
 
 
@@ -263,7 +284,10 @@ def test_a_lost_node_that_was_forgotten_joins_anew() -> None:
 
 
 def test_a_node_that_has_died_since_it_asked_to_join_is_not_added() -> None:
-    """It was added ten seconds later, and then no partition could move. In earlier tests, the node that decides had heard it too."""
+    """It was added ten seconds later, and then no partition could move.
+
+    In earlier tests, the node that decides had heard it too.
+    """
     scene = Scene(nodes=4, newcomers=1)
     (deciding,) = [process.index for process, node in scene.world.nodes() if node.cluster.decides_changes()]
     scene.cut(*both_ways(3, deciding))

@@ -10,8 +10,8 @@ ROUND_THE_CLOCK = {"request-timeout": "1000", "speculative-retry": "0"}
 
 
 def test_commands_of_one_packet_take_effect_in_order_whatever_clocks_say() -> None:
-    # The clock of the replica was ahead, so its version won over the first SET. The coordinator then sent that one again, with a timestamp
-    # above that of the second SET.
+    # The clock of the replica was ahead, so its version won over the first SET. The coordinator then sent that one
+    # again, with a timestamp above that of the second SET.
     # The quorum of a GET returned the other version, because the SET had not been sent again yet.
     scene = Scene(nodes=3, directives=STRICT)
     scene.cut(*both_ways(0, 1), (2, 1))
@@ -92,8 +92,11 @@ def test_a_new_node_copies_its_data_within_two_seconds() -> None:
 
 
 def test_mget_finds_a_key_that_leaves_memory_meanwhile() -> None:
-    # MGET found one key in memory and waited for the others. Meanwhile the first one left memory, and MGET returned nil.
-    scene = Scene(nodes=3, directives={"maxmemory": "2000", "read-quorum": "one", "write-quorum": "all"}, read_s=(0.05, 0.05))
+    # MGET found one key in memory and waited for the others. Meanwhile the first one left memory, and MGET returned
+    # nil.
+    scene = Scene(
+        nodes=3, directives={"maxmemory": "2000", "read-quorum": "one", "write-quorum": "all"}, read_s=(0.05, 0.05)
+    )
     keys = [f"k{number}" for number in range(40)]
     assert scene.ask(0, *(f"SET {key} {'x' * 100}" for key in keys)) == [b"OK"] * 40
     scene.node(0).freeze_soon()
@@ -163,7 +166,9 @@ def test_a_node_that_missed_flushall_counts_its_new_keys() -> None:
 def test_the_copy_of_a_stand_in_survives_a_freeze_before_it_was_merged() -> None:
     # The record was in the log but not yet merged. The freeze dropped the log and did not find the record in memory.
     scene = Scene(nodes=4, directives={"maxmemory": "100mb", "anti-entropy-interval": "0"}, read_s=(0.02, 0.02))
-    key = next(f"k{number}" for number in range(10_000) if scene.process(0) not in scene.world.primaries(b"k%d" % number))
+    key = next(
+        f"k{number}" for number in range(10_000) if scene.process(0) not in scene.world.primaries(b"k%d" % number)
+    )
     owners = [process.index for process in scene.world.primaries(key.encode())]
     cuts = [pair for owner in owners[1:] for pair in both_ways(0, owner)]
     scene.node(0).store.resident = False

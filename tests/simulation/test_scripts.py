@@ -32,7 +32,12 @@ def test_nodes_know_scripts_and_functions_after_restarts_and_after_being_down() 
     for index in range(5):
         replies = Reader(scene.world, scene.process(index)).ask(*calls, [b"FUNCTION", b"STATS"])
         assert replies[:80] == [3 + 2 * index] * 40 + [4 + 2 * index] * 40
-        assert replies[80] == [b"running_script", None, b"engines", [b"LUA", [b"libraries_count", 1, b"functions_count", 1]]]
+        assert replies[80] == [
+            b"running_script",
+            None,
+            b"engines",
+            [b"LUA", [b"libraries_count", 1, b"functions_count", 1]],
+        ]
 
 
 def test_a_script_finds_recent_values_of_undeclared_keys_after_its_first_write() -> None:
@@ -50,4 +55,6 @@ def test_a_script_finds_recent_values_of_undeclared_keys_after_its_first_write()
         scene.run(0.001)
     source = b"local id = redis.call('LPOP', KEYS[1]) return {id, redis.call('HGET', KEYS[1] .. ':' .. id, 'data')}"
     client = Reader(scene.world, scene.process(0))
-    assert client.ask(*([b"EVAL", source, b"1", b"{%b}" % name.encode()] for name in names[:20])) == [[b"job", b"x"]] * 20
+    assert (
+        client.ask(*([b"EVAL", source, b"1", b"{%b}" % name.encode()] for name in names[:20])) == [[b"job", b"x"]] * 20
+    )

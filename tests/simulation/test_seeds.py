@@ -54,12 +54,24 @@ def test_seed(seed: int) -> None:
 
 
 FOUND_WITH = {
-    ("outages", 1): "A string had expired everywhere, came back from one log, and made a stream expire that was written later.",
-    ("flapping", 77): "A command that had waited for a silent leader was answered too late: it had its whole time once more.",
-    ("outages", 4): "A string that had expired came back from the log, because a hash that took its place was sent in pieces.",
+    (
+        "outages",
+        1,
+    ): "A string had expired everywhere, came back from one log, and made a stream expire that was written later.",
+    (
+        "flapping",
+        77,
+    ): "A command that had waited for a silent leader was answered too late: it had its whole time once more.",
+    (
+        "outages",
+        4,
+    ): "A string that had expired came back from the log, because a hash that took its place was sent in pieces.",
     ("outages", 13): "A leader learnt elements of a large hash from one replica, and the other did not get them.",
     ("outages", 17): "As disks were slow, votes for a ring came later than proposers waited, so nobody could join.",
-    ("outages", 102): "A collection left memory while it was compared. What it lacked was merged into nothing, and counted as a new key.",
+    (
+        "outages",
+        102,
+    ): "A collection left memory while it was compared. What it lacked was merged into nothing, and counted as a new key.",
 }
 
 

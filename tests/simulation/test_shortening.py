@@ -34,7 +34,9 @@ def count_in_lives(scene: Scene, command: str, *, lives: int) -> None:
 
 def totals_held(scene: Scene, key: str) -> set[int]:
     """Return how many totals the field f has on the replicas."""
-    return {totals_count(open_record(held_record(process, key.encode())), (HASH, b"f")) for process in scene.world.processes}
+    return {
+        totals_count(open_record(held_record(process, key.encode())), (HASH, b"f")) for process in scene.world.processes
+    }
 
 
 def formats_in_use(scene: Scene) -> set[int]:
@@ -56,7 +58,9 @@ def test_busy_keys_stay_short(cells_max: int, monkeypatch: pytest.MonkeyPatch) -
             count += 1
             hashes = [f"HINCRBY hash{tag} {field} 1" for field in FIELDS]
             scores = [f"ZINCRBY scores{tag} 1 {field}" for field in FIELDS]
-            replies = scene.ask(1, *hashes, *scores, f"INCR counter{tag}", f"SADD set{tag} a", f"SREM set{tag} a", f"SADD set{tag} b")
+            replies = scene.ask(
+                1, *hashes, *scores, f"INCR counter{tag}", f"SADD set{tag} a", f"SREM set{tag} a", f"SADD set{tag} b"
+            )
             assert replies[:-3] == [*[count] * len(FIELDS), *[b"%d" % count] * len(FIELDS), count]
             scene.run(0.5)
         return [max(len(held_record(process, key)) for process in scene.world.processes) for key in keys]
@@ -103,7 +107,10 @@ def test_nothing_is_folded_while_a_node_reads_only_format_2() -> None:
 
 
 def cut_off_while_folding(scene: Scene, command: str, *, stall_ms: int = 0) -> list[tuple[int, int]]:
-    """Let the first node make a fold that reaches nobody: it is cut off with the answers to its look in hand. Returns the cut."""
+    """Let the first node make a fold that reaches nobody: it is cut off with the answers to its look in hand.
+
+    Returns the cut.
+    """
     cut, key, decode = both_ways(0, 1, 2), command.split()[1].encode(), Shortening._decode
     count_in_lives(scene, command, lives=RESTARTS)
     answers: list[Seen] = []
@@ -129,7 +136,12 @@ def cut_off_while_folding(scene: Scene, command: str, *, stall_ms: int = 0) -> l
 
 @pytest.mark.parametrize(
     ("increment", "removal"),
-    [("HINCRBY {} f 10", "HDEL {} f"), ("HINCRBY {} f 10", "DEL {}"), ("ZINCRBY {} 10 f", "ZREM {} f"), ("INCR {}", "DEL {}")],
+    [
+        ("HINCRBY {} f 10", "HDEL {} f"),
+        ("HINCRBY {} f 10", "DEL {}"),
+        ("ZINCRBY {} 10 f", "ZREM {} f"),
+        ("INCR {}", "DEL {}"),
+    ],
 )
 def test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_a_fold(increment: str, removal: str) -> None:
     scene = Scene(directives={"tombstone-grace": "2"})

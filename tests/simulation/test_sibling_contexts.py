@@ -15,7 +15,8 @@ def values(scene: Scene, index: int, key: str) -> object:
 
 
 def test_a_single_writer_creates_no_siblings_when_the_coordinator_changes() -> None:
-    # The second replica missed the first SET, coordinated the second one, and did not replace the value that it did not have.
+    # The second replica missed the first SET, coordinated the second one, and did not replace the value that it did not
+    # have.
     scene = Scene(nodes=4, directives=SIBLINGS)
     key = scene.key_of(primary=0, without=3)
     second = scene.world.primaries(key.encode())[1].index
@@ -31,7 +32,11 @@ def test_a_single_writer_creates_no_siblings_when_the_coordinator_changes() -> N
 def test_a_set_replaces_what_its_connection_read_even_on_stand_ins() -> None:
     # Without the GET, the stand-in would not know of "a", and "a" would be back after the cut.
     scene = Scene(nodes=5, directives=SIBLINGS)
-    key = next(f"k{number}" for number in range(10_000) if {owner.index for owner in scene.world.primaries(b"k%d" % number)} == {0, 1, 2})
+    key = next(
+        f"k{number}"
+        for number in range(10_000)
+        if {owner.index for owner in scene.world.primaries(b"k%d" % number)} == {0, 1, 2}
+    )
     cuts = both_ways(3, 0, 1, 2) + both_ways(4, 0, 1, 2)
     assert scene.ask(3, f"SET {key} a", f"GET {key}") == [b"OK", b"a"]
     scene.cut(*cuts)

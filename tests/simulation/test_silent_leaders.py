@@ -9,7 +9,8 @@ from tests.simulation.scene import Scene, both_ways
 
 
 def test_commands_that_wait_for_their_leader_are_not_looked_at_one_by_one() -> None:
-    # Each new command looked at all that waited. With 100,000 of them the node hung for minutes. Other tests let few commands wait.
+    # Each new command looked at all that waited. With 100,000 of them the node hung for minutes. Other tests let few
+    # commands wait.
     scene = Scene(nodes=3)
     key, forwarding = scene.key_of(primary=1), scene.node(0).forwarding
     scene.cut(*both_ways(1, 0, 2))
@@ -29,7 +30,10 @@ def test_commands_that_wait_for_their_leader_are_not_looked_at_one_by_one() -> N
 
 
 def test_another_replica_leads_while_the_disk_of_the_leader_is_full() -> None:
-    """It refused all commands on its keys but SET. Other tests of full disks only write plain strings, or to the keys of other leaders."""
+    """It refused all commands on its keys but SET.
+
+    Other tests of full disks only write plain strings, or to the keys of other leaders.
+    """
     scene = Scene()
     key = scene.key_of(primary=0)
     assert scene.ask(1, f"INCR {key}") == [1]

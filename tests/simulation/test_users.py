@@ -21,6 +21,8 @@ def test_nodes_know_users_after_restarts_and_after_being_down() -> None:
         process.start()
     scene.wait_for_rest()
     for process in scene.world.processes:
-        refused, allowed = Reader(scene.world, process).ask(b"AUTH alice p".split(), b"GET b".split(), b"GET a".split())[1:]
+        refused, allowed = Reader(scene.world, process).ask(
+            b"AUTH alice p".split(), b"GET b".split(), b"GET a".split()
+        )[1:]
         assert str(refused).startswith("NOPERM")
         assert allowed is None

@@ -272,7 +272,10 @@ def test_data_that_was_set_aside_is_not_read_again_and_not_reported(path: Path) 
         node.freeze(b"newer")
         node.save(COMPLETE_NAME)
         node.stop()
-    assert sorted(each.name for each in path.iterdir() if each.name.endswith("aside")) == ["log.set-aside", "tables.set-aside"]
+    assert sorted(each.name for each in path.iterdir() if each.name.endswith("aside")) == [
+        "log.set-aside",
+        "tables.set-aside",
+    ]
     # A crash may make the next start set the data aside once more. That keeps the first copy.
     for _ in range(2):
         directory = DataDirectory(path)

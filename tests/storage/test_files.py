@@ -14,7 +14,14 @@ import pytest
 from respkv.errors import ConfigurationError, DamageError, StorageError
 from respkv.server.config_file import ConfigFile
 from respkv.server.main import _usable
-from respkv.storage.files import DirectoryLock, free_disk_bytes, make_directory, read_checked, replace_file, write_atomic
+from respkv.storage.files import (
+    DirectoryLock,
+    free_disk_bytes,
+    make_directory,
+    read_checked,
+    replace_file,
+    write_atomic,
+)
 
 
 def test_a_file_has_the_last_complete_content_even_after_a_crash(tmp_path: Path) -> None:
@@ -99,7 +106,9 @@ print(1, flush=True)
 input()
 """
     command = [sys.executable, "-c", program, str(tmp_path)]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=Path(__file__).parents[2]) as process:
+    with subprocess.Popen(
+        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=Path(__file__).parents[2]
+    ) as process:
         assert process.stdout is not None
         assert process.stdout.readline() == b"1\n"
         with pytest.raises(ConfigurationError, match="in use by another process"):

@@ -48,7 +48,12 @@ def fill(store: Store, pairs: list[tuple[bytes, bytes]], *, at_once: bool) -> No
 
 
 def content(store: Store) -> dict[bytes, bytes]:
-    return {key: identity(record) for shard in store.shards for key, record in shard.items() if record >= store.floor and record}
+    return {
+        key: identity(record)
+        for shard in store.shards
+        for key, record in shard.items()
+        if record >= store.floor and record
+    }
 
 
 def assert_right(store: Store) -> None:
@@ -64,7 +69,10 @@ def assert_right(store: Store) -> None:
 @settings(max_examples=200)
 @given(left=PAIRS, right=PAIRS, common=PAIRS, looks=st.lists(st.booleans(), min_size=3, max_size=3))
 def test_two_stores_have_equal_trees_if_and_only_if_their_records_are_equal(
-    left: list[tuple[bytes, bytes]], right: list[tuple[bytes, bytes]], common: list[tuple[bytes, bytes]], looks: list[bool]
+    left: list[tuple[bytes, bytes]],
+    right: list[tuple[bytes, bytes]],
+    common: list[tuple[bytes, bytes]],
+    looks: list[bool],
 ) -> None:
     mine, other = Store(ring_size=RING_SIZE), Store(ring_size=RING_SIZE)
     fill(mine, left, at_once=looks[0])
@@ -139,10 +147,15 @@ def test_trees_catch_up_although_there_are_always_new_changes() -> None:
 
 @settings(max_examples=200)
 @given(
-    steps=st.lists(st.tuples(st.sampled_from(["merge", "merge many", "look", "expire", "forget", "bound", "evict"]), PAIRS), max_size=12),
+    steps=st.lists(
+        st.tuples(st.sampled_from(["merge", "merge many", "look", "expire", "forget", "bound", "evict"]), PAIRS),
+        max_size=12,
+    ),
     taken=st.integers(1, 5),
 )
-def test_trees_are_right_whatever_happens_during_an_update(steps: list[tuple[str, list[tuple[bytes, bytes]]]], taken: int) -> None:
+def test_trees_are_right_whatever_happens_during_an_update(
+    steps: list[tuple[str, list[tuple[bytes, bytes]]]], taken: int
+) -> None:
     store = Store(ring_size=RING_SIZE)
     tables: dict[bytes, bytes] = {}
     for name, pairs in steps:

@@ -15,7 +15,17 @@ from respkv.errors import ConfigurationError
 from respkv.storage.log_format import RECORD_MAGIC_BYTES, RECORD_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES
 from respkv.storage.log_recovery import LogRecovery
 from respkv.storage.mark import MarkFile, read_marks
-from tests.storage.logs import Records, appended_bytes, fill, flip, is_subsequence, last_segment, open_log, recover, some_records
+from tests.storage.logs import (
+    Records,
+    appended_bytes,
+    fill,
+    flip,
+    is_subsequence,
+    last_segment,
+    open_log,
+    recover,
+    some_records,
+)
 
 
 def tear(path: Path, way: str, offset: int, rng: random.Random) -> None:
@@ -241,7 +251,9 @@ def spoil(directory: Path, rng: random.Random) -> None:
             length = rng.randrange(1, 200)
             with path.open("r+b") as file:
                 file.seek(offset)
-                file.write(bytes(min(length, size - offset)) if way == "zero" else rng.randbytes(min(length, size - offset)))
+                file.write(
+                    bytes(min(length, size - offset)) if way == "zero" else rng.randbytes(min(length, size - offset))
+                )
 
 
 @pytest.mark.parametrize("seed", range(60))
@@ -276,7 +288,9 @@ def test_a_damaged_segment_without_records_does_not_cut_off_later_writes(tmp_pat
     assert recover(tmp_path)[1] == [(1, b"old"), (1, b"new")]
 
 
-@pytest.mark.parametrize("change", [{"sequence": 2**64 - 1}, {"position": 2**64 - 1}, {"first_segment": 10**16}], ids=str)
+@pytest.mark.parametrize(
+    "change", [{"sequence": 2**64 - 1}, {"position": 2**64 - 1}, {"first_segment": 10**16}], ids=str
+)
 def test_a_mark_with_an_impossible_number_is_damage(tmp_path: Path, change: dict[str, int]) -> None:
     fill(tmp_path, synced=[(1, b"old")], unsynced=[])
     MarkFile(tmp_path, replace(read_marks(tmp_path)[0], **change)).close()

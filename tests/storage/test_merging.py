@@ -83,7 +83,9 @@ class Replicas:
                 pass
 
 
-@pytest.mark.parametrize("held", [ABSENT, records.string(b"v", stamp=1, actor=ACTORS[0]), records.string(b"v", stamp=9, actor=ACTORS[0])])
+@pytest.mark.parametrize(
+    "held", [ABSENT, records.string(b"v", stamp=1, actor=ACTORS[0]), records.string(b"v", stamp=9, actor=ACTORS[0])]
+)
 def test_a_record_of_an_unknown_form_is_refused(held: bytes) -> None:
     """Merging it like a plain record would lose one of the two."""
     store = Store(ring_size=16)

@@ -41,7 +41,11 @@ def test_open_collections_are_packed_once_they_are_idle() -> None:
     while not store.elements.pack_unused(1000, store.add_packed):
         pass
     packed = {key: store.get_whole(key) for key in names}
-    assert store.used_bytes == sum(len(key) + len(record) + ENTRY_OVERHEAD_BYTES for key, record in packed.items()) < open_bytes / 3
+    assert (
+        store.used_bytes
+        == sum(len(key) + len(record) + ENTRY_OVERHEAD_BYTES for key, record in packed.items())
+        < open_bytes / 3
+    )
     # A packed collection can be changed again.
     store.merge_pairs([b"1", collection(2 * STAMP, b"new")])
     assert len(open_record(store.get_whole(b"1")).parts[SET]) == 101

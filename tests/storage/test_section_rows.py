@@ -49,7 +49,9 @@ class Leader:
 
 def restored(log: list[list[bytes]], table: Table, *, memory_bytes_max: int = 0) -> Store:
     """Start a node with this log and these tables."""
-    restoration = Restoration(ring_size=16, flush_floor=0, hints_bytes_max=1 << 20, memory_bytes_max=memory_bytes_max, now=0.0)
+    restoration = Restoration(
+        ring_size=16, flush_floor=0, hints_bytes_max=1 << 20, memory_bytes_max=memory_bytes_max, now=0.0
+    )
     restoration.replay([(LOG_WRITES, writes(*pairs)[1], number) for number, pairs in enumerate(log)])
     restoration.read_tables([(partition, key, record) for (partition, key), record in sorted(table.items())])
     return restoration.store
@@ -123,7 +125,9 @@ def test_flushall_deletes_the_rows_of_a_large_collection_even_if_newer_writes_ha
     assert not store.raise_floor(pack_stamp(leader.stamp + 1), highest=pack_stamp(leader.stamp + 2))
     for partition in range(16):
         store.sweep(partition)
-    assert {(partition, key) for batch in store.freeze([]).batches() for partition, key, record in batch if record is None} == written
+    assert {
+        (partition, key) for batch in store.freeze([]).batches() for partition, key, record in batch if record is None
+    } == written
 
 
 def test_a_section_whose_row_was_deleted_is_written_again() -> None:
@@ -146,7 +150,15 @@ def test_a_section_whose_row_was_deleted_is_written_again() -> None:
 
     save(HASH, [b"%d" % number for number in range(300)], [])
     assert store.elements.is_divided(b"a")
-    save(HASH, [], [name for _, section in store.open(partition, b"a").parts[HASH].cells.sections()[1:] for name in section.view()])
+    save(
+        HASH,
+        [],
+        [
+            name
+            for _, section in store.open(partition, b"a").parts[HASH].cells.sections()[1:]
+            for name in section.view()
+        ],
+    )
     assert not store.elements.is_divided(b"a")
     save(LIST, [b"%d" % number for number in range(300)], [])
     found = restored([], {place: record for place, record in table.items() if record})
@@ -160,7 +172,9 @@ def test_a_collection_that_has_lost_a_row_does_not_exist() -> None:
         part.put(b"%d" % number, b"")
     other = string(b"v", stamp=1, actor=b"an actor")
     store.merge_pairs([b"a", *leader.copies[b"a"].take_deltas(), b"b", other, b"c", other])
-    table = {(partition, key): record or b"" for batch in store.freeze([]).batches() for partition, key, record in batch}
+    table = {
+        (partition, key): record or b"" for batch in store.freeze([]).batches() for partition, key, record in batch
+    }
     del table[max(table)]
     found = restored([], table, memory_bytes_max=1)
     assert not found.resident

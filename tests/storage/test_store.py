@@ -69,7 +69,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
         if kind == "delete":
             record = records.tombstone(stamp=stamp, actor=ACTOR)
         else:
-            record = records.string(value, stamp=stamp, actor=ACTOR, expire_at_ms=self.now_ms + ttl if kind == "expire" else None)
+            record = records.string(
+                value, stamp=stamp, actor=ACTOR, expire_at_ms=self.now_ms + ttl if kind == "expire" else None
+            )
         self.load(key)
         partition = self.store.partition(key)
         held = self.store.get(key)
@@ -163,7 +165,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
 
     @rule(partition=st.integers(0, RING_SIZE - 1))
     def sweep(self, partition: int) -> None:
-        in_tables = [key for key, record in self.tables.items() if record >= self.store.floor and records.holds_value(record)]
+        in_tables = [
+            key for key, record in self.tables.items() if record >= self.store.floor and records.holds_value(record)
+        ]
         there = [key for key in in_tables if self.store.partition(key) == partition]
         self.store.sweep(partition, () if self.store.resident else there)
         self.uncounted[partition] = 0
@@ -194,7 +198,11 @@ class StoreAgainstModel(RuleBasedStateMachine):
                 held_bytes += len(key) + len(in_memory) + ENTRY_OVERHEAD_BYTES
                 if in_memory != in_tables:
                     is_below = in_memory < store.floor and in_tables < store.floor
-                    assert store.is_on_its_way(store.partition(key), key) or (not in_memory and in_tables < store.floor) or is_below
+                    assert (
+                        store.is_on_its_way(store.partition(key), key)
+                        or (not in_memory and in_tables < store.floor)
+                        or is_below
+                    )
             elif in_tables >= store.floor and store.resident and in_tables:
                 assert store.is_on_its_way(store.partition(key), key)
             assert self.alive(self.stored(key)) == self.alive(self.model.get(key, ABSENT)), key
@@ -202,7 +210,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
         for partition in range(RING_SIZE):
             assert store.key_counts.live[partition] + self.uncounted[partition] == self.held(partition)
             volatile = store.key_counts.volatile[partition]
-            assert volatile.keys() == {key for key, record in store.shards[partition].items() if records.will_expire(record)}
+            assert volatile.keys() == {
+                key for key, record in store.shards[partition].items() if records.will_expire(record)
+            }
             assert all(key in slot.keys for key, slot in volatile.items())
 
 
@@ -305,10 +315,17 @@ def test_a_start_counts_all_records_and_keeps_those_that_fit() -> None:
     store.merge_pairs([b"key:1", newer, b"key:2", records.string(b"log", stamp=4, actor=ACTOR)])
     for number in range(40):
         key = b"key:%d" % number
-        store.warm(store.partition(key), key, records.string(b"table", stamp=5 if number else 2, actor=ACTOR), memory_bytes_max=3000)
+        store.warm(
+            store.partition(key),
+            key,
+            records.string(b"table", stamp=5 if number else 2, actor=ACTOR),
+            memory_bytes_max=3000,
+        )
     assert not store.resident
     assert store.used_bytes < 3000 + 300
-    assert store.used_bytes == sum(len(key) + len(record) + ENTRY_OVERHEAD_BYTES for shard in store.shards for key, record in shard.items())
+    assert store.used_bytes == sum(
+        len(key) + len(record) + ENTRY_OVERHEAD_BYTES for shard in store.shards for key, record in shard.items()
+    )
     assert store.get(b"key:1") == newer
     assert records.value_of(store.get(b"key:2"), 0) == b"table"
     assert store.keys_count() == 39, "key 0 was flushed"

@@ -54,7 +54,9 @@ def test_other_users_cannot_read_the_files(tables: Tables, tmp_path: Path) -> No
 
 def test_records_are_read_in_the_order_of_the_question_and_never_unpickled(tables: Tables, tmp_path: Path) -> None:
     pickled = pickle.dumps({"a": 1})
-    assert tables.write([(1, b"a", b"A"), (2, b"a", b"AA"), (1, b"empty", b""), (1, b"gone", b"x"), (3, b"pickled", pickled)])
+    assert tables.write(
+        [(1, b"a", b"A"), (2, b"a", b"AA"), (1, b"empty", b""), (1, b"gone", b"x"), (3, b"pickled", pickled)]
+    )
     assert tables.write([(1, b"gone", None), (1, b"never", None)])
     asked = [(2, b"a"), (1, b"gone"), (1, b"a"), (3, b"a"), (1, b"empty"), (1, b"a"), (3, b"pickled")]
     assert tables.get_many(asked) == [b"AA", None, b"A", None, b"", b"A", pickled]
@@ -62,7 +64,14 @@ def test_records_are_read_in_the_order_of_the_question_and_never_unpickled(table
 
 
 def test_a_scan_returns_its_partition_in_the_order_of_hashes(tables: Tables) -> None:
-    write_all(tables, [(partition, b"key:%d" % number, b"%d" % partition) for number in range(2_000) for partition in (0, 6, 7, 8, 16_383)])
+    write_all(
+        tables,
+        [
+            (partition, b"key:%d" % number, b"%d" % partition)
+            for number in range(2_000)
+            for partition in (0, 6, 7, 8, 16_383)
+        ],
+    )
     for is_flushed in (False, True):
         if is_flushed:
             tables.flush()
@@ -79,10 +88,14 @@ def test_a_scan_returns_its_partition_in_the_order_of_hashes(tables: Tables) -> 
 
 @settings(max_examples=60)
 @given(hashes=st.lists(st.sampled_from([0, 1, 2, 5, 2**63, 2**64 - 1]), max_size=60), limit=st.integers(1, 20))
-def test_no_page_loses_or_repeats_rows_that_share_a_hash(tmp_path_factory: pytest.TempPathFactory, hashes: list[int], limit: int) -> None:
+def test_no_page_loses_or_repeats_rows_that_share_a_hash(
+    tmp_path_factory: pytest.TempPathFactory, hashes: list[int], limit: int
+) -> None:
     """An attacker can find keys that share a hash. Here the rows are written as if xxh64 had given these hashes."""
     tables = Tables(tmp_path_factory.mktemp("tables"))
-    assert tables.write_raw([(struct.pack(">HQ", 3, place) + b"%06d" % number, b"r%d" % number) for number, place in enumerate(hashes)])
+    assert tables.write_raw(
+        [(struct.pack(">HQ", 3, place) + b"%06d" % number, b"r%d" % number) for number, place in enumerate(hashes)]
+    )
     assert tables.write_raw([(struct.pack(">HQ", 4, 0) + b"other", b"other")])
     pages = read_pages(tables, 3, limit=limit)
     found = [record for page in pages for _, record in page]
@@ -125,7 +138,9 @@ def test_a_purge_deletes_only_records_below_the_stamp(tables: Tables, rows_max: 
         assert following != first
         first = following
     left = list(tables.rows())
-    assert sorted(record for partition, _, record in left if partition < 5) == [stamp(number) + b"rest" for number in range(200, 300)]
+    assert sorted(record for partition, _, record in left if partition < 5) == [
+        stamp(number) + b"rest" for number in range(200, 300)
+    ]
     assert left[-1] == (HINTS_PARTITION, b"hint", stamp(1))
     assert tables.watermark() == stamp(1)
 
@@ -186,7 +201,11 @@ def test_statistics(tables: Tables) -> None:
     assert tables.statistics()["write_buffer_bytes"] > 50_000
     tables.flush()
     statistics = tables.statistics()
-    assert (statistics["rows_estimate"], statistics["level0_files_count"], statistics["is_stalled"]) == (1_000, 1, False)
+    assert (statistics["rows_estimate"], statistics["level0_files_count"], statistics["is_stalled"]) == (
+        1_000,
+        1,
+        False,
+    )
     assert statistics["bytes_on_disk"] == tables.size_bytes() > 50_000
 
 
@@ -205,7 +224,9 @@ os.kill(os.getpid(), 9)
 
 
 def test_flushed_rows_survive_a_kill(tmp_path: Path) -> None:
-    killed = subprocess.run([sys.executable, "-c", WRITER, str(tmp_path / "tables")], cwd=Path(__file__).parents[2], check=False)
+    killed = subprocess.run(
+        [sys.executable, "-c", WRITER, str(tmp_path / "tables")], cwd=Path(__file__).parents[2], check=False
+    )
     assert killed.returncode == -9
     tables = Tables(tmp_path / "tables")
     records = tables.get_many([(1, b"%d" % number) for number in range(600)])

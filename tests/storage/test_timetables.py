@@ -42,7 +42,9 @@ def test_removed_keys_take_no_memory() -> None:
 
 
 @given(st.lists(st.tuples(st.binary(max_size=40), st.integers(0, 2000)), max_size=40), st.integers(0, 3000))
-def test_cold_timetable_has_all_keys_before_the_time_that_it_names(entries: list[tuple[bytes, int]], bytes_max: int) -> None:
+def test_cold_timetable_has_all_keys_before_the_time_that_it_names(
+    entries: list[tuple[bytes, int]], bytes_max: int
+) -> None:
     cold = ColdTimetable()
     cold.bytes_max = bytes_max
     for key, at_ms in entries:
@@ -52,5 +54,7 @@ def test_cold_timetable_has_all_keys_before_the_time_that_it_names(entries: list
     while (tick := cold.first_ms()) < NEVER_MS:
         assert cold.take(tick - 1, 2) == []
         found += [(key, tick) for key in cold.take(tick, 1)]
-    assert sorted(found) == sorted((key, tick_of(at_ms)) for key, at_ms in entries if tick_of(at_ms) < cold.complete_before_ms)
+    assert sorted(found) == sorted(
+        (key, tick_of(at_ms)) for key, at_ms in entries if tick_of(at_ms) < cold.complete_before_ms
+    )
     assert cold.used_bytes == 0

@@ -14,4 +14,6 @@ def node_id_at(host: str, cluster_port: int) -> NodeId:
 
 def address_at(*, port: int, host: str = "127.0.0.1", zone: str = "") -> MemberAddress:
     cluster_port = port + 10_000
-    return MemberAddress(host=host, port=port, cluster_port=cluster_port, zone=zone, node=node_id_at(host, cluster_port))
+    return MemberAddress(
+        host=host, port=port, cluster_port=cluster_port, zone=zone, node=node_id_at(host, cluster_port)
+    )

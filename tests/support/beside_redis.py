@@ -28,7 +28,9 @@ def forms(*lines: str, **words: Words) -> list[st.SearchStrategy[Command]]:
 
     def form(line: str) -> st.SearchStrategy[Command]:
         drawn = [words[word] if word in words else st.just(word.encode()) for word in line.split()]
-        return st.tuples(*drawn).map(lambda parts: [word for part in parts for word in ([part] if isinstance(part, bytes) else part)])
+        return st.tuples(*drawn).map(
+            lambda parts: [word for part in parts for word in ([part] if isinstance(part, bytes) else part)]
+        )
 
     return [form(line) for line in lines]
 

@@ -38,7 +38,9 @@ CLIENT_WAIT_S = 30.0
 class Process:
     """A node, what has arrived for it, and its tables."""
 
-    def __init__(self, world: World, address: MemberAddress, directives: dict[str, str], *, ring: Ring | None = None) -> None:
+    def __init__(
+        self, world: World, address: MemberAddress, directives: dict[str, str], *, ring: Ring | None = None
+    ) -> None:
         """Without a ring, it has that of the founding nodes."""
         self.world = world
         self.address = address
@@ -104,7 +106,9 @@ class Process:
 
     def _disk(self, out: turns.Departures) -> None:
         for token, wanted in out.loads:
-            self.world.finish(self, (turns.LOADED, token, [self.tables[partition].get(key) for partition, key in wanted]))
+            self.world.finish(
+                self, (turns.LOADED, token, [self.tables[partition].get(key) for partition, key in wanted])
+            )
         self.scans_total += len(out.scans)
         for token, partition, first_hash, limit in out.scans:
             order = sorted((xxh64_intdigest(key), key) for key in self.tables[partition])
@@ -164,13 +168,17 @@ class World:
         self._next_client_id = 0
         self.now = 1000.0
         self.addresses = [address_at(port=7001 + index) for index in range(count)]
-        named = {"replication-factor": str(min(count, 3))} | {name.replace("_", "-"): text for name, text in directives.items()}
+        named = {"replication-factor": str(min(count, 3))} | {
+            name.replace("_", "-"): text for name, text in directives.items()
+        }
         members = [Member(address.node) for address in self.addresses]
         self.ring = first_ring(members, ring_size=ring_size, replica_count=int(named["replication-factor"]))
         self.processes = [Process(self, address, named) for address in self.addresses]
         self.by_node = {process.address.node: process for process in self.processes}
         for process in self.processes:
-            process.arrivals += [(turns.PEER_OPENED, other.node) for other in self.addresses if other != process.address]
+            process.arrivals += [
+                (turns.PEER_OPENED, other.node) for other in self.addresses if other != process.address
+            ]
         self.run(1.0 if count > 1 else 0.0)
 
     def add(self, **directives: str) -> Process:
@@ -226,7 +234,11 @@ class World:
             if arrival[0] == turns.THREAD_ENDED:
                 arrival[2]()
             process.arrivals.append(arrival)
-        ready = [process for process in self.processes if process.is_alive and (process.arrivals or process.wake_at <= self.now)]
+        ready = [
+            process
+            for process in self.processes
+            if process.is_alive and (process.arrivals or process.wake_at <= self.now)
+        ]
         for process in ready:
             process.turn()
         return bool(ready)
@@ -268,7 +280,11 @@ class World:
         process.arrivals.clear()
         for other, each in enumerate(self.processes):
             if each.is_alive:
-                self.arrive(other, (turns.PEER_CLOSED, process.address.node, "reset"), (turns.PEER_CLOSED, process.address.node, "refused"))
+                self.arrive(
+                    other,
+                    (turns.PEER_CLOSED, process.address.node, "reset"),
+                    (turns.PEER_CLOSED, process.address.node, "refused"),
+                )
 
     def set_wall_clock(self, wall_ms: int) -> None:
         """Set the wall clock of all nodes."""
@@ -300,7 +316,10 @@ class World:
 
 
 class Connection:
-    """A client. Called with the words of a command, it returns the decoded reply; `ask` returns the bytes of replies."""
+    """A client.
+
+    Called with the words of a command, it returns the decoded reply; `ask` returns the bytes of replies.
+    """
 
     def __init__(self, world: World, index: int, client_id: int) -> None:
         self.world = world

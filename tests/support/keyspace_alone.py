@@ -75,4 +75,8 @@ def contents(record: bytes) -> object:
     from respkv.datatypes.collection import open_record
 
     collection = open_record(record)
-    return collection.identity(), {kind: dict(part.cells.items()) for kind, part in collection.parts.items() if part.cells}, collection.gone
+    return (
+        collection.identity(),
+        {kind: dict(part.cells.items()) for kind, part in collection.parts.items() if part.cells},
+        collection.gone,
+    )

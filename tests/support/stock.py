@@ -74,7 +74,10 @@ class StockConnection:
             return b""
 
     def exchange(self, data: bytes) -> bytes:
-        """Send raw bytes that end with a PING. Returns everything up to its reply, or until the server closes the connection."""
+        """Send raw bytes that end with a PING.
+
+        Returns everything up to its reply, or until the server closes the connection.
+        """
         received = b""
         try:
             self.socket.sendall(data)

@@ -5,7 +5,11 @@ from __future__ import annotations
 from respkv.transport.duplicate_ids import DuplicateIds, Process
 
 NODE = "a1" * 20
-MEMBER, LATER, NEW = Process(is_new=False, started_ms=2), Process(is_new=False, started_ms=3), Process(is_new=True, started_ms=1)
+MEMBER, LATER, NEW = (
+    Process(is_new=False, started_ms=2),
+    Process(is_new=False, started_ms=3),
+    Process(is_new=True, started_ms=1),
+)
 
 
 def refused(*processes: Process) -> list[Process]:

@@ -12,7 +12,16 @@ from hypothesis import strategies as st
 from respkv.errors import PeerProtocolError
 from respkv.ids import NO_CLUSTER
 from respkv.transport.duplicate_ids import Process
-from respkv.transport.handshake import CHALLENGE_BYTES, HELLO_BYTES, MAGIC, PROOF_BYTES, VERSION, Dialler, DuplicateIdError, Listener
+from respkv.transport.handshake import (
+    CHALLENGE_BYTES,
+    HELLO_BYTES,
+    MAGIC,
+    PROOF_BYTES,
+    VERSION,
+    Dialler,
+    DuplicateIdError,
+    Listener,
+)
 
 SECRET = b"sixteen bytes and more"
 CLUSTER = b"cluster of Alice"
@@ -23,7 +32,9 @@ def dialler(*, secret: bytes = SECRET, cluster: bytes = CLUSTER, me: str = ALICE
     return Dialler(secret, cluster, me, nonce, process=Process(is_new=False, started_ms=1))
 
 
-def listener(*, secret: bytes = SECRET, cluster: bytes = CLUSTER, me: str = BOB, nonce: bytes = b"l" * 32, refused: str = "") -> Listener:
+def listener(
+    *, secret: bytes = SECRET, cluster: bytes = CLUSTER, me: str = BOB, nonce: bytes = b"l" * 32, refused: str = ""
+) -> Listener:
     return Listener(secret, cluster=cluster, me=me, nonce=nonce, must_yield=lambda node, _: node == refused)
 
 
@@ -182,7 +193,9 @@ def test_who_speaks_before_it_is_asked_is_refused() -> None:
         listener().feed(dialler().hello() + b"!")
 
 
-@pytest.mark.parametrize("data", [b"GET / HTTP/1.1\r\n", b"*1\r\n$4\r\nPING\r\n", b"\x16\x03\x01", b"\x00", b"RCmb", b"respkv\x00\x02"])
+@pytest.mark.parametrize(
+    "data", [b"GET / HTTP/1.1\r\n", b"*1\r\n$4\r\nPING\r\n", b"\x16\x03\x01", b"\x00", b"RCmb", b"respkv\x00\x02"]
+)
 def test_strangers_are_refused_at_their_first_bytes(data: bytes) -> None:
     with pytest.raises(PeerProtocolError, match="not a respkv node"):
         listener().feed(data)

@@ -14,7 +14,10 @@ from respkv.transport.packets import PACKET_BYTES_MAX, PacketReader, cut
 FRAME_BYTES_MAX = 1 << 20
 
 
-@given(frames=st.lists(st.tuples(st.binary(max_size=300), st.booleans()), max_size=8), sizes=st.lists(st.integers(1, 400), min_size=1))
+@given(
+    frames=st.lists(st.tuples(st.binary(max_size=300), st.booleans()), max_size=8),
+    sizes=st.lists(st.integers(1, 400), min_size=1),
+)
 def test_frames_survive_any_cutting(frames: list[tuple[bytes, bool]], sizes: list[int]) -> None:
     stream = b"".join(packet for frame, control in frames for packet in cut(frame, control=control))
     reader = PacketReader(FRAME_BYTES_MAX)
@@ -28,7 +31,16 @@ def test_frames_survive_any_cutting(frames: list[tuple[bytes, bool]], sizes: lis
 
 
 @pytest.mark.parametrize(
-    "length", [0, 1, PACKET_BYTES_MAX - 1, PACKET_BYTES_MAX, PACKET_BYTES_MAX + 1, 3 * PACKET_BYTES_MAX, 3 * PACKET_BYTES_MAX + 7]
+    "length",
+    [
+        0,
+        1,
+        PACKET_BYTES_MAX - 1,
+        PACKET_BYTES_MAX,
+        PACKET_BYTES_MAX + 1,
+        3 * PACKET_BYTES_MAX,
+        3 * PACKET_BYTES_MAX + 7,
+    ],
 )
 def test_long_frames_are_cut_and_joined(length: int) -> None:
     frame = bytes(range(256)) * (length // 256 + 1)
@@ -43,7 +55,11 @@ def test_gossip_overtakes_the_pieces_of_a_long_frame() -> None:
     long = b"x" * (3 * PACKET_BYTES_MAX)
     first, second, third = cut(long)
     (gossip,) = cut(b"heartbeat", control=True)
-    assert PacketReader(FRAME_BYTES_MAX).feed(first + gossip + second + gossip + third) == [b"heartbeat", b"heartbeat", long]
+    assert PacketReader(FRAME_BYTES_MAX).feed(first + gossip + second + gossip + third) == [
+        b"heartbeat",
+        b"heartbeat",
+        long,
+    ]
 
 
 @pytest.mark.parametrize(

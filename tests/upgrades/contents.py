@@ -108,7 +108,10 @@ def fill(cluster, *, has_collections):
     Returns what `read` and `placement` must find after an upgrade.
     """
     first, last = cluster[0], cluster[-1]
-    run(first, [("CONFIG", "SET", name, text) for name, text in SETTINGS.items()] + [("SET", "flushed", "v"), ("FLUSHALL",)])
+    run(
+        first,
+        [("CONFIG", "SET", name, text) for name, text in SETTINGS.items()] + [("SET", "flushed", "v"), ("FLUSHALL",)],
+    )
     if has_collections:
         run(first, [("FUNCTION", "LOAD", FUNCTION), ("ACL", "SETUSER", "reader", "on", ">password", "~log:*", "+get")])
     write(first, "tables", has_collections=has_collections)
@@ -131,7 +134,10 @@ def _fill_memtables(cluster):
         key = next(key for key in map("filler:{}".format, range(1000)) if _is_replica(node, key))
         before = set(node.folder.glob("tables/*.sst"))
         run(node, [("SET", key, bytes(1_100_000))])
-        wait_until(f"{node.name} has new tables", lambda node=node, before=before: set(node.folder.glob("tables/*.sst")) - before)
+        wait_until(
+            f"{node.name} has new tables",
+            lambda node=node, before=before: set(node.folder.glob("tables/*.sst")) - before,
+        )
         run(node, [("DEL", key)])
 
 

@@ -24,7 +24,9 @@ def command_line():
     for name, command in {"respkv": top, **{f"respkv {name}": each for name, each in top.commands.items()}}.items():
         yield f"program {name}"
         for parameter in command.params:
-            yield from (f"flag {name} {flag}" for flag in (*parameter.opts, *parameter.secondary_opts) if flag.startswith("-"))
+            yield from (
+                f"flag {name} {flag}" for flag in (*parameter.opts, *parameter.secondary_opts) if flag.startswith("-")
+            )
             if parameter.envvar:
                 yield f"variable {parameter.envvar}"
 
@@ -38,7 +40,10 @@ def fields_of(kind, prefix):
 
 
 def reports_and_routes():
-    reports, web = importlib.import_module("respkv.commands.cluster.reports"), importlib.import_module("respkv.cli.console.web")
+    reports, web = (
+        importlib.import_module("respkv.commands.cluster.reports"),
+        importlib.import_module("respkv.cli.console.web"),
+    )
     for name, title in REPORTS.items():
         yield from fields_of(msgspec.inspect.type_info(getattr(reports, name)), f"json {title} ")
     for route in web.Console(None, "").app().routes:

@@ -22,7 +22,11 @@ HOW_TO_ADD = ".venv/bin/python -m tests.upgrades.offers"
 PRESENT = ["env", f"PYTHONPATH={ROOT}", "PYTHONSAFEPATH=1", "RESPKV_COMPILED=no", sys.executable, "-m", "respkv"]
 JSON_REPLIES = ("RESPKV STATUS", "RESPKV KEY k", "RESPKV REPAIR STATUS", "RESPKV LATENCY")
 MAP_REPLIES = ("HELLO", "MEMORY STATS", "RESPKV QUORUM", "RESPKV RING", "RESPKV VERSION k")
-VARYING = {r"(?<=_)[0-9a-f]{8}(?=_|$)": "ID", r"(?<=node)\d+$": "N", r"^(cmdstat|errorstat|latency_percentiles_usec)_.*": r"\1_NAME"}
+VARYING = {
+    r"(?<=_)[0-9a-f]{8}(?=_|$)": "ID",
+    r"(?<=node)\d+$": "N",
+    r"^(cmdstat|errorstat|latency_percentiles_usec)_.*": r"\1_NAME",
+}
 """Parts of the names of INFO fields that depend on the cluster and its clients."""
 
 
@@ -34,7 +38,9 @@ def offers_of(respkv, folder):
     """Return the offers of a release, one line each. `respkv` is its command."""
     program = [*respkv[:-2], Path(__file__).with_name("declared.py")]
     found = set(subprocess.run(program, stdout=subprocess.PIPE, text=True, check=True).stdout.splitlines())
-    with running_cluster(folder, count=2, directives=["--ring-size", "16", "--w", "1", "--r", "1"], start=False) as cluster:
+    with running_cluster(
+        folder, count=2, directives=["--ring-size", "16", "--w", "1", "--r", "1"], start=False
+    ) as cluster:
         if respkv is not PRESENT:
             for node in cluster.nodes:
                 node.entry = [*respkv, "server"]
@@ -51,11 +57,22 @@ def offers_of(respkv, folder):
 
 
 def _fills_info(node):
-    """Cause a key, a hint, an error and a timed command. Return whether INFO shows them, and the figures of the disk."""
+    """Cause a key, a hint, an error and a timed command.
+
+    Return whether INFO shows them, and the figures of the disk.
+    """
     with node.connect() as wire:
         wire.ask_all([("SET", "k", "v"), ("INCR", "k"), ("PING",)])
     names = " ".join(node.info())
-    awaited = ("db0", "hints_for_", "errorstat_", "latency_percentiles_", "compared_with_", "disk_free_bytes", "disk_tables_")
+    awaited = (
+        "db0",
+        "hints_for_",
+        "errorstat_",
+        "latency_percentiles_",
+        "compared_with_",
+        "disk_free_bytes",
+        "disk_tables_",
+    )
     return all(name in names for name in awaited)
 
 
@@ -112,7 +129,9 @@ def _console(respkv, node):
                 with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=60) as answer:
                     return answer.read().decode()
 
-            text = wait_until("the console has read a node", lambda: "respkv_commands_total{" in (text := get("/metrics")) and text)
+            text = wait_until(
+                "the console has read a node", lambda: "respkv_commands_total{" in (text := get("/metrics")) and text
+            )
             yield from (f"json /data {name}" for name in json.loads(get("/data")))
         finally:
             console.kill()

@@ -15,7 +15,9 @@ FORMAT_2 = "0f2420d2"
 def has_commit(commit: str) -> bool:
     """Return False for a shallow clone, an unpacked archive, or a machine without git."""
     try:
-        found = subprocess.run(["git", "-C", ROOT, "cat-file", "-e", f"{commit}^{{tree}}"], capture_output=True, check=False)
+        found = subprocess.run(
+            ["git", "-C", ROOT, "cat-file", "-e", f"{commit}^{{tree}}"], capture_output=True, check=False
+        )
     except FileNotFoundError:
         return False
     return found.returncode == 0

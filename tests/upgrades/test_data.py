@@ -67,7 +67,11 @@ def check_upgrade(cluster, expected, *, has_collections):
         wait_until(f"the replicas of {key} are equal", lambda key=key: len(versions_of(cluster[0], key)) == 1)
     assert contents.read(cluster[-1], has_collections=has_collections) == expected["replies"]
     context, _ = expected["replies"][repr(("RESPKV", "SIBLINGS", "cart:log"))]
-    writes = [("RESPKV", "RESOLVE", "cart:log", context, "both"), ("RESPKV", "SIBLINGS", "cart:log"), ("INCR", "tables:counter")]
+    writes = [
+        ("RESPKV", "RESOLVE", "cart:log", context, "both"),
+        ("RESPKV", "SIBLINGS", "cart:log"),
+        ("INCR", "tables:counter"),
+    ]
     _, (_, values), counter = run(cluster[1], writes)
     assert (values, counter) == ([b"both"], 42)
     for node in cluster.nodes:
@@ -81,7 +85,10 @@ def test_every_kind_of_data_survives_an_upgrade(release, tmp_path, commit):
     command, has_collections = release(commit), commit != FORMAT_1
     with running_cluster(tmp_path, count=len(ZONES), directives=contents.DIRECTIVES, start=False) as cluster:
         for node in cluster.nodes:
-            node.arguments += ["--cluster-nodes", *(f"{each.address}/{zone}" for each, zone in zip(cluster.nodes, ZONES, strict=True))]
+            node.arguments += [
+                "--cluster-nodes",
+                *(f"{each.address}/{zone}" for each, zone in zip(cluster.nodes, ZONES, strict=True)),
+            ]
         start_release(cluster.nodes, command)
         cluster.wait_ready()
         expected = contents.fill(cluster, has_collections=has_collections)
@@ -115,7 +122,9 @@ def test_stored_directories_open_after_a_long_stop(tmp_path, commit):
 def test_a_change_of_replicas_that_format_1_began_is_finished(release, tmp_path):
     """The last node is down and never hears of the change, which waits for it. It has the only copy of some keys."""
     keys = [b"key:%d" % number for number in range(60)]
-    with running_cluster(tmp_path, count=3, directives=["--replication-factor", "1", "--request-timeout", "20000"], start=False) as cluster:
+    with running_cluster(
+        tmp_path, count=3, directives=["--replication-factor", "1", "--request-timeout", "20000"], start=False
+    ) as cluster:
         start_release(cluster.nodes, release(FORMAT_1))
         cluster.wait_ready()
         run(cluster[0], [("SET", key, key) for key in keys])
@@ -156,7 +165,16 @@ def test_a_migrated_node_waits_for_the_others_and_only_format_1_refuses_its_dire
 def test_respkv_up_opens_its_folder_of_format_1(release, tmp_path, monkeypatch):
     monkeypatch.setenv("RESPKV_COMPILED", "no")
     port, keys = free_run(2), [b"key:%d" % number for number in range(40)]
-    options = ["--replication-factor", "1", "--requirepass", "a b", "--request-timeout", "20000", "--turn-commands-max", "99"]
+    options = [
+        "--replication-factor",
+        "1",
+        "--requirepass",
+        "a b",
+        "--request-timeout",
+        "20000",
+        "--turn-commands-max",
+        "99",
+    ]
     with supervised(tmp_path, "--nodes", "2", "--port", str(port), *options, command=release(FORMAT_1)) as old:
         old.read_until("Ctrl-C stops")
         with wire_to(port) as wire:

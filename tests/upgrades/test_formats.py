@@ -27,7 +27,9 @@ PATIENT = ("--request-timeout", "20000")
 
 def tree_of(folder):
     """Return every name in a folder, with the time of its last change and its content."""
-    return {path: (path.stat().st_mtime_ns, path.is_file() and path.read_bytes()) for path in (folder, *folder.rglob("*"))}
+    return {
+        path: (path.stat().st_mtime_ns, path.is_file() and path.read_bytes()) for path in (folder, *folder.rglob("*"))
+    }
 
 
 def stop(node):
@@ -66,12 +68,16 @@ def test_a_node_can_go_back_until_the_switch_and_is_refused_afterwards(tmp_path,
 
         wait_until("gossip", lambda: releases_seen_by(new) == {new.port: __version__, other.port: "0.1.0"})
         behind = f"{other.id[:8]} at {other.host}:{other.port} (respkv 0.1.0, format 2)"
-        assert f"needs format 3, but these nodes are behind and must be upgraded: {behind}" in str(new.ask("RESPKV", "FORMAT", 3))
+        assert f"needs format 3, but these nodes are behind and must be upgraded: {behind}" in str(
+            new.ask("RESPKV", "FORMAT", 3)
+        )
         respkv("status", "-p", new.port)
         assert f"releases are mixed: 0.1.0 on {other.id[:8]}; {__version__} on {new.id[:8]}" in capsys.readouterr().out
         respkv("status", "-p", other.port)
         assert "runs respkv 0.1.0" in capsys.readouterr().out
-        shown = subprocess.run([*earlier, "status", "--json", "-p", str(new.port)], capture_output=True, timeout=PATIENCE_S, check=False)
+        shown = subprocess.run(
+            [*earlier, "status", "--json", "-p", str(new.port)], capture_output=True, timeout=PATIENCE_S, check=False
+        )
         assert len(json.loads(shown.stdout)["nodes"]) == 2
 
         stop(other)
@@ -87,7 +93,9 @@ def test_a_node_can_go_back_until_the_switch_and_is_refused_afterwards(tmp_path,
         other.entry = present
         cluster.start()
         assert other.ask("MGET", "first", "second") == [b"new", b"old"]
-        wait_until("both use it", lambda: [node.info("respkv")["respkv_format"] for node in cluster.nodes] == ["3", "3"])
+        wait_until(
+            "both use it", lambda: [node.info("respkv")["respkv_format"] for node in cluster.nodes] == ["3", "3"]
+        )
 
 
 def test_only_nodes_that_read_its_format_join_a_cluster(tmp_path, release):
@@ -103,7 +111,9 @@ def test_only_nodes_that_read_its_format_join_a_cluster(tmp_path, release):
         wait_until("it is refused", lambda: "speaks version 9, this node 8" in old.log())
         said = f"node {old.id[:8]} reads format 2, and this cluster uses format 3: upgrade it to respkv 0.2.0 or later"
         wait_until("the member says why", lambda: said in first.log(), within_s=2 * PATIENCE_S)
-        wait_until("the other one joins", lambda: releases_seen_by(first) == {first.port: __version__, new.port: __version__})
+        wait_until(
+            "the other one joins", lambda: releases_seen_by(first) == {first.port: __version__, new.port: __version__}
+        )
         assert (read_format(new.folder), old.ring().epoch, len(first.ring().members)) == (3, 0, 2)
 
 

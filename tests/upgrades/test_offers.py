@@ -18,7 +18,9 @@ def git(*arguments):
 @pytest.mark.cluster
 def test_the_list_is_what_is_offered(tmp_path):
     offered = offers_of(PRESENT, tmp_path)
-    assert sorted(listed() - offered) == [], "programs rely on these, so they must stay: see the files called legacy*.py"
+    assert sorted(listed() - offered) == [], (
+        "programs rely on these, so they must stay: see the files called legacy*.py"
+    )
     assert sorted(offered - listed()) == [], f"these are new. To promise them for all later releases, run {HOW_TO_ADD}"
 
 
@@ -53,8 +55,17 @@ def test_the_configuration_file_of_an_earlier_release_starts_a_node(commit, tmp_
         node = cluster[0]
         node.arguments.insert(0, str(conf))
         cluster.start()
-        assert node.ask("CONFIG", "SET", "gossip-fanout", "4", "hinted-handoff", "no") == node.ask("CONFIG", "REWRITE") == b"OK"
+        assert (
+            node.ask("CONFIG", "SET", "gossip-fanout", "4", "hinted-handoff", "no")
+            == node.ask("CONFIG", "REWRITE")
+            == b"OK"
+        )
         assert node.log().count("gossip-fanout") == 1
         node.kill()
         cluster.start()
-        assert node.ask("CONFIG", "GET", "gossip-fanout", "hinted-handoff") == [b"gossip-fanout", b"4", b"hinted-handoff", b"no"]
+        assert node.ask("CONFIG", "GET", "gossip-fanout", "hinted-handoff") == [
+            b"gossip-fanout",
+            b"4",
+            b"hinted-handoff",
+            b"no",
+        ]

@@ -22,11 +22,18 @@ def test_only_commands_in_flight_at_a_node_of_the_earlier_release_fail_and_no_wr
             node.entry = earlier
         cluster.start()
         abrupt, orderly = [], []
-        # A node of the earlier release keeps a key reserved for five timeouts if the release goes to another node, or is never sent.
+        # A node of the earlier release keeps a key reserved for five timeouts if the release goes to another node, or
+        # is never sent.
         with MixedLoad(cluster, pause_s=0.01, reserves=False) as load:
             load.wait_more(50)
             # The first node goes back once, so it hands over to nodes of the earlier release.
-            for node, entry in ((first, present), (first, earlier), (second, present), (first, present), (third, present)):
+            for node, entry in (
+                (first, present),
+                (first, earlier),
+                (second, present),
+                (first, present),
+                (third, present),
+            ):
                 restarts = abrupt if node.entry is earlier else orderly
                 restarts.append(load.restart(node, lambda node=node: node.signal(signal.SIGTERM), entry=entry))
 

@@ -35,7 +35,11 @@ def test_each_stamp_is_greater_than_all_earlier_ones(last: int, events: list[tup
 
 def test_stamps_follow_the_wall_clock_but_never_back() -> None:
     clock = HybridClock()
-    for wall_ms, expected_ms in ((1_700_000_000_000, 1_700_000_000_000), (1_700_000_000_005,) * 2, (1_600_000_000_000, 1_700_000_000_005)):
+    for wall_ms, expected_ms in (
+        (1_700_000_000_000, 1_700_000_000_000),
+        (1_700_000_000_005,) * 2,
+        (1_600_000_000_000, 1_700_000_000_005),
+    ):
         clock.advance(wall_ms)
         assert milliseconds(clock.next()) == expected_ms
     stamps = [clock.next() for _ in range((1 << LOGIC_BITS) + 3)]

@@ -59,10 +59,17 @@ def test_an_expired_value_never_comes_back(record: bytes, now_ms: int, later_ms:
 
 @given(VALUES, STAMPS, STAMPS, STAMPS, MOMENTS)
 @example(b"v", 5, 6, 7, FOREVER)
-def test_a_later_expiry_does_not_revive_an_older_version(value: bytes, stamp: int, later: int, expiry_stamp: int, when: int) -> None:
+def test_a_later_expiry_does_not_revive_an_older_version(
+    value: bytes, stamp: int, later: int, expiry_stamp: int, when: int
+) -> None:
     assume(stamp < later)
-    old = records.with_expiry(records.string(value, stamp=stamp, actor=b"actor-aa"), stamp=expiry_stamp, expire_at_ms=when)
-    for newer in (records.tombstone(stamp=later, actor=b"actor-aa"), records.string(b"new", stamp=later, actor=b"actor-aa")):
+    old = records.with_expiry(
+        records.string(value, stamp=stamp, actor=b"actor-aa"), stamp=expiry_stamp, expire_at_ms=when
+    )
+    for newer in (
+        records.tombstone(stamp=later, actor=b"actor-aa"),
+        records.string(b"new", stamp=later, actor=b"actor-aa"),
+    ):
         assert max(old, newer) == newer
 
 
@@ -101,7 +108,9 @@ def test_records_of_nodes_are_well_formed(record: bytes, now_ms: int) -> None:
         assert record == record[:8] + records.string_tail(record[8:16]) + record[18:]
 
 
-@pytest.mark.parametrize("rest", [b"", b"\x00", b"\x00s!", b"\x01x", b"\x02s", b"\x02s" + b"x" * 15, b"\x03s" + b"x" * 40, b"\x04s"])
+@pytest.mark.parametrize(
+    "rest", [b"", b"\x00", b"\x00s!", b"\x01x", b"\x02s", b"\x02s" + b"x" * 15, b"\x03s" + b"x" * 40, b"\x04s"]
+)
 def test_other_bytes_are_not_well_formed(rest: bytes) -> None:
     assert not records.is_well_formed(b"x" * 16 + rest)
     assert not records.is_well_formed(rest)

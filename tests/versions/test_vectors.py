@@ -62,7 +62,9 @@ class Replicas:
 
 
 STEP = st.tuples(
-    st.sampled_from(["write", "write", "seen", "delete", "plain", "expire", "exchange", "cut"]), st.integers(0, 2), st.integers(0, 2)
+    st.sampled_from(["write", "write", "seen", "delete", "plain", "expire", "exchange", "cut"]),
+    st.integers(0, 2),
+    st.integers(0, 2),
 )
 
 
@@ -74,7 +76,9 @@ def play(steps: list[tuple[str, int, int]]) -> Replicas:
             case "write":
                 replicas.write(index, None, value)
             case "seen":
-                replicas.write(index, vectors.decode_context(KEY, vectors.encode_context(KEY, replicas.held[other])), value)
+                replicas.write(
+                    index, vectors.decode_context(KEY, vectors.encode_context(KEY, replicas.held[other])), value
+                )
             case "delete":
                 replicas.write(index, None, None)
             case "plain":
@@ -101,12 +105,21 @@ def test_the_order_of_merging_makes_no_difference(steps: list[tuple[str, int, in
         assert vectors.put_together(vectors.take_apart(record)) == record
         cut = records.without_expired_value(record, now_ms)
         assert records.identity(cut) == records.identity(record)
-        assert records.value_of(cut, now_ms) == records.value_of(vectors.settled(record), now_ms) == records.value_of(record, now_ms)
+        assert (
+            records.value_of(cut, now_ms)
+            == records.value_of(vectors.settled(record), now_ms)
+            == records.value_of(record, now_ms)
+        )
         assert not records.is_visible(record, now_ms) or records.holds_value(record)
         assert values(vectors.settled(record)) == values(record)
 
 
-@given(st.lists(st.tuples(st.sampled_from(["write", "seen", "delete", "exchange"]), st.integers(0, 2), st.integers(0, 2)), max_size=16))
+@given(
+    st.lists(
+        st.tuples(st.sampled_from(["write", "seen", "delete", "exchange"]), st.integers(0, 2), st.integers(0, 2)),
+        max_size=16,
+    )
+)
 def test_a_write_replaces_exactly_what_its_writer_has_seen(steps: list[tuple[str, int, int]]) -> None:
     """The model has two sets of writes for each replica: those that it knows, and those that were replaced."""
     replicas = Replicas()
@@ -183,7 +196,13 @@ def test_each_sibling_has_its_own_expiry() -> None:
 
 @pytest.mark.parametrize(
     "data",
-    [b"", b"\x01", CONTEXT_HEADER[:4], CONTEXT_HEADER + b"short", CONTEXT_HEADER + bytes(16) + b"\x03s" + bytes(16) + b"\x00\x09\x00\x00"],
+    [
+        b"",
+        b"\x01",
+        CONTEXT_HEADER[:4],
+        CONTEXT_HEADER + b"short",
+        CONTEXT_HEADER + bytes(16) + b"\x03s" + bytes(16) + b"\x00\x09\x00\x00",
+    ],
 )
 def test_an_invalid_context_is_refused(data: bytes) -> None:
     for context in (urlsafe_b64encode(data), data, b"AQ=", b"\xff"):
@@ -201,9 +220,17 @@ LOW, MIDDLE, HIGH = (stamp.to_bytes(8) + actor for stamp, actor in zip((1, 2, 3)
 
 @pytest.mark.parametrize(
     ("newest", "floor", "entries"),
-    [(LOW, HIGH, [LOW]), (LOW, bytes(16), [HIGH]), (LOW, bytes(16), [LOW, HIGH]), (HIGH, bytes(16), [HIGH, LOW]), (LOW, LOW, [LOW, LOW])],
+    [
+        (LOW, HIGH, [LOW]),
+        (LOW, bytes(16), [HIGH]),
+        (LOW, bytes(16), [LOW, HIGH]),
+        (HIGH, bytes(16), [HIGH, LOW]),
+        (LOW, LOW, [LOW, LOW]),
+    ],
 )
-def test_a_context_with_a_newer_version_than_its_first_one_is_refused(newest: bytes, floor: bytes, entries: list[bytes]) -> None:
+def test_a_context_with_a_newer_version_than_its_first_one_is_refused(
+    newest: bytes, floor: bytes, entries: list[bytes]
+) -> None:
     """The clock would not absorb the newer version, so the write that follows would lose to it."""
     assert vectors.decode_context(KEY, made_up(HIGH, LOW, [MIDDLE, HIGH]))
     with pytest.raises(ClientError, match="invalid context"):

@@ -1,7 +1,8 @@
 """Measure the latency of clients while a cluster grows from three nodes to five and shrinks again, and how much the nodes send each other.
 
-A few clients read and write at a low fixed rate. The least that has to move is one copy of each record that a node did not hold before.
-Besides, the nodes send hash trees, the versions of the keys that they are about to delete, gossip, and the clients' own writes.
+A few clients read and write at a low fixed rate. The least that has to move is one copy of each record that a node did
+not hold before. Besides, the nodes send hash trees, the versions of the keys that they are about to delete, gossip, and
+the clients' own writes.
 """
 
 from __future__ import annotations
@@ -27,7 +28,11 @@ COUNTED = ("respkv_copied_bytes", "respkv_keys_repaired", "respkv_exchange_bytes
 
 def run() -> None:
     """Let two nodes join and leave again, and print what that did to the client."""
-    with tempfile.TemporaryDirectory() as name, running_cluster(Path(name), count=3) as cluster, Foreground(cluster[0].port) as foreground:
+    with (
+        tempfile.TemporaryDirectory() as name,
+        running_cluster(Path(name), count=3) as cluster,
+        Foreground(cluster[0].port) as foreground,
+    ):
         first = cluster[0]
         write(first.port, "key", KEYS)
         spans = {"usual": _span(lambda: _wait_as_during_changes(first))}

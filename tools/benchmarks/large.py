@@ -59,7 +59,9 @@ class Probe(threading.Thread):
     def take(self) -> str:
         """Describe the answers since the last call."""
         found, self._seconds = sorted(self._seconds), []
-        return f"p99 {found[int(len(found) * 0.99)] * 1e3:.1f} ms, longest {found[-1] * 1e3:.0f} ms" if found else "none"
+        return (
+            f"p99 {found[int(len(found) * 0.99)] * 1e3:.1f} ms, longest {found[-1] * 1e3:.0f} ms" if found else "none"
+        )
 
 
 def add(client: Any, name: str, key: str, numbers: range) -> None:
@@ -79,7 +81,8 @@ def written(nodes: Sequence[NodeProcess]) -> tuple[int, int]:
     """Return how many bytes the nodes have logged, and sent to each other."""
     fields = [node.info("all") for node in nodes]
     return tuple(
-        sum(int(found[name]) for found in fields) for name in ("respkv_disk_log_appended_bytes_total", "total_net_repl_output_bytes")
+        sum(int(found[name]) for found in fields)
+        for name in ("respkv_disk_log_appended_bytes_total", "total_net_repl_output_bytes")
     )  # type: ignore[return-value]
 
 
@@ -100,7 +103,10 @@ def measure_memory() -> None:
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         for command in ADDS:
-            with redis_server(directory / f"redis-{command}") as peer, running_cluster(directory / command, count=1) as cluster:
+            with (
+                redis_server(directory / f"redis-{command}") as peer,
+                running_cluster(directory / command, count=1) as cluster,
+            ):
                 node, client = cluster[0], redis.Redis(port=peer, socket_timeout=60)
                 before = int(client.info("memory")["used_memory"])
                 fill(client, command, "k", ELEMENTS)
@@ -120,7 +126,11 @@ def measure_small_hashes() -> None:
     """Compare the memory of the whole process for a million hashes of ten fields."""
     fields = [word for number in range(10) for word in (b"element:%012d" % number, b"12345678")]
     grown: list[int] = []
-    with tempfile.TemporaryDirectory() as name, redis_server(Path(name, "redis")) as peer, running_cluster(Path(name), count=1) as cluster:
+    with (
+        tempfile.TemporaryDirectory() as name,
+        redis_server(Path(name, "redis")) as peer,
+        running_cluster(Path(name), count=1) as cluster,
+    ):
         for port in (peer, cluster[0].port):
             client = redis.Redis(port=port)
             before = int(client.info("memory")["used_memory_rss"])
@@ -128,7 +138,9 @@ def measure_small_hashes() -> None:
                 wire.ask_all([("HSET", b"hash:%d" % number, *fields) for number in range(ELEMENTS)])
             time.sleep(IDLE_S)
             grown.append((int(client.info("memory")["used_memory_rss"]) - before) // ELEMENTS)
-    print(f"resident bytes per hash of ten fields: {grown[1]}, redis-server {grown[0]}, ratio {grown[1] / grown[0]:.2f}")
+    print(
+        f"resident bytes per hash of ten fields: {grown[1]}, redis-server {grown[0]}, ratio {grown[1] / grown[0]:.2f}"
+    )
 
 
 def measure_costs() -> None:
@@ -140,10 +152,14 @@ def measure_costs() -> None:
             small, large = f"small:{command}", f"large:{command}"
             fill(client, command, small, FEW)
             seconds = fill(client, command, large, ELEMENTS)
-            print(f"{command:6} {ELEMENTS / seconds:,.0f} elements/s; other clients: {' | '.join(probe.take() for probe in probes)}")
+            print(
+                f"{command:6} {ELEMENTS / seconds:,.0f} elements/s; other clients: {' | '.join(probe.take() for probe in probes)}"
+            )
             few, many = cost(client, nodes, command, small), cost(client, nodes, command, large)
             for what, one, other in zip(("microseconds", "logged bytes", "sent bytes"), few, many, strict=True):
-                print(f"       {what} for one more element: {one:.0f} with {FEW}, {other:.0f} with {ELEMENTS:,}, ratio {other / one:.2f}")
+                print(
+                    f"       {what} for one more element: {one:.0f} with {FEW}, {other:.0f} with {ELEMENTS:,}, ratio {other / one:.2f}"
+                )
             for probe in probes:
                 probe.take()
             for _ in range(100):

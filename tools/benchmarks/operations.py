@@ -46,7 +46,10 @@ def measure_memory() -> None:
 
 
 def _measure_memory(maxmemory: str) -> None:
-    with tempfile.TemporaryDirectory() as name, running_cluster(Path(name), count=1, directives=("--maxmemory", maxmemory)) as cluster:
+    with (
+        tempfile.TemporaryDirectory() as name,
+        running_cluster(Path(name), count=1, directives=("--maxmemory", maxmemory)) as cluster,
+    ):
         node = cluster[0]
         started = time.monotonic()
         fill(node.port, PRELOAD_KEYS)
@@ -73,13 +76,23 @@ def measure_restart() -> None:
         node.start()
         wait_until("it serves", lambda: node.ask("GET", b"key:%012d" % (PRELOAD_KEYS - 1)) == VALUE)
         served_s = time.monotonic() - started
-        print(f"restart after kill -9, {PRELOAD_KEYS:,} keys: serving after {served_s:.1f} s, resident {node.rss_bytes() / 1e6:.0f} MB")
+        print(
+            f"restart after kill -9, {PRELOAD_KEYS:,} keys: serving after {served_s:.1f} s, resident {node.rss_bytes() / 1e6:.0f} MB"
+        )
 
 
 def measure_stall() -> None:
     """Measure the latency through one node while another one of five is stopped."""
-    phases = {"before": (None, 2.0), "stopped (1st second aside)": (signal.SIGSTOP, 1.0), "after": (signal.SIGCONT, 0.0)}
-    with tempfile.TemporaryDirectory() as name, running_cluster(Path(name), count=5) as cluster, Foreground(cluster[0].port) as foreground:
+    phases = {
+        "before": (None, 2.0),
+        "stopped (1st second aside)": (signal.SIGSTOP, 1.0),
+        "after": (signal.SIGCONT, 0.0),
+    }
+    with (
+        tempfile.TemporaryDirectory() as name,
+        running_cluster(Path(name), count=5) as cluster,
+        Foreground(cluster[0].port) as foreground,
+    ):
         spans = {}
         for title, (number, skipped_s) in phases.items():
             if number is not None:
@@ -89,5 +102,8 @@ def measure_stall() -> None:
         latencies, failed = foreground.stop()
     for title, (start, end) in spans.items():
         cuts = statistics.quantiles([latency for due, latency in latencies if start <= due < end], n=1000)
-        print(f"{title:28} p50 {cuts[499] * 1e3:.2f} ms, p99 {cuts[989] * 1e3:.2f} ms, p99.9 {cuts[998] * 1e3:.2f} ms", flush=True)
+        print(
+            f"{title:28} p50 {cuts[499] * 1e3:.2f} ms, p99 {cuts[989] * 1e3:.2f} ms, p99.9 {cuts[998] * 1e3:.2f} ms",
+            flush=True,
+        )
     print(f"{failed} of {len(latencies)} requests failed")

@@ -48,7 +48,21 @@ def _deliveries(ports: Sequence[int]) -> float:
             assert subscriber.recv(len(_SUBSCRIBED), socket.MSG_WAITALL) == _SUBSCRIBED
             selector.register(subscriber, selectors.EVENT_READ)
         time.sleep(1.0)  # All nodes hear of the subscribers.
-        command = ["redis-benchmark", "-p", str(ports[0]), "-c", "10", "-P", "16", "-n", str(MESSAGES), "-q", "publish", "news", 64 * "x"]
+        command = [
+            "redis-benchmark",
+            "-p",
+            str(ports[0]),
+            "-c",
+            "10",
+            "-P",
+            "16",
+            "-n",
+            str(MESSAGES),
+            "-q",
+            "publish",
+            "news",
+            64 * "x",
+        ]
         started = time.monotonic()
         publisher = subprocess.Popen(command, stdout=subprocess.DEVNULL)
         left, buffer = MESSAGES * SUBSCRIBERS * len(_DELIVERED), bytearray(1 << 18)

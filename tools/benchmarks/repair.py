@@ -1,7 +1,7 @@
 """Measure how fast anti-entropy repairs a replica that missed one write, or ten thousand, among a million keys.
 
-A node is stopped with SIGSTOP until the others consider it down. Then they write, without keeping hints. When the node continues,
-no client reads, so only the comparison of hash trees can find the differences.
+A node is stopped with SIGSTOP until the others consider it down. Then they write, without keeping hints. When the node
+continues, no client reads, so only the comparison of hash trees can find the differences.
 """
 
 from __future__ import annotations
@@ -39,7 +39,10 @@ def figures(nodes: Sequence[NodeProcess]) -> dict[str, int]:
 
 def run() -> None:
     """Measure both cases."""
-    with tempfile.TemporaryDirectory() as name, running_cluster(Path(name), count=3, directives=WITHOUT_HINTS) as cluster:
+    with (
+        tempfile.TemporaryDirectory() as name,
+        running_cluster(Path(name), count=3, directives=WITHOUT_HINTS) as cluster,
+    ):
         started = time.monotonic()
         write(cluster[0].port, "key", KEYS)
         print(f"{KEYS:,} keys written in {time.monotonic() - started:.1f} s", flush=True)
@@ -50,14 +53,18 @@ def run() -> None:
 def _differ(cluster: Cluster, *, prefix: str, count: int) -> None:
     *others, stopped = cluster.nodes
     stopped.signal(signal.SIGSTOP)
-    wait_until("the stopped node is given up", lambda: {node.info("respkv")["respkv_nodes_down"] for node in others} == {"1"})
+    wait_until(
+        "the stopped node is given up", lambda: {node.info("respkv")["respkv_nodes_down"] for node in others} == {"1"}
+    )
     write(others[0].port, prefix, count)
     before = figures(others)
     stopped.signal(signal.SIGCONT)
     started = time.monotonic()
     lacking = figures([stopped])
     before = {name: before[name] + lacking[name] for name in before}
-    wait_until(f"{count} keys are repaired", lambda: figures(cluster.nodes)["keys_repaired"] - before["keys_repaired"] >= count)
+    wait_until(
+        f"{count} keys are repaired", lambda: figures(cluster.nodes)["keys_repaired"] - before["keys_repaired"] >= count
+    )
     took_s = time.monotonic() - started
     found = {name: value - before[name] for name, value in figures(cluster.nodes).items()}
     print(

@@ -1,10 +1,10 @@
 """Measure the latency of clients while a node catches up that missed more than its hints hold, or that lost its directory.
 
-There are three nodes, and each key is on all of them. A few clients read and write at a low fixed rate through one node. Another client
-writes what the third node misses.
+There are three nodes, and each key is on all of them. A few clients read and write at a low fixed rate through one
+node. Another client writes what the third node misses.
 
-The 99th percentile of a few thousand requests changes by half within a minute, even if nothing else runs. So there are several rounds,
-each with a new cluster, and the percentiles of all rounds together are compared.
+The 99th percentile of a few thousand requests changes by half within a minute, even if nothing else runs. So there are
+several rounds, each with a new cluster, and the percentiles of all rounds together are compared.
 """
 
 from __future__ import annotations
@@ -63,7 +63,10 @@ class Foreground:
 
 
 def _request_at_a_rate(port: int, end: Connection) -> None:
-    """Let several clients take turns. A single one could not keep the rate once requests take longer than the time between two of them."""
+    """Let several clients take turns.
+
+    A single one could not keep the rate once requests take longer than the time between two of them.
+    """
     is_over = threading.Event()
     started = time.monotonic()
     with ThreadPoolExecutor(CLIENTS) as pool:
@@ -74,7 +77,9 @@ def _request_at_a_rate(port: int, end: Connection) -> None:
     end.send((sorted(chain.from_iterable(latencies for latencies, _ in results)), sum(failed for _, failed in results)))
 
 
-def _request_in_turn(port: int, number: int, started: float, is_over: threading.Event) -> tuple[list[tuple[float, float]], int]:
+def _request_in_turn(
+    port: int, number: int, started: float, is_over: threading.Event
+) -> tuple[list[tuple[float, float]], int]:
     """Send each request whose number belongs to this client when it is due."""
     client = redis.Redis(port=port, socket_timeout=10)
     latencies: list[tuple[float, float]] = []
@@ -177,7 +182,12 @@ def _returns(found: Round, title: str, cluster: Cluster) -> None:
     # Starting any process takes a core for a moment. That is not counted.
     started = time.monotonic()
     first, third = (redis.Redis(port=node.port, socket_timeout=10) for node in (cluster[0], cluster[2]))
-    wait_until("it has all keys", lambda: _held(third) >= _held(first) > PRELOAD_KEYS + MISSED_KEYS, within_s=300, every_s=LOOK_S)
+    wait_until(
+        "it has all keys",
+        lambda: _held(third) >= _held(first) > PRELOAD_KEYS + MISSED_KEYS,
+        within_s=300,
+        every_s=LOOK_S,
+    )
     wait_until("it counts again", lambda: cluster[0].info("respkv")["respkv_nodes_counting"] == "3", every_s=LOOK_S)
     found.whole_s[title] = time.monotonic() - started
     found.spans[title] = [(started, time.monotonic())]

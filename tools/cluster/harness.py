@@ -46,7 +46,9 @@ RING_SIZE = 1024
 SIGNS_OF_BUGS = ("internal error", "Traceback (most recent call last)")
 
 
-def wait_until(what: str, condition: Callable[[], Any], *, within_s: float = PATIENCE_S, every_s: float = POLL_S) -> Any:
+def wait_until(
+    what: str, condition: Callable[[], Any], *, within_s: float = PATIENCE_S, every_s: float = POLL_S
+) -> Any:
     """Wait for a condition and return its result. An unreachable node does not meet it yet."""
     started = time.monotonic()
     while True:
@@ -83,7 +85,9 @@ def free_ports(count: int) -> list[int]:
 class NodeProcess:
     """One node: its ports, folder and command line, and its process while it runs."""
 
-    def __init__(self, name: str, *, folder: Path, ports: Sequence[int] = (), host: str = HOST, directives: Sequence[str] = ()) -> None:
+    def __init__(
+        self, name: str, *, folder: Path, ports: Sequence[int] = (), host: str = HOST, directives: Sequence[str] = ()
+    ) -> None:
         """Without `ports` for clients and for nodes, it gets free ones."""
         port, cluster_port = ports or free_ports(2)
         self.name = name
@@ -96,7 +100,8 @@ class NodeProcess:
         own = ["--bind", host, "--port", str(port), "--cluster-port", str(cluster_port), "--dir", str(folder)]
         self.arguments = [*own, *directives]
         self.entry: Sequence[str] = () if os.environ.get(SWITCH) == "no" else (sys.executable, "-m", "respkv", "server")
-        """How to start it as a program. If this is empty, it is forked, which is faster but cannot load compiled files."""
+        """How to start it as a program. If this is empty, it is forked, which is faster but cannot load compiled
+        files."""
         self.process: subprocess.Popen[bytes] | Fork | None = None
 
     def _saved(self, name: str) -> bytes:
@@ -176,7 +181,9 @@ class NodeProcess:
 
     def client(self, *, protocol: int = 2, **options: Any) -> Any:
         """Return a redis-py client that does not retry. Its types differ between versions."""
-        return redis.Redis(host=self.host, port=self.port, socket_timeout=20, retry=Retry(NoBackoff(), 0), protocol=protocol, **options)
+        return redis.Redis(
+            host=self.host, port=self.port, socket_timeout=20, retry=Retry(NoBackoff(), 0), protocol=protocol, **options
+        )
 
     def info(self, *sections: str) -> dict[str, str]:
         """Return the fields of some sections of INFO, or of all."""
@@ -261,7 +268,9 @@ class Cluster:
         for node in self.running:
             if node not in gone:
                 up = str(len(self.nodes) - len(gone))
-                wait_until(f"{node.name} sees {up} up", lambda node=node, up=up: node.info("respkv")["respkv_nodes_up"] == up)  # type: ignore[misc]
+                wait_until(
+                    f"{node.name} sees {up} up", lambda node=node, up=up: node.info("respkv")["respkv_nodes_up"] == up
+                )  # type: ignore[misc]
 
     def wait_settled(self) -> None:
         """Wait until no write is under way and no node holds hints."""
@@ -298,7 +307,10 @@ class Cluster:
     def signs_of_bugs(self) -> str:
         """Return log lines that no node may write."""
         lines = [
-            f"{node.name}: {line}" for node in self.nodes for line in node.log().splitlines() if any(sign in line for sign in SIGNS_OF_BUGS)
+            f"{node.name}: {line}"
+            for node in self.nodes
+            for line in node.log().splitlines()
+            if any(sign in line for sign in SIGNS_OF_BUGS)
         ]
         return "\n".join(lines[:5])
 

@@ -76,7 +76,9 @@ def one_key_is_hot(system: System, seconds: float) -> None:
 
 
 def _benchmark(server: NodeProcess, *words: str) -> None:
-    subprocess.run(["redis-benchmark", "-h", server.host, "-p", str(server.port), *words], check=True, capture_output=True)
+    subprocess.run(
+        ["redis-benchmark", "-h", server.host, "-p", str(server.port), *words], check=True, capture_output=True
+    )
 
 
 @scene
@@ -89,5 +91,10 @@ def a_million_keys_expire(system: System, seconds: float) -> None:
         if time.monotonic() > starts + seconds / 2:
             break
         lines = b"".join(b"SET %d%b v PXAT %d\r\n" % (first + number, TAG, moment_ms) for number in range(PART_KEYS))
-        subprocess.run(["redis-cli", "-h", server.host, "-p", str(server.port), "--pipe"], input=lines, capture_output=True, check=True)
+        subprocess.run(
+            ["redis-cli", "-h", server.host, "-p", str(server.port), "--pipe"],
+            input=lines,
+            capture_output=True,
+            check=True,
+        )
     time.sleep(max(0.0, starts + 1.5 * seconds - time.monotonic()))

@@ -55,10 +55,15 @@ KINDS = {
     "list": Kind(("RPUSH", "KEY"), ("ELEMENT",), ("LRANGE", "KEY", "0", "-1"), ("LREM", "KEY", "0", "ELEMENT")),
     "stream": Kind(("XADD", "KEY", "*"), ("ELEMENT", "1"), ("XRANGE", "KEY", "-", "+"), count=1),
     "queue": Kind(
-        ("RPUSH", "KEY"), ("ELEMENT",), ("EVAL", READ_BOTH, "2", "KEY", "KEY:list"), move=("LMOVE", "KEY", "KEY:list", "LEFT", "RIGHT")
+        ("RPUSH", "KEY"),
+        ("ELEMENT",),
+        ("EVAL", READ_BOTH, "2", "KEY", "KEY:list"),
+        move=("LMOVE", "KEY", "KEY:list", "LEFT", "RIGHT"),
     ),
     # A script writes to two keys. If only one of them has the element, it counts as lost.
-    "script": Kind(("EVAL", BOTH, "2", "KEY", "KEY:list"), ("ELEMENT",), ("EVAL", READ_BOTH, "2", "KEY", "KEY:list"), copies=2),
+    "script": Kind(
+        ("EVAL", BOTH, "2", "KEY", "KEY:list"), ("ELEMENT",), ("EVAL", READ_BOTH, "2", "KEY", "KEY:list"), copies=2
+    ),
 }
 TAGS = ("{0}", "{1}", "{2}", "{3}")
 """Hash tags of the keys. Each of the three masters of a Redis Cluster has at least one of them."""
@@ -130,7 +135,9 @@ class Ledger:
     def close(self) -> None:
         """End the gaps that are still open."""
         now = time.monotonic()
-        self.longest_gap = max([self.longest_gap, *((now - then, tag, time.strftime("%X")) for tag, then in self.answered.items())])
+        self.longest_gap = max(
+            [self.longest_gap, *((now - then, tag, time.strftime("%X")) for tag, then in self.answered.items())]
+        )
 
     def check(self, client: Client) -> None:
         """Read all keys, and compare them with the fates."""
@@ -203,7 +210,8 @@ class Writer(threading.Thread):
         kind = KINDS[name]
         key = name + self._random.choice(TAGS)
         if name == "string":
-            # Each writer has its own strings. After a lost connection it takes another one, because the write may come late.
+            # Each writer has its own strings. After a lost connection it takes another one, because the write may come
+            # late.
             key = f"string:{self.name}:{self._strings}{TAGS[self._strings % len(TAGS)]}"
         own = self._own[name, key]
         fates = self._ledger.fates[name, key]

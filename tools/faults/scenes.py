@@ -222,7 +222,10 @@ def storm(system: System, seconds: float) -> None:
         others = [process for machine in system.machines if machine not in victims for process in machine]
         pause_s = min(left_s, random.uniform(0.1, seconds / 5))
         harm = random.choice(["kill", "terminate", "hang", "cut", "deafen", "silence"])
-        print(f"{time.strftime('%X')} {harm} {' '.join(each.name for each in harmed)} for {pause_s:.1f} s", file=sys.stderr)
+        print(
+            f"{time.strftime('%X')} {harm} {' '.join(each.name for each in harmed)} for {pause_s:.1f} s",
+            file=sys.stderr,
+        )
         with contextlib.ExitStack() as stack:
             match harm:
                 case "kill":

@@ -218,7 +218,9 @@ class WithSentinel(System):
                 process.start()
         self.wait_healed()
         for each in self.sentinels:
-            wait_until(f"{each.name} knows the others", lambda each=each: "sentinels=3" in each.info("sentinel")["master0"])  # type: ignore[misc]
+            wait_until(
+                f"{each.name} knows the others", lambda each=each: "sentinels=3" in each.info("sentinel")["master0"]
+            )  # type: ignore[misc]
 
     def client(self, index: int) -> Client:
         first = index % 3
@@ -232,7 +234,9 @@ class WithSentinel(System):
     def add(self) -> None:
         """Add a replica of the present master."""
         master = next(server for server in self.servers if server.info("replication")["role"] == "master")
-        new = redis_server(master.folder.parent, "redis3", self._hosts[3], "--replicaof", f"{master.host} {master.port}")
+        new = redis_server(
+            master.folder.parent, "redis3", self._hosts[3], "--replicaof", f"{master.host} {master.port}"
+        )
         new.start()
         self.servers.append(new)
         self.machines.append([new])
@@ -251,7 +255,10 @@ class WithSentinel(System):
 
     def _is_whole(self) -> bool:
         told = [server.info("replication") for server in self.servers]
-        return sorted((each["role"], each.get("master_link_status", "up")) for each in told) == [("master", "up"), ("slave", "up")]
+        return sorted((each["role"], each.get("master_link_status", "up")) for each in told) == [
+            ("master", "up"),
+            ("slave", "up"),
+        ]
 
 
 def client_address(node: NodeProcess) -> str:
@@ -264,7 +271,9 @@ class RedisClusterSystem(System):
     def __init__(self, folder: Path) -> None:
         super().__init__()
         options = ["--cluster-enabled", "yes", "--cluster-node-timeout", str(DOWN_AFTER_MS)]
-        self.nodes = [redis_server(folder, f"redis{index + 1}", host, *options) for index, host in enumerate(addresses(7))]
+        self.nodes = [
+            redis_server(folder, f"redis{index + 1}", host, *options) for index, host in enumerate(addresses(7))
+        ]
         for node in self.nodes:
             node.arguments += ["--cluster-port", str(node.cluster_port)]
         self._spare = self.nodes.pop()
@@ -279,7 +288,10 @@ class RedisClusterSystem(System):
 
     def _manage(self, *words: str) -> bool:
         """Run `redis-cli --cluster`, and return whether it succeeded."""
-        return subprocess.run(["redis-cli", "--cluster", *words], check=False, capture_output=True, timeout=120).returncode == 0
+        return (
+            subprocess.run(["redis-cli", "--cluster", *words], check=False, capture_output=True, timeout=120).returncode
+            == 0
+        )
 
     def client(self, index: int) -> Client:
         node = self.nodes[index % len(self.nodes)]

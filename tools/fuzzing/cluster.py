@@ -38,11 +38,15 @@ _FRAME_BYTES_MAX = 1000
 
 
 def _dialler() -> handshake.Dialler:
-    return handshake.Dialler(_SECRET, b"c" * len(NO_CLUSTER), "aa" * 20, _NONCE, duplicate_ids.Process(is_new=False, started_ms=1))
+    return handshake.Dialler(
+        _SECRET, b"c" * len(NO_CLUSTER), "aa" * 20, _NONCE, duplicate_ids.Process(is_new=False, started_ms=1)
+    )
 
 
 def _listener() -> handshake.Listener:
-    return handshake.Listener(_SECRET, cluster=NO_CLUSTER, me="bb" * 20, nonce=_NONCE, must_yield=lambda _, process: process.is_new)
+    return handshake.Listener(
+        _SECRET, cluster=NO_CLUSTER, me="bb" * 20, nonce=_NONCE, must_yield=lambda _, process: process.is_new
+    )
 
 
 def read_link(data: bytes) -> None:
@@ -258,7 +262,9 @@ def _send(world: World, peer: Process, sections: list[tuple[int, int, object]]) 
     """Give the first node a frame of (kind, sequence, message) that its peer has not sent."""
     assert peer.node is not None
     header = frames.pack_header(peer.node.clock.last, peer.node.cluster.ring.epoch, peer.node.cluster.config_hash)
-    packed = [frames.pack_message(kind, sequence, msgspec.msgpack.encode(message)) for kind, sequence, message in sections]
+    packed = [
+        frames.pack_message(kind, sequence, msgspec.msgpack.encode(message)) for kind, sequence, message in sections
+    ]
     world.processes[0].deliver((turns.PEER_FRAME, peer.me, header + b"".join(packed)))
 
 
@@ -274,7 +280,9 @@ def _call_directly(world: World) -> None:
         "scan": encode([[[partition, 0]], 10, b"*", 0]),
         "keep": encode([key, record]),
         "tree-meet": encode([[key, record, 0]]),
-        "reap": encode([node.cluster.ring.epoch, record[:8], [[key, record_hash(key, record), SETTLE]], [record[8:16]]]),
+        "reap": encode(
+            [node.cluster.ring.epoch, record[:8], [[key, record_hash(key, record), SETTLE]], [record[8:16]]]
+        ),
         "shorten-floor": encode([[key, identity(record), record[:16]]]),
         "large-take": key,
         "format": encode([node.cluster.ring.epoch, node.cluster.ring.format]),
@@ -289,7 +297,12 @@ def _refuse(world: World) -> None:
     """Let the first node get the answers that a healthy cluster does not give."""
     process, node = world.processes[0], world.processes[1].node
     assert node is not None
-    bodies = {frames.WRITE_ACK_NEWER: [0, node.clock.last], frames.TOO_LONG: [1 << 25], frames.REFUSED: "no", frames.OUTDATED: 0}
+    bodies = {
+        frames.WRITE_ACK_NEWER: [0, node.clock.last],
+        frames.TOO_LONG: [1 << 25],
+        frames.REFUSED: "no",
+        frames.OUTDATED: 0,
+    }
     for kind, body in bodies.items():
         Reader(world, process).send([b"MSET a 1 b 2 c 3".split(), b"MGET d e f".split()])
         run(world, 0.0006)
@@ -305,12 +318,22 @@ def frame_seeds() -> list[bytes]:
         _from_both("; ".join(WRITES[:4]) + "; MGET plain brief sib a b; RESPKV SIBLINGS sib; RESPKV KEY hash"),
         _from_both("; ".join(WRITES[4:]) + "; SUNION set a b; MULTI; INCR {a}1; GET {a}2; EXEC"),
         _from_both("DBSIZE; KEYS *; SCAN 0; RANDOMKEY; RESPKV STATUS; INFO; CLUSTER NODES; WAITAOF 1 1 100"),
-        _from_both("SCRIPT LOAD return(1); EVAL return(redis.call('incr',KEYS[1])) 1 a; SCRIPT EXISTS 0; EVALSHA " + "0" * 40 + " 0"),
+        _from_both(
+            "SCRIPT LOAD return(1); EVAL return(redis.call('incr',KEYS[1])) 1 a; SCRIPT EXISTS 0; EVALSHA "
+            + "0" * 40
+            + " 0"
+        ),
         _from_both("CONFIG SET read-quorum 3; ACL SETUSER a on >b ~c +get; FLUSHALL", then_s=0.5),
         _from_both(f"{_COUNT}; HINCRBY hash a 1; DEL plain brief set", then_s=6.0),
-        _from_both("COPY hash a; RENAME a b; SMOVE set c b; LMOVE list d LEFT LEFT; SUNIONSTORE e set c; EXISTS b c d; DEL b c d e"),
-        _from_both("MSETNX a 1 b 2; SORT list BY w* GET o*; PFADD p x; PFMERGE q p; BITOP OR r plain brief; ZUNIONSTORE z 2 zset set"),
-        _from_both("SCRIPT KILL; FUNCTION STATS; SCRIPT FLUSH; WATCH plain; MULTI; INCR {plain}n; EXEC; XREAD STREAMS log other 0 0"),
+        _from_both(
+            "COPY hash a; RENAME a b; SMOVE set c b; LMOVE list d LEFT LEFT; SUNIONSTORE e set c; EXISTS b c d; DEL b c d e"
+        ),
+        _from_both(
+            "MSETNX a 1 b 2; SORT list BY w* GET o*; PFADD p x; PFMERGE q p; BITOP OR r plain brief; ZUNIONSTORE z 2 zset set"
+        ),
+        _from_both(
+            "SCRIPT KILL; FUNCTION STATS; SCRIPT FLUSH; WATCH plain; MULTI; INCR {plain}n; EXEC; XREAD STREAMS log other 0 0"
+        ),
         _call_directly,
         _stop(0),
         _stop(1),

@@ -37,7 +37,22 @@ from tools.fuzzing.checks import no_refusal
 
 # --- requests
 
-REQUEST_WORDS = [b"\r\n", b"\n", b"*", b"$", b'"', b"'", b"\\", b"\\x", b" ", b"-1", b"1025", b"4097", b"16385", b"9" * 19]
+REQUEST_WORDS = [
+    b"\r\n",
+    b"\n",
+    b"*",
+    b"$",
+    b'"',
+    b"'",
+    b"\\",
+    b"\\x",
+    b" ",
+    b"-1",
+    b"1025",
+    b"4097",
+    b"16385",
+    b"9" * 19,
+]
 
 
 def read_requests(data: bytes) -> None:
@@ -64,7 +79,14 @@ def request_seeds() -> list[bytes]:
 
 # --- DUMP and RDB
 
-RDB_WORDS = [*map(encoding.length, (64, 2**14, 2**28, 2**32, 2**63, 2**64 - 1)), b"\xc0\x80", b"\xc2", b"nan", b"1e999", b"-1"]
+RDB_WORDS = [
+    *map(encoding.length, (64, 2**14, 2**28, 2**32, 2**63, 2**64 - 1)),
+    b"\xc0\x80",
+    b"\xc2",
+    b"nan",
+    b"1e999",
+    b"-1",
+]
 _VERSION = bytes(7) + b"\x05an actor"
 
 
@@ -107,7 +129,9 @@ def _stream() -> bytes:
 def dump_seeds() -> list[bytes]:
     """Return a value of each type of Redis that respkv reads. It has no encoder for the oldest forms."""
     written = [values.dumped_string(b"text"), values.dumped_elements(LIST, [b"a", b"b"]), _stream()]
-    written += [values.dumped_elements(kind, {b"a": pack_score(1.5), b"b": pack_score(2)}) for kind in (SET, HASH, SORTED_SET)]
+    written += [
+        values.dumped_elements(kind, {b"a": pack_score(1.5), b"b": pack_score(2)}) for kind in (SET, HASH, SORTED_SET)
+    ]
     pack = encoding.string(listpack([b"a", 1, b"b" * 70, -5000, 2**40, b"1.5"]))
     entries = b"\x00\x01a\x03\xf2\x02\x40\x01b\x04\xc0\x01\x02\xff"
     ziplist = encoding.string(struct.pack("<IIH", 10 + len(entries), 19, 4) + entries)
@@ -133,7 +157,9 @@ def dump_seeds() -> list[bytes]:
         **dict.fromkeys((10, 12, 13), ziplist),
         **dict.fromkeys((16, 17, 20), pack),
     }
-    return [payload[: -encoding.FOOTER_BYTES] for payload in written] + [bytes((kind,)) + body for kind, body in by_type.items()]
+    return [payload[: -encoding.FOOTER_BYTES] for payload in written] + [
+        bytes((kind,)) + body for kind, body in by_type.items()
+    ]
 
 
 def read_rdb_file(data: bytes) -> None:
@@ -149,7 +175,11 @@ def rdb_file_seeds() -> list[bytes]:
     module = encoding.length(1 << 60) + b"\x01\x05\x03" + bytes(4) + b"\x05\x01x\x00"
     others = [
         b"\xfa\x01a\xc0\x40\xfe\x00\xfb\x01\x00\xf4\x01\x01\x00\xf8\x01\xf9\x01\xfd\x01\x02\x03\x04",
-        rdb_files.packed_libraries(rdb_files.dumped_library(b"#!lua name=a")) + b"\xf7" + module + b"\x07\x01k" + module,
+        rdb_files.packed_libraries(rdb_files.dumped_library(b"#!lua name=a"))
+        + b"\xf7"
+        + module
+        + b"\x07\x01k"
+        + module,
         b"\xf3\x01name\x00\x1c\x01k\x01\x01\x00\x00\x00\x01v",
     ]
     files = [b"".join(rdb_files.packed_file([record, keys[0]])) for record in keys + others]
@@ -159,13 +189,31 @@ def rdb_file_seeds() -> list[bytes]:
 
 # --- configuration and ACL files
 
-_TEXT_WORDS = [b"\n", b"\r\n", b"\r", b" ", b"\t", b'"', b"'", b"\\", b"\\x00", b"\\xff", b"#", b"*", b"-1", b"9" * 5000]
+_TEXT_WORDS = [
+    b"\n",
+    b"\r\n",
+    b"\r",
+    b" ",
+    b"\t",
+    b'"',
+    b"'",
+    b"\\",
+    b"\\x00",
+    b"\\xff",
+    b"#",
+    b"*",
+    b"-1",
+    b"9" * 5000,
+]
 _TEXT_WORDS += [codecs.BOM_UTF8, codecs.BOM_UTF16_LE, "\u00a0".encode(), "\u00b2".encode(), "\u0130".encode()]
 CONF_WORDS = [*_TEXT_WORDS, b"\ninclude ", b"\nuser ", *[f"\n{directive.name} ".encode() for directive in DIRECTIVES]]
-_RULES = (
-    "on off nopass resetpass reset allkeys resetkeys allchannels resetchannels allcommands nocommands clearselectors ( ) ~ %R~ & > < # !"
-)
-ACL_WORDS = [*_TEXT_WORDS, b"\nuser ", b"|", *[f" {rule}".encode() for rule in [*_RULES.split(), *[f"-@{name}" for name in CATEGORIES]]]]
+_RULES = "on off nopass resetpass reset allkeys resetkeys allchannels resetchannels allcommands nocommands clearselectors ( ) ~ %R~ & > < # !"
+ACL_WORDS = [
+    *_TEXT_WORDS,
+    b"\nuser ",
+    b"|",
+    *[f" {rule}".encode() for rule in [*_RULES.split(), *[f"-@{name}" for name in CATEGORIES]]],
+]
 _ADDRESS = MemberAddress(host="127.0.0.1", port=7001, cluster_port=17001, node="ab" * 20)
 _NEXT_FILE = b"\n---\n"
 
@@ -204,7 +252,9 @@ def _as_people_save(text: str) -> list[bytes]:
 def conf_seeds() -> list[bytes]:
     defaults = Settings()
     lines = [line_for(each.name, each.words(defaults.value(each))) + "\n" for each in DIRECTIVES]
-    cluster = 'cluster-nodes a:1 [::1]:2@3/z b:4\nconflict-resolution-prefix "s\\x41" siblings\nuser a on >b (~c +get)\n'
+    cluster = (
+        'cluster-nodes a:1 [::1]:2@3/z b:4\nconflict-resolution-prefix "s\\x41" siblings\nuser a on >b (~c +get)\n'
+    )
     included = b"include 1\nport 1" + _NEXT_FILE + b"include [2]*\ninclude 2" + _NEXT_FILE + b"maxmemory 1gb"
     some = ["".join(lines[start : start + 6]).encode() for start in range(0, len(lines), 6)]
     return [*some, cluster.encode(), included, *_as_people_save("# A node\nport 7001\nrequirepass 'a b'\n")]

@@ -70,7 +70,9 @@ def damaged_message(body: bytes, rng: random.Random) -> bytes:
         case 3 | 4 | 5 | 6 | 7 | 8 if isinstance(part, bytes):
             container[place] = _damaged_field(part, rng)
         case 3 | 4 | 5 if type(part) is int:
-            container[place] = min(max(part + rng.choice((-1, 1, 1 << 16, 1 << 40)), min(ODD_NUMBERS)), max(ODD_NUMBERS))
+            container[place] = min(
+                max(part + rng.choice((-1, 1, 1 << 16, 1 << 40)), min(ODD_NUMBERS)), max(ODD_NUMBERS)
+            )
         case _:
             container[place] = rng.choice(ODD_BY_TYPE.get(type(part), ODD))
     return b"".join(map(msgspec.msgpack.encode, message))[:INPUT_BYTES_MAX]

@@ -15,7 +15,14 @@ from respkv.simulation.scenario import Scenario
 from respkv.simulation.world import World
 from respkv.storage import log_format
 from respkv.storage.log import CommitLog
-from respkv.storage.log_format import LOG_WRITES, MARK_BYTES, RECORD_OVERHEAD_BYTES, SEGMENT_HEADER_BYTES, Mark, SegmentHeader
+from respkv.storage.log_format import (
+    LOG_WRITES,
+    MARK_BYTES,
+    RECORD_OVERHEAD_BYTES,
+    SEGMENT_HEADER_BYTES,
+    Mark,
+    SegmentHeader,
+)
 from respkv.storage.log_recovery import LogRecovery
 from respkv.storage.mark import MARK_NAME, SLOT_BYTES
 from tools.fuzzing.checks import check_node, no_refusal
@@ -62,7 +69,10 @@ def _sealed(content: bytes, size: int) -> bytes:
 def _sealed_segment(content: bytes, number: int) -> bytes:
     sealed, seed = bytearray(_sealed(content, SEGMENT_HEADER_BYTES)), log_format.segment_seed(_SALT, number)
     at = len(content) - RECORD_OVERHEAD_BYTES + 1
-    while len(content) > SEGMENT_HEADER_BYTES and (at := content.rfind(log_format.RECORD_MAGIC_BYTES, SEGMENT_HEADER_BYTES, at + 1)) > 0:
+    while (
+        len(content) > SEGMENT_HEADER_BYTES
+        and (at := content.rfind(log_format.RECORD_MAGIC_BYTES, SEGMENT_HEADER_BYTES, at + 1)) > 0
+    ):
         _, kind, _, size, checksum = log_format.parse_record_header(content, at)
         start = at + RECORD_OVERHEAD_BYTES
         if not checksum:
@@ -73,15 +83,23 @@ def _sealed_segment(content: bytes, number: int) -> bytes:
 
 def log_seeds() -> list[bytes]:
     records = b"".join(
-        log_format.pack_record_header(body, kind=LOG_WRITES, seed=0, offset=0)[:-8] + _BLANK + body for body in (b"a", b"bc")
+        log_format.pack_record_header(body, kind=LOG_WRITES, seed=0, offset=0)[:-8] + _BLANK + body
+        for body in (b"a", b"bc")
     )
     size = len(records)
-    segments = [SegmentHeader(number + 1, number * size, _SALT, _OWNER).pack()[:-8] + _BLANK + records for number in range(3)]
+    segments = [
+        SegmentHeader(number + 1, number * size, _SALT, _OWNER).pack()[:-8] + _BLANK + records for number in range(3)
+    ]
 
     def marks(first: int, position: int) -> bytes:
-        return b"".join(Mark(sequence, first, (first - 1) * size, position, _SALT, _OWNER).pack()[:-8] + _BLANK for sequence in (6, 7))
+        return b"".join(
+            Mark(sequence, first, (first - 1) * size, position, _SALT, _OWNER).pack()[:-8] + _BLANK
+            for sequence in (6, 7)
+        )
 
-    return [_NEXT_FILE.join([each, *segments]) for each in (marks(1, 3 * size), marks(1, size), marks(2, 2 * size), b"")]
+    return [
+        _NEXT_FILE.join([each, *segments]) for each in (marks(1, 3 * size), marks(1, size), marks(2, 2 * size), b"")
+    ]
 
 
 # --- the bodies of records
@@ -129,7 +147,10 @@ def replay_records(data: bytes) -> None:
     with no_refusal():
         client = Reader(world, process)
         for key, kind in zip(keys, client.ask(*[[b"TYPE", key] for key in keys]), strict=True):
-            uses = [use.encode().split() for use in ("DUMP", "PTTL", *_USES.get(kind if isinstance(kind, bytes) else b"", ()))]
+            uses = [
+                use.encode().split()
+                for use in ("DUMP", "PTTL", *_USES.get(kind if isinstance(kind, bytes) else b"", ()))
+            ]
             client.ask([b"RESPKV", b"KEY", key], *[[name, key, *arguments] for name, *arguments in uses])
         ask(world, 0, "SET other v; SAVE")
     check_node(world, process)

@@ -60,5 +60,7 @@ TARGETS = {
     "link": Target(cluster.read_link, (PeerProtocolError,), cluster.link_seeds),
     "frames": Target(cluster.receive_frames, (), cluster.frame_seeds, cluster.damaged_conversation, is_structured=True),
     "log": Target(storage.recover_log, (ConfigurationError,), storage.log_seeds, _with(storage.LOG_WORDS)),
-    "records": Target(storage.replay_records, (DamageError,), storage.record_seeds, storage.damaged_records, is_structured=True),
+    "records": Target(
+        storage.replay_records, (DamageError,), storage.record_seeds, storage.damaged_records, is_structured=True
+    ),
 }

@@ -1,4 +1,7 @@
-"""Formats what the nodes count for Prometheus: base units, `_total` for counters, and the label `node` for each node. Pure."""
+"""Formats what the nodes count for Prometheus: base units, `_total` for counters, and the label `node` for each node.
+
+Pure.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,11 @@ COUNTERS: Final = (
     Field("respkv_reads_refused", "Reads refused with NOQUORUM.", ("respkv_reads_refused",)),
     Field("respkv_writes_refused", "Writes refused with NOQUORUM.", ("respkv_writes_refused",)),
     Field("respkv_read_timeouts", "Batches of reads that got too few answers in time.", ("respkv_read_timeouts",)),
-    Field("respkv_write_timeouts", "Batches of writes that got too few acknowledgements in time.", ("respkv_write_timeouts",)),
+    Field(
+        "respkv_write_timeouts",
+        "Batches of writes that got too few acknowledgements in time.",
+        ("respkv_write_timeouts",),
+    ),
     Field("respkv_error_replies", "Errors returned to clients.", ("total_error_replies",)),
     Field("respkv_read_repairs", "Keys that reads found to differ, and repaired.", ("respkv_read_repairs",)),
     Field("respkv_keys_repaired", "Keys repaired after comparing hash trees.", ("respkv_keys_repaired",)),
@@ -51,7 +58,11 @@ COUNTERS: Final = (
 GAUGES: Final = (
     Field("respkv_uptime_seconds", "Time since the start of the process.", ("uptime_in_seconds",)),
     Field("respkv_clients", "Connected clients.", ("connected_clients",)),
-    Field("respkv_nodes_counting", "Nodes whose answers count for quorums, as this node sees it.", ("respkv_nodes_counting",)),
+    Field(
+        "respkv_nodes_counting",
+        "Nodes whose answers count for quorums, as this node sees it.",
+        ("respkv_nodes_counting",),
+    ),
     Field("respkv_hints_held", "Hints that this node keeps for others.", ("respkv_hints_held",)),
     Field("respkv_keys_with_siblings", "Keys with several concurrent values.", ("respkv_keys_with_siblings",)),
     Field("respkv_memory_bytes", "Memory of the process.", ("used_memory",)),
@@ -63,9 +74,18 @@ GAUGES: Final = (
 )
 HISTOGRAMS: Final = {
     "reads": ("respkv_read_duration_seconds", "How long reads waited for their quorum, one observation for each key."),
-    "writes": ("respkv_write_duration_seconds", "How long writes waited for their quorum, one observation for each key."),
-    "replica_reads": ("respkv_replica_read_duration_seconds", "How long other replicas took to answer batches of reads."),
-    "replica_writes": ("respkv_replica_write_duration_seconds", "How long other replicas took to acknowledge batches of writes."),
+    "writes": (
+        "respkv_write_duration_seconds",
+        "How long writes waited for their quorum, one observation for each key.",
+    ),
+    "replica_reads": (
+        "respkv_replica_read_duration_seconds",
+        "How long other replicas took to answer batches of reads.",
+    ),
+    "replica_writes": (
+        "respkv_replica_write_duration_seconds",
+        "How long other replicas took to acknowledge batches of writes.",
+    ),
 }
 
 
@@ -81,8 +101,12 @@ class _Readings(Collector):
 
     def collect(self) -> Iterator[Metric]:
         up = GaugeMetricFamily("respkv_up", "Whether the node answers.", labels=["node"])
-        waiting = GaugeMetricFamily("respkv_hints_waiting", "Hints that all nodes together keep for this one.", labels=["node"])
-        release = GaugeMetricFamily("respkv_release_info", "1, with the version of respkv as a label.", labels=["node", "release"])
+        waiting = GaugeMetricFamily(
+            "respkv_hints_waiting", "Hints that all nodes together keep for this one.", labels=["node"]
+        )
+        release = GaugeMetricFamily(
+            "respkv_release_info", "1, with the version of respkv as a label.", labels=["node", "release"]
+        )
         newest = GaugeMetricFamily("respkv_format_newest", "The newest format that the node reads.", labels=["node"])
         for node in self._nodes:
             name = _label(node)
@@ -114,7 +138,10 @@ class _Readings(Collector):
 
 def _cumulative(pairs: Iterable[tuple[int, int]]) -> list[tuple[str, float]]:
     pairs = list(pairs)
-    steps = [(str(bound_s), sum(count for us, count in pairs if us * MICROSECONDS <= bound_s)) for bound_s in HISTOGRAM_BOUNDS_S]
+    steps = [
+        (str(bound_s), sum(count for us, count in pairs if us * MICROSECONDS <= bound_s))
+        for bound_s in HISTOGRAM_BOUNDS_S
+    ]
     return [*steps, ("+Inf", sum(count for _, count in pairs))]
 
 

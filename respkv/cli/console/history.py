@@ -57,7 +57,9 @@ class History:
         """Add the readings of one moment, and how many hints wait for all nodes."""
         if self._readings:
             then, before = self._readings[-1]
-            self._points.append({"time": now, "hints": hints, **figures(before, readings, elapsed_s=max(now - then, 0.001))})
+            self._points.append(
+                {"time": now, "hints": hints, **figures(before, readings, elapsed_s=max(now - then, 0.001))}
+            )
         self._readings.append((now, readings))
 
     def series(self) -> dict[str, list[float | None]]:
@@ -89,7 +91,11 @@ def figures(before: Readings, now: Readings, *, elapsed_s: float) -> dict[str, f
 
 def _percentiles(before: Readings, now: Readings) -> dict[str, float | None]:
     histograms = {kind: _counted(kind, before, now) for kind in ("reads", "writes")}
-    return {f"{kind}_{label}_ms": _quantile_ms(histograms[kind], ratio) for kind in histograms for label, ratio in PERCENTILES}
+    return {
+        f"{kind}_{label}_ms": _quantile_ms(histograms[kind], ratio)
+        for kind in histograms
+        for label, ratio in PERCENTILES
+    }
 
 
 def separated(readings: Readings) -> list[tuple[str, str]]:

@@ -1,4 +1,7 @@
-"""`respkv metrics`: serves only the figures for Prometheus. Unlike the page, they change nothing, so other machines may fetch them."""
+"""`respkv metrics`: serves only the figures for Prometheus.
+
+Unlike the page, they change nothing, so other machines may fetch them.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,9 @@ def run_metrics(address: Address, *, host: str, port: int) -> int:
     try:
         listener = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
     except OSError as error:
-        raise RefusedError(f"cannot listen on {host_and_port(host, port)}: {str(error.strerror).partition(' (')[0]}") from None
+        raise RefusedError(
+            f"cannot listen on {host_and_port(host, port)}: {str(error.strerror).partition(' (')[0]}"
+        ) from None
     trio.run(_serve, Sampler(address), listener)
     return EXIT_OK
 
@@ -44,7 +49,9 @@ async def _serve(sampler: Sampler, listener: socket.socket) -> None:
     with trio.open_signal_receiver(*STOP_SIGNALS) as signals:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(sampler.run)
-            (place,) = await nursery.start(serve, Starlette(routes=[Route("/metrics", partial(_answer, sampler))]), config)
+            (place,) = await nursery.start(
+                serve, Starlette(routes=[Route("/metrics", partial(_answer, sampler))]), config
+            )
             print(f"{place}/metrics", flush=True)
             async for _ in signals:
                 nursery.cancel_scope.cancel()

@@ -107,10 +107,17 @@ class Sampler:
         return self.history.percentiles(since=max(self._quorums_since, time.time_ns() / 1e9 - MEASURED_S))
 
     def _predict(self, status: Status) -> list[Cost]:
-        reads, writes, network = (self.history.latencies(name, since=0) for name in ("replica_reads", "replica_writes", "network"))
+        reads, writes, network = (
+            self.history.latencies(name, since=0) for name in ("replica_reads", "replica_writes", "network")
+        )
         members = sum(node.standing == "member" for node in status.nodes)
         # With R=1 or W=1 few round trips of one kind are measured. Both kinds are similar.
-        return predict(Delays(reads or writes, writes or reads, network), replicas=status.cluster.n, nodes=max(members, 1), rng=self._rng)
+        return predict(
+            Delays(reads or writes, writes or reads, network),
+            replicas=status.cluster.n,
+            nodes=max(members, 1),
+            rng=self._rng,
+        )
 
     def _note_quorums(self, now: float) -> None:
         """Begin to measure anew after a change of the quorums."""

@@ -1,11 +1,13 @@
 """Predicts what each choice of R and W costs, from measured delays. Pure.
 
-The method is that of "Probabilistically Bounded Staleness for Practical Partial Quorums" (Bailis et al., 2012): draw the delays of many
-writes, each followed by a read, and count how often the read meets none of the replicas that already have the write.
+The method is that of "Probabilistically Bounded Staleness for Practical Partial Quorums" (Bailis et al., 2012): draw
+the delays of many writes, each followed by a read, and count how often the read meets none of the replicas that already
+have the write.
 
-Assumptions: all replicas are up, and delays are independent. A client reads as soon as it has the reply to its write, and is as near to its
-node as the nearest other node is. A busy replica handles what arrives in the order in which it arrives, so only the network decides whether
-a read overtakes a write. A node that has the key counts itself first, and a read asks R replicas.
+Assumptions: all replicas are up, and delays are independent. A client reads as soon as it has the reply to its write,
+and is as near to its node as the nearest other node is. A busy replica handles what arrives in the order in which it
+arrives, so only the network decides whether a read overtakes a write. A node that has the key counts itself first, and
+a read asks R replicas.
 """
 
 from __future__ import annotations

@@ -47,7 +47,9 @@ class Traffic:
     def _send(self, nodes: Sequence[Node]) -> None:
         end = time.monotonic() + BURST_S
         while (now := time.monotonic()) < end:
-            writer, reader = (self._client_of(node.host, node.port) for node in (self._rng.choice(nodes), self._rng.choice(nodes)))
+            writer, reader = (
+                self._client_of(node.host, node.port) for node in (self._rng.choice(nodes), self._rng.choice(nodes))
+            )
             self._number += 1
             key = f"respkv-console:{self._number % KEYS}"
             try:

@@ -1,9 +1,9 @@
 """Serves the page, its data and the metrics for Prometheus.
 
-Rule 1: it listens on the loopback interface only, and answers only requests for a loopback name. Otherwise another site could read the
-answers, by letting its own name lead to this address (DNS rebinding).
-Rule 2: everything but the files of the page and the metrics needs the token, which is only in the address that the command prints. So
-neither other sites nor other users of the machine can change the cluster.
+Rule 1: it listens on the loopback interface only, and answers only requests for a loopback name. Otherwise another site
+could read the answers, by letting its own name lead to this address (DNS rebinding).
+Rule 2: everything but the files of the page and the metrics needs the token, which is only in the address that the
+command prints. So neither other sites nor other users of the machine can change the cluster.
 """
 
 from __future__ import annotations
@@ -75,7 +75,9 @@ class Console:
             *(Route(path, partial(self._guarded, answer)) for path, answer in reads.items()),
             *(Route(path, partial(self._guarded, answer), methods=["POST"]) for path, answer in changes.items()),
         ]
-        return Starlette(routes=routes, middleware=[Middleware(TrustedHostMiddleware, allowed_hosts=list(NAMES), www_redirect=False)])
+        return Starlette(
+            routes=routes, middleware=[Middleware(TrustedHostMiddleware, allowed_hosts=list(NAMES), www_redirect=False)]
+        )
 
     async def _guarded(self, answer: Answer, request: Request) -> Response:
         """Check where a request comes from, and answer it as JSON."""
@@ -103,7 +105,9 @@ class Console:
             "status": sampler.status,
             "notes": []
             if sampler.problem or not sampler.status
-            else [note.partition("] ")[2] for note in map(str, warnings(sampler.status) + release_notes(sampler.status))],
+            else [
+                note.partition("] ")[2] for note in map(str, warnings(sampler.status) + release_notes(sampler.status))
+            ],
             "memory": {node: reading.total(["used_memory"]) for node, reading in latest.items()},
             "controllable": [node.id for node in sampler.nodes if self._controls.find(node)],
             "separated": separated(latest),
@@ -121,7 +125,9 @@ class Console:
     async def key(self, request: Request) -> object:
         """Return where a key is stored, and what each replica has."""
         name = request.query_params.get("name", "")
-        reply = await trio.to_thread.run_sync(self._sampler.ask, "RESPKV", "KEY", name.encode("utf-8", "surrogateescape"))
+        reply = await trio.to_thread.run_sync(
+            self._sampler.ask, "RESPKV", "KEY", name.encode("utf-8", "surrogateescape")
+        )
         return msgspec.Raw(reply)
 
     async def settings(self, request: Request) -> None:
@@ -168,7 +174,9 @@ class Console:
 
 def metrics_of(sampler: Sampler) -> Response:
     """Return the last readings of all nodes for Prometheus."""
-    return Response(exposition(sampler.nodes, sampler.history.latest), headers=HEADERS | {"Content-Type": CONTENT_TYPE_LATEST})
+    return Response(
+        exposition(sampler.nodes, sampler.history.latest), headers=HEADERS | {"Content-Type": CONTENT_TYPE_LATEST}
+    )
 
 
 async def _send_file(name: str, request: Request) -> Response:
@@ -195,6 +203,9 @@ async def _serve(address: Address, port: int) -> None:
             nursery.start_soon(sampler.run)
             nursery.start_soon(sampler.traffic.run, lambda: sampler.nodes)
             (place,) = await nursery.start(serve, Console(sampler, token).app(), config)
-            print(f"{place}/#{token}\n\nOpen this address in a browser. Ctrl-C ends the console; the nodes go on.", flush=True)
+            print(
+                f"{place}/#{token}\n\nOpen this address in a browser. Ctrl-C ends the console; the nodes go on.",
+                flush=True,
+            )
             async for _ in signals:
                 nursery.cancel_scope.cancel()

@@ -134,7 +134,10 @@ def _describe(held: KeyState | None, newest: bytes, seen: Seen, *, now_ms: int) 
     if records.is_collection(newest):
         lacks_ms = _lacks_ms(context_of(record), seen)
         is_equal = lacks_ms is None
-    fields: dict[str, Any] = {"state": "in step" if is_equal else "stale" if record else "missing", "hints_for": held.hints}
+    fields: dict[str, Any] = {
+        "state": "in step" if is_equal else "stale" if record else "missing",
+        "hints_for": held.hints,
+    }
     fields["lacks_ms"] = lacks_ms
     if record:
         fields |= {
@@ -145,7 +148,11 @@ def _describe(held: KeyState | None, newest: bytes, seen: Seen, *, now_ms: int) 
     if records.is_visible(record, now_ms):
         expires_at, value = records.expiry_of(record, now_ms), records.value_of(record, now_ms)
         ttl_ms = -1 if expires_at is None else max(expires_at - now_ms, 0)
-        fields |= {"type": records.type_name(record), "size": held.size if value is None else len(value), "ttl_ms": ttl_ms}
+        fields |= {
+            "type": records.type_name(record),
+            "size": held.size if value is None else len(value),
+            "ttl_ms": ttl_ms,
+        }
     return fields
 
 
@@ -241,7 +248,9 @@ def respkv_last(request: Request) -> bytes:
         return encode(None, request.resp)
     if isinstance(last, str):
         return encode({"kind": "passed on", "node": last}, request.resp)
-    batches = [_describe_batch(batch) | legacy.batch_fields(batch) for batch in (last if isinstance(last, list) else [last])]
+    batches = [
+        _describe_batch(batch) | legacy.batch_fields(batch) for batch in (last if isinstance(last, list) else [last])
+    ]
     # A command with several keys can have several batches. Show the one that is furthest from its quorum.
     return encode(min(batches, key=lambda batch: batch["answered"] - batch["needed"]), request.resp)
 
@@ -278,7 +287,9 @@ def respkv_status(request: Request) -> bytes:
     ring, table, members = context.cluster.ring, context.coordinator.table, members_by_id(context)
     standing = standings(context)
     present = [member for node, member in members.items() if standing[node] != "left"]
-    agreed = sum(member.application.get(RING_EPOCH) == ring.epoch and member.state is MemberState.UP for member in present)
+    agreed = sum(
+        member.application.get(RING_EPOCH) == ring.epoch and member.state is MemberState.UP for member in present
+    )
     down = {node for node, member in members.items() if state_name(member) == "down"}
     short = sum(not down.isdisjoint(table.primaries(partition)) for partition in range(ring.size)) if down else 0
     cluster = Cluster(
@@ -312,7 +323,9 @@ def respkv_status(request: Request) -> bytes:
                 bytes=published.get(BYTES),
                 hints_held_for=outstanding.get(node, 0),
                 phi=round(member.phi, 2),
-                uptime_s=None if node in down or not member.generation else max(context.turn.wall_ms - member.generation, 0) // 1000,
+                uptime_s=None
+                if node in down or not member.generation
+                else max(context.turn.wall_ms - member.generation, 0) // 1000,
                 zone=zones[node],
                 rebuilding=bool(published.get(REBUILDING)),
                 refuses_writes=str(published.get(REFUSES) or "").removeprefix(STOPPING),

@@ -19,7 +19,10 @@ def members_by_id(context: Context) -> dict[NodeId, MemberView]:
     """Return the members of the ring, ordered by address."""
     ring = context.cluster.members
     found = [member for member in context.membership.members(context.turn.now) if member.address.node in ring]
-    return {member.address.node: member for member in sorted(found, key=lambda member: (member.address.host, member.address.port))}
+    return {
+        member.address.node: member
+        for member in sorted(found, key=lambda member: (member.address.host, member.address.port))
+    }
 
 
 def find_node(context: Context, word: bytes) -> NodeId:
@@ -79,7 +82,9 @@ def change_progress(context: Context) -> Change | None:
         elif percent < 100:
             waits_for.append(node[:8])
             elapsed_s = context.turn.wall_ms // 1000 - int(published(node, MOVES_SINCE) or 0)
-            left_s = max(left_s, elapsed_s * (100 - percent) / percent if percent and elapsed_s >= ESTIMATE_S_MIN else math.inf)
+            left_s = max(
+                left_s, elapsed_s * (100 - percent) / percent if percent and elapsed_s >= ESTIMATE_S_MIN else math.inf
+            )
     if ring.stage != COPY and (missing := _missing_sources(context)):
         waits_for = [node[:8] for node in missing]
     return Change(

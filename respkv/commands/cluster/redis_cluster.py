@@ -1,11 +1,13 @@
 """CLUSTER: shows the ring in the form of Redis Cluster.
 
-Rule 1: the master of a partition is the first live node of its preference list. So clients that follow the map talk straight to a
-replica, and to another one when it dies.
+Rule 1: the master of a partition is the first live node of its preference list. So clients that follow the map talk
+straight to a replica, and to another one when it dies.
 Rule 2: all nodes that see the same ring and the same live members return the same map, except for the flag `myself`.
-Rule 3: CLUSTER SLOTS lists each node as a master before it lists it as a replica, because redis-py keeps the first role that it sees.
-Rule 4: CLUSTER SHARDS lists a node that is down in the shard of a live one, as Redis lists a former master after a failover. go-redis sends
-commands such as PING, DBSIZE and FLUSHALL to the master of every shard, even of one without slots, and fails if that is down.
+Rule 3: CLUSTER SLOTS lists each node as a master before it lists it as a replica, because redis-py keeps the first role
+that it sees.
+Rule 4: CLUSTER SHARDS lists a node that is down in the shard of a live one, as Redis lists a former master after a
+failover. go-redis sends commands such as PING, DBSIZE and FLUSHALL to the master of every shard, even of one without
+slots, and fails if that is down.
 """
 
 from __future__ import annotations
@@ -108,7 +110,9 @@ def cluster_nodes(request: Request) -> bytes:
         shown = "".join(f" {first}-{last}" if last > first else f" {first}" for first, last in slots[node])
         # The times of pings and pongs are 0, because they would differ from node to node.
         epoch = context.cluster.ring.epoch
-        lines.append(f"{node} {_host(member)}:{ports[node]}@{address.cluster_port} {flags} - 0 0 {epoch} {link}{shown}\n")
+        lines.append(
+            f"{node} {_host(member)}:{ports[node]}@{address.cluster_port} {flags} - 0 0 {epoch} {link}{shown}\n"
+        )
     return verbatim("".join(lines), request.resp)
 
 
@@ -136,7 +140,9 @@ def cluster_shards(request: Request) -> bytes:
             shards[node] = [description]
     if shards:
         next(iter(shards.values())).extend(failed)
-    reply = [{"slots": [slot for ends in slots[node] for slot in ends], "nodes": nodes} for node, nodes in shards.items()]
+    reply = [
+        {"slots": [slot for ends in slots[node] for slot in ends], "nodes": nodes} for node, nodes in shards.items()
+    ]
     return encode(reply, request.resp)
 
 
@@ -146,23 +152,33 @@ def cluster_slots(request: Request) -> bytes:
     context, resp = request.context, request.resp
     members = members_by_id(context)
     places = [(node, _host(members[node]), port) for node, port in ports_for(request, members).items()]
-    reply: bytes = context.cached(f"slots {resp}", (context.coordinator.table, places), lambda: _encode_slots(context, places, resp))
+    reply: bytes = context.cached(
+        f"slots {resp}", (context.coordinator.table, places), lambda: _encode_slots(context, places, resp)
+    )
     return reply
 
 
 def _host(member: MemberView) -> str:
-    """Return the address of a node for clients. If it only knows that it listens on all, they use the one by which they have found it."""
+    """Return the address of a node for clients.
+
+    If it only knows that it listens on all, they use the one by which they have found it.
+    """
     return "" if is_wildcard(member.address.host) else member.address.host
 
 
 def _encode_slots(context: Context, places: list[tuple[NodeId, str, int]], resp: int) -> bytes:
     table = context.coordinator.table
-    encoded = {node: array([bulk(host.encode()), integer(port), bulk(node.encode()), mapping([], resp)]) for node, host, port in places}
+    encoded = {
+        node: array([bulk(host.encode()), integer(port), bulk(node.encode()), mapping([], resp)])
+        for node, host, port in places
+    }
     live = [
         (master, *(node for node in table.primaries(partition) if node != master and node in table.usable))
         for partition, master in enumerate(table.first_live)
     ]
-    introductions: dict[NodeId, bytes] = {}  # The first range of each master, listed first and without replicas: rule 3.
+    introductions: dict[
+        NodeId, bytes
+    ] = {}  # The first range of each master, listed first and without replicas: rule 3.
     rest = []
     for first, last, nodes in _join(live):
         slots = [integer(first), integer(last)]

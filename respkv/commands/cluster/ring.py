@@ -1,7 +1,7 @@
-"""Commands that change the ring: members leave, come back or are forgotten. Data moves afterwards, as `repair.ring_changes` decides.
+"""Commands that change the ring: members leave, come back or are forgotten.
 
-Each command can show its PLAN first. With EPOCH it is refused if the ring has changed since the plan was made, and without EPOCH if it
-changes at the same moment.
+Data moves afterwards, as `repair.ring_changes` decides. Each command can show its PLAN first. With EPOCH it is refused
+if the ring has changed since the plan was made, and without EPOCH if it changes at the same moment.
 """
 
 from __future__ import annotations
@@ -101,7 +101,9 @@ def respkv_recover(request: Request) -> Steps:
         raise ClientError(f"{', '.join(alive)} is not lost: it can be reached")
     away = sorted(node[:8] for node in context.cluster.ring.voters - lost - context.live.usable())
     if away:
-        raise ClientError(f"{', '.join(away)} cannot be reached either: start it, or name it, too, if it is lost for ever")
+        raise ClientError(
+            f"{', '.join(away)} cannot be reached either: start it, or name it, too, if it is lost for ever"
+        )
     if options:
         return _show_plan(context, context.cluster.ring.without(lost), lost=lost)
     return context.ring_paxos.change(lambda ring: ring.without(lost), lost=lost)
@@ -149,7 +151,8 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
     """Show the plan for a ring in which some members have new weights, or have it chosen."""
 
     def changed(present: Ring) -> Ring:
-        # Newcomers may leave before they hold anything, because one may have died. Then the partitions are divided anew.
+        # Newcomers may leave before they hold anything, because one may have died. Then the partitions are divided
+        # anew.
         has_part = weights.keys() & present.nodes(set().union(*present.different_sets))
         is_retreat = bool(weights) and not any(weights.values()) and not has_part
         if present.stage and not is_retreat:
@@ -167,7 +170,9 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
         case [b"EPOCH", number]:
             epoch = parse_integer(number)
             if epoch != ring.epoch:
-                raise ClientError(f"the ring is now of epoch {ring.epoch}, and the plan was for {epoch}; nothing was changed")
+                raise ClientError(
+                    f"the ring is now of epoch {ring.epoch}, and the plan was for {epoch}; nothing was changed"
+                )
         case []:
             pass
         case _:
@@ -195,7 +200,9 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
         copies=copies,
         bytes=stored * copies // max(sum(before.values()), 1),
         replicas=count,
-        crowded=sum(len({zones[place] for place in replicas}) < min(count, len(set(zones))) for replicas in planned.sets),
+        crowded=sum(
+            len({zones[place] for place in replicas}) < min(count, len(set(zones))) for replicas in planned.sets
+        ),
         nodes=[
             Share(
                 id=member.node,

@@ -18,7 +18,8 @@ from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, PONG, RESET, bulk, bulks, encode
 
 HELLO_VERSION = "7.4.0"
-"""redis-py caches replies only if HELLO says that the server has this version. Tools that ask which commands there are look at INFO."""
+"""redis-py caches replies only if HELLO says that the server has this version. Tools that ask which commands there are
+look at INFO."""
 _OPENING = "noscript loading stale fast no_auth allow_busy"
 
 
@@ -62,7 +63,9 @@ def hello(request: Request) -> bytes:
     name = client.name
     credentials: Sequence[bytes] = ()
     counts = {b"AUTH": 2, b"SETNAME": 1}
-    for option, arguments in options_in(words, counts, error=lambda word: ClientError(f"Syntax error in HELLO option '{as_text(word)}'")):
+    for option, arguments in options_in(
+        words, counts, error=lambda word: ClientError(f"Syntax error in HELLO option '{as_text(word)}'")
+    ):
         if option == b"AUTH":
             credentials = arguments
         else:

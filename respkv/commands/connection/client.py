@@ -137,7 +137,11 @@ def client_kill(request: Request) -> bytes:
     is_old_form = len(words) == 1
     wanted = {b"ADDR": words[0], b"SKIPME": b"NO"} if is_old_form else _parse_filters(words, request.context.users)
     spared = caller if wanted.pop(b"SKIPME", b"YES") == b"YES" else None
-    victims = [client for client in request.context.clients.values() if client is not spared and wanted.items() <= _traits(client).items()]
+    victims = [
+        client
+        for client in request.context.clients.values()
+        if client is not spared and wanted.items() <= _traits(client).items()
+    ]
     for victim in victims:
         if victim is caller:
             # The caller still gets its reply.
@@ -171,7 +175,13 @@ def _parse_filters(words: list[bytes], users: Users) -> Options:
 def _traits(client: Client) -> Options:
     """Return the filters that match a client."""
     address, local_address = client.address.encode(), client.local_address.encode()
-    return {b"ID": client.id, b"ADDR": address, b"LADDR": local_address, b"TYPE": _type_of(client), b"USER": client.user.name}
+    return {
+        b"ID": client.id,
+        b"ADDR": address,
+        b"LADDR": local_address,
+        b"TYPE": _type_of(client),
+        b"USER": client.user.name,
+    }
 
 
 # --- shared by these commands

@@ -70,7 +70,10 @@ def _check(mode: Mode, old: Mode | None) -> None:
     if len(mode.prefixes) + len(old.prefixes if old is not None else ()) > PREFIXES_MAX:
         raise ClientError(f"a client can have at most {PREFIXES_MAX} prefixes")
     for place, prefix in enumerate(mode.prefixes):
-        for others, kind in ((old.prefixes if old is not None else (), "an existing"), (mode.prefixes[place + 1 :], "another provided")):
+        for others, kind in (
+            (old.prefixes if old is not None else (), "an existing"),
+            (mode.prefixes[place + 1 :], "another provided"),
+        ):
             for other in others:
                 if prefix.startswith(other) or other.startswith(prefix):
                     shown, found = (as_text(text) for text in (prefix, other))
@@ -91,7 +94,9 @@ def client_caching(request: Request) -> bytes:
     """Instructs the server whether to track the keys in the next request."""
     mode = request.connection.tracking
     if mode is None:
-        raise ClientError("CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled")
+        raise ClientError(
+            "CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode enabled"
+        )
     answer = parse_choice(request.words[2], (b"YES", b"NO")).decode()
     needed, is_enabled = ("OPTIN", mode.is_optin) if answer == "YES" else ("OPTOUT", mode.is_optout)
     if not is_enabled:

@@ -4,7 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from respkv.commands.shared.expiry import MILLISECONDS, SECONDS, UNIX_MILLISECONDS, UNIX_SECONDS, Unit, are_met, check_conditions, moment
+from respkv.commands.shared.expiry import (
+    MILLISECONDS,
+    SECONDS,
+    UNIX_MILLISECONDS,
+    UNIX_SECONDS,
+    Unit,
+    are_met,
+    check_conditions,
+    moment,
+)
 from respkv.engine.declare import key_command, read_command
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX
@@ -52,8 +61,12 @@ _UNITS: Final[dict[bytes, Unit]] = {
 }
 
 
-@key_command(f"PEXPIREAT key unix-time-milliseconds:unix-time {_CONDITION}", flags="write fast", group="generic", since="2.6.0")
-@key_command(f"EXPIREAT key unix-time-seconds:unix-time {_CONDITION}", flags="write fast", group="generic", since="1.2.0")
+@key_command(
+    f"PEXPIREAT key unix-time-milliseconds:unix-time {_CONDITION}", flags="write fast", group="generic", since="2.6.0"
+)
+@key_command(
+    f"EXPIREAT key unix-time-seconds:unix-time {_CONDITION}", flags="write fast", group="generic", since="1.2.0"
+)
 @key_command(f"PEXPIRE key milliseconds:integer {_CONDITION}", flags="write fast", group="generic", since="2.6.0")
 @key_command(f"EXPIRE key seconds:integer {_CONDITION}", flags="write fast", group="generic")
 def expire(db: Keyspace, words: list[bytes]) -> bytes:

@@ -1,9 +1,10 @@
 """Count the keys of partitions at a read quorum, without reading the keys where that can be avoided.
 
-Rule 1: replicas whose hash trees have the same root hold the same keys, so either count is right. Equal counts alone prove nothing.
+Rule 1: replicas whose hash trees have the same root hold the same keys, so either count is right. Equal counts alone
+prove nothing.
 Rule 2: replicas that still differ after a few rounds, and so not by writes on their way, list their keys as for SCAN.
-Rule 3: under load, trees lag and roots keep changing. Replicas that are in step (see `LiveNodes.are_in_step`) differ only by those writes,
-so their counts are used without waiting for that to end.
+Rule 3: under load, trees lag and roots keep changing. Replicas that are in step (see `LiveNodes.are_in_step`) differ
+only by those writes, so their counts are used without waiting for that to end.
 """
 
 from __future__ import annotations
@@ -31,7 +32,10 @@ _decode_counts = codec.decoder(PartitionCount)
 
 
 class Counted(NamedTuple):
-    """What the readers have of some partitions. That is a single one, unless a reader has an earlier release and tells only sums."""
+    """What the readers have of some partitions.
+
+    That is a single one, unless a reader has an earlier release and tells only sums.
+    """
 
     readers: Readers
     counts: tuple[int, ...]
@@ -49,7 +53,9 @@ def count_keys(walk: Walk, partitions: Sequence[int]) -> Generator[Step, Any, in
     for number in range(ROUNDS_MAX):
         if not left:
             break
-        is_thorough = number >= QUICK_ROUNDS or any(len(nodes) > 1 and not live.are_in_step(nodes) for nodes in walk.groups(left)[0])
+        is_thorough = number >= QUICK_ROUNDS or any(
+            len(nodes) > 1 and not live.are_in_step(nodes) for nodes in walk.groups(left)[0]
+        )
         found = yield from ask_counts(walk, left, is_thorough=is_thorough)
         in_step = {readers: live.are_in_step(readers) for readers in {counted.readers for counted in found.values()}}
         asked_count, left = len(left), []
@@ -94,7 +100,9 @@ def ask_counts(walk: Walk, partitions: Iterable[int], *, is_thorough: bool = Fal
     left = list(partitions)
     while left:
         groups, is_mixed = walk.groups(left)
-        found |= yield from (_ask_sums(walk, groups) if is_mixed else _ask_counts(walk, groups, is_thorough=is_thorough))
+        found |= yield from (
+            _ask_sums(walk, groups) if is_mixed else _ask_counts(walk, groups, is_thorough=is_thorough)
+        )
         left = sorted(set(left).difference(chain.from_iterable(found)))
     return found
 
@@ -102,7 +110,9 @@ def ask_counts(walk: Walk, partitions: Iterable[int], *, is_thorough: bool = Fal
 def _ask_counts(walk: Walk, groups: Groups, *, is_thorough: bool) -> Generator[Step, Any, Counts]:
     """Partitions are missing in the result if one of their readers has failed."""
     shares = shares_of(groups)
-    arguments = {node: _encode(CountRequest(walk.role_of(node, share), share, is_thorough)) for node, share in shares.items()}
+    arguments = {
+        node: _encode(CountRequest(walk.role_of(node, share), share, is_thorough)) for node, share in shares.items()
+    }
     answers: dict[NodeId, PartitionCount] = yield from walk.call("census", arguments, _decode_counts)
     for node, answer in answers.items():
         if not len(answer.counts) == len(answer.roots) == len(shares[node]):

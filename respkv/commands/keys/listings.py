@@ -1,8 +1,8 @@
 """What replicas answer about the keys of a partition, and how the answers of a read quorum are merged. Pure.
 
 Rule 1: a replica lists deleted and expired keys as well, because another one may still have their values.
-Rule 2: values are not sent. The identities of two copies nearly always show which one is newer. If they do not, the key is disputed, and
-has to be read like any other.
+Rule 2: values are not sent. The identities of two copies nearly always show which one is newer. If they do not, the key
+is disputed, and has to be read like any other.
 """
 
 from __future__ import annotations
@@ -67,7 +67,10 @@ class CountRequest(msgspec.Struct, array_like=True):
 
 
 class PartitionCount(msgspec.Struct, array_like=True):
-    """The number of keys and the root of the hash tree of each partition. A root is None if the tree is not up to date."""
+    """The number of keys and the root of the hash tree of each partition.
+
+    A root is None if the tree is not up to date.
+    """
 
     counts: list[Annotated[int, msgspec.Meta(ge=0)]]
     roots: list[int | None]
@@ -108,7 +111,9 @@ def read_listings(positions: Mapping[int, int], answer: bytes) -> list[Listing]:
     listings = _decode_listings(answer)
     _check_positions(listings, positions)
     for each in listings:
-        if not len(each.keys) == len(each.identities) == len(each.kinds) or not all(map(is_well_formed, each.identities)):
+        if not len(each.keys) == len(each.identities) == len(each.kinds) or not all(
+            map(is_well_formed, each.identities)
+        ):
             raise PeerProtocolError("lists malformed records")
     return listings
 
@@ -128,7 +133,10 @@ def merged(listings: Sequence[Listing], *, kind: int) -> tuple[Piece, list[bytes
     """Return the keys of one type (0: of any) that exist in the range that all listings cover, and the disputed keys."""
     first, piece = listings[0], _common_range(listings)
     disputed: list[bytes] = []
-    if all((each.next_hash, each.keys, each.identities) == (first.next_hash, first.keys, first.identities) for each in listings[1:]):
+    if all(
+        (each.next_hash, each.keys, each.identities) == (first.next_hash, first.keys, first.identities)
+        for each in listings[1:]
+    ):
         piece.keys = [key for key, found in zip(first.keys, first.kinds, strict=True) if found and kind in {0, found}]
         return piece, disputed
     copies: dict[bytes, dict[bytes, int]] = {}
@@ -155,7 +163,9 @@ def merged_names(pieces: Sequence[Piece]) -> tuple[Piece, list[bytes]]:
 
 def _common_range(pieces: Sequence[Piece]) -> Piece:
     """Return an empty piece that ends with the shortest of some that begin at the same hash."""
-    shortest = min(pieces, key=lambda each: (HASH_MAX + 1 if each.next_hash is None else each.next_hash, -each.looked_at))
+    shortest = min(
+        pieces, key=lambda each: (HASH_MAX + 1 if each.next_hash is None else each.next_hash, -each.looked_at)
+    )
     return Piece(shortest.partition, shortest.next_hash, shortest.looked_at, [])
 
 

@@ -18,7 +18,8 @@ from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING,
 
 EMBSTR_BYTES_MAX: Final = 44
 SMALL_NAME_BYTES: Final = 64
-"""A collection is stored as a listpack if none of its elements is longer, and if it does not have too many (see `ENTRIES_MAX`)."""
+"""A collection is stored as a listpack if none of its elements is longer, and if it does not have too many (see
+`ENTRIES_MAX`)."""
 ENTRIES_MAX: Final = {HASH: 512, SET: 128, SORTED_SET: 128}
 INTEGERS_MAX: Final = 512
 LISTPACK_BYTES_MAX: Final = 8192
@@ -48,7 +49,11 @@ def refcount(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("OBJECT|IDLETIME key", flags="readonly", since="2.2.3")
 def idletime(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the time since the last write to a key."""
-    return integer(max(db.now_ms - milliseconds(stamp_of(db.version(words[2]))), 0) // 1000) if db.exists(words[2]) else db.nil
+    return (
+        integer(max(db.now_ms - milliseconds(stamp_of(db.version(words[2]))), 0) // 1000)
+        if db.exists(words[2])
+        else db.nil
+    )
 
 
 @key_command("OBJECT|FREQ key", flags="readonly", since="4.0.0")
@@ -88,7 +93,10 @@ def _encoding_of(part: Part, kind: int) -> bytes:
 
 
 def in_order_of_redis(members: list[bytes]) -> list[bytes]:
-    """Sort the members of a small set of integers. Redis does not promise that, but programs and their tests rely on it."""
+    """Sort the members of a small set of integers.
+
+    Redis does not promise that, but programs and their tests rely on it.
+    """
     return sorted(members, key=int) if _is_intset(members) else members
 
 

@@ -1,6 +1,7 @@
 """Asks the nodes of the cluster for keys, partition by partition.
 
-Rule 1: each partition is asked of as many nodes as a GET of one of its keys would need, and their answers are merged (see `listings`).
+Rule 1: each partition is asked of as many nodes as a GET of one of its keys would need, and their answers are merged
+(see `listings`).
 Rule 2: a round asks for no more rows than a node can look through in a few milliseconds, and ends the turn.
 Rule 3: a position (a partition and a hash in it) means the same on every node, so the next round may ask other nodes.
 """
@@ -78,7 +79,8 @@ class Walk:
     def groups(self, partitions: Iterable[int]) -> tuple[Groups, bool]:
         """Choose a read quorum for each partition. Raises NoQuorumError.
 
-        Also returns whether any reader has an earlier release. Then all have to be asked by its calls, which only primaries answer.
+        Also returns whether any reader has an earlier release. Then all have to be asked by its calls, which only
+        primaries answer.
         """
         context, routes = self.context, self.context.coordinator.table.routes
         by_route: defaultdict[Route, list[int]] = defaultdict(list)
@@ -90,10 +92,14 @@ class Walk:
             context.coordinator.reads.check_partition(numbers[0], self._quorum)
         behind = context.live.behind()
         chosen = {route: self._choose(route, behind=behind) for route in by_route}
-        is_mixed = any(context.membership.application_value(node, FORMAT) is None for node in set().union(*chosen.values()))
+        is_mixed = any(
+            context.membership.application_value(node, FORMAT) is None for node in set().union(*chosen.values())
+        )
         groups: Groups = {}
         for route, readers in chosen.items():
-            groups.setdefault(tuple(node for node in readers if node in route.primary_set or not is_mixed), []).extend(by_route[route])
+            groups.setdefault(tuple(node for node in readers if node in route.primary_set or not is_mixed), []).extend(
+                by_route[route]
+            )
         return groups, is_mixed
 
     def _choose(self, route: Route, *, behind: frozenset[NodeId]) -> Readers:
@@ -101,17 +107,25 @@ class Walk:
         context, quorum = self.context, route.quorum_for(self._quorum)
         prompt = context.membership.prompt()
         able = [context.me, *route.read_peers] if route.local_read else list(route.read_peers)
-        able.sort(key=lambda node: (node in self._avoided, node not in route.primary_set, node not in prompt, node in behind))
+        able.sort(
+            key=lambda node: (node in self._avoided, node not in route.primary_set, node not in prompt, node in behind)
+        )
         chosen = [node for node in able if node in route.primary_set][: max(quorum.pr, 1)]
         chosen += [node for node in able if node not in chosen][: max(quorum.r - len(chosen), 0)]
         if not behind.isdisjoint(chosen):
             # A GET would prefer the fallbacks, which may have what this replica lacks.
-            chosen += [node for node in able if node not in route.primary_set and node not in chosen and node not in self._avoided]
+            chosen += [
+                node
+                for node in able
+                if node not in route.primary_set and node not in chosen and node not in self._avoided
+            ]
         return tuple(chosen)
 
     def role_of(self, node: NodeId, partitions: Iterable[int]) -> Role:
         table = self.context.coordinator.table
-        return Role(table.ring.epoch, [partition for partition in partitions if node not in table.routes[partition].primary_set])
+        return Role(
+            table.ring.epoch, [partition for partition in partitions if node not in table.routes[partition].primary_set]
+        )
 
     # --- Rounds.
 
@@ -126,7 +140,9 @@ class Walk:
         arguments = {}
         for node, share in shares_of(groups).items():
             # All nodes go through the partitions in the same order, so the first one always makes progress.
-            places = [(partition, first_hash) for partition, first_hash in positions.items() if node in readers[partition]]
+            places = [
+                (partition, first_hash) for partition, first_hash in positions.items() if node in readers[partition]
+            ]
             arguments[node] = _encode(
                 ScanRequest(places, rows, self._pattern, self._kind)
                 if is_mixed
@@ -162,7 +178,9 @@ class Walk:
             if reply in _KINDS and self._kind in {0, _KINDS[reply]}:
                 piece.keys.append(key)
 
-    def call(self, name: str, arguments: Mapping[NodeId, bytes], decode: Callable[[bytes], Any]) -> Generator[Step, Any, dict[NodeId, Any]]:
+    def call(
+        self, name: str, arguments: Mapping[NodeId, bytes], decode: Callable[[bytes], Any]
+    ) -> Generator[Step, Any, dict[NodeId, Any]]:
         """Ask nodes. Nodes that fail are missing in the result, and the next calls avoid them."""
         answers: dict[NodeId, Any] = yield Rpc(list(arguments), name, arguments, decode=decode)
         good = {node: answer for node, answer in answers.items() if answer is not None and not is_error(answer)}
@@ -173,9 +191,14 @@ class Walk:
             if self._failures > FAILURES_MAX:
                 node = min(failed)
                 answer = answers[node]
-                reason = "did not answer in time" if answer is None else f"said {answer[1:].strip().decode('utf-8', 'replace')}"
+                reason = (
+                    "did not answer in time"
+                    if answer is None
+                    else f"said {answer[1:].strip().decode('utf-8', 'replace')}"
+                )
                 raise QuorumTimeoutError(f"node {node[:8]} {reason}")
             if None not in answers.values():
-                # They answered with an error, because their view of the ring differs from ours for a moment. Try again soon.
+                # They answered with an error, because their view of the ring differs from ours for a moment. Try again
+                # soon.
                 yield Pause(self.context.turn.now + RETRY_S)
         return good

@@ -10,7 +10,12 @@ from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, ONE, ZERO
 
 
-@key_command("COPY source:key destination:key [DB destination-db:integer] [REPLACE]", flags="write denyoom", group="generic", since="6.2.0")
+@key_command(
+    "COPY source:key destination:key [DB destination-db:integer] [REPLACE]",
+    flags="write denyoom",
+    group="generic",
+    since="6.2.0",
+)
 def copy(db: Keyspace, words: list[bytes]) -> bytes:
     """Copies the value of a key to a new key."""
     replaces = False

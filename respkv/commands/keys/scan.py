@@ -65,7 +65,8 @@ def scan(request: Request) -> Steps:
         asked = dict(islice(left.items(), window))
         window = min(2 * window, WINDOW_MAX)
         pieces = {piece.partition: piece for piece in (yield from walk.round(asked, limit=wanted_count - looked_at))}
-        # The cursor can only stand at one place. So take the pieces in order, up to the first partition that is not complete.
+        # The cursor can only stand at one place. So take the pieces in order, up to the first partition that is not
+        # complete.
         for number in asked:
             piece = pieces.get(number)
             if piece is None:
@@ -98,12 +99,18 @@ def randomkey(request: Request) -> Steps:
     """Returns a random key name from the database."""
     walk, rng = Walk(request), request.context.rng
     counts = yield from ask_counts(walk, partitions_in_scope(request.context))
-    weights = {number: max(counted.counts) / len(group) for group, counted in counts.items() if any(counted.counts) for number in group}
+    weights = {
+        number: max(counted.counts) / len(group)
+        for group, counted in counts.items()
+        if any(counted.counts)
+        for number in group
+    }
     if not weights:
         return request.nil
     (first,) = rng.choices(list(weights), weights=list(weights.values()))
     pieces = yield from walk.round({first: rng.getrandbits(64)}, limit=RANDOM_ROWS)
-    # The hash may be behind the last key, and keys may be deleted or expired. Then go on through all partitions, in growing steps.
+    # The hash may be behind the last key, and keys may be deleted or expired. Then go on through all partitions, in
+    # growing steps.
     pending = dict.fromkeys([first, *rng.sample(list(weights), len(weights))], 0)
     limit = RANDOM_ROWS
     while not (found := [key for piece in pieces for key in piece.keys]) and pending:

@@ -1,4 +1,8 @@
-"""SORT. With BY or GET it reads further keys, which have other leaders. So it runs on copies then (see `engine.plans.cross_partition`)."""
+"""SORT.
+
+With BY or GET it reads further keys, which have other leaders. So it runs on copies then (see
+`engine.plans.cross_partition`).
+"""
 
 from __future__ import annotations
 
@@ -143,7 +147,8 @@ def _sorted(db: Keyspace, elements: list[bytes], options: _Options) -> list[byte
     if options.is_alphabetical:
         # Elements without a weight come first.
         order: dict[bytes, tuple[float, bytes]] = {
-            element: (0.0 if weight is None else 1.0, weight or b"") for element, weight in zip(distinct, weights, strict=True)
+            element: (0.0 if weight is None else 1.0, weight or b"")
+            for element, weight in zip(distinct, weights, strict=True)
         }
     else:
         error = "One or more scores can't be converted into double"

@@ -1,4 +1,7 @@
-"""Fields of replies that earlier releases offered, computed from what replaced them. `subcommands` has their subcommands."""
+"""Fields of replies that earlier releases offered, computed from what replaced them.
+
+`subcommands` has their subcommands.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,9 @@ def note_ignored(context: Context, given: Iterable[str]) -> None:
     noted: set[str] = context.facts.setdefault("ignored_directives", set())
     if names := sorted((IGNORED.keys() & given) - noted):
         noted.update(names)
-        context.turn.events.append(("notice", f"directives of an earlier release are accepted, but have no effect: {', '.join(names)}"))
+        context.turn.events.append(
+            ("notice", f"directives of an earlier release are accepted, but have no effect: {', '.join(names)}")
+        )
 
 
 # --- INFO and RESPKV STATUS
@@ -72,7 +77,11 @@ def _replica_counts(context: Context) -> tuple[int, int]:
     ring, factor = context.cluster.ring, context.settings.replication_factor
 
     def count() -> tuple[int, int]:
-        return (ring.replica_count, min(factor, sum(member.weight > 0 for member in ring.members))) if ring.epoch else (0, 0)
+        return (
+            (ring.replica_count, min(factor, sum(member.weight > 0 for member in ring.members)))
+            if ring.epoch
+            else (0, 0)
+        )
 
     counts: tuple[int, int] = context.cached("replica counts", (ring, factor), count)
     return counts
@@ -159,7 +168,10 @@ def output_tips(name: str) -> list[str]:
 
 
 def key_flags(entry: Command, usual: list[str], line: list[bytes] | None = None) -> list[str]:
-    """Return what a command does with a key in one line, or in any. `usual` are the flags that follow from its access."""
+    """Return what a command does with a key in one line, or in any.
+
+    `usual` are the flags that follow from its access.
+    """
     if entry.name == "SET" and line is None:
         return ["RW", "access", "update", "variable_flags"]
     return usual if entry.name == "SET" and "access" in usual else _KEY_FLAGS.get(entry.name, usual)

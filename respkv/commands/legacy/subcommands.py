@@ -45,7 +45,8 @@ def respkv_preflist(request: Request) -> bytes:
     primaries = table.primaries(partition)
     nodes = dict.fromkeys((*primaries, *table.ring.preference_list(partition)))
     return encode(
-        [[node, places[node][0], "primary" if node in primaries else "fallback", places[node][1]] for node in nodes], request.resp
+        [[node, places[node][0], "primary" if node in primaries else "fallback", places[node][1]] for node in nodes],
+        request.resp,
     )
 
 
@@ -54,7 +55,13 @@ def respkv_ring(request: Request) -> bytes:
     """Returns the epoch of the ring, its hash, and how many partitions each member owns."""
     ring, places = request.context.cluster.ring, _places(request)
     members = [
-        {"id": node, "address": places[node][0], "zone": zone, "partitions": ring.owned_counts[node], "state": places[node][1]}
+        {
+            "id": node,
+            "address": places[node][0],
+            "zone": zone,
+            "partitions": ring.owned_counts[node],
+            "state": places[node][1],
+        }
         for node, zone in ((member.node, member.zone) for member in ring.members)
     ]
     return encode({"epoch": ring.epoch, "hash": ring_hash(ring), "size": ring.size, "members": members}, request.resp)
@@ -82,7 +89,11 @@ def respkv_version(request: Request) -> Steps:
     """Returns the last write of each actor that a key has seen, and the versions of its values."""
     (record,) = yield Read([request.words[2]])
     vector = describe_seen(context_of(record)) if records.is_collection(record) else describe_vector(record)
-    versions = [records.describe(sibling) for sibling in records.siblings_in(record) if records.is_visible(sibling, request.now_ms)]
+    versions = [
+        records.describe(sibling)
+        for sibling in records.siblings_in(record)
+        if records.is_visible(sibling, request.now_ms)
+    ]
     return encode({"vector": vector, "siblings": versions}, request.resp)
 
 
@@ -168,7 +179,9 @@ def cluster_bumpepoch(request: Request) -> bytes:
 def cluster_refused(request: Request) -> bytes:
     """Always refused, because the ring decides on slots, replicas and epochs."""
     name = as_text(request.words[1]).upper()
-    raise ClientError(f"CLUSTER {name} is not supported: slots, replicas and the epoch follow from the ring, see RESPKV RING")
+    raise ClientError(
+        f"CLUSTER {name} is not supported: slots, replicas and the epoch follow from the ring, see RESPKV RING"
+    )
 
 
 # --- MODULE and LATENCY
@@ -202,7 +215,9 @@ def latency_doctor(request: Request) -> bytes:
         )
         lines += [f"   {_ADVICE[name]}"] if name in _ADVICE else []
     if not context.settings.latency_monitor_threshold:
-        lines.append("Latency monitoring is disabled in this node. CONFIG SET latency-monitor-threshold <milliseconds> enables it.")
+        lines.append(
+            "Latency monitoring is disabled in this node. CONFIG SET latency-monitor-threshold <milliseconds> enables it."
+        )
     return verbatim("\n".join(lines or ["So far, no latency spike was observed."]) + "\n", request.resp)
 
 
@@ -219,7 +234,10 @@ def latency_graph(request: Request) -> bytes:
     for unix_s, sample_ms in zip(times_s, samples_ms, strict=True):
         full, tip = divmod((sample_ms - low) * (3 * GRAPH_ROWS - 1) // max(high - low, 1), 3)
         age_s = max(request.now_ms // 1000 - unix_s, 0)
-        age = next((f"{age_s // size}{unit}" for unit, size in (("d", 86400), ("h", 3600), ("m", 60)) if age_s >= size), f"{age_s}s")
+        age = next(
+            (f"{age_s // size}{unit}" for unit, size in (("d", 86400), ("h", 3600), ("m", 60)) if age_s >= size),
+            f"{age_s}s",
+        )
         columns.append(f"{'_o#'[tip] + '|' * full:>{GRAPH_ROWS}} {age}")
     rows = ["".join(row).rstrip() for row in zip_longest(*columns, fillvalue=" ")]
     title = f"{name} - high {high} ms, low {low} ms (all time high {event.longest_ms} ms)"

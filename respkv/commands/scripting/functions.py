@@ -2,8 +2,8 @@
 
 The shared value of the cluster says which libraries exist, and `leader.script_cache` has their texts.
 
-Clients for Redis Cluster send FUNCTION LOAD and FUNCTION DELETE to each master. So it is no error to repeat on one node what was done on
-another one.
+Clients for Redis Cluster send FUNCTION LOAD and FUNCTION DELETE to each master. So it is no error to repeat on one node
+what was done on another one.
 """
 
 from __future__ import annotations
@@ -51,7 +51,9 @@ def _libraries(request: Request) -> Generator[Step, Any, dict[str, Library]]:
     yield from scripts.texts.fetch([*hashes.values()])
     lost = [name for name, sha1 in hashes.items() if not scripts.texts.knows(sha1)]
     if lost:
-        raise ClientError(f"no live node has the text of the libraries {', '.join(lost)}; load them again after FUNCTION DELETE")
+        raise ClientError(
+            f"no live node has the text of the libraries {', '.join(lost)}; load them again after FUNCTION DELETE"
+        )
     return scripts.libraries()
 
 
@@ -135,7 +137,9 @@ def _described(request: Request, library: Library, *, has_code: bool) -> dict[st
         {
             "name": function.script.name,
             "description": function.description,
-            "flags": status_set([flag.decode() for flag in FLAGS if flag in (function.script.flags or ())], request.resp),
+            "flags": status_set(
+                [flag.decode() for flag in FLAGS if flag in (function.script.flags or ())], request.resp
+            ),
         }
         for function in library.functions
     ]
@@ -149,7 +153,10 @@ def _described(request: Request, library: Library, *, has_code: bool) -> dict[st
 def function_stats(request: Request) -> Steps:
     """Returns the number of libraries and functions, and the function that has run for longest."""
     libraries = (yield from _libraries(request)).values()
-    engine = {"libraries_count": len(libraries), "functions_count": sum(len(library.functions) for library in libraries)}
+    engine = {
+        "libraries_count": len(libraries),
+        "functions_count": sum(len(library.functions) for library in libraries),
+    }
     answers = yield Rpc(sorted({request.context.me, *request.context.live.usable()}), RUNNING, decode=_decode_running)
     found = [run for answer in answers.values() if isinstance(answer, list) for run in answer]
     running: dict[str, object] | None = None
@@ -169,7 +176,11 @@ def function_kill(request: Request) -> Steps:
 def function_dump(request: Request) -> Steps:
     """Dumps all libraries into a serialized binary payload."""
     libraries = yield from _libraries(request)
-    return bulk(encoding.sealed(b"".join([LIBRARY + encoding.string(scripts_of(request).source_of(name)) for name in libraries])))
+    return bulk(
+        encoding.sealed(
+            b"".join([LIBRARY + encoding.string(scripts_of(request).source_of(name)) for name in libraries])
+        )
+    )
 
 
 @command("FUNCTION|RESTORE serialized-value [FLUSH | APPEND | REPLACE]", flags=_FLAGS, since="7.0.0")
@@ -179,7 +190,9 @@ def function_restore(request: Request) -> Steps:
     policy = parse_mode(request.words[3:], (b"APPEND", b"REPLACE", b"FLUSH"), error)
     sources = _sources_in(encoding.opened(request.words[2]))
     held = yield from _libraries(request)
-    return (yield from _change(request, sources, held={} if policy == b"FLUSH" else held, may_replace=policy == b"REPLACE"))
+    return (
+        yield from _change(request, sources, held={} if policy == b"FLUSH" else held, may_replace=policy == b"REPLACE")
+    )
 
 
 def _sources_in(body: bytes) -> list[bytes]:

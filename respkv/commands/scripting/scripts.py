@@ -1,7 +1,7 @@
 """EVAL and SCRIPT. Functions are in `functions`.
 
-A script runs on the leader of its keys, like any command that reads before it writes (see `engine.plans.script`). If that node does not know the text,
-it asks the others (see `leader.script_cache`).
+A script runs on the leader of its keys, like any command that reads before it writes (see `engine.plans.script`). If
+that node does not know the text, it asks the others (see `leader.script_cache`).
 """
 
 from __future__ import annotations

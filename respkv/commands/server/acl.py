@@ -1,6 +1,7 @@
 """ACL: shows and changes the users of the cluster, and refuses what a user may not do. `users` has the rules.
 
-The shared value of the cluster has the rules of all users, so a change takes effect on all nodes. Each node keeps its own log.
+The shared value of the cluster has the rules of all users, so a change takes effect on all nodes. Each node keeps its
+own log.
 """
 
 from __future__ import annotations
@@ -82,7 +83,12 @@ def acl_getuser(request: Request) -> bytes:
     if user is None:
         return null(request.resp)
     first, *others = map(_described, user.selectors)
-    described = {"flags": dict.fromkeys(user.flags()).keys(), "passwords": list(user.passwords), **first, "selectors": others}
+    described = {
+        "flags": dict.fromkeys(user.flags()).keys(),
+        "passwords": list(user.passwords),
+        **first,
+        "selectors": others,
+    }
     return encode(described, request.resp)
 
 
@@ -169,7 +175,10 @@ def acl_log(request: Request) -> bytes:
             context.refusals.clear()
             return OK
         count = max(parse_integer(option), 0)
-    entries = [entry | {"age-seconds": (request.now_ms - entry["timestamp-last-updated"]) / 1000} for entry in context.refusals[:count]]
+    entries = [
+        entry | {"age-seconds": (request.now_ms - entry["timestamp-last-updated"]) / 1000}
+        for entry in context.refusals[:count]
+    ]
     return encode(entries, request.resp)
 
 
@@ -209,5 +218,7 @@ def acl_save(request: Request) -> bytes:
         file.replace("".join([f"{as_text(line)}\n" for line in _lines(context)]))
     except OSError as error:
         context.turn.events.append(("warning", f"cannot write the ACL file: {error.strerror}"))
-        raise ClientError("There was an error trying to save the ACLs. Please check the server logs for more information") from None
+        raise ClientError(
+            "There was an error trying to save the ACLs. Please check the server logs for more information"
+        ) from None
     return OK

@@ -39,14 +39,22 @@ def lastsave(request: Request) -> bytes:
     return integer(request.context.started_wall_ms // 1000)
 
 
-@command("SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]", flags="admin noscript loading stale no_multi allow_busy", group="server")
+@command(
+    "SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
+    flags="admin noscript loading stale no_multi allow_busy",
+    group="server",
+)
 def shutdown(request: Request) -> None:
     """Synchronously saves the database(s) to disk and shuts down the server."""
     words = [word.upper() for word in request.words[1:]]
     if not {b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"}.issuperset(words) or {b"NOSAVE", b"SAVE"}.issubset(words):
         raise SyntaxProblemError
     if b"ABORT" in words:
-        text = "this node is stopping, which cannot be aborted" if request.context.is_stopping() else "No shutdown in progress."
+        text = (
+            "this node is stopping, which cannot be aborted"
+            if request.context.is_stopping()
+            else "No shutdown in progress."
+        )
         raise ClientError(text) if len(words) == 1 else SyntaxProblemError
     request.context.turn.events.append(("notice", "User requested shutdown..."))
     request.context.shut_down(request.connection, b"NOW" in words)
@@ -59,7 +67,9 @@ def wait(request: Request) -> Steps:
     return integer((yield from _wait_for_copies(request, wanted, _parse_deadline(request, request.words[2]))))
 
 
-@command("WAITAOF numlocal:integer numreplicas:integer timeout:integer", flags="noscript", group="generic", since="7.2.0")
+@command(
+    "WAITAOF numlocal:integer numreplicas:integer timeout:integer", flags="noscript", group="generic", since="7.2.0"
+)
 def wait_aof(request: Request) -> Steps:
     """Blocks until the last write of the connection is synced to the disks of enough nodes, or until the timeout.
 
@@ -69,7 +79,8 @@ def wait_aof(request: Request) -> Steps:
     if not 0 <= local <= 1:
         raise ClientError("value is out of range, value must between 0 and 1")
     copies = 1 + (yield from _wait_for_copies(request, replicas, _parse_deadline(request, request.words[3])))
-    # A node that has the write in its log has it on the disk after a sync. Which nodes have it is not known here, so all of them sync.
+    # A node that has the write in its log has it on the disk after a sync. Which nodes have it is not known here, so
+    # all of them sync.
     answers = yield Rpc(sorted(request.context.live.usable()), "sync")
     synced = max(copies - sum(answer != SYNCED for answer in answers.values()), 0)
     return array([integer(min(synced, 1)), integer(max(synced - 1, 0))])
@@ -78,14 +89,18 @@ def wait_aof(request: Request) -> Steps:
 def _parse_deadline(request: Request, text: bytes) -> float:
     """Return when the wait ends at the latest, in monotonic seconds.
 
-    Replicas that have not acknowledged a write within request-timeout get a hint, so there is nothing to wait for after that.
+    Replicas that have not acknowledged a write within request-timeout get a hint, so there is nothing to wait for after
+    that.
     """
     longest_s = request.context.coordinator.deadlines.request_timeout_s
     return request.context.turn.now + min(parse_milliseconds(text) or longest_s, longest_s)
 
 
 def _wait_for_copies(request: Request, wanted: int, deadline: float) -> Generator[Step, Any, int]:
-    """Wait until `wanted` replicas besides the first one have the last write, or until the deadline. Returns how many have it."""
+    """Wait until `wanted` replicas besides the first one have the last write, or until the deadline.
+
+    Returns how many have it.
+    """
     last = request.connection.last
     yield Until(lambda: _count_copies(request, last) >= wanted, deadline)
     return _count_copies(request, last)

@@ -34,8 +34,8 @@ _POLICIES = {
 """How clients of a cluster send a command to its nodes, and what they make of the replies."""
 _FLAGS_OF_ACCESS = {READ: ["RO", "access"], WRITE: ["RW", "update"], BOTH: ["RW", "access", "update"], EITHER: ["RO"]}
 WHOLE_CLUSTER = frozenset(("DBSIZE", "KEYS", "SCAN", "RANDOMKEY", "FLUSHALL", "FLUSHDB"))
-"""Any node answers these for the whole cluster if `scan-scope` is `commands.cluster.redis_cluster`. A client that added up the replies of all nodes would count
-keys several times."""
+"""Any node answers these for the whole cluster if `scan-scope` is `commands.cluster.redis_cluster`. A client that added
+up the replies of all nodes would count keys several times."""
 
 
 @command("COMMAND", arity=-1, flags=_FLAGS, group="server", since="2.8.13")
@@ -43,7 +43,9 @@ def command_(request: Request) -> bytes:
     """Returns detailed information about all commands."""
     scope = request.context.settings.scan_scope
     reply: bytes = request.context.cached(
-        f"commands {request.resp}", scope, lambda: encode([_describe(entry, request) for entry in COMMANDS.values()], request.resp)
+        f"commands {request.resp}",
+        scope,
+        lambda: encode([_describe(entry, request) for entry in COMMANDS.values()], request.resp),
     )
     return reply
 
@@ -54,7 +56,11 @@ def command_count(_: Request) -> bytes:
     return integer(len(COMMANDS))
 
 
-@command("COMMAND|LIST [FILTERBY <MODULE module-name | ACLCAT category | PATTERN pattern:pattern>]", flags=_FLAGS, since="7.0.0")
+@command(
+    "COMMAND|LIST [FILTERBY <MODULE module-name | ACLCAT category | PATTERN pattern:pattern>]",
+    flags=_FLAGS,
+    since="7.0.0",
+)
 def command_list(request: Request) -> bytes:
     """Returns a list of command names."""
     found, words = list(all_entries()), request.words[2:]
@@ -90,7 +96,9 @@ def command_docs(request: Request) -> bytes:
     found = [find_shown(word) for word in request.words[2:]] if len(request.words) > 2 else list(COMMANDS.values())
     entries = {entry.shown_name: entry for entry in found if entry is not None}
     names = [entry.shown_name for entry in found if entry is not None]
-    pages = request.context.limits.budget().look_up(names, lambda name: encode(_document(entries[name], request.resp), request.resp))
+    pages = request.context.limits.budget().look_up(
+        names, lambda name: encode(_document(entries[name], request.resp), request.resp)
+    )
     return mapping([(bulk(name.encode()), page or b"") for name, page in zip(names, pages, strict=True)], request.resp)
 
 
@@ -141,7 +149,9 @@ def _describe(entry: Command, request: Request) -> list[object]:
         keys.last,
         keys.step,
         status_set([f"@{category}" for category in categories_of(entry)], resp),
-        dict.fromkeys(legacy.output_tips(entry.name) + tips(entry.name, scan_scope=request.context.settings.scan_scope)).keys(),
+        dict.fromkeys(
+            legacy.output_tips(entry.name) + tips(entry.name, scan_scope=request.context.settings.scan_scope)
+        ).keys(),
         Encoded(set_of([encode(each, resp) for each in _key_specifications(entry, resp)], resp)),
         [_describe(each, request) for each in entry.subcommands.values()] or nothing,
     ]
@@ -156,7 +166,13 @@ def _key_specifications(entry: Command, resp: int) -> list[dict[str, object]]:
         if len(uses) > 1 and keys.last != first:
             places.append((first, "range", {"lastkey": 0, "keystep": 1, "limit": 0}))
             first += keys.step
-        places.append((first, "range", {"lastkey": keys.last - first if keys.last > 0 else keys.last, "keystep": keys.step, "limit": 0}))
+        places.append(
+            (
+                first,
+                "range",
+                {"lastkey": keys.last - first if keys.last > 0 else keys.last, "keystep": keys.step, "limit": 0},
+            )
+        )
     if keys.count_at:
         places.append((keys.count_at, "keynum", {"keynumidx": 0, "firstkey": 1, "keystep": 1}))
     if keys.find:
@@ -179,7 +195,11 @@ def tips(name: str, *, scan_scope: str) -> list[str]:
 
 def _document(entry: Command, resp: int) -> dict[str, object]:
     """Return a command's part of the reply of COMMAND DOCS."""
-    fields: dict[str, object] = {"summary": text_of(entry).partition("\n")[0], "since": entry.since, "group": entry.group}
+    fields: dict[str, object] = {
+        "summary": text_of(entry).partition("\n")[0],
+        "since": entry.since,
+        "group": entry.group,
+    }
     if entry.syntax:
         fields["arguments"] = [_document_argument(each, resp) for each in arguments_of(entry.syntax)]
     if entry.subcommands:

@@ -90,7 +90,10 @@ def config_resetstat(request: Request) -> bytes:
     """Resets the server's statistics."""
     context = request.context
     # The objects stay, because other parts of the node hold references to them.
-    for kept, fresh in ((context.statistics, NodeStatistics()), (context.coordinator.statistics, CoordinatorStatistics())):
+    for kept, fresh in (
+        (context.statistics, NodeStatistics()),
+        (context.coordinator.statistics, CoordinatorStatistics()),
+    ):
         for each in fields(kept):
             value = getattr(kept, each.name)
             if isinstance(value, LatencyHistogram):

@@ -56,7 +56,10 @@ def debug(request: Request) -> Steps:
 
 
 def _sleep(request: Request, seconds: bytes) -> Steps:
-    """Let all clients wait, as if the server did not answer. The node itself goes on, or the others would replace it."""
+    """Let all clients wait, as if the server did not answer.
+
+    The node itself goes on, or the others would replace it.
+    """
     until = request.context.turn.now + parse_double(seconds)
     request.context.pause.begin(until, is_for_all=True)
     yield Pause(until)
@@ -70,4 +73,6 @@ def _describe(key: bytes) -> Steps:
         raise ClientError("no such key")
     encoding, payload = found
     size, idle_s = len(payload) - FOOTER_BYTES - 1, int(replies[1][1:])
-    return simple(f"Value at:0x0 refcount:1 encoding:{encoding.decode()} serializedlength:{size} lru:0 lru_seconds_idle:{idle_s}")
+    return simple(
+        f"Value at:0x0 refcount:1 encoding:{encoding.decode()} serializedlength:{size} lru:0 lru_seconds_idle:{idle_s}"
+    )

@@ -30,7 +30,9 @@ def info(request: Request) -> bytes:
     """Returns information and statistics about the server."""
     words = {word.lower() for word in request.words[1:]} or {b"default"}
     wanted = [
-        name for name in SECTIONS if name.encode() in words or words & ALL_WORDS or (b"default" in words and name not in ONLY_ON_REQUEST)
+        name
+        for name in SECTIONS
+        if name.encode() in words or words & ALL_WORDS or (b"default" in words and name not in ONLY_ON_REQUEST)
     ]
     return verbatim("\r\n".join(_format(name, SECTIONS[name](request.context)) for name in wanted), request.resp)
 
@@ -186,7 +188,9 @@ def _stats(context: Context) -> Fields:
         "rejected_connections": statistics.connections_rejected_total,
         "expired_keys": statistics.expired_keys,
         "evicted_clients": statistics.output_limit_closes_total,
-        "keyspace_hits": statistics.keyspace_hits + coordinator.hits_total + max(plain_gets - coordinator.plain_misses_total, 0),
+        "keyspace_hits": statistics.keyspace_hits
+        + coordinator.hits_total
+        + max(plain_gets - coordinator.plain_misses_total, 0),
         "keyspace_misses": statistics.keyspace_misses + coordinator.misses_total + coordinator.plain_misses_total,
         "total_error_replies": statistics.error_replies_total,
         "total_reads_processed": context.turn.number,
@@ -199,10 +203,14 @@ def _stats(context: Context) -> Fields:
         "pubsub_channels": len(context.subscriptions.here[CHANNEL]),
         "pubsub_patterns": len(context.subscriptions.here[PATTERN]),
         "pubsubshard_channels": len(context.subscriptions.here[SHARD_CHANNEL]),
-        **_zeros("latest_fork_usec total_forks migrate_cached_sockets slave_expires_tracked_keys active_defrag_hits active_defrag_misses"),
+        **_zeros(
+            "latest_fork_usec total_forks migrate_cached_sockets slave_expires_tracked_keys active_defrag_hits active_defrag_misses"
+        ),
         "tracking_total_keys": len(context.tracking.readers),
         "tracking_total_items": context.tracking.items_count,
-        "tracking_total_prefixes": len({prefix for client in context.clients.values() for prefix in (client.tracking or Mode()).prefixes}),
+        "tracking_total_prefixes": len(
+            {prefix for client in context.clients.values() for prefix in (client.tracking or Mode()).prefixes}
+        ),
         **_zeros("unexpected_error_replies"),
         **_zeros("io_threaded_reads_processed io_threaded_writes_processed"),
     }

@@ -106,7 +106,10 @@ def _quorum(context: Context) -> Fields:
         "speculation_allowed": yes_or_no(context.coordinator.deadlines.speculation_allowed),
     }
     for name, histogram in (("read", statistics.read_latencies), ("write", statistics.write_latencies)):
-        fields |= {f"{name}_p{digits}_usec": histogram.percentile(percent) for digits, percent in (("50", 50), ("99", 99), ("999", 99.9))}
+        fields |= {
+            f"{name}_p{digits}_usec": histogram.percentile(percent)
+            for digits, percent in (("50", 50), ("99", 99), ("999", 99.9))
+        }
     return fields
 
 
@@ -153,7 +156,9 @@ def _ring(context: Context) -> Fields:
             f"{name}_bytes_sent": traffic.bytes_sent_total,
             f"{name}_bytes_received": traffic.bytes_received_total,
         }
-    for number, member in enumerate(sorted(membership.members(context.turn.now), key=lambda member: member.address.node)):
+    for number, member in enumerate(
+        sorted(membership.members(context.turn.now), key=lambda member: member.address.node)
+    ):
         address, link = member.address, "open" if member.link_open else "closed"
         fields[f"node{number}"] = (
             f"id={address.node},addr={address.host}:{address.port},state={member.state.value},phi={member.phi:.1f},link={link}"
@@ -162,7 +167,9 @@ def _ring(context: Context) -> Fields:
 
 
 def _with_prefix(title: str, section: Callable[[Context], Mapping[str, Any]]) -> Callable[[Context], Fields]:
-    return lambda context: {f"respkv_{name}": value for name, value in {**section(context), **legacy.info_fields(context, title)}.items()}
+    return lambda context: {
+        f"respkv_{name}": value for name, value in {**section(context), **legacy.info_fields(context, title)}.items()
+    }
 
 
 OWN_SECTIONS: dict[str, Callable[[Context], Fields]] = {

@@ -26,7 +26,10 @@ def histograms(context: Context) -> Iterator[tuple[Command, LatencyHistogram]]:
 
     Plain GETs and SETs are not timed one by one. For them, return the latencies of all reads and writes with a quorum.
     """
-    with_quorum = {"GET": context.coordinator.statistics.read_latencies, "SET": context.coordinator.statistics.write_latencies}
+    with_quorum = {
+        "GET": context.coordinator.statistics.read_latencies,
+        "SET": context.coordinator.statistics.write_latencies,
+    }
     for entry in all_entries():
         histogram = with_quorum.get(entry.name, entry.statistics.latencies)
         if not histogram.count:

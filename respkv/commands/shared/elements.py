@@ -1,4 +1,7 @@
-"""What the commands on hashes, sets, lists and sorted sets share. They read a key that does not exist as an empty collection."""
+"""What the commands on hashes, sets, lists and sorted sets share.
+
+They read a key that does not exist as an empty collection.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,10 @@ def sorted_set_of(db: Keyspace, key: bytes) -> SortedSet:
 
 
 def index_range(first: int, last: int, size: int) -> tuple[int, int]:
-    """Return the range that two indexes stand for, without the element at its end. Negative indexes count from the end."""
+    """Return the range that two indexes stand for, without the element at its end.
+
+    Negative indexes count from the end.
+    """
     start = max(first + size, 0) if first < 0 else first
     stop = min(last + size if last < 0 else last, size - 1) + 1
     return (start, stop) if start < stop else (0, 0)
@@ -60,7 +66,10 @@ def random_name(db: Keyspace, key: bytes, kind: int) -> bytes:
 
 
 def random_names(db: Keyspace, words: list[bytes], kind: int, *, option: bytes = b"") -> tuple[Part, list[bytes]]:
-    """Return the collection and the names that these commands choose with a count. `option` asks for the values, too."""
+    """Return the collection and the names that these commands choose with a count.
+
+    `option` asks for the values, too.
+    """
     count = parse_signed(words[2])
     parse_mode(words[3:], (option,))
     if len(words) == 4 and abs(count) > INTEGER_MAX // 2:

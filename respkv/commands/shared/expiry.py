@@ -25,7 +25,12 @@ SECONDS: Final = Unit(1000, is_relative=True)
 MILLISECONDS: Final = Unit(1, is_relative=True)
 UNIX_SECONDS: Final = Unit(1000, is_relative=False)
 UNIX_MILLISECONDS: Final = Unit(1, is_relative=False)
-UNITS: Final[Mapping[bytes, Unit]] = {b"EX": SECONDS, b"PX": MILLISECONDS, b"EXAT": UNIX_SECONDS, b"PXAT": UNIX_MILLISECONDS}
+UNITS: Final[Mapping[bytes, Unit]] = {
+    b"EX": SECONDS,
+    b"PX": MILLISECONDS,
+    b"EXAT": UNIX_SECONDS,
+    b"PXAT": UNIX_MILLISECONDS,
+}
 """The options of SET and GETEX that take a time."""
 SET_OPTIONS: Final[Parsers] = {**dict.fromkeys(UNITS, bytes), b"KEEPTTL": None, b"NX": None, b"XX": None, b"GET": None}
 GETEX_OPTIONS: Final[Parsers] = {**dict.fromkeys(UNITS, bytes), b"PERSIST": None}
@@ -57,7 +62,10 @@ def check_conditions(words: list[bytes]) -> Options:
 
 
 def are_met(conditions: Options, *, when: int, current: int | None) -> bool:
-    """Return whether the expiry may change from `current` to `when`. Without an expiry (None), a key expires later than any other."""
+    """Return whether the expiry may change from `current` to `when`.
+
+    Without an expiry (None), a key expires later than any other.
+    """
     if b"NX" in conditions and current is not None:
         return False
     if b"XX" in conditions and current is None:
@@ -68,7 +76,10 @@ def are_met(conditions: Options, *, when: int, current: int | None) -> bool:
 
 
 def parse_expiring(words: list[bytes], parsers: Parsers) -> Options:
-    """Parse the options of SET or GETEX. Only one of them may concern expiry. Its time is checked later, by `moment_in`."""
+    """Parse the options of SET or GETEX.
+
+    Only one of them may concern expiry. Its time is checked later, by `moment_in`.
+    """
     options = parse_options(words, parsers)
     if len(options) > 1 and (len(_EXCLUSIVE.intersection(options)) > 1 or (b"NX" in options and b"XX" in options)):
         raise SyntaxProblemError
@@ -76,7 +87,10 @@ def parse_expiring(words: list[bytes], parsers: Parsers) -> Options:
 
 
 def moment_in(options: Options, *, command: bytes, now_ms: int) -> int | None:
-    """Return the time among these options, or None if there is none. Unlike with EXPIRE, its number must be above zero."""
+    """Return the time among these options, or None if there is none.
+
+    Unlike with EXPIRE, its number must be above zero.
+    """
     for name, text in options.items():
         if name in UNITS:
             if parse_integer(text) <= 0:

@@ -34,8 +34,13 @@ def parse_options(words: list[bytes], parsers: Parsers, *, error: ErrorOf | None
     return options
 
 
-def options_in(words: list[bytes], counts: Mapping[bytes, int], *, error: ErrorOf | None = None) -> Iterator[tuple[bytes, list[bytes]]]:
-    """Return options one by one, for those that have several arguments or depend on earlier ones. `counts` says how many each takes."""
+def options_in(
+    words: list[bytes], counts: Mapping[bytes, int], *, error: ErrorOf | None = None
+) -> Iterator[tuple[bytes, list[bytes]]]:
+    """Return options one by one, for those that have several arguments or depend on earlier ones.
+
+    `counts` says how many each takes.
+    """
     place = 0
     while place < len(words):
         name = words[place].upper()

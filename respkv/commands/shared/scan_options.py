@@ -25,7 +25,10 @@ _KINDS: Final = {name.encode(): kind for kind, name in TYPE_NAMES.items()}
 
 
 def parse_scan(words: list[bytes], *, of_keys: bool = False) -> tuple[bytes | None, int, int]:
-    """Return the pattern, the count and the type after the cursor. Only SCAN (`of_keys`) takes a type, and 0 stands for all of them."""
+    """Return the pattern, the count and the type after the cursor.
+
+    Only SCAN (`of_keys`) takes a type, and 0 stands for all of them.
+    """
     parsers: Parsers = {b"MATCH": parse_pattern, b"COUNT": _parse_count}
     if of_keys:
         parsers[b"TYPE"] = lambda word: _KINDS.get(word.lower(), NO_KIND)

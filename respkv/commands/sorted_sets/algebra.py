@@ -1,4 +1,7 @@
-"""Unions, intersections and differences of sorted sets. A set takes part like a sorted set in which every score is 1."""
+"""Unions, intersections and differences of sorted sets.
+
+A set takes part like a sorted set in which every score is 1.
+"""
 
 from __future__ import annotations
 
@@ -79,7 +82,9 @@ def _read_all(db: Keyspace, names: list[bytes]) -> list[Scores]:
 
 
 def _read(db: Keyspace, key: bytes) -> Scores:
-    return dict.fromkeys(elements_of(db, key, SET).cells, 1.0) if db.kind(key) == SET else sorted_set_of(db, key).scores()
+    return (
+        dict.fromkeys(elements_of(db, key, SET).cells, 1.0) if db.kind(key) == SET else sorted_set_of(db, key).scores()
+    )
 
 
 def _union(sources: _Sources) -> Scores:
@@ -117,8 +122,12 @@ def _combined(sources: _Sources) -> list[Scored]:
 
 
 @key_command("ZDIFF numkeys:integer key ... [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
-@key_command(f"ZINTER numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
-@key_command(f"ZUNION numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0")
+@key_command(
+    f"ZINTER numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0"
+)
+@key_command(
+    f"ZUNION numkeys:integer key ... {_WEIGHTS} [WITHSCORES]", flags="readonly", group="sorted-set", since="6.2.0"
+)
 def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the union, the intersection or the difference of sorted sets."""
     sources = _Sources(db, words)
@@ -126,15 +135,29 @@ def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     return scored(found, db.resp) if sources.is_scored else bulks([name for _, name in found])
 
 
-@key_command("ZDIFFSTORE destination:key numkeys:integer key ...", flags="write denyoom", group="sorted-set", since="6.2.0")
-@key_command(f"ZINTERSTORE destination:key numkeys:integer key ... {_WEIGHTS}", flags="write denyoom", group="sorted-set", since="2.0.0")
-@key_command(f"ZUNIONSTORE destination:key numkeys:integer key ... {_WEIGHTS}", flags="write denyoom", group="sorted-set", since="2.0.0")
+@key_command(
+    "ZDIFFSTORE destination:key numkeys:integer key ...", flags="write denyoom", group="sorted-set", since="6.2.0"
+)
+@key_command(
+    f"ZINTERSTORE destination:key numkeys:integer key ... {_WEIGHTS}",
+    flags="write denyoom",
+    group="sorted-set",
+    since="2.0.0",
+)
+@key_command(
+    f"ZUNIONSTORE destination:key numkeys:integer key ... {_WEIGHTS}",
+    flags="write denyoom",
+    group="sorted-set",
+    since="2.0.0",
+)
 def zunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sorted sets in a key."""
     return store(db, words[1], _combined(_Sources(db, words)))
 
 
-@key_command("ZINTERCARD numkeys:integer key ... [LIMIT limit:integer]", flags="readonly", group="sorted-set", since="7.0.0")
+@key_command(
+    "ZINTERCARD numkeys:integer key ... [LIMIT limit:integer]", flags="readonly", group="sorted-set", since="7.0.0"
+)
 def zintercard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members of the intersect of multiple sorted sets."""
     return integer(len(_intersection(_Sources(db, words))))

@@ -45,7 +45,10 @@ def store(db: Keyspace, key: bytes, found: Sequence[Scored]) -> bytes:
 
 
 @key_command(
-    "ZADD key [NX | XX] [GT | LT] [CH] [INCR] (score:double member) ...", flags="write denyoom fast", group="sorted-set", since="1.2.0"
+    "ZADD key [NX | XX] [GT | LT] [CH] [INCR] (score:double member) ...",
+    flags="write denyoom fast",
+    group="sorted-set",
+    since="1.2.0",
 )
 def zadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a sorted set, or updates their scores. Creates the key if it doesn't exist."""
@@ -174,11 +177,19 @@ def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
         db.read_sorted_set(words[1])  # It raises an error if the type is wrong.
         return EMPTY_ARRAY
     members, is_last = db.write_existing_sorted_set(words[1]), words[0].upper() == b"ZPOPMAX"
-    return EMPTY_ARRAY if members is None else scored(members.pop(count, is_last=is_last), db.resp, is_nested=len(words) == 3)
+    return (
+        EMPTY_ARRAY
+        if members is None
+        else scored(members.pop(count, is_last=is_last), db.resp, is_nested=len(words) == 3)
+    )
 
 
-@key_command("BZPOPMAX key ... timeout:double", flags="write blocking fast", group="sorted-set", since="5.0.0", across=pop_across)
-@key_command("BZPOPMIN key ... timeout:double", flags="write blocking fast", group="sorted-set", since="5.0.0", across=pop_across)
+@key_command(
+    "BZPOPMAX key ... timeout:double", flags="write blocking fast", group="sorted-set", since="5.0.0", across=pop_across
+)
+@key_command(
+    "BZPOPMIN key ... timeout:double", flags="write blocking fast", group="sorted-set", since="5.0.0", across=pop_across
+)
 def bzpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes and returns the first or the last member of one of several sorted sets. Blocks until there is one."""
     parse_timeout(words[-1])
@@ -198,7 +209,11 @@ def bzpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     across=pop_across,
 )
 @key_command(
-    "ZMPOP numkeys:integer key ... <MIN | MAX> [COUNT count:integer]", flags="write", group="sorted-set", since="7.0.0", across=pop_across
+    "ZMPOP numkeys:integer key ... <MIN | MAX> [COUNT count:integer]",
+    flags="write",
+    group="sorted-set",
+    since="7.0.0",
+    across=pop_across,
 )
 def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from one of several sorted sets after removing them."""
@@ -219,7 +234,9 @@ def zrandmember(db: Keyspace, words: list[bytes]) -> bytes:
     if len(words) == 2:
         return random_name(db, words[1], SORTED_SET)
     members, names = random_names(db, words, SORTED_SET, option=b"WITHSCORES")
-    return bulks(names) if len(words) == 3 else scored([(score_of(members.cells[name]), name) for name in names], db.resp)
+    return (
+        bulks(names) if len(words) == 3 else scored([(score_of(members.cells[name]), name) for name in names], db.resp)
+    )
 
 
 @key_command(f"ZSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="sorted-set", since="2.8.0")

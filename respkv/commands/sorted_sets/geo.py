@@ -51,7 +51,12 @@ def encode_place(place: Place, resp: int) -> bytes:
     return array([b",%b\r\n" % text if resp == 3 else bulk(text) for text in texts])
 
 
-@key_command("GEOADD key [NX | XX] [CH] (longitude:double latitude:double member) ...", flags="write denyoom", group="geo", since="3.2.0")
+@key_command(
+    "GEOADD key [NX | XX] [CH] (longitude:double latitude:double member) ...",
+    flags="write denyoom",
+    group="geo",
+    since="3.2.0",
+)
 def geoadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a geospatial index. The key is created if it doesn't exist."""
     options = leading_flags(words[2:], _OPTIONS)

@@ -87,10 +87,15 @@ class _Search:
             if width < 0 or height < 0:
                 raise ClientError("height or width cannot be negative")
         self.unit_m = parse_unit(words[-1])
-        self._half_width_m, self._half_height_m = (min(size * self.unit_m / 2, _EVERYWHERE_M) for size in (width, height))
+        self._half_width_m, self._half_height_m = (
+            min(size * self.unit_m / 2, _EVERYWHERE_M) for size in (width, height)
+        )
 
     def set_options(self, words: list[bytes], counts: Mapping[bytes, int]) -> None:
-        """Take the options after the key. `counts` are those that the command has, and how many arguments each takes."""
+        """Take the options after the key.
+
+        `counts` are those that the command has, and how many arguments each takes.
+        """
         for option, arguments in options_in(words, counts):
             self.given.add(option)
             if self.given >= _CENTERS or self.given >= _SHAPES:
@@ -110,7 +115,10 @@ class _Search:
                 self.set_shape(arguments)
 
     def check(self, name: bytes, *, storing: str) -> None:
-        """Raise the errors of options that do not fit together. `storing` is what cannot be combined with WITHDIST and the like."""
+        """Raise the errors of options that do not fit together.
+
+        `storing` is what cannot be combined with WITHDIST and the like.
+        """
         if self.destination is not None and self.given & _FIELDS:
             raise ClientError(f"{storing} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
         if name.upper().startswith(b"GEOSEARCH"):
@@ -156,12 +164,16 @@ def _members_in(area: Area, members: SortedSet, limit: int) -> list[_Found]:
 
 
 def _nearest_in(area: Area, members: SortedSet, count: int) -> list[_Found]:
-    """Return the nearest members in an area, and some others. If it has many, look only as far from the center as necessary."""
+    """Return the nearest members in an area, and some others.
+
+    If it has many, look only as far from the center as necessary.
+    """
     ranking, radius_m = members.ranking(), area.reach_m()
     circle = area
     while (
         radius_m > _RADIUS_MIN_M
-        and sum(ranking.rank(high) - ranking.rank(low) for low, high in circle.scores()) > count * _CANDIDATES_PER_RESULT
+        and sum(ranking.rank(high) - ranking.rank(low) for low, high in circle.scores())
+        > count * _CANDIDATES_PER_RESULT
     ):
         radius_m /= 2
         circle = area.circle(radius_m)
@@ -179,7 +191,9 @@ def _reply(db: Keyspace, search: _Search) -> bytes:
     """Run a search. Store the result if it has a destination, or return it."""
     found = search.found()
     if search.destination is not None:
-        scored = [(each.distance_m / search.unit_m if search.stores_distances else each.score, each.name) for each in found]
+        scored = [
+            (each.distance_m / search.unit_m if search.stores_distances else each.score, each.name) for each in found
+        ]
         return store(db, search.destination, scored)
     if not search.given & _FIELDS:
         return bulks([each.name for each in found])
@@ -207,7 +221,10 @@ def geosearch(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command(
-    f"GEOSEARCHSTORE destination:key source:key {_CENTER} {_AREA} {_NEAREST} [STOREDIST]", flags="write denyoom", group="geo", since="6.2.0"
+    f"GEOSEARCHSTORE destination:key source:key {_CENTER} {_AREA} {_NEAREST} [STOREDIST]",
+    flags="write denyoom",
+    group="geo",
+    since="6.2.0",
 )
 def geosearchstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle, and stores the result."""
@@ -233,7 +250,9 @@ def _destination(words: list[bytes]) -> list[bytes]:
     return found
 
 
-_storing = partial(key_command, flags="write denyoom", keys=KeyPositions(1, 1, 1, find=_destination), group="geo", since="3.2.0")
+_storing = partial(
+    key_command, flags="write denyoom", keys=KeyPositions(1, 1, 1, find=_destination), group="geo", since="3.2.0"
+)
 
 
 @_storing(f"GEORADIUSBYMEMBER key member {_RADIUS} {_STORE}")
@@ -254,7 +273,9 @@ def georadius(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command(f"GEORADIUSBYMEMBER_RO key member {_RADIUS}", flags="readonly", group="geo", since="3.2.10")
-@key_command(f"GEORADIUS_RO key longitude:double latitude:double {_RADIUS}", flags="readonly", group="geo", since="3.2.10")
+@key_command(
+    f"GEORADIUS_RO key longitude:double latitude:double {_RADIUS}", flags="readonly", group="geo", since="3.2.10"
+)
 def georadius_ro(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns members from a geospatial index that are within a distance from a coordinate or a member."""
     return georadius(db, words)

@@ -140,10 +140,27 @@ def _rank_of(members: SortedSet, bound: Bound) -> int:
 
 @key_command(f"ZREVRANGEBYLEX key max min {_LIMIT}", flags="readonly", group="sorted-set", since="2.8.9")
 @key_command(f"ZRANGEBYLEX key min max {_LIMIT}", flags="readonly", group="sorted-set", since="2.8.9")
-@key_command(f"ZREVRANGEBYSCORE key max:double min:double [WITHSCORES] {_LIMIT}", flags="readonly", group="sorted-set", since="2.2.0")
-@key_command(f"ZRANGEBYSCORE key min:double max:double [WITHSCORES] {_LIMIT}", flags="readonly", group="sorted-set", since="1.0.5")
-@key_command("ZREVRANGE key start:integer stop:integer [WITHSCORES]", flags="readonly", group="sorted-set", since="1.2.0")
-@key_command(f"ZRANGE key start stop [BYSCORE | BYLEX] [REV] {_LIMIT} [WITHSCORES]", flags="readonly", group="sorted-set", since="1.2.0")
+@key_command(
+    f"ZREVRANGEBYSCORE key max:double min:double [WITHSCORES] {_LIMIT}",
+    flags="readonly",
+    group="sorted-set",
+    since="2.2.0",
+)
+@key_command(
+    f"ZRANGEBYSCORE key min:double max:double [WITHSCORES] {_LIMIT}",
+    flags="readonly",
+    group="sorted-set",
+    since="1.0.5",
+)
+@key_command(
+    "ZREVRANGE key start:integer stop:integer [WITHSCORES]", flags="readonly", group="sorted-set", since="1.2.0"
+)
+@key_command(
+    f"ZRANGE key start stop [BYSCORE | BYLEX] [REV] {_LIMIT} [WITHSCORES]",
+    flags="readonly",
+    group="sorted-set",
+    since="1.2.0",
+)
 def zrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the members of a sorted set within a range of indexes, scores or names."""
     asked = Range(words[0], words[2:])
@@ -152,7 +169,10 @@ def zrange(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command(
-    f"ZRANGESTORE dst:key src:key min max [BYSCORE | BYLEX] [REV] {_LIMIT}", flags="write denyoom", group="sorted-set", since="6.2.0"
+    f"ZRANGESTORE dst:key src:key min max [BYSCORE | BYLEX] [REV] {_LIMIT}",
+    flags="write denyoom",
+    group="sorted-set",
+    since="6.2.0",
 )
 def zrangestore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores a range of members from a sorted set in a key."""

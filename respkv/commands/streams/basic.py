@@ -6,7 +6,18 @@ from dataclasses import dataclass
 from typing import Final, cast
 
 from respkv.commands.shared.options import options_in, parse_options
-from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, PART_MAX, format_id, id_after, id_before, new_id, pack_id, unpack_id
+from respkv.datatypes.entry_ids import (
+    FIRST_ID,
+    LAST_ID,
+    NO_ID,
+    PART_MAX,
+    format_id,
+    id_after,
+    id_before,
+    new_id,
+    pack_id,
+    unpack_id,
+)
 from respkv.datatypes.parts import Stream, StreamState
 from respkv.datatypes.rdb.streams import NODE_ENTRIES
 from respkv.engine.declare import key_command
@@ -159,7 +170,12 @@ def _trim(entries: Stream, count: int) -> None:
         entries.remove_entries([entry_id for entry_id, _ in entries.entries(FIRST_ID, LAST_ID, count=count)])
 
 
-@key_command(f"XADD key [NOMKSTREAM] [{_TRIM}] <* | id> (field value) ...", flags="write denyoom fast", group="stream", since="5.0.0")
+@key_command(
+    f"XADD key [NOMKSTREAM] [{_TRIM}] <* | id> (field value) ...",
+    flags="write denyoom fast",
+    group="stream",
+    since="5.0.0",
+)
 def xadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Appends a new message to a stream. Creates the key if it doesn't exist."""
     trim, place = _parse_trim(words, is_add=True)
@@ -195,7 +211,10 @@ def xadd(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _next_id(db: Keyspace, key: bytes, last_id: bytes, milliseconds: int | None) -> bytes | None:
-    """Return a new ID with these milliseconds, or with the current time. If the clock was set back, the time of the last ID is used."""
+    """Return a new ID with these milliseconds, or with the current time.
+
+    If the clock was set back, the time of the last ID is used.
+    """
     replica = db.replica(key)
     if milliseconds is not None:
         return new_id(last_id, milliseconds, replica=replica)
@@ -226,7 +245,11 @@ def xdel(db: Keyspace, words: list[bytes]) -> bytes:
     entries = read_stream(db, words[1])
     if entries is None:
         return ZERO
-    ids = [entry_id for entry_id in dict.fromkeys(map(parse_id, words[2:])) if entry_id != NO_ID and entry_id in entries.cells]
+    ids = [
+        entry_id
+        for entry_id in dict.fromkeys(map(parse_id, words[2:]))
+        if entry_id != NO_ID and entry_id in entries.cells
+    ]
     if ids:
         write_stream(db, words[1]).remove_entries(ids, deleted_id=max(ids))
     return integer(len(ids))

@@ -8,7 +8,14 @@ from itertools import islice
 from typing import Final
 
 from respkv.commands.shared.options import Parsers, parse_options
-from respkv.commands.streams.basic import encode_entries, existing_stream, parse_id, parse_range_id, read_stream, write_stream
+from respkv.commands.streams.basic import (
+    encode_entries,
+    existing_stream,
+    parse_id,
+    parse_range_id,
+    read_stream,
+    write_stream,
+)
 from respkv.commands.streams.reads import find_group, note_consumer
 from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.entry_ids import NO_ID, format_id
@@ -25,7 +32,8 @@ LOOKED_AT: Final = 10
 COUNT_MAX: Final = INTEGER_MAX // 16
 """The highest COUNT of XAUTOCLAIM, as in Redis."""
 _CLAIM_OPTIONS: Final[Parsers] = {b"FORCE": None, b"JUSTID": None, b"LASTID": parse_id} | {
-    name.encode(): partial(parse_integer, text=f"Invalid {name} option argument for XCLAIM") for name in ("IDLE", "TIME", "RETRYCOUNT")
+    name.encode(): partial(parse_integer, text=f"Invalid {name} option argument for XCLAIM")
+    for name in ("IDLE", "TIME", "RETRYCOUNT")
 }
 _NO_KEY: Final = (
     "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an "
@@ -54,10 +62,16 @@ def group_of(entries: Stream, words: list[bytes]) -> Group:
     return group
 
 
-@key_command("XGROUP|CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read:integer]", flags="write denyoom", since="5.0.0")
+@key_command(
+    "XGROUP|CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read:integer]",
+    flags="write denyoom",
+    since="5.0.0",
+)
 def create(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates a consumer group."""
-    options = parse_options(words[5:], {b"ENTRIESREAD": _parse_read_count, b"MKSTREAM": None}, error=lambda _: wrong_subcommand(words))
+    options = parse_options(
+        words[5:], {b"ENTRIESREAD": _parse_read_count, b"MKSTREAM": None}, error=lambda _: wrong_subcommand(words)
+    )
     found = read_stream(db, words[2]) if b"MKSTREAM" in options else existing_stream(db, words[2], _NO_KEY)
     newest = NO_ID if found is None else found.last_id()
     last_id = newest if words[4] == b"$" else parse_id(words[4])
@@ -77,7 +91,13 @@ def setid(db: Keyspace, words: list[bytes]) -> bytes:
     options = parse_options(words[5:], {b"ENTRIESREAD": _parse_read_count}, error=lambda _: wrong_subcommand(words))
     entries = existing_stream(db, words[2], _NO_KEY)
     group_of(entries, words)
-    last_id = entries.last_id() if words[4] == b"$" else parse_range_id(words[4]) if words[4] in {b"-", b"+"} else parse_id(words[4])
+    last_id = (
+        entries.last_id()
+        if words[4] == b"$"
+        else parse_range_id(words[4])
+        if words[4] in {b"-", b"+"}
+        else parse_id(words[4])
+    )
     Group(write_stream(db, words[2]), words[3]).start(last_id, options.get(b"ENTRIESREAD", UNKNOWN))
     return OK
 
@@ -125,7 +145,10 @@ def xack(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @key_command(
-    "XPENDING key group [[IDLE min-idle-time:integer] start end count:integer [consumer]]", flags="readonly", group="stream", since="5.0.0"
+    "XPENDING key group [[IDLE min-idle-time:integer] start end count:integer [consumer]]",
+    flags="readonly",
+    group="stream",
+    since="5.0.0",
 )
 def xpending(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the information and entries from a stream consumer group's pending entries list."""
@@ -152,7 +175,9 @@ def xpending(db: Keyspace, words: list[bytes]) -> bytes:
 
 def _describe(pending: Pending, now_ms: int) -> bytes:
     idle_ms = max(now_ms - pending.delivered_ms, 0)
-    return array([bulk(format_id(pending.entry_id)), bulk(pending.consumer), integer(idle_ms), integer(pending.deliveries_count)])
+    return array(
+        [bulk(format_id(pending.entry_id)), bulk(pending.consumer), integer(idle_ms), integer(pending.deliveries_count)]
+    )
 
 
 def _summary(db: Keyspace, group: Group) -> bytes:
@@ -188,10 +213,16 @@ def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
             # The options begin here.
             break
     options = parse_options(
-        words[5 + len(ids) :], _CLAIM_OPTIONS, error=lambda word: ClientError(f"Unrecognized XCLAIM option '{as_text(word)}'")
+        words[5 + len(ids) :],
+        _CLAIM_OPTIONS,
+        error=lambda word: ClientError(f"Unrecognized XCLAIM option '{as_text(word)}'"),
     )
     wants_ids, retries_count = b"JUSTID" in options, options.get(b"RETRYCOUNT", -1)
-    times = [db.now_ms - number if name == b"IDLE" else number for name, number in options.items() if name in {b"IDLE", b"TIME"}]
+    times = [
+        db.now_ms - number if name == b"IDLE" else number
+        for name, number in options.items()
+        if name in {b"IDLE", b"TIME"}
+    ]
     delivered_ms = times[-1] if times and 0 <= times[-1] <= db.now_ms else db.now_ms
     # Each pending entry keeps a copy of the consumer's name, and the reply has an entry as often as its ID is given.
     budget = db.limits.budget()
@@ -224,7 +255,10 @@ def _parse_count(word: bytes) -> int:
 
 
 @key_command(
-    "XAUTOCLAIM key group consumer min-idle-time start [COUNT count:integer] [JUSTID]", flags="write fast", group="stream", since="6.2.0"
+    "XAUTOCLAIM key group consumer min-idle-time start [COUNT count:integer] [JUSTID]",
+    flags="write fast",
+    group="stream",
+    since="6.2.0",
 )
 def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
     """Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to as consumer group member."""
@@ -246,7 +280,9 @@ def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
             group.acknowledge(pending.entry_id)
             deleted.append(bulk(format_id(pending.entry_id)))
         elif not idle_ms or db.now_ms - pending.delivered_ms >= idle_ms:
-            group.put_pending(Pending(pending.entry_id, words[3], db.now_ms, pending.deliveries_count + (not wants_ids)))
+            group.put_pending(
+                Pending(pending.entry_id, words[3], db.now_ms, pending.deliveries_count + (not wants_ids))
+            )
             replies += [bulk(format_id(pending.entry_id))] if wants_ids else encode_entries(entries)
     note_consumer(db, words[1], group, words[3], is_active=bool(replies))
     return array([bulk(format_id(next_id)), array(replies), array(deleted)])

@@ -69,7 +69,9 @@ def _describe_fully(group: Group, count: int | None) -> dict[str, object]:
         "name": group.name,
         **_positions(group),
         "pel-count": group.pending_count(),
-        "pending": [[format_id(each.entry_id), each.consumer, each.delivered_ms, each.deliveries_count] for each in shown],
+        "pending": [
+            [format_id(each.entry_id), each.consumer, each.delivered_ms, each.deliveries_count] for each in shown
+        ],
         "consumers": [_describe_consumer(group, consumer, count) for consumer in group.consumers()],
     }
 

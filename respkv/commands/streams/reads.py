@@ -30,7 +30,9 @@ from respkv.versions.records import STREAM
 
 _COUNT_AND_BLOCK = "[COUNT count:integer] [BLOCK milliseconds:integer]"
 _OPTIONS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
-_DELIVERED_TOO_MUCH: Final = "entries were delivered, but the reply is longer than client-output-buffer-limit allows; use COUNT"
+_DELIVERED_TOO_MUCH: Final = (
+    "entries were delivered, but the reply is longer than client-output-buffer-limit allows; use COUNT"
+)
 Streams = list[tuple[bytes, bytes]]
 """(key, ID after which the stream is read, as the client has written it)."""
 
@@ -93,7 +95,9 @@ def parse_reading(words: list[bytes]) -> Reading:
         raise SyntaxProblemError
     if len(keys_and_ids) % 2:
         command, sign = ("xreadgroup", ">") if is_group else ("xread", "$")
-        raise ClientError(f"Unbalanced '{command}' list of streams: for each stream key an ID or '{sign}' must be specified.")
+        raise ClientError(
+            f"Unbalanced '{command}' list of streams: for each stream key an ID or '{sign}' must be specified."
+        )
     if is_group and reading.group is None:
         raise ClientError("Missing GROUP option for XREADGROUP")
     half = len(keys_and_ids) // 2
@@ -143,8 +147,15 @@ def read_streams(request: Request, _: Command) -> Steps:
 
 
 def _read_parts(request: Request, reading: Reading, parts: list[Streams]) -> Generator[Step, Any, list[bytes]]:
-    """Return the reply for each part. A repeated stream waits for the replies before it, so that leaders stop when the budget ends."""
-    budget = request.context.limits.budget(TOO_MUCH if reading.group is None else _DELIVERED_TOO_MUCH) if len(parts) > 1 else None
+    """Return the reply for each part.
+
+    A repeated stream waits for the replies before it, so that leaders stop when the budget ends.
+    """
+    budget = (
+        request.context.limits.budget(TOO_MUCH if reading.group is None else _DELIVERED_TOO_MUCH)
+        if len(parts) > 1
+        else None
+    )
     rounds: list[dict[bytes, list[bytes]]] = [{}]
     for part in parts:
         key = part[0][0]
@@ -172,7 +183,12 @@ def _refuse_block(words: list[bytes]) -> None:
 
 
 _reading = partial(
-    key_command, script_check=_refuse_block, keys=KeyPositions(find=_keys_of), group="stream", since="5.0.0", across=read_streams
+    key_command,
+    script_check=_refuse_block,
+    keys=KeyPositions(find=_keys_of),
+    group="stream",
+    since="5.0.0",
+    across=read_streams,
 )
 
 
@@ -202,7 +218,9 @@ def _start(db: Keyspace, key: bytes, word: bytes) -> bytes:
     if word == b"$":
         return NO_ID if entries is None else entries.last_id()
     if word == b">":
-        raise ClientError("The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option.")
+        raise ClientError(
+            "The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
+        )
     return parse_id(word)
 
 
@@ -215,7 +233,9 @@ def encode_streams(found: list[tuple[bytes, bytes]], resp: int) -> bytes:
 # --- groups
 
 
-@_reading(f"XREADGROUP GROUP (group consumer) {_COUNT_AND_BLOCK} [NOACK] STREAMS (key ... id ...)", flags="write blocking")
+@_reading(
+    f"XREADGROUP GROUP (group consumer) {_COUNT_AND_BLOCK} [NOACK] STREAMS (key ... id ...)", flags="write blocking"
+)
 def xreadgroup(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns new or historical messages from a stream for a consumer in a group. Blocks until a message is available otherwise."""
     reading = parse_reading(words)

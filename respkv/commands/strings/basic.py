@@ -1,7 +1,7 @@
 """Commands on strings.
 
-Commands that read a key before they write it run on the key's leader. A SET without NX, XX, GET and KEEPTTL writes without reading,
-so it runs on the node that received it.
+Commands that read a key before they write it run on the key's leader. A SET without NX, XX, GET and KEEPTTL writes
+without reading, so it runs on the node that received it.
 """
 
 from __future__ import annotations
@@ -33,7 +33,9 @@ def _where_set(arguments: list[bytes]) -> Where:
     return Where.HERE if _READING_OPTIONS.isdisjoint(word.upper() for word in arguments[3:]) else Where.LEADER
 
 
-@command(f"SET key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]", flags="write denyoom", group="string", where=_where_set)
+@command(
+    f"SET key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]", flags="write denyoom", group="string", where=_where_set
+)
 def set_(request: Request) -> Write:
     """Sets the string value of a key, ignoring its type. The key is created if it doesn't exist."""
     return _set(request, request.words)

@@ -6,7 +6,18 @@ from collections import Counter
 from typing import Final, NamedTuple
 
 from respkv.commands.shared.options import options_in, parse_choice
-from respkv.datatypes.bitmaps import COMBINE, FAIL, SAT, WRAP, IntegerType, bits_between, combined, find_bit, inverted, set_bits
+from respkv.datatypes.bitmaps import (
+    COMBINE,
+    FAIL,
+    SAT,
+    WRAP,
+    IntegerType,
+    bits_between,
+    combined,
+    find_bit,
+    inverted,
+    set_bits,
+)
 from respkv.engine.declare import key_command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
@@ -88,7 +99,9 @@ def bitcount(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(bits_between(value, first * unit, last * unit + unit - 1).bit_count()) if first <= last else ZERO
 
 
-@key_command("BITPOS key bit:integer [start:integer [end:integer [BYTE | BIT]]]", flags="readonly", group="bitmap", since="2.8.7")
+@key_command(
+    "BITPOS key bit:integer [start:integer [end:integer [BYTE | BIT]]]", flags="readonly", group="bitmap", since="2.8.7"
+)
 def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
     """Finds the first set (1) or clear (0) bit in a string."""
     bit = parse_integer(words[2])

@@ -1,4 +1,7 @@
-"""Commands that estimate how many different elements were added. The registers are stored in a string, in Redis's own format."""
+"""Commands that estimate how many different elements were added.
+
+The registers are stored in a string, in Redis's own format.
+"""
 
 from __future__ import annotations
 

@@ -15,7 +15,10 @@ _CELL_BYTES = 4
 
 
 @key_command(
-    "LCS key1:key key2:key [LEN] [IDX] [MINMATCHLEN min-match-len:integer] [WITHMATCHLEN]", flags="readonly", group="string", since="7.0.0"
+    "LCS key1:key key2:key [LEN] [IDX] [MINMATCHLEN min-match-len:integer] [WITHMATCHLEN]",
+    flags="readonly",
+    group="string",
+    since="7.0.0",
 )
 def lcs(db: Keyspace, words: list[bytes]) -> bytes:
     """Finds the longest common substring."""
@@ -23,7 +26,9 @@ def lcs(db: Keyspace, words: list[bytes]) -> bytes:
         left, right = (db.string_read(key) or b"" for key in words[1:3])
     except WrongTypeError:
         raise ClientError("The specified keys must contain string values") from None
-    options = parse_options(words[3:], {b"IDX": None, b"LEN": None, b"WITHMATCHLEN": None, b"MINMATCHLEN": parse_integer})
+    options = parse_options(
+        words[3:], {b"IDX": None, b"LEN": None, b"WITHMATCHLEN": None, b"MINMATCHLEN": parse_integer}
+    )
     if options.keys() >= {b"IDX", b"LEN"}:
         raise ClientError("If you want both the length and indexes, please just use IDX.")
     if (len(left) + 1) * (len(right) + 1) * _CELL_BYTES > db.limits.bulk_bytes_max:
@@ -33,7 +38,11 @@ def lcs(db: Keyspace, words: list[bytes]) -> bytes:
     matches = common_matches(left, right)
     if b"IDX" not in options:
         return bulk(b"".join([left[match.left : match.left + match.length] for match in reversed(matches)]))
-    shown = [_encode(match, has_length=b"WITHMATCHLEN" in options) for match in matches if match.length >= options.get(b"MINMATCHLEN", 0)]
+    shown = [
+        _encode(match, has_length=b"WITHMATCHLEN" in options)
+        for match in matches
+        if match.length >= options.get(b"MINMATCHLEN", 0)
+    ]
     total = sum(match.length for match in matches)
     return mapping([(bulk(b"matches"), array(shown)), (bulk(b"len"), integer(total))], db.resp)
 

@@ -29,7 +29,8 @@ from respkv.resp.budget import PART_BYTES, Budget
 VERSION: Final = 9
 """What Redis 5 and later versions read."""
 VERSION_MAX: Final = 999
-"""The highest that fits into a file of Valkey. New versions only add types, so the type decides whether a value can be read."""
+"""The highest that fits into a file of Valkey. New versions only add types, so the type decides whether a value can be
+read."""
 FOOTER_BYTES: Final = 10
 UNPACKED_BYTES_MAX: Final = 512 << 20
 """The most that the compressed strings of a payload may take in memory."""
@@ -52,7 +53,11 @@ def sealed(body: bytes) -> bytes:
 def opened(payload: bytes) -> bytes:
     """Check the footer, and return what stands before it."""
     version = int.from_bytes(payload[-FOOTER_BYTES:-8], "little")
-    if len(payload) < FOOTER_BYTES or version > VERSION_MAX or checksum(payload[:-8]) != int.from_bytes(payload[-8:], "little"):
+    if (
+        len(payload) < FOOTER_BYTES
+        or version > VERSION_MAX
+        or checksum(payload[:-8]) != int.from_bytes(payload[-8:], "little")
+    ):
         raise ClientError("DUMP payload version or checksum are wrong")
     return payload[:-FOOTER_BYTES]
 

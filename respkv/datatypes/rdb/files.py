@@ -1,8 +1,9 @@
 """Files of keys in Redis's own format (RDB), so that Redis and its tools can read a backup. Pure.
 
-A file begins with `REDIS` and four digits for the version, or with `VALKEY` and three. Then each record begins with a byte that says what
-it is. For a key that is the type of its value, as in what DUMP returns, and the key and the value follow. An expiry stands before it. The
-file ends with the byte 255. Since version 5 a checksum of everything before follows, which is 0 if there is none.
+A file begins with `REDIS` and four digits for the version, or with `VALKEY` and three. Then each record begins with a
+byte that says what it is. For a key that is the type of its value, as in what DUMP returns, and the key and the value
+follow. An expiry stands before it. The file ends with the byte 255. Since version 5 a checksum of everything before
+follows, which is 0 if there is none.
 """
 
 from __future__ import annotations
@@ -125,7 +126,10 @@ class File:
         self.position = len(HEADER)
 
     def records(self) -> Iterator[Entry | Library | Omission]:
-        """Yield the contents in their order. If the end of a record cannot be found, the rest of the file is the last omission."""
+        """Yield the contents in their order.
+
+        If the end of a record cannot be found, the rest of the file is the last omission.
+        """
         try:
             yield from self._records()
         except MalformedDumpError:
@@ -140,7 +144,9 @@ class File:
             if kind in values:
                 key, start = reader.string(), reader.position
                 values[kind](reader)
-                yield Entry(key, expire_at_ms, encoding.sealed(bytes((kind,)) + self._data[start : reader.position]), database)
+                yield Entry(
+                    key, expire_at_ms, encoding.sealed(bytes((kind,)) + self._data[start : reader.position]), database
+                )
                 if has_metadata:
                     yield Omission(b"metadata of " + key, "it belongs to a module, and respkv has no modules")
                 expire_at_ms, has_metadata = 0, False
@@ -157,7 +163,9 @@ class File:
             elif kind in _SKIPPED:
                 _SKIPPED[kind](reader)
             elif kind != _END:
-                yield self._rest(f"respkv does not know where a record of the type {kind} ends. `respkv import` does not need to")
+                yield self._rest(
+                    f"respkv does not know where a record of the type {kind} ends. `respkv import` does not need to"
+                )
                 return
             elif reader.position == self._end:
                 return
@@ -183,7 +191,10 @@ def _other_record(kind: int, reader: encoding.Reader) -> Library | Omission:
 
 
 def _checksum(data: bytes) -> int:
-    """Return the checksum of a file without its end. It is calculated in pieces, because the file may not fit into memory."""
+    """Return the checksum of a file without its end.
+
+    It is calculated in pieces, because the file may not fit into memory.
+    """
     checksum, end = 0, len(data) - _CHECKSUM_BYTES
     for start in range(0, end, _PIECE_BYTES):
         checksum = encoding.checksum(data[start : min(start + _PIECE_BYTES, end)], checksum)

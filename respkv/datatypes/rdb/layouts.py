@@ -1,7 +1,7 @@
 """Where each value in a file of Redis ends, also if respkv cannot hold it or its content is damaged. Pure.
 
-A file does not say how long a value is. So the next key can only be found by passing all parts of the value. A layout does that, and
-looks at nothing but lengths. It raises MalformedDumpError if they are damaged.
+A file does not say how long a value is. So the next key can only be found by passing all parts of the value. A layout
+does that, and looks at nothing but lengths. It raises MalformedDumpError if they are damaged.
 """
 
 from __future__ import annotations
@@ -93,7 +93,9 @@ def _stream(version: int) -> Layout:
         return parts(*layouts) if version >= first else parts()
 
     consumers = counted(STRING, _EIGHT_BYTES, since(3, _EIGHT_BYTES), counted(_RAW_ID))
-    groups = counted(STRING, _ID, since(2, NUMBER), counted(_RAW_ID, _EIGHT_BYTES, NUMBER), consumers, since(5, counted(_RAW_ID)))
+    groups = counted(
+        STRING, _ID, since(2, NUMBER), counted(_RAW_ID, _EIGHT_BYTES, NUMBER), consumers, since(5, counted(_RAW_ID))
+    )
     return parts(counted(STRING, STRING), NUMBER, _ID, since(2, _ID, _ID, NUMBER), groups)
 
 

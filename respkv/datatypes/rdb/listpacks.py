@@ -53,13 +53,17 @@ def listpack_elements(data: bytes) -> Iterator[bytes]:
             element = _integer(data[position + 1 : position + size])
         yield element
         position += size
-        # Up to 8.6, Redis repeats the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1 with a leading zero. No other size begins with one.
+        # Up to 8.6, Redis repeats the sizes 2**14 - 1, 2**21 - 1 and 2**28 - 1 with a leading zero. No other size
+        # begins with one.
         position += _size_bytes(size) + (size > 127 and not data[position])
     _check_end(data, position)
 
 
 def listpack(elements: Sequence[bytes | int]) -> bytes:
-    """Return a listpack. Redis replaces some numbers of a stream in place, so they have to be stored as integers of the same size."""
+    """Return a listpack.
+
+    Redis replaces some numbers of a stream in place, so they have to be stored as integers of the same size.
+    """
     packed: list[bytes] = []
     for element in elements:
         coded = _listpack_integer(element) if isinstance(element, int) else _listpack_string(element)
@@ -87,12 +91,17 @@ def _listpack_integer(number: int) -> bytes:
         return bytes((number,))
     if -(1 << 12) <= number < 1 << 12:
         return (0xC000 | number & 0x1FFF).to_bytes(2, "big")
-    form, size = next((form, size) for form, size in _LISTPACK_INTEGERS.items() if size == 8 or -1 <= number >> (8 * size - 1) <= 0)
+    form, size = next(
+        (form, size) for form, size in _LISTPACK_INTEGERS.items() if size == 8 or -1 <= number >> (8 * size - 1) <= 0
+    )
     return bytes((form,)) + number.to_bytes(size, "little", signed=True)
 
 
 def _size_bytes(size: int) -> int:
-    """Return how many bytes of a listpack repeat the size of an element. Redis 8.8 and Valkey 9.1 crash if there are more."""
+    """Return how many bytes of a listpack repeat the size of an element.
+
+    Redis 8.8 and Valkey 9.1 crash if there are more.
+    """
     return (size.bit_length() + 6) // 7
 
 
@@ -124,7 +133,10 @@ def ziplist_elements(data: bytes) -> Iterator[bytes]:
 
 
 def zipmap_elements(data: bytes) -> Iterator[bytes]:
-    """Yield the names and values of a zipmap. After the length of a value stands the number of unused bytes behind it."""
+    """Yield the names and values of a zipmap.
+
+    After the length of a value stands the number of unused bytes behind it.
+    """
     position, is_value = 1, False
     while position < len(data) - 1:
         size, unused = data[position], 0

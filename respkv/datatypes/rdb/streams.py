@@ -6,11 +6,12 @@
         since Redis 8.8 also the IDs that XNACK has released
     since Redis 8.6 what XADD IDMP remembers of its producers. respkv has no such option, so it does not read that
 
-A listpack begins with how many entries it has, how many were deleted, and common names of fields. Then the entries follow, each with its
-difference from the first ID. An entry either has names of its own or only values. Behind it stands how many elements it takes.
+A listpack begins with how many entries it has, how many were deleted, and common names of fields. Then the entries
+follow, each with its difference from the first ID. An entry either has names of its own or only values. Behind it
+stands how many elements it takes.
 
-The format has no place for late entries (see `groups`). They are written as pending entries of the consumer `respkv:late`. So Redis can
-claim them, and respkv delivers them again.
+The format has no place for late entries (see `groups`). They are written as pending entries of the consumer
+`respkv:late`. So Redis can claim them, and respkv delivers them again.
 """
 
 from __future__ import annotations
@@ -81,9 +82,18 @@ def _signed(difference: int) -> int:
 
 
 def _pack_group(group: Group, known: CausalContext) -> bytes:
-    late = [Pending(entry_id, _LATE.name, 0, 0) for entry_id in group.late_ids(known) if group.find_pending(entry_id) is None]
+    late = [
+        Pending(entry_id, _LATE.name, 0, 0)
+        for entry_id in group.late_ids(known)
+        if group.find_pending(entry_id) is None
+    ]
     pending, position = sorted([*group.pending(), *late]), group.position()
-    packed = [string(group.name), _pack_numbers(position.last_id), length(position.read_count % _MODULUS), length(len(pending))]
+    packed = [
+        string(group.name),
+        _pack_numbers(position.last_id),
+        length(position.read_count % _MODULUS),
+        length(len(pending)),
+    ]
     packed += [each.entry_id + _pack_time(each.delivered_ms) + length(each.deliveries_count) for each in pending]
     consumers = group.consumers() + ([_LATE] if late and group.consumer(_LATE.name) is None else [])
     packed.append(length(len(consumers)))
@@ -145,7 +155,10 @@ def _entries_in(first_id: bytes, words: list[bytes], budget: Budget) -> Iterator
             raise MalformedDumpError
         _take(rest, 1)  # The last element is only needed to read backwards.
         if not flags & _DELETED:
-            yield pack_id((first_milliseconds + milliseconds) % _MODULUS, (first_sequence + sequence) % _MODULUS), bulks(fields)
+            yield (
+                pack_id((first_milliseconds + milliseconds) % _MODULUS, (first_sequence + sequence) % _MODULUS),
+                bulks(fields),
+            )
 
 
 def _take(words: Iterator[bytes], count: int) -> list[bytes]:

@@ -1,8 +1,8 @@
-"""Values as DUMP returns them and RESTORE takes them: a type, the value, and the footer that `encoding` describes. Pure.
+"""Values as DUMP returns them and RESTORE takes them: a type, the value, and the footer that `encoding` describes.
 
-Redis has several types for each kind of collection, because it saves small ones in packed forms. respkv reads all of them. It writes the
-oldest ones, which every Redis reads: a count, then the elements as strings, with the scores of a sorted set as numbers. Streams are an
-exception, because the oldest type lacks some of their counters.
+Pure. Redis has several types for each kind of collection, because it saves small ones in packed forms. respkv reads all
+of them. It writes the oldest ones, which every Redis reads: a count, then the elements as strings, with the scores of a
+sorted set as numbers. Streams are an exception, because the oldest type lacks some of their counters.
 
 To add a kind: a line in `_READERS`, its layout in `layouts`, and its form in `dumped`.
 """
@@ -25,7 +25,8 @@ from respkv.resp.budget import Budget
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
 
 Elements = list[bytes] | dict[bytes, bytes] | Stream
-"""The elements of a list, or the names and values of other collections, as `datatypes.parts` describes them. A string is a list of one element."""
+"""The elements of a list, or the names and values of other collections, as `datatypes.parts` describes them. A string
+is a list of one element."""
 
 _TYPES: Final = {STRING: b"\x00", LIST: b"\x01", SET: b"\x02", HASH: b"\x04", SORTED_SET: b"\x05", STREAM: b"\x13"}
 """The types that respkv writes."""
@@ -110,13 +111,18 @@ def why_refused(payload: bytes) -> str:
 
 
 def why_incomplete(payload: bytes) -> str:
-    """Explain what `restored` leaves out of a payload that it has accepted. Returns an empty string if that is nothing."""
+    """Explain what `restored` leaves out of a payload that it has accepted.
+
+    Returns an empty string if that is nothing.
+    """
     try:
         is_complete = not remembers_producers(Reader(payload))
     except MalformedDumpError:
         # `restored` does not read so far.
         is_complete = False
-    reason = "what XADD IDMP remembers of its producers, because respkv has no such option. Entries and groups have arrived"
+    reason = (
+        "what XADD IDMP remembers of its producers, because respkv has no such option. Entries and groups have arrived"
+    )
     return "" if is_complete else reason
 
 

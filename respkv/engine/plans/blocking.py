@@ -1,9 +1,10 @@
 """Run commands that wait until a key holds something: BLPOP and the like.
 
-The node of the client asks the leader of the keys to run the command as soon as it finds something, and asks again when the wait has ended
-without a result, for example because another node leads now (see `leader.blocked`).
+The node of the client asks the leader of the keys to run the command as soon as it finds something, and asks again when
+the wait has ended without a result, for example because another node leads now (see `leader.blocked`).
 
-If the keys have several leaders, each of them only reserves a key. This node takes from the first that is ready, and releases the others.
+If the keys have several leaders, each of them only reserves a key. This node takes from the first that is ready, and
+releases the others.
 """
 
 from __future__ import annotations
@@ -35,7 +36,8 @@ TIMEOUT_S_MAX: Final = (1 << 63) / 1000
 ROUNDING_S: Final = 0.001
 """Keeps a timeout of exactly `WAIT_MAX_S` from counting as a longer one because of rounding."""
 LATE_TRIES_MAX: Final = 3
-"""How often a wait is sent after its timeout, as long as no leader has answered. The keys may have had elements all the time."""
+"""How often a wait is sent after its timeout, as long as no leader has answered. The keys may have had elements all the
+time."""
 LOST: Final = (TIMED_OUT, TOO_LATE, ELSEWHERE)
 """The replies after which a wait goes to another leader."""
 
@@ -51,9 +53,10 @@ def parse_timeout(word: bytes) -> float:
 
 
 def parse_pop(words: list[bytes], first: bytes, last: bytes) -> tuple[list[bytes], bool, int]:
-    """Parse LMPOP and the like. BLMPOP has a timeout before the number of keys. `first` and `last` are the words for the two ends.
+    """Parse LMPOP and the like.
 
-    Returns the keys, whether to take the last elements, and how many.
+    BLMPOP has a timeout before the number of keys. `first` and `last` are the words for the two ends. Returns the keys,
+    whether to take the last elements, and how many.
     """
     start = 2 if words[0][:1] in b"Bb" else 1
     end = start + 1 + parse_at_least(1, words[start], NUMKEYS_TEXT)
@@ -92,15 +95,23 @@ class Blocked:
         return Wait(commands, kind, token, self._since, 0, needs_keys)
 
     def look(self, commands: Commands, kind: int) -> Steps:
-        """Try the keys one after the other, behind all older waits. Returns the first reply that is not null, or nothing."""
+        """Try the keys one after the other, behind all older waits.
+
+        Returns the first reply that is not null, or nothing.
+        """
         for key, words in commands.items():
-            _, reply = yield from self.find([self.new_wait({key: words}, kind, new_token(self._request))], until=-math.inf)
+            _, reply = yield from self.find(
+                [self.new_wait({key: words}, kind, new_token(self._request))], until=-math.inf
+            )
             if reply not in NOTHING:
                 return reply
         return b""
 
     def find(self, waits: list[Wait], *, until: float = math.inf) -> Generator[Step, Any, tuple[Wait, bytes]]:
-        """Wait until a leader has found something. Returns its wait and its reply, which is null after the timeout or `until`."""
+        """Wait until a leader has found something.
+
+        Returns its wait and its reply, which is null after the timeout or `until`.
+        """
         request = self._request
         context, client = request.context, request.connection
         self._waits = waits
@@ -110,12 +121,18 @@ class Blocked:
             while True:
                 left_s = max(min(self._deadline, until) - context.turn.now, 0.0)
                 late_count += not left_s
-                if self._reply is not None or self.is_gone or (not left_s and (reply == AGAIN or late_count > LATE_TRIES_MAX)):
+                if (
+                    self._reply is not None
+                    or self.is_gone
+                    or (not left_s and (reply == AGAIN or late_count > LATE_TRIES_MAX))
+                ):
                     return waits[0], self._reply or null_array(request.resp)
                 answer: Result[tuple[Wait, bytes]] = Result()
                 milliseconds, is_renewed = math.ceil(min(left_s, WAIT_MAX_S) * 1000), left_s > WAIT_MAX_S + ROUNDING_S
                 for wait in waits:
-                    asked = msgspec.structs.replace(wait, milliseconds=milliseconds, is_renewed=is_renewed, has_lost_leader=reply in LOST)
+                    asked = msgspec.structs.replace(
+                        wait, milliseconds=milliseconds, is_renewed=is_renewed, has_lost_leader=reply in LOST
+                    )
                     receive = partial(self._receive, answer, wait)
                     context.operations.lead(asked.words(), request.quorum, receive, request.resp, client=client)
                 yield answer
@@ -133,7 +150,8 @@ class Blocked:
         if not answer.is_set:
             answer.set((wait, reply))
         elif not reply.startswith((b"+", b"-")):
-            # Another leader was first. This one may have reserved the key after the release, if the wait was held up there.
+            # Another leader was first. This one may have reserved the key after the release, if the wait was held up
+            # there.
             self._release(wait)
 
     def _release(self, wait: Wait) -> None:
@@ -163,7 +181,10 @@ def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes]
 
 
 def pop_across(request: Request, command: Command) -> Steps:
-    """Run a command that takes elements from the first of its keys that has some. BLPOP and the like wait until there is one."""
+    """Run a command that takes elements from the first of its keys that has some.
+
+    BLPOP and the like wait until there is one.
+    """
     check_words(request, command)
     words, keys, count_at = request.words, command.keys.of(request.words), command.keys.count_at
     kind = LIST if command.group == "list" else SORTED_SET
@@ -180,7 +201,9 @@ def pop_across(request: Request, command: Command) -> Steps:
         return bytes(reply)
     blocked = Blocked(request, parse_timeout(words[1] if count_at else words[-1]))
     if len(shares) > 1:
-        reply = (yield from blocked.look(commands, kind)) or (yield from take_first(request, blocked, shares, kind=kind))
+        reply = (yield from blocked.look(commands, kind)) or (
+            yield from take_first(request, blocked, shares, kind=kind)
+        )
     else:
         _, reply = yield from blocked.find([blocked.new_wait(commands, kind, new_token(request))])
     if blocked.is_gone and reply not in NOTHING and not reply.startswith(b"-"):
@@ -196,7 +219,9 @@ def shared_out(request: Request, commands: Commands) -> list[Commands]:
     return list(shares.values())
 
 
-def take_first(request: Request, blocked: Blocked, shares: list[Commands], *, kind: int, looking: Commands | None = None) -> Steps:
+def take_first(
+    request: Request, blocked: Blocked, shares: list[Commands], *, kind: int, looking: Commands | None = None
+) -> Steps:
     """Wait until one of several leaders has something, and run the command for this key.
 
     `looking` has a command for each key that tells whether there is something. Without it, the key has to exist.
@@ -223,6 +248,10 @@ def _giving_back(reply: bytes, words: list[bytes], *, place: int, kind: int) -> 
     """Return the command that puts back what was taken for a client that is gone."""
     key, *taken = blobs_in(reply)
     if kind == SORTED_SET:
-        return [b"ZADD", key, *[word for name, score in zip(taken[::2], taken[1::2], strict=True) for word in (score, name)]]
+        return [
+            b"ZADD",
+            key,
+            *[word for name, score in zip(taken[::2], taken[1::2], strict=True) for word in (score, name)],
+        ]
     is_left = words[0].upper() == b"BLPOP" or words[place + 1].upper() == b"LEFT"
     return [b"LPUSH" if is_left else b"RPUSH", key, *reversed(taken)]

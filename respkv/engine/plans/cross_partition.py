@@ -1,12 +1,13 @@
 """Run commands whose keys are in several partitions.
 
 `exclusively` runs commands that were given the same key one after the other.
-`run_across` fetches the keys from their leaders, runs the command here on the copies, and writes what it has changed. It suits commands
-that read whole values. `move_across` moves a single element.
+`run_across` fetches the keys from their leaders, runs the command here on the copies, and writes what it has changed.
+It suits commands that read whole values. `move_across` moves a single element.
 
-Rule 1: A command that writes reserves its first key, which is the source of RENAME and LMOVE. No other command changes it meanwhile, but
-several commands may move different elements of the same key.
-Rule 2: Everything is written before anything is removed. If a node fails in between, there are two copies of an element, never none.
+Rule 1: A command that writes reserves its first key, which is the source of RENAME and LMOVE. No other command changes
+it meanwhile, but several commands may move different elements of the same key.
+Rule 2: Everything is written before anything is removed. If a node fails in between, there are two copies of an
+element, never none.
 Rule 3: A command that has reserved a key does not wait for other reservations. So no two commands wait for each other.
 """
 
@@ -32,7 +33,8 @@ if TYPE_CHECKING:
     from respkv.engine.spec import Command
 
 RESERVED_TIMEOUTS: Final = 5
-"""How long a reservation lasts at most, as a multiple of `request-timeout`. Two more commands follow, which take twice that each."""
+"""How long a reservation lasts at most, as a multiple of `request-timeout`. Two more commands follow, which take twice
+that each."""
 UNCOUNTED_KEYS_MAX: Final = 2
 """The copies of so many keys need no budget, so that RENAME and COPY work on keys of any size."""
 
@@ -63,8 +65,13 @@ def run_across(request: Request, command: Command) -> Steps:
         release(request, first, token)
 
 
-def _run_on_copies(request: Request, command: Command, records: dict[bytes, bytes]) -> Generator[Step, Any, tuple[bytes, Keyspace]]:
-    """Fetch the keys that `records` lacks, and run the command. SORT names further keys only while it runs, so then it is run again."""
+def _run_on_copies(
+    request: Request, command: Command, records: dict[bytes, bytes]
+) -> Generator[Step, Any, tuple[bytes, Keyspace]]:
+    """Fetch the keys that `records` lacks, and run the command.
+
+    SORT names further keys only while it runs, so then it is run again.
+    """
     assert command.run is not None
     keys = command.keys.of(request.words)
     wanted: Iterable[bytes] = keys
@@ -89,11 +96,16 @@ def _run_on_copies(request: Request, command: Command, records: dict[bytes, byte
 
 
 def _fetching(command: Command, key: bytes) -> list[bytes]:
-    """Return the words that fetch a key. A command that writes has reserved a key, and does not wait for reservations."""
+    """Return the words that fetch a key.
+
+    A command that writes has reserved a key, and does not wait for reservations.
+    """
     return [INSIDE, key, FETCH, key] if command.is_write else [FETCH, key]
 
 
-def _fetch(request: Request, records: dict[bytes, bytes], commands: dict[bytes, list[bytes]]) -> Generator[Step, Any, None]:
+def _fetch(
+    request: Request, records: dict[bytes, bytes], commands: dict[bytes, list[bytes]]
+) -> Generator[Step, Any, None]:
     """Run the command for each key, and add the record in its reply to `records`."""
     budget = None
     if commands and len(records) + len(commands) > UNCOUNTED_KEYS_MAX:
@@ -105,11 +117,16 @@ def _fetch(request: Request, records: dict[bytes, bytes], commands: dict[bytes, 
 
 
 def _write_back(keyspace: Keyspace, records: dict[bytes, bytes]) -> Generator[Step, Any, bytes | None]:
-    """Write what a command has changed. If another client has created one of these keys meanwhile, stop and return that key."""
+    """Write what a command has changed.
+
+    If another client has created one of these keys meanwhile, stop and return that key.
+    """
     changed = list(dict.fromkeys(keyspace.take()[::2]))
     written = [key for key in changed if keyspace.exists(key)]
     existed = {key: is_visible(records.get(key, b""), keyspace.now_ms) for key in written}
-    replies = yield from lead_or_raise([[INSIDE, key, PUT, key, keyspace.whole(key), b"%d" % existed[key]] for key in written])
+    replies = yield from lead_or_raise(
+        [[INSIDE, key, PUT, key, keyspace.whole(key), b"%d" % existed[key]] for key in written]
+    )
     if ZERO in replies:
         return written[replies.index(ZERO)]
     yield from lead_or_raise([[INSIDE, key, REMOVE, key, records[key]] for key in changed if key not in written])
@@ -117,13 +134,18 @@ def _write_back(keyspace: Keyspace, records: dict[bytes, bytes]) -> Generator[St
 
 
 def move_across(request: Request, *, look: list[bytes], give: Callable[[bytes], list[bytes]]) -> Steps:
-    """Move an element. `look` finds it in the source. Its reply is (name, version, value), and `give` adds the value to the destination."""
+    """Move an element.
+
+    `look` finds it in the source. Its reply is (name, version, value), and `give` adds the value to the destination.
+    """
     token = new_token(request)
     (found,) = yield Lead([[*reserving(request, look[1], token, name=MOVE), *look]], request.resp)
     return (yield from finish_move(request, found, look=look, token=token, give=give))
 
 
-def finish_move(request: Request, found: bytes, *, look: list[bytes], token: bytes, give: Callable[[bytes], list[bytes]]) -> Steps:
+def finish_move(
+    request: Request, found: bytes, *, look: list[bytes], token: bytes, give: Callable[[bytes], list[bytes]]
+) -> Steps:
     """Add an element to its destination, then remove it from its source, which is reserved. Returns the value."""
     if found in NOTHING:
         return found
@@ -184,7 +206,9 @@ def _release(request: Request, key: bytes, token: bytes) -> Steps:
     return b""
 
 
-def lead_or_raise(commands: list[list[bytes]], resp: int = 2, *, budget: Budget | None = None) -> Generator[Step, Any, list[bytes]]:
+def lead_or_raise(
+    commands: list[list[bytes]], resp: int = 2, *, budget: Budget | None = None
+) -> Generator[Step, Any, list[bytes]]:
     """Run commands on the leaders of their keys, and return the replies. Raises the first error among them."""
     replies: list[bytes] = yield Lead(commands, resp, None if budget is None else budget.keep)
     for reply in replies:

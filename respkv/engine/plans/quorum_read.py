@@ -19,12 +19,18 @@ SHOWING_VALUES: Final = frozenset(("GET", "MGET", "GETRANGE", "SUBSTR"))
 
 
 def heading(record: bytes) -> bytes:
-    """Return enough of a record to tell its version, type and expiry. The values of many keys need not fit into one node."""
+    """Return enough of a record to tell its version, type and expiry.
+
+    The values of many keys need not fit into one node.
+    """
     return record[: EXPIRED_BYTES + 1] if is_plain(record) else record
 
 
 def run_on_records(request: Request, command: Command) -> Steps:
-    """Read the records of a command's keys at the read quorum, and run it on them. Of a collection, they tell type and expiry only."""
+    """Read the records of a command's keys at the read quorum, and run it on them.
+
+    Of a collection, they tell type and expiry only.
+    """
     keys = command.keys.of(request.words)
     distinct = list(dict.fromkeys(keys))
     step = Read(distinct)
@@ -36,9 +42,14 @@ def run_on_records(request: Request, command: Command) -> Steps:
     hits = sum([is_visible(record, now_ms) for record in map(found.__getitem__, keys)])
     statistics.keyspace_hits += hits
     statistics.keyspace_misses += len(keys) - hits
-    counters = [key for key, record in records.items() if is_collection_of(record, STRING)] if command.group == "string" else []
+    counters = (
+        [key for key, record in records.items() if is_collection_of(record, STRING)]
+        if command.group == "string"
+        else []
+    )
     if counters:
-        # Only the leader of a key knows the value of a string that was incremented. By now, the key may have another type.
+        # Only the leader of a key knows the value of a string that was incremented. By now, the key may have another
+        # type.
         name = b"MGET" if command.name == "MGET" else b"GET"
         replies = yield from lead_or_raise([[name, key] for key in counters])
         for key, reply in zip(counters, replies, strict=True):

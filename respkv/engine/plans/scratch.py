@@ -13,7 +13,9 @@ from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 
 
-def new_keyspace(request: Request, store: Store, *, clock: HybridClock | None = None, turn: Turn | None = None) -> Keyspace:
+def new_keyspace(
+    request: Request, store: Store, *, clock: HybridClock | None = None, turn: Turn | None = None
+) -> Keyspace:
     """Return a keyspace that holds copies. A thread needs a clock and a turn of its own."""
     coordinator = request.context.coordinator
     rng = coordinator.local_actor.rng if turn is None else random.Random(coordinator.local_actor.rng.random())

@@ -1,11 +1,12 @@
 """Runs the commands of a script on the leader of its keys, all within one turn.
 
 Rule 1: All keys of a script are in one partition. So its changes leave in one write, and all replicas get all of them.
-Rule 2: A key that was not declared is treated like the others: what the script has written is undone, and it starts again once the
-replicas were asked about the key. In a transaction it cannot start again, and sees what this node holds.
+Rule 2: A key that was not declared is treated like the others: what the script has written is undone, and it starts
+again once the replicas were asked about the key. In a transaction it cannot start again, and sees what this node holds.
 Rule 3: Until it starts again, such a script goes on, to find out which keys it needs. Nobody sees the result.
-Rule 4: A script is undone, too, and runs beside the node (see `script_thread`) if it takes long, or has started again often and still needs
-keys that are not in memory. If it cannot run there, it ends with an error, and nothing of it remains.
+Rule 4: A script is undone, too, and runs beside the node (see `script_thread`) if it takes long, or has started again
+often and still needs keys that are not in memory. If it cannot run there, it ends with an error, and nothing of it
+remains.
 Rule 5: What a script publishes is sent once its changes have a quorum.
 """
 
@@ -38,14 +39,16 @@ from respkv.transport.bounds import bytes_in
 from respkv.transport.steps import Lead, Pause, Steps
 
 TAKES_LONG: Final = b"*2\r\n" + NULL_ARRAY_2
-"""The beginning of the reply of a script that has taken too long and was undone. No script can return this. A token follows."""
+"""The beginning of the reply of a script that has taken too long and was undone. No script can return this. A token
+follows."""
 RESERVED_S: Final = 5.0
 """How long the keys of a script that takes long stay reserved if the node of its client is silent."""
 _TOO_LONG: Final = f"it took longer than {FIXED_S_MAX * 1000:.0f} ms"
 _PUBLISHING: Final = frozenset({"PUBLISH", "SPUBLISH"})
 _FINDING_KEYS: Final = frozenset({"KEYS", "RANDOMKEY", "SCAN"})
 SHOWN_BYTES_MAX: Final = 1 << 20
-"""MONITOR shows the calls of a script until their lines have this length. They wait in memory until the script has ended."""
+"""MONITOR shows the calls of a script until their lines have this length. They wait in memory until the script has
+ended."""
 SPELLINGS_MAX: Final = 2000
 """How many names of commands are remembered. Each can be written in many ways."""
 
@@ -118,7 +121,9 @@ def _allow(words: list[bytes]) -> _Allowed:
     if not command.accepts(len(words)):
         raise ClientError("Wrong number of args calling Redis command from script")
     if command.name in _FINDING_KEYS:
-        raise ClientError(f"{command.name} is not allowed from script, because it asks all nodes. Use SCAN first, and pass on its keys")
+        raise ClientError(
+            f"{command.name} is not allowed from script, because it asks all nodes. Use SCAN first, and pass on its keys"
+        )
     run = _WITHOUT_KEYS.get(command.name.partition("|")[0], command.run)
     if run is None or "noscript" in command.flags:
         raise ClientError("This Redis command is not allowed from script")
@@ -202,7 +207,10 @@ class ScriptRun(Caller):
         raise ClientError(f"the script was ended because {ended}; nothing was done")
 
     def _take_long(self) -> bytes:
-        """Keep others from the keys of the script until the node of its client runs it. The reply tells it with which token."""
+        """Keep others from the keys of the script until the node of its client runs it.
+
+        The reply tells it with which token.
+        """
         db = self._db
         if db.asked is None:
             # Commands that run at once have no leader that could let others wait.

@@ -1,13 +1,16 @@
 """Scripts that take long run beside the node: in a thread, with an interpreter of their own, on copies of their keys.
 
-The leader of the keys has undone such a script after a moment, and keeps the keys reserved (see `script`). The node of the client then
-copies the keys and runs the script on the copies. At the end the leader writes what has changed, in one step.
+The leader of the keys has undone such a script after a moment, and keeps the keys reserved (see `script`). The node of
+the client then copies the keys and runs the script on the copies. At the end the leader writes what has changed, in one
+step.
 
 Rule 1: Nobody sees what the script has written before it has ended. So it can be killed at any time.
-Rule 2: Other commands that the leader of its keys runs have to wait. Once the script is older than `lua-time-limit`, they get -BUSY.
+Rule 2: Other commands that the leader of its keys runs have to wait. Once the script is older than `lua-time-limit`,
+they get -BUSY.
 Rule 3: A plain SET needs no leader, so it does not wait. If a key of the script has changed, the script starts again.
 Rule 4: Keys that the script has not declared seem not to exist. If one of them does exist, the script starts again.
-Rule 5: Only the node of the client knows whether the client has left. So this node ends the script then, and logs how long it runs.
+Rule 5: Only the node of the client knows whether the client has left. So this node ends the script then, and logs how
+long it runs.
 """
 
 from __future__ import annotations
@@ -39,14 +42,20 @@ from respkv.versions.records import ABSENT, identity, is_visible
 THREADS_MAX: Final = 4
 """How many scripts may run beside a node. Each may take as much memory as all short ones together."""
 KILLED: Final = "Script killed by user with SCRIPT KILL..."
-ABANDONED: Final = f"the script was ended because its client has left, and it has run for {ABANDONED_S:.0f} s; nothing was done"
+ABANDONED: Final = (
+    f"the script was ended because its client has left, and it has run for {ABANDONED_S:.0f} s; nothing was done"
+)
 LOG_INTERVAL_S: Final = 60.0
 _ANY_VERSION: Final = b"\xff" * 16
-"""Later than all versions. A key that is watched with it has changed only if it exists (see `transactions.has_changed`)."""
+"""Later than all versions. A key that is watched with it has changed only if it exists (see
+`transactions.has_changed`)."""
 
 
 def run_in_thread(request: Request, command: Command, reply: bytes) -> Steps:
-    """Run a script beside this node, and return its reply. `reply` is that of the leader of its keys, which has reserved them."""
+    """Run a script beside this node, and return its reply.
+
+    `reply` is that of the leader of its keys, which has reserved them.
+    """
     (token,) = blobs_in(reply)
     script = _LongScript(request, command, token)
     try:
@@ -72,7 +81,9 @@ def _run_until_done(request: Request, script: _LongScript) -> Steps:
         if needed.script:
             yield from scripts_of(request).texts.require(needed.script)
         script.keys = run.used + needed.keys
-    raise ClientError("each time the script ran, it used further keys, or others had changed its keys; nothing was done")
+    raise ClientError(
+        "each time the script ran, it used further keys, or others had changed its keys; nothing was done"
+    )
 
 
 class _LongScript:
@@ -119,7 +130,10 @@ class _LongScript:
         return run
 
     def _watch(self, run: _Run) -> None:
-        """Log a script that is still running, and what it has logged. Raises ClientError if it is ended because its client has left."""
+        """Log a script that is still running, and what it has logged.
+
+        Raises ClientError if it is ended because its client has left.
+        """
         context, client = self._request.context, self._request.connection
         context.turn.events += run.take_log()
         seconds = context.turn.now - self._started
@@ -167,7 +181,10 @@ class _LongScript:
             (key, identity(record), True) if is_visible(record, keyspace.now_ms) else (key, _ANY_VERSION, False)
             for key, record in run.records.items()
         ]
-        lines = [[PUT, key, keyspace.whole(key), b"1"] if keyspace.exists(key) else [REMOVE, key, run.records[key]] for key in changed]
+        lines = [
+            [PUT, key, keyspace.whole(key), b"1"] if keyspace.exists(key) else [REMOVE, key, run.records[key]]
+            for key in changed
+        ]
         payload = msgspec.msgpack.encode((watched, lines))
         (reply,) = yield from lead_or_raise([[INSIDE, keys[0], EXECUTE, b"%d" % len(keys), *keys, payload]])
         for each in blobs_in(reply):

@@ -1,12 +1,13 @@
 """Run the commands of a transaction.
 
-If all keys of a transaction are in one partition, it runs as one step on their leader, like a script: isolated, and with a single write.
-`together` decides that.
+If all keys of a transaction are in one partition, it runs as one step on their leader, like a script: isolated, and
+with a single write. `together` decides that.
 
-Otherwise EXEC checks the quorums of all keys first, then starts all commands in one turn, in order for each key, and replies when all of
-them are done. Other clients may read and write in between. EXEC reads the watched keys again and does nothing if one of them has another
-version. To keep two transactions from passing this check at the same time, it asks the leader of the smallest watched key for a place in
-a queue (see `engine.plans.cross_partition`). A plain write between the check and the commands goes unnoticed.
+Otherwise EXEC checks the quorums of all keys first, then starts all commands in one turn, in order for each key, and
+replies when all of them are done. Other clients may read and write in between. EXEC reads the watched keys again and
+does nothing if one of them has another version. To keep two transactions from passing this check at the same time, it
+asks the leader of the smallest watched key for a place in a queue (see `engine.plans.cross_partition`). A plain write
+between the check and the commands goes unnoticed.
 """
 
 from __future__ import annotations
@@ -90,7 +91,10 @@ def execute_unless_changed(request: Request, queued: Queued, watched: Mapping[by
 
 
 def has_changed(before: Watched, after: Watched) -> bool:
-    """Compare versions. If a key is still missing, only a later version is a change: its tombstone may have been removed."""
+    """Compare versions.
+
+    If a key is still missing, only a later version is a change: its tombstone may have been removed.
+    """
     (old, existed), (new, exists) = before, after
     return before != after if existed or exists else new > old
 

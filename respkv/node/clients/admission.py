@@ -54,7 +54,9 @@ class Admission:
             return
         reader = RequestReader(authenticated=users.is_open)
         self._limit(reader)
-        session = Session(client_id, dispatcher=self._dispatcher, reader=reader, address=address, local_address=local_address)
+        session = Session(
+            client_id, dispatcher=self._dispatcher, reader=reader, address=address, local_address=local_address
+        )
         session.set_user(users.default, authenticated=users.is_open)
         self.clients[client_id] = session
 
@@ -73,9 +75,14 @@ class Admission:
         return None
 
     def dismiss(self, *, is_on: bool) -> None:
-        """While on, refuse new clients, and close the others after their pending replies. For a node that the cluster has forgotten."""
+        """While on, refuse new clients, and close the others after their pending replies.
+
+        For a node that the cluster has forgotten.
+        """
         if is_on and not self._is_dismissing:
-            self._turn.events.append(("notice", f"closing {len(self.clients)} clients, because the cluster has forgotten this node"))
+            self._turn.events.append(
+                ("notice", f"closing {len(self.clients)} clients, because the cluster has forgotten this node")
+            )
             for session in list(self.clients.values()):
                 session.begin_closing()
                 session.end()
@@ -128,7 +135,9 @@ class Admission:
         if reader.error is not None:
             self._malformed.append(session)
         if reader.pending_bytes:
-            limit = self._settings.client_query_buffer_limit if session.authenticated else UNAUTHENTICATED_INPUT_BYTES_MAX
+            limit = (
+                self._settings.client_query_buffer_limit if session.authenticated else UNAUTHENTICATED_INPUT_BYTES_MAX
+            )
             if limit and reader.pending_bytes > limit:
                 self._turn.events.append(
                     ("warning", f"closing client {client_id}: its unfinished request has {reader.pending_bytes} bytes")

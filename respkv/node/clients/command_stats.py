@@ -48,11 +48,20 @@ class CommandStats:
             self._count_error(ended.error, ended.count)
         if 0 < context.settings.slowlog_log_slower_than <= ended.microseconds:
             for reply_queue, words in ended.lines[:ENDED_SHOWN_MAX]:
-                note_slow_command(context, words, reply_queue if isinstance(reply_queue, Client) else None, ended.microseconds)
+                note_slow_command(
+                    context, words, reply_queue if isinstance(reply_queue, Client) else None, ended.microseconds
+                )
         self._record_latency("quorum-timeout" if ended.error else "command", ended.microseconds)
 
     def ended(
-        self, command: Command, words: list[bytes], reply: bytes, *, joined: list[list[bytes]], client: Client | None, microseconds: int
+        self,
+        command: Command,
+        words: list[bytes],
+        reply: bytes,
+        *,
+        joined: list[list[bytes]],
+        client: Client | None,
+        microseconds: int,
     ) -> None:
         """Record calls of a command that had to wait for other nodes or for the disk. `joined` is that of their job."""
         context, statistics, count = self._context, command.statistics, max(len(joined), 1)

@@ -25,7 +25,8 @@ from respkv.transport.steps import Lead, Steps, Write
 DISK_OVERLOADED: Final = "too many requests wait for the disk; nothing was done"
 OVERLOADED: Final = "too many requests wait for their quorum; nothing was done"
 DISMISSED: Final = b"-UNBLOCKED this node is stopping\r\n"
-"""Ends the wait of a command like BLPOP. The client gets no reply: libraries repeat it after a closed connection, not after an error."""
+"""Ends the wait of a command like BLPOP. The client gets no reply: libraries repeat it after a closed connection, not
+after an error."""
 WAITING_MAX: Final = 100_000
 """How many commands of all clients may wait for their quorum on this node. Further ones are refused."""
 
@@ -33,9 +34,21 @@ WAITING_MAX: Final = 100_000
 class Dispatcher:
     """Runs commands for sessions."""
 
-    __slots__ = ("command_stats", "context", "coordinator", "executor", "forwarding", "overloaded", "redirects", "runs_plain", "schedule")
+    __slots__ = (
+        "command_stats",
+        "context",
+        "coordinator",
+        "executor",
+        "forwarding",
+        "overloaded",
+        "redirects",
+        "runs_plain",
+        "schedule",
+    )
 
-    def __init__(self, context: Context, *, command_stats: CommandStats, schedule: Schedule, forwarding: Forwarding) -> None:
+    def __init__(
+        self, context: Context, *, command_stats: CommandStats, schedule: Schedule, forwarding: Forwarding
+    ) -> None:
         self.context = context
         self.coordinator = context.coordinator
         self.executor = context.executor
@@ -62,7 +75,9 @@ class Dispatcher:
         else:
             is_overloaded = coordinator.request_stats.waiting_count > WAITING_MAX
             self.overloaded = OVERLOADED if is_overloaded else ""
-        self.runs_plain = not (self.overloaded or self.context.monitors or self.notifies) and self.context.pause.until is None
+        self.runs_plain = (
+            not (self.overloaded or self.context.monitors or self.notifies) and self.context.pause.until is None
+        )
         self.redirects = self.context.settings.cluster_redirect
         if self.redirects and is_cut_off(self.context):
             self.runs_plain = False
@@ -75,14 +90,21 @@ class Dispatcher:
         policy = coordinator.local_actor.policy
         return not (policy.is_used and policy.keeps_siblings(key))
 
-    def start(self, command: Command, request: Request, keys: list[bytes], session: Session) -> bytes | ReplySlot | None:
-        """Run a command. Returns its reply, or a cell that will receive it, or None for no reply. Raises ClientError."""
+    def start(
+        self, command: Command, request: Request, keys: list[bytes], session: Session
+    ) -> bytes | ReplySlot | None:
+        """Run a command.
+
+        Returns its reply, or a cell that will receive it, or None for no reply. Raises ClientError.
+        """
         try:
             return self._start(command, request, keys, session)
         except ClientError as error:
             raise as_cluster_down(self.context, session, command, error) from None
 
-    def _start(self, command: Command, request: Request, keys: list[bytes], session: Session) -> bytes | ReplySlot | None:
+    def _start(
+        self, command: Command, request: Request, keys: list[bytes], session: Session
+    ) -> bytes | ReplySlot | None:
         if self.overloaded and keys and not session.is_admitted:
             raise OverloadedError(self.overloaded)
         if self.context.monitors and "skip_monitor" in command.flags:
@@ -90,7 +112,8 @@ class Dispatcher:
             show(self.context, session.subject, command, request.words)
         request.may_wait = not session.is_admitted
         if self.is_led(command, request.words, keys) and not (command.blocks and request.may_wait):
-            # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is written by itself.
+            # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is
+            # written by itself.
             if len(keys) == 1 or (self._are_together(keys) and not command.is_blind(request.words)):
                 return self.lead(command, request.words, keys, session, quorum=request.quorum).waiting.reply_slot
             return self._run(command, request, self._split(command, request, keys), session)
@@ -129,7 +152,9 @@ class Dispatcher:
         shift = self.coordinator.store.shift
         return len(keys) == 1 or len({key_slot(key) >> shift for key in keys}) == 1
 
-    def lead(self, command: Command, words: list[bytes], keys: list[bytes], session: Session, *, quorum: Quorums | None) -> ClientJob:
+    def lead(
+        self, command: Command, words: list[bytes], keys: list[bytes], session: Session, *, quorum: Quorums | None
+    ) -> ClientJob:
         """Run a command on the leader of its keys, which are in one partition."""
         job = ClientJob(self, command, words, keys=keys, session=session, quorum=quorum)
         self.forwarding.start(job)
@@ -194,11 +219,15 @@ class _Waiting:
             context = self._dispatcher.context
             quorum = session.quorum_of(context, is_write=command.is_write)
             request = Request(context, self._words, client=session.subject, resp=session.resp, quorum=quorum)
-            context.operations.start(run_in_thread(request, command, reply), on_done=self.end, quorum=quorum, client=session.subject)
+            context.operations.start(
+                run_in_thread(request, command, reply), on_done=self.end, quorum=quorum, client=session.subject
+            )
         elif session.is_dismissed and reply == DISMISSED:
             self.end_calls(NO_ITEMS, b"")
         elif self._dispatcher.redirects and reply.startswith(b"-NOQUORUM"):
-            self.end_calls(NO_ITEMS, as_cluster_down(self._dispatcher.context, session, command, error_from(reply)).reply())
+            self.end_calls(
+                NO_ITEMS, as_cluster_down(self._dispatcher.context, session, command, error_from(reply)).reply()
+            )
         else:
             self.end_calls(NO_ITEMS, reply)
 
@@ -208,7 +237,12 @@ class _Waiting:
         # A command that waits for an element is not slow.
         took_s = 0.0 if command.blocks else dispatcher.context.turn.now - self._started
         dispatcher.command_stats.ended(
-            command, self._words, reply, joined=joined, client=self.session.subject, microseconds=int(took_s * 1_000_000)
+            command,
+            self._words,
+            reply,
+            joined=joined,
+            client=self.session.subject,
+            microseconds=int(took_s * 1_000_000),
         )
         self.reply_slot[0] = b"" if self._silent else self.session.weigh(reply)
         self.session.drain()
@@ -242,11 +276,20 @@ class ClientJob(CommandJob):
     __slots__ = ("waiting",)
 
     def __init__(
-        self, dispatcher: Dispatcher, command: Command, words: list[bytes], *, keys: list[bytes], session: Session, quorum: Quorums | None
+        self,
+        dispatcher: Dispatcher,
+        command: Command,
+        words: list[bytes],
+        *,
+        keys: list[bytes],
+        session: Session,
+        quorum: Quorums | None,
     ) -> None:
         client = session.subject
         run, passed = with_rights(client, command, words)
-        super().__init__(run, passed, keys, resp=session.resp, quorum=quorum, client=client, now=dispatcher.context.turn.now)
+        super().__init__(
+            run, passed, keys, resp=session.resp, quorum=quorum, client=client, now=dispatcher.context.turn.now
+        )
         self.waiting = _Waiting(dispatcher, command, words, session)
 
     def finish(self) -> None:

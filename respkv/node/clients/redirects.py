@@ -2,8 +2,8 @@
 
 Any node can run any command. So a redirect is only advice, and in doubt the command runs here.
 
-Rule 1: MOVED names a replica that has this node's ring or a later one. That node either runs the command, or redirects by a later ring.
-So redirects cannot loop.
+Rule 1: MOVED names a replica that has this node's ring or a later one. That node either runs the command, or redirects
+by a later ring. So redirects cannot loop.
 Rule 2: A command with keys of several slots is never redirected. Of a transaction, only the first keys decide.
 Rule 3: CLUSTERDOWN only replaces NOQUORUM, so it also means that nothing was done.
 """
@@ -38,10 +38,15 @@ def is_cut_off(context: Context) -> bool:
 
 
 def check_membership(context: Context, client: Client, command: Command) -> None:
-    """Close a client that wants keys, messages or the map from a node that has left its cluster. It can still be added to one."""
+    """Close a client that wants keys, messages or the map from a node that has left its cluster.
+
+    It can still be added to one.
+    """
     wants_data = bool(command.keys) or command.group == "pubsub" or command.name in MAPS
     if wants_data and client.takes_redirects and context.has_left():
-        context.turn.events.append(("notice", "closing a client that asks for data, because this node has left its cluster"))
+        context.turn.events.append(
+            ("notice", "closing a client that asks for data, because this node has left its cluster")
+        )
         client.begin_closing()
         error = ClusterDownError if context.settings.cluster_redirect else NoQuorumError
         raise error("this node has left its cluster; nothing was done")
@@ -72,12 +77,22 @@ def check_place(context: Context, client: Client, command: Command, words: list[
 
 
 def _continues_transaction(client: Client) -> bool:
-    """Return whether this node has accepted keys of the client's open transaction. A WATCH that is still pending is in `busy`."""
+    """Return whether this node has accepted keys of the client's open transaction.
+
+    A WATCH that is still pending is in `busy`.
+    """
     queued = client.transaction
-    return queued is not None and (bool(client.watched or client.busy) or any(entry.keys.of(words) for entry, words in queued))
+    return queued is not None and (
+        bool(client.watched or client.busy) or any(entry.keys.of(words) for entry, words in queued)
+    )
 
 
 def as_cluster_down(context: Context, client: Client, command: Command, error: ClientError) -> ClientError:
     """Return the error that a redirected client gets: CLUSTERDOWN instead of NOQUORUM if this node is cut off."""
-    is_down = error.code == NoQuorumError.code and command.needs_others and is_redirected(context, client) and is_cut_off(context)
+    is_down = (
+        error.code == NoQuorumError.code
+        and command.needs_others
+        and is_redirected(context, client)
+        and is_cut_off(context)
+    )
     return ClusterDownError() if is_down else error

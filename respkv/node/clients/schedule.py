@@ -4,7 +4,8 @@ Rule 1: No client takes a whole turn: the rest of a long pipeline waits for the 
 Rule 2: While many bytes of long values are under way, clients take turns in asking for more.
 Rule 3: While clients are paused, their commands wait, and begin in the order in which they came.
 Rule 4: While the node starts, commands wait up to `request-timeout` for a quorum.
-Rule 5: Once a turn has made many bytes of replies, further commands wait for the next one. By then, clients that do not read are held.
+Rule 5: Once a turn has made many bytes of replies, further commands wait for the next one. By then, clients that do not
+read are held.
 """
 
 from __future__ import annotations
@@ -21,18 +22,22 @@ from respkv.leader.limits import Limits
 from respkv.node.clients.session import Session
 
 LONG_BYTES_MAX: Final = 8 << 20
-"""Clients ask for no more long values while `RequestStats.long_bytes` is greater. Replicas send them all at once, and others wait."""
+"""Clients ask for no more long values while `RequestStats.long_bytes` is greater. Replicas send them all at once, and
+others wait."""
 TURN_REPLY_BYTES_MAX: Final = 32 << 20
 SOCKET_BYTES: Final = 8 << 20
 """More than a socket takes at once. What it takes does not count for `client-output-buffer-limit`."""
 REPLIES_HELD_S: Final = 0.01
-"""How long replies wait for the others of their pipeline. Sending those of each leader separately took an eighth of a node's time."""
+"""How long replies wait for the others of their pipeline. Sending those of each leader separately took an eighth of a
+node's time."""
 
 
 class Schedule:
     """The sessions that have something to do."""
 
-    def __init__(self, coordinator: Coordinator, limits: Limits, clients: Mapping[int, Session], pause: ClientPause) -> None:
+    def __init__(
+        self, coordinator: Coordinator, limits: Limits, clients: Mapping[int, Session], pause: ClientPause
+    ) -> None:
         self._coordinator = coordinator
         self._limits = limits
         self._clients = clients
@@ -44,7 +49,8 @@ class Schedule:
         self._touch_at: dict[Session, float] = {}
         """Sessions whose replies wait for further ones, and until when, in this order."""
         self.resumable: dict[Session, None] = {}
-        """Sessions that can go on with their backlog in this turn, in order. Each reply adds its session, which is resumed once."""
+        """Sessions that can go on with their backlog in this turn, in order. Each reply adds its session, which is
+        resumed once."""
         self.later: dict[Session, None] = {}
         """Sessions that have run enough commands in this turn."""
         self.long_readers: dict[Session, None] = {}
@@ -121,13 +127,21 @@ class Schedule:
     # --- Long values.
 
     def long_bytes_max(self) -> int:
-        """Return how many bytes of long values may be under way before a session has to wait. Sessions that wait share the rest."""
+        """Return how many bytes of long values may be under way before a session has to wait.
+
+        Sessions that wait share the rest.
+        """
         if not self.long_readers:
             return LONG_BYTES_MAX
-        return min(self._coordinator.request_stats.long_bytes + LONG_BYTES_MAX // len(self.long_readers), LONG_BYTES_MAX)
+        return min(
+            self._coordinator.request_stats.long_bytes + LONG_BYTES_MAX // len(self.long_readers), LONG_BYTES_MAX
+        )
 
     def must_wait_for_room(self, session: Session, key: bytes) -> bool:
-        """Let a session wait if its command may read a long value. Call this only while there is no room for more of them."""
+        """Let a session wait if its command may read a long value.
+
+        Call this only while there is no room for more of them.
+        """
         if session.is_admitted or len(self._coordinator.store.get(key)) <= LONG_VALUE_BYTES:
             return False
         self.long_readers[session] = None
@@ -159,13 +173,15 @@ class Schedule:
     def must_wait_for_start(self, session: Session, *, now: float) -> bool:
         """Return whether the next command of a session waits because the node is starting.
 
-        After `request-timeout` it runs, and fails if there is no quorum. A client with a quorum of its own may need fewer nodes than
-        others, so it waits only at the beginning of its connection.
+        After `request-timeout` it runs, and fails if there is no quorum. A client with a quorum of its own may need
+        fewer nodes than others, so it waits only at the beginning of its connection.
         """
         if session.is_admitted:
             return False
         if session.begin_by is None:
-            session.begin_by = (now if session.quorum is None else session.created) + self._coordinator.request_timeout_s
+            session.begin_by = (
+                now if session.quorum is None else session.created
+            ) + self._coordinator.request_timeout_s
         return now < session.begin_by
 
     def begin_delayed(self, *, has_started: bool, now: float) -> None:

@@ -1,7 +1,7 @@
 """The connection of one client: runs its commands and sends the replies in order. Pure.
 
-Rule 1: Replies leave in the order of the commands. A command waits for earlier ones of its connection that use the same key, and the
-commands behind it wait with it.
+Rule 1: Replies leave in the order of the commands. A command waits for earlier ones of its connection that use the same
+key, and the commands behind it wait with it.
 Rule 2: A plain GET or SET uses no generator, closure, dataclass or exception.
 Rule 3: An error of a command is its reply. Only bytes that are not a request close the connection.
 Rule 4: As in Redis, replies to commands that arrived together leave together, if that delays them only a little.
@@ -39,8 +39,8 @@ CROSS_PROTOCOL_WORDS: Final = frozenset((b"POST", b"HOST:"))
 PUSHES_PENDING_MAX: Final = 100_000
 """How many invalidations of cached keys may wait behind a reply before the client is disconnected."""
 REPLY_BYTES_AHEAD: Final = 4 << 20
-"""A long pipeline runs in parts whose replies should take about this many bytes. A megabyte of GETs can ask for tens of gigabytes, and all
-replicas would send them before the client gets the first byte."""
+"""A long pipeline runs in parts whose replies should take about this many bytes. A megabyte of GETs can ask for tens of
+gigabytes, and all replicas would send them before the client gets the first byte."""
 SUBSCRIBING: Final = frozenset(("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"))
 """Commands that are confirmed even after CLIENT REPLY OFF."""
 FOR_SUBSCRIBERS: Final = SUBSCRIBING | {"PING", "QUIT", "RESET"}
@@ -66,7 +66,9 @@ class Session(Client):
         "reader",
     )
 
-    def __init__(self, client_id: int, *, dispatcher: Dispatcher, reader: RequestReader | None, address: str, local_address: str) -> None:
+    def __init__(
+        self, client_id: int, *, dispatcher: Dispatcher, reader: RequestReader | None, address: str, local_address: str
+    ) -> None:
         """`reader` is None for transactions, whose commands are parsed already."""
         super().__init__(client_id, address=address, local_address=local_address, now=dispatcher.context.turn.now)
         self._dispatcher = dispatcher
@@ -94,7 +96,10 @@ class Session(Client):
 
     @property
     def subject(self) -> Client:
-        """The client that the commands show and change: this one, or the one that has sent EXEC. A field would be a reference cycle."""
+        """The client that the commands show and change: this one, or the one that has sent EXEC.
+
+        A field would be a reference cycle.
+        """
         return self
 
     @property
@@ -165,7 +170,9 @@ class Session(Client):
                         if is_set:
                             sets += 1
                             reply = coordinator.writes.set_plain(self, key, words[2])
-                        elif coordinator.request_stats.long_bytes > long_bytes_max and schedule.must_wait_for_room(self, key):
+                        elif coordinator.request_stats.long_bytes > long_bytes_max and schedule.must_wait_for_room(
+                            self, key
+                        ):
                             break
                         else:
                             gets += 1
@@ -194,7 +201,13 @@ class Session(Client):
 
     def _run_now(self, command: Command, words: list[bytes]) -> bool:
         """Begin a command on one key without the checks of the general path. Returns False if it needs them."""
-        if not self.has_fast_path or self._barrier or self._schedule.is_full or not command.accepts(len(words)) or not command.quick:
+        if (
+            not self.has_fast_path
+            or self._barrier
+            or self._schedule.is_full
+            or not command.accepts(len(words))
+            or not command.quick
+        ):
             return False
         job = self._joinable
         if job is not None:
@@ -239,8 +252,8 @@ class Session(Client):
     def _is_taken(self, key: bytes, user: str, *, is_write: bool) -> bool:
         """Return whether a command of this user (see `ReplyQueue.busy`) has to wait for pending ones that use the same key.
 
-        A leader keeps the order of its commands, except for scripts, which leave it if they take long. A GET waits for SETs even if this
-        node has the new value: another replica may still have a version that wins over it.
+        A leader keeps the order of its commands, except for scripts, which leave it if they take long. A GET waits for
+        SETs even if this node has the new value: another replica may still have a version that wins over it.
         """
         present = self.busy.get(key)
         if present is None or present == user:
@@ -248,7 +261,10 @@ class Session(Client):
         return is_write or present != READS
 
     def _end_run(self, last: Command | None, sets: int, gets: int, others: int) -> None:
-        """Count the commands that did not take the general path. `last` is the last command of all. No further one can join it."""
+        """Count the commands that did not take the general path.
+
+        `last` is the last command of all. No further one can join it.
+        """
         self._joinable = None
         self._dispatcher.command_stats.count_plain(sets, gets, others)
         if last is SET or last is GET:
@@ -349,12 +365,16 @@ class Session(Client):
             return True
         context = dispatcher.context
         is_paused = context.pause.holds(command, self.transaction) and not self.is_admitted
-        if is_paused or (schedule.is_starting and command.needs_others and schedule.must_wait_for_start(self, now=context.turn.now)):
+        if is_paused or (
+            schedule.is_starting and command.needs_others and schedule.must_wait_for_start(self, now=context.turn.now)
+        ):
             return False
         keys = command.keys.of(words)
         if self.pending and self._must_wait(command, words, keys):
             return False
-        if dispatcher.coordinator.request_stats.long_bytes > long_bytes_max and any(schedule.must_wait_for_room(self, key) for key in keys):
+        if dispatcher.coordinator.request_stats.long_bytes > long_bytes_max and any(
+            schedule.must_wait_for_room(self, key) for key in keys
+        ):
             return False
         self.apply_reply_mode()
         if command.name in SUBSCRIBING:
@@ -442,7 +462,8 @@ class Session(Client):
         """Send a message that is no reply to a command."""
         message = self.weigh(message)
         if self.pending and self.resp == 2:
-            # The client first has to get the confirmation of its subscription, which may be a part of the pending reply to EXEC.
+            # The client first has to get the confirmation of its subscription, which may be a part of the pending reply
+            # to EXEC.
             self.pending.append([message])
         else:
             self.out.append(message)

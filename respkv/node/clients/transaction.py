@@ -27,14 +27,17 @@ class Transaction(Session):
 
     def __init__(self, dispatcher: Dispatcher, client: Client, count: int, *, on_done: Callable[[bytes], None]) -> None:
         """`count` commands have to be enqueued together."""
-        super().__init__(client.id, dispatcher=dispatcher, reader=None, address=client.address, local_address=client.local_address)
+        super().__init__(
+            client.id, dispatcher=dispatcher, reader=None, address=client.address, local_address=client.local_address
+        )
         self._client = client
         self._not_begun = count
         self._on_done = on_done
         self._is_done = False
         self._replies: list[bytes] = []
         self._left_bytes = dispatcher.context.limits.reply_bytes_max
-        """How many more bytes the client could get. Below 0, all replies are dropped, and commands that only read are skipped."""
+        """How many more bytes the client could get. Below 0, all replies are dropped, and commands that only read are
+        skipped."""
         self._follow_client()
         self.update_fast_path()
 
@@ -54,7 +57,11 @@ class Transaction(Session):
         """Begin commands until one has to wait, and return how many have begun."""
         begun = 0
         for words in commands:
-            is_skipped = self._left_bytes < 0 and (command := find_with_subcommand(words)) is not None and "readonly" in command.flags
+            is_skipped = (
+                self._left_bytes < 0
+                and (command := find_with_subcommand(words)) is not None
+                and "readonly" in command.flags
+            )
             if not is_skipped and not super().run([words]):
                 break
             begun += 1
@@ -64,7 +71,10 @@ class Transaction(Session):
         return begun
 
     def weigh(self, reply: bytes) -> bytes:
-        """Keep a reply unless all of them are dropped. Long ones may also gather behind a command that has not ended."""
+        """Keep a reply unless all of them are dropped.
+
+        Long ones may also gather behind a command that has not ended.
+        """
         self._schedule.count_reply(len(reply))
         if len(reply) > LONG_VALUE_BYTES and len(reply) + self._pending_bytes() > self._left_bytes:
             self._left_bytes = -1
@@ -99,7 +109,9 @@ class Transaction(Session):
             self._on_done(TOO_LONG if self._left_bytes < 0 else array(replies))
 
 
-def run_transaction(dispatcher: Dispatcher, client: Client, queued: Queued, *, on_done: Callable[[bytes], None]) -> None:
+def run_transaction(
+    dispatcher: Dispatcher, client: Client, queued: Queued, *, on_done: Callable[[bytes], None]
+) -> None:
     """Run the queued commands of a client. `on_done` gets the array of replies.
 
     The quorums of all keys are checked before the first command begins, so that all commands begin or none.

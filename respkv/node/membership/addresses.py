@@ -1,8 +1,10 @@
 """Decides which addresses this node dials, and saves those of the members for the next start. Pure.
 
-Rule 1: seeds are only a way to find others. Once a node knows the ring, it learns the addresses of the members by gossip.
+Rule 1: seeds are only a way to find others. Once a node knows the ring, it learns the addresses of the members by
+gossip.
 Rule 2: links go in one direction, so a node also dials guests: nodes that ask to join, and nodes that have just left.
-Rule 3: if all members have new addresses, none can tell the others. So a node also dials the addresses that CLUSTER MEET names.
+Rule 3: if all members have new addresses, none can tell the others. So a node also dials the addresses that CLUSTER
+MEET names.
 """
 
 from __future__ import annotations
@@ -16,7 +18,8 @@ from respkv.config.founders import MemberAddress
 from respkv.ids import NodeId
 
 ADDRESSES_FILE = "addresses"
-"""A node without a cluster has this file after CLUSTER MEET, which names where to join. It is empty after CLUSTER RESET."""
+"""A node without a cluster has this file after CLUSTER MEET, which names where to join. It is empty after CLUSTER
+RESET."""
 GUEST_S = 10.0
 """How long a guest is dialled."""
 MEET_S = 60.0
@@ -25,12 +28,17 @@ MEETINGS_MAX = 256
 
 
 def encode_addresses(addresses: Iterable[MemberAddress]) -> bytes:
-    return "\n".join(sorted({f"{each.host},{each.port},{each.cluster_port},{each.node}" for each in addresses})).encode()
+    return "\n".join(
+        sorted({f"{each.host},{each.port},{each.cluster_port},{each.node}" for each in addresses})
+    ).encode()
 
 
 def decode_addresses(content: bytes) -> list[MemberAddress]:
     lines = [line.split(",") for line in content.decode().split()]
-    return [MemberAddress(host=host, port=int(port), cluster_port=int(other), node="".join(node)) for host, port, other, *node in lines]
+    return [
+        MemberAddress(host=host, port=int(port), cluster_port=int(other), node="".join(node))
+        for host, port, other, *node in lines
+    ]
 
 
 class Addresses:
@@ -47,7 +55,10 @@ class Addresses:
         membership: Membership,
         save_file: Callable[[str, bytes], None],
     ) -> None:
-        """`saved` is the small file, if there is one. `listed` is `cluster-nodes`, which CLUSTER MEET and RESET overrule."""
+        """`saved` is the small file, if there is one.
+
+        `listed` is `cluster-nodes`, which CLUSTER MEET and RESET overrule.
+        """
         self._me = me
         self._cluster = cluster
         self._live = live
@@ -88,7 +99,10 @@ class Addresses:
         return is_new
 
     def look_for_member(self, address: MemberAddress) -> bool:
-        """Dial an address for a while, where a member may be now. Returns False if all members are reached, and at other addresses."""
+        """Dial an address for a while, where a member may be now.
+
+        Returns False if all members are reached, and at other addresses.
+        """
         places = {member.place for member in (self._me, *self._membership.addresses())}
         if self._cluster.members <= self._live.usable() and address.place not in places:
             return False
@@ -102,14 +116,18 @@ class Addresses:
         """Tell membership who is in the ring. Those that have left become guests, so that they hear of it."""
         zones = {member.node: member.zone for member in self._cluster.ring.members}
         # A newcomer may die before gossip brings its address.
-        for address in self._membership.use_members(zones, self._cluster.turn.now, known=self.seeds + self._present_guests()):
+        for address in self._membership.use_members(
+            zones, self._cluster.turn.now, known=self.seeds + self._present_guests()
+        ):
             self.add_guest(address)
         # If a member loses its disk before this node has restarted, only its address shows who replaces it.
         self.save()
 
     def save(self) -> None:
         """Save the addresses of the members if they have changed. Until all are known, the saved ones are kept, too."""
-        content = encode_addresses(self._membership.addresses() + ([] if self._knows_all() else decode_addresses(self._saved)))
+        content = encode_addresses(
+            self._membership.addresses() + ([] if self._knows_all() else decode_addresses(self._saved))
+        )
         if content and content != self._saved and not self._cluster.is_leaving:
             self._saved = content
             self._save_file(ADDRESSES_FILE, content)

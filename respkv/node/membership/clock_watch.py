@@ -50,7 +50,9 @@ class ClockWatch:
         step_ms = self.wall.ignored_step_ms
         if step_ms is not None and not self._is_jump_reported:
             text = f"this node's wall clock has jumped by {step_ms} ms"
-            turn.events.append(("warning", f"{text}. The new time is used when the peers agree, or after {ACCEPTED_AFTER_S:.0f} s"))
+            turn.events.append(
+                ("warning", f"{text}. The new time is used when the peers agree, or after {ACCEPTED_AFTER_S:.0f} s")
+            )
         self._is_jump_reported = step_ms is not None
         if step_ms is not None:
             skew = self._membership.clock_skew_ms(turn.wall_ms + step_ms, turn.now)

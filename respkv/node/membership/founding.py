@@ -3,11 +3,11 @@
 A node without a cluster asks every node that it reaches, and `found_with` judges the answers.
 
 Rule 1: a node that has a ring adds the others. So nobody founds a cluster who has heard of one.
-Rule 2: all nodes of `cluster-nodes` have to answer, be empty, and have the same list. One that is away may hold the data of an older
-cluster, whose other disks were lost.
+Rule 2: all nodes of `cluster-nodes` have to answer, be empty, and have the same list. One that is away may hold the
+data of an older cluster, whose other disks were lost.
 Rule 3: the one with the lowest id founds the cluster for all of them.
-Rule 4: a node that was told of no others may have lost its disk, while those that have joined it go on. Beyond a single machine, only
-RESPKV FOUND begins a cluster of one node.
+Rule 4: a node that was told of no others may have lost its disk, while those that have joined it go on. Beyond a single
+machine, only RESPKV FOUND begins a cluster of one node.
 """
 
 from __future__ import annotations
@@ -31,8 +31,9 @@ from respkv.placement.ring import Member, first_ring
 
 LISTEN_S = 0.5
 LISTEN_FAR_S = 2.0
-"""How long a node runs before it founds a cluster, on a loopback address and elsewhere. Members of an older one need this time to notice
-that it is back: a dial to a machine without power takes 0.9 s, and the next one follows 0.3 s later."""
+"""How long a node runs before it founds a cluster, on a loopback address and elsewhere. Members of an older one need
+this time to notice that it is back: a dial to a machine without power takes 0.9 s, and the next one follows 0.3 s
+later."""
 HEARD_S = 10.0
 """How long a node founds no cluster after it has heard of one."""
 
@@ -82,8 +83,16 @@ class Founding:
         self._heard_until = self._cluster.turn.now + HEARD_S
 
     def digest(self) -> str:
-        """Identify the list of nodes with which this one would found a cluster, whatever its order. Empty if it would found none."""
-        if not self._listed or self._cluster.is_founded or self._cluster.turn.now < self._heard_until or self._has_keys():
+        """Identify the list of nodes with which this one would found a cluster, whatever its order.
+
+        Empty if it would found none.
+        """
+        if (
+            not self._listed
+            or self._cluster.is_founded
+            or self._cluster.turn.now < self._heard_until
+            or self._has_keys()
+        ):
             return ""
         places = sorted(f"{address.host}:{address.cluster_port}" for address in self._listed)
         return hashlib.sha1("\n".join(places).encode(), usedforsecurity=False).hexdigest()
@@ -99,23 +108,32 @@ class Founding:
         if len(others) == len(self._listed):
             raise NotYetError("none of the nodes in cluster-nodes has a cluster that this node could join")
         found = {(answer.host, answer.cluster_port): (node, answer) for node, answer in answers.items()}
-        if away := ", ".join(host_and_port(address.host, address.port) for address in others if address.place not in found):
+        if away := ", ".join(
+            host_and_port(address.host, address.port) for address in others if address.place not in found
+        ):
             advice = "Start it. If it is lost for ever, begin without it: respkv found"
             raise NotYetError(f"{away} cannot be reached, and may hold data. {advice}")
         if len(self._listed) > self._cluster.ring.size:
-            raise NotYetError(f"ring-size {self._cluster.ring.size} is smaller than the number of nodes in cluster-nodes")
+            raise NotYetError(
+                f"ring-size {self._cluster.ring.size} is smaller than the number of nodes in cluster-nodes"
+            )
         members = [Member(me.node, me.zone)]
         for address in others:
             node, answer = found[address.place]
             if answer.founders != digest:
-                raise NotYetError(f"{host_and_port(address.host, address.port)} has other addresses in cluster-nodes, or was told to wait")
+                raise NotYetError(
+                    f"{host_and_port(address.host, address.port)} has other addresses in cluster-nodes, or was told to wait"
+                )
             members.append(Member(node, answer.zone))
         if me.node != min(member.node for member in members):
             raise NotYetError("another node is about to found the cluster")
         self._found(members)
 
     def found_alone(self) -> None:
-        """Begin a cluster with this node. Empty nodes that know its address join it. Raises ClientError if there is one."""
+        """Begin a cluster with this node.
+
+        Empty nodes that know its address join it. Raises ClientError if there is one.
+        """
         if self._cluster.is_founded:
             raise ClientError("this node belongs to a cluster already")
         if self._cluster.turn.now < self._heard_until:
@@ -124,4 +142,7 @@ class Founding:
 
     def _found(self, members: Sequence[Member]) -> None:
         cluster = self._cluster
-        cluster.found(first_ring(members, ring_size=cluster.ring.size, replica_count=cluster.settings.replication_factor), self._config)
+        cluster.found(
+            first_ring(members, ring_size=cluster.ring.size, replica_count=cluster.settings.replication_factor),
+            self._config,
+        )

@@ -1,12 +1,16 @@
 """Moves the lead of partitions away from a node that stops, and back to one that starts. Pure.
 
-Nodes learn of a new leader at different times. If both leaders ran commands meanwhile, two INCRs could return the same number. So the
-node that comes or goes holds the commands of its partitions for a moment, and decides alone when the new leader begins.
+Nodes learn of a new leader at different times. If both leaders ran commands meanwhile, two INCRs could return the same
+number. So the node that comes or goes holds the commands of its partitions for a moment, and decides alone when the new
+leader begins.
 
-Rule 1: The new leader begins when the former one has no unfinished command, no write without its quorum, and no reserved key.
-Rule 2: A reservation ends by further commands. So while there is one, the former leader runs all commands that cannot make another.
-Rule 3: A stopping node publishes that it stops only after rule 1 is met. It passes later commands to the new leader, which runs them
-even if it has not heard the news. Waits are sent back to their nodes once all agree, because they would outlast this process.
+Rule 1: The new leader begins when the former one has no unfinished command, no write without its quorum, and no
+reserved key.
+Rule 2: A reservation ends by further commands. So while there is one, the former leader runs all commands that cannot
+make another.
+Rule 3: A stopping node publishes that it stops only after rule 1 is met. It passes later commands to the new leader,
+which runs them even if it has not heard the news. Waits are sent back to their nodes once all agree, because they would
+outlast this process.
 Rule 4: A starting node first waits until all nodes see it as the leader. Then it asks them about rule 1.
 Rule 5: No command is held until it would time out. Then the new leader begins as it does after a crash.
 """
@@ -41,7 +45,8 @@ STEP_S: Final = 0.002
 GOSSIP_S: Final = 0.01
 """How often it asks the nodes that do not agree on the leaders yet. Regular gossip would take several times as long."""
 QUIET_S: Final = 0.2
-"""A node of format 2 does not answer `CALL`. It counts as finished after this time, or this long after the last use of a reservation."""
+"""A node of format 2 does not answer `CALL`. It counts as finished after this time, or this long after the last use of
+a reservation."""
 
 
 class Unfinished(msgspec.Struct, array_like=True):
@@ -60,7 +65,13 @@ class Handover:
     """Decides where the commands run whose leader is changing to or from this node."""
 
     def __init__(
-        self, operations: Operations, *, executor: Executor, forwarding: Forwarding, membership: Membership, topology: Topology
+        self,
+        operations: Operations,
+        *,
+        executor: Executor,
+        forwarding: Forwarding,
+        membership: Membership,
+        topology: Topology,
     ) -> None:
         self._executor = executor
         self._coordinator = operations.coordinator
@@ -92,7 +103,10 @@ class Handover:
     # --- A node that starts.
 
     def take_over(self) -> None:
-        """Hold the commands of this node's partitions until their former leaders have finished. Call it before the first command."""
+        """Hold the commands of this node's partitions until their former leaders have finished.
+
+        Call it before the first command.
+        """
         if not self.is_under_way and self._peers():
             self._begin_holding(until=self._turn.now + DISPUTE_MAX_S)
             self._operations.start(self._take_over())
@@ -120,7 +134,9 @@ class Handover:
 
     def _pass_to_former_leader(self, job: Job) -> None:
         table = self._coordinator.table
-        able = [node for node in table.ring.placements[job.partition].counting if node != self._me and node in table.usable]
+        able = [
+            node for node in table.ring.placements[job.partition].counting if node != self._me and node in table.usable
+        ]
         former = next((node for node in able if not self._membership.application_value(node, published.REFUSES)), None)
         if former is None:
             self._forwarding.submit(job)
@@ -133,7 +149,10 @@ class Handover:
     # --- A node that stops.
 
     def hand_over(self, *, until: float) -> Generator[Step, Any, bool]:
-        """Give up all partitions that another replica can lead. Returns whether all nodes have agreed on the new leaders in time."""
+        """Give up all partitions that another replica can lead.
+
+        Returns whether all nodes have agreed on the new leaders in time.
+        """
         turn, forwarding = self._turn, self._forwarding
         while self.is_under_way:
             yield Pause(turn.now + STEP_S)
@@ -186,12 +205,17 @@ class Handover:
             self._run_meanwhile(job)
             return True
         timeout_s = self._coordinator.request_timeout_s
-        self._held_until = min(self._held_until, (job.held_since or self._turn.now) + timeout_s, job.write_by - timeout_s / 2)
+        self._held_until = min(
+            self._held_until, (job.held_since or self._turn.now) + timeout_s, job.write_by - timeout_s / 2
+        )
         self._held.append(job)
         return True
 
     def _holds_wait(self, job: Job) -> bool:
-        """Hold a command if it is a wait. A release ends the held wait with its token, because no leader knows of that one."""
+        """Hold a command if it is a wait.
+
+        A release ends the held wait with its token, because no leader knows of that one.
+        """
         if job.words[0] == WAIT:
             token = decode_wait(job.words[1]).token
             former, self._waits[token] = self._waits.get(token), job
@@ -238,7 +262,8 @@ class Handover:
     def ask_peers(self, *, until: float) -> Generator[Step, Any, list[Unfinished | None]]:
         """Ask all live nodes what they have not finished. None stands for a node that has not told.
 
-        Links keep the order. So afterwards this node has all that a peer sent before its answer, and the peer all that this node sent.
+        Links keep the order. So afterwards this node has all that a peer sent before its answer, and the peer all that
+        this node sent.
         """
         timeout_s = min(until - self._turn.now, self._coordinator.request_timeout_s / 2)
         answers = yield Rpc(self._peers(), CALL, timeout_s=timeout_s, decode=_decode)

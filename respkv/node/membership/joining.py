@@ -1,12 +1,13 @@
 """Lets a fresh node find its cluster, and answers nodes that look for one. Pure.
 
-A node is fresh until it belongs to a cluster. It asks every node that it reaches (`addresses`) whether it may join. One that has a cluster
-adds it to the ring (`newcomers`), and sends it the ring. Then partitions move to it: see `repair.ring_changes`. If nobody has a cluster,
-see `founding`.
+A node is fresh until it belongs to a cluster. It asks every node that it reaches (`addresses`) whether it may join. One
+that has a cluster adds it to the ring (`newcomers`), and sends it the ring. Then partitions move to it: see
+`repair.ring_changes`. If nobody has a cluster, see `founding`.
 
-A member also asks the members that it has a link to and does not hear. Perhaps they have lost its address, because they restarted soon
-after it had joined. Or it was removed from the ring while it was away. And it asks strangers at the addresses of members, because these
-may be members that have lost their disks, and must hear of the cluster before they found another one.
+A member also asks the members that it has a link to and does not hear. Perhaps they have lost its address, because they
+restarted soon after it had joined. Or it was removed from the ring while it was away. And it asks strangers at the
+addresses of members, because these may be members that have lost their disks, and must hear of the cluster before they
+found another one.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ ANSWER_S = 2.5
 PATIENCE_S = 5.0
 """After this time the log says why a node still belongs to no cluster. Before it, others may just be starting."""
 DISMISSAL_S = 2.0
-"""How long a node keeps its clients after it was removed from the ring. `redis-cli --cluster del-node` still has to reset it."""
+"""How long a node keeps its clients after it was removed from the ring. `redis-cli --cluster del-node` still has to
+reset it."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = codec.decoder(Application)
@@ -109,7 +111,9 @@ class Joining:
         # Strangers only have to hear of the cluster.
         strangers = set(nodes) - cluster.members if cluster.is_founded and not cluster.was_removed else set()
         wish, news = _encode(own), _encode(msgspec.structs.replace(own, is_member=False))
-        answers = yield Rpc(nodes, CALL, {node: news if node in strangers else wish for node in nodes}, ANSWER_S, _decode_answer)
+        answers = yield Rpc(
+            nodes, CALL, {node: news if node in strangers else wish for node in nodes}, ANSWER_S, _decode_answer
+        )
         self._try_to_found({node: answer for node, answer in answers.items() if isinstance(answer, Application)})
         return b""
 
@@ -141,7 +145,9 @@ class Joining:
         if wanted.newest_format < cluster.ring.format:
             # Its link is from before the switch. The handshake refuses the next one.
             raise ClientError(f"this cluster uses format {cluster.ring.format}")
-        address = MemberAddress(node=request.source, host=wanted.host, port=wanted.port, cluster_port=wanted.cluster_port, zone=wanted.zone)
+        address = MemberAddress(
+            node=request.source, host=wanted.host, port=wanted.port, cluster_port=wanted.cluster_port, zone=wanted.zone
+        )
         if self._addresses.add_guest(address):
             # Its link to this node is open, so it can answer from now on.
             self.ask_soon()
@@ -159,7 +165,10 @@ class Joining:
     # --- Leaving.
 
     def meet(self, host: str, port: int, cluster_port: int) -> None:
-        """Join the cluster of the node at this address, or look there for a member of this one. Raises ClientError if it can do neither."""
+        """Join the cluster of the node at this address, or look there for a member of this one.
+
+        Raises ClientError if it can do neither.
+        """
         if is_wildcard(self._me.host):
             raise ClientError(f"others cannot reach this node at {self._me.host}: set cluster-announce-ip")
         address = MemberAddress(host=host, port=port, cluster_port=cluster_port)
@@ -180,14 +189,17 @@ class Joining:
     def _leave_if_forgotten(self) -> None:
         """Leave some time after this node was removed from the ring, unless it still hands over its last keys.
 
-        Nobody keeps links to it, so it would serve clients only now and then. Until it leaves, it accepts no connections:
+        Nobody keeps links to it, so it would serve clients only now and then. Until it leaves, it accepts no
+        connections:
         node-redis reads the map of slots again only after it has failed to reconnect for five seconds.
         """
         now, cluster = self._cluster.turn.now, self._cluster
         if self._me.node in cluster.ring.places:
             self._member_at = now
         elif now - self._member_at >= GUEST_S and not self._has_keys() and not cluster.is_leaving:
-            self._warn_once("the cluster has forgotten this node, which refuses clients from now on. To use it again, empty its directory")
+            self._warn_once(
+                "the cluster has forgotten this node, which refuses clients from now on. To use it again, empty its directory"
+            )
             self._addresses.start_again_with([])
         removed_s = now - self._member_at
         self._dismiss_clients(removed_s >= DISMISSAL_S and (removed_s < GUEST_S or cluster.is_leaving))
@@ -200,7 +212,11 @@ class Joining:
 
     def problem(self) -> str:
         """Return why this node belongs to no cluster yet, or not to that of a node that it has lately dialled."""
-        return self._problem if not self._cluster.is_founded or self._cluster.turn.now < self._met_other_at + GUEST_S else ""
+        return (
+            self._problem
+            if not self._cluster.is_founded or self._cluster.turn.now < self._met_other_at + GUEST_S
+            else ""
+        )
 
     def on_other_cluster(self, place: str) -> None:
         """Say that the node at this address belongs to another cluster. Perhaps both were founded by mistake."""

@@ -1,7 +1,7 @@
 """Adds nodes to the ring that ask to join. Pure.
 
-Rule 1: nodes that ask at about the same time are added together, by the node that decides about changes of the ring. The others add them
-only if it does not.
+Rule 1: nodes that ask at about the same time are added together, by the node that decides about changes of the ring.
+The others add them only if it does not.
 Rule 2: a node that has stopped asking is not added, because a member that is away keeps all partitions from moving.
 Rule 3: a node is only added to a ring whose format it reads. The cluster may have switched since the node asked.
 """
@@ -29,7 +29,9 @@ APPLICATION_S = 2.0
 class Newcomers:
     """The nodes that want to join this node's cluster."""
 
-    def __init__(self, cluster: ClusterState, ring_paxos: RingPaxos, operations: Operations, *, on_no_quorum: Callable[[], None]) -> None:
+    def __init__(
+        self, cluster: ClusterState, ring_paxos: RingPaxos, operations: Operations, *, on_no_quorum: Callable[[], None]
+    ) -> None:
         self._cluster = cluster
         self._ring_paxos = ring_paxos
         self._operations = operations
@@ -50,7 +52,11 @@ class Newcomers:
     def _waiting(self) -> list[Member]:
         """Return those that still ask, and that no other node has added."""
         now, places = self._cluster.turn.now, self._cluster.ring.places
-        waiting = {member.node: member for member, at in self._asked_at.items() if now - at < APPLICATION_S and member.node not in places}
+        waiting = {
+            member.node: member
+            for member, at in self._asked_at.items()
+            if now - at < APPLICATION_S and member.node not in places
+        }
         return list(waiting.values())
 
     def _add(self) -> Steps:
@@ -61,7 +67,11 @@ class Newcomers:
 
         def grown(ring: Ring) -> Ring:
             able = [member for member in waiting if self._newest_formats[member] >= ring.format]
-            added = [msgspec.structs.replace(member, since=ring.epoch + 1) for member in able if member.node not in ring.places]
+            added = [
+                msgspec.structs.replace(member, since=ring.epoch + 1)
+                for member in able
+                if member.node not in ring.places
+            ]
             return ring.with_members([*ring.members, *added], is_due=bool(added))
 
         if waiting:

@@ -2,8 +2,9 @@
 
 Rule 1: A node is asked for data only while the link to it is open and it is not DOWN.
 Rule 2: When this changes, the routes are updated before the next request is coordinated.
-Rule 3: A node that learns that another one stops tells all others before it sends commands to the new leaders. Otherwise a new leader
-could pass the first commands of a pipeline back to the former one, and run later ones before them.
+Rule 3: A node that learns that another one stops tells all others before it sends commands to the new leaders.
+Otherwise a new leader could pass the first commands of a pipeline back to the former one, and run later ones before
+them.
 """
 
 from __future__ import annotations
@@ -60,7 +61,9 @@ class Topology:
         self._membership = membership
         self._cluster = cluster
         self._live = live
-        self.survey = HintSurvey(me=cluster.me, turn=turn, operations=operations, hints=hints, on_change=self.plan_recompute)
+        self.survey = HintSurvey(
+            me=cluster.me, turn=turn, operations=operations, hints=hints, on_change=self.plan_recompute
+        )
         self._waits = executor.waits
         self._takeovers = Takeovers(membership, self._waits)
         self._lacks_data = False
@@ -72,7 +75,8 @@ class Topology:
         self._looked_at = turn.now
         self._away_since: dict[NodeId, float] = {}
         self.returns: dict[NodeId, int] = {}
-        """How many times each node has come back. Parts that check rarely compare this number, so they do not miss a short absence."""
+        """How many times each node has come back. Parts that check rarely compare this number, so they do not miss a
+        short absence."""
         self._inputs: tuple[object, ...] = ()
         """What the present routes were made of."""
         self._rule: tuple[object, ...] = ()
@@ -136,20 +140,28 @@ class Topology:
         self.recompute()
 
     def _stopping_among(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
-        return frozenset([node for node in nodes if self._membership.application_value(node, published.REFUSES) == published.STOPPING])
+        return frozenset(
+            [
+                node
+                for node in nodes
+                if self._membership.application_value(node, published.REFUSES) == published.STOPPING
+            ]
+        )
 
     def _post_gossip(self, messages: list[tuple[NodeId, bytes]]) -> None:
         for target, payload in messages:
             self._turn.post(target, frames.GOSSIP, 0, payload)
 
     def has_met_enough(self) -> bool:
-        """Return whether a starting node can serve clients. Before that, most commands would fail or be answered by fallbacks.
+        """Return whether a starting node can serve clients.
 
-        That is when all keys have a quorum among their own replicas, or when some have had one for `request-timeout`, because the
-        replicas of the others may be down for long. Live peers are not enough: in a new cluster a node counts only once the others
-        have confirmed that they hold no data.
+        Before that, most commands would fail or be answered by fallbacks. That is when all keys have a quorum among
+        their own replicas, or when some have had one for `request-timeout`, because the replicas of the others may be
+        down for long. Live peers are not enough: in a new cluster a node counts only once the others have confirmed
+        that they hold no data.
         """
-        # Every node publishes its value's mark. Before it is known, it is not known either whether the peer is being rebuilt.
+        # Every node publishes its value's mark. Before it is known, it is not known either whether the peer is being
+        # rebuilt.
         if any(self._membership.application_value(node, published.CONFIG_HASH) is None for node in self._live.usable()):
             return False
         # Clients wait for this, and the next regular update may be a second away.
@@ -165,7 +177,8 @@ class Topology:
     def _end_transition(self, now: float) -> None:
         """End a change of the quorum if the node that ran CONFIG SET died or gave up before all nodes had confirmed it.
 
-        While the change is open, the stricter of both rules applies. One node ends it once all live nodes have the new value.
+        While the change is open, the stricter of both rules applies. One node ends it once all live nodes have the new
+        value.
         """
         cluster, membership = self._cluster, self._membership
         mark = cluster.config_hash
@@ -175,7 +188,11 @@ class Topology:
         live = self._live.usable()
         if now - self._transition_since < TRANSITION_PATIENCE_S or min(live) != cluster.me:
             return
-        if all(membership.application_value(node, published.CONFIG_HASH) == f"{mark:016x}" for node in live if node != cluster.me):
+        if all(
+            membership.application_value(node, published.CONFIG_HASH) == f"{mark:016x}"
+            for node in live
+            if node != cluster.me
+        ):
             self._transition_since = now
             self._operations.start(cluster.settle())
 
@@ -209,7 +226,9 @@ class Topology:
         They will be rebuilt, or have left the ring. Or this node has left it, and cannot wait for anybody.
         """
         cluster = self._cluster
-        awaited = cluster.ring.active - marked_nodes(cluster.config) if cluster.me in cluster.ring.active else frozenset()
+        awaited = (
+            cluster.ring.active - marked_nodes(cluster.config) if cluster.me in cluster.ring.active else frozenset()
+        )
         return frozenset(cluster.members | self._hints.rows.keys()) - awaited - usable
 
     def _forgotten(self, usable: frozenset[NodeId]) -> frozenset[NodeId]:
@@ -222,7 +241,10 @@ class Topology:
         return frozenset(node for node, since in self._away_since.items() if now - since >= window_s)
 
     def plan_recompute(self) -> None:
-        """Update the routes before the next request is coordinated. If this node must not be read any more, that applies at once."""
+        """Update the routes before the next request is coordinated.
+
+        If this node must not be read any more, that applies at once.
+        """
         self._replica.rebuilding = self._lacks_data or self._cluster.has_old_copies
         self._membership.publish(published.REBUILDING, int(self._replica.rebuilding))
         self._is_recompute_due = True
@@ -256,7 +278,8 @@ class Topology:
         self._takeovers.use_leaders(table.first_live, view, self._turn.now)
         # Only a new leader that takes over in order (see `handover`) passes releases on to this node.
         self._waits.shorten_reservations(
-            lambda key, _: self._executor.leader_of(key) != view.me, until=self._turn.now + coordinator.request_timeout_s
+            lambda key, _: self._executor.leader_of(key) != view.me,
+            until=self._turn.now + coordinator.request_timeout_s,
         )
         for node in sorted(news):
             self._post_gossip(self._membership.spread(node, self._turn.now))

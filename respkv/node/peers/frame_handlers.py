@@ -1,8 +1,9 @@
 """Receives frames from other nodes and hands each section to its handler. Pure.
 
-Rule 1: Each frame moves this node's clock forward and shows that its sender is alive. After a silence it may be an old one.
-Rule 2: Reads and writes from a node with an older ring are refused, because it does not know who holds what now. It is sent the present
-ring before, and then repeats them.
+Rule 1: Each frame moves this node's clock forward and shows that its sender is alive. After a silence it may be an old
+one.
+Rule 2: Reads and writes from a node with an older ring are refused, because it does not know who holds what now. It is
+sent the present ring before, and then repeats them.
 """
 
 from __future__ import annotations
@@ -32,7 +33,8 @@ from respkv.versions.clock import highest_credible, milliseconds
 _decode_numbers: Final = codec.decoder(list[int])
 FRAME_HELD_S: Final = 0.002
 FIRST_LINK_S: Final = 5.0
-"""Peers send requests to a node that is back before it has a link to answer on. For so long after its start, it keeps those answers."""
+"""Peers send requests to a node that is back before it has a link to answer on. For so long after its start, it keeps
+those answers."""
 OLD_S: Final = 1.0
 """After a silence of this length, the caller may have given up on the requests that arrive."""
 _NEEDS_EPOCH: Final = frozenset(
@@ -65,16 +67,21 @@ class FrameHandlers:
         self._cluster = cluster
         self._late_calls = late_calls
         self._came_at: dict[NodeId, float] = {}
-        """When the last frame of each peer arrived. Unlike in membership, silences count that were caused by a pause of this node."""
+        """When the last frame of each peer arrived. Unlike in membership, silences count that were caused by a pause of
+        this node."""
         self._handlers: dict[int, Callable[[NodeId, int, bytes], None]] = {
             frames.WRITE: replica.write,
             frames.WRITE_ACK: self._on_write_ack,
             frames.WRITE_ACK_NEWER: self._on_write_newer,
             frames.FALLBACK_WRITE: replica.write_as_fallback,
             frames.READ: replica.read,
-            frames.FALLBACK_READ: lambda peer, sequence, body: replica.read(peer, sequence, body, write_as_fallback=True),
+            frames.FALLBACK_READ: lambda peer, sequence, body: replica.read(
+                peer, sequence, body, write_as_fallback=True
+            ),
             frames.COMPARE: lambda peer, sequence, body: replica.read(peer, sequence, body, compares=True),
-            frames.FALLBACK_COMPARE: lambda peer, sequence, body: replica.read(peer, sequence, body, write_as_fallback=True, compares=True),
+            frames.FALLBACK_COMPARE: lambda peer, sequence, body: replica.read(
+                peer, sequence, body, write_as_fallback=True, compares=True
+            ),
             frames.RECORDS: coordinator.reads.on_records,
             frames.TOO_LONG: coordinator.reads.on_too_long,
             frames.REQUEST: calls.on_request,
@@ -118,7 +125,8 @@ class FrameHandlers:
                 turn.post(peer, frames.OUTDATED, sequence, b"")
                 continue
             if kind == frames.FALLBACK_WRITE and epoch > self._coordinator.table.ring.epoch:
-                # The owners may be new nodes. Even if their ring has just arrived, the routes only follow at the end of the turn.
+                # The owners may be new nodes. Even if their ring has just arrived, the routes only follow at the end of
+                # the turn.
                 turn.post(peer, frames.REFUSED, sequence, b"an older ring")
                 continue
             handler = handlers.get(kind)
@@ -152,9 +160,9 @@ def _wait_for_ring(peer: NodeId, sequence: int, body: bytes) -> None:
 class Framing:
     """Builds the frames that a turn sends to each peer.
 
-    While a peer has not answered the last reads and writes, the next ones wait for its answer, but at most `FRAME_HELD_S`, and are sent
-    together. So frames grow under load, and all nodes need fewer turns. Without load nothing waits. Gossip and background work are not
-    delayed, because their answers take long or do not exist.
+    While a peer has not answered the last reads and writes, the next ones wait for its answer, but at most
+    `FRAME_HELD_S`, and are sent together. So frames grow under load, and all nodes need fewer turns. Without load
+    nothing waits. Gossip and background work are not delayed, because their answers take long or do not exist.
     """
 
     def __init__(self, turn: Turn, *, is_returning: bool) -> None:
@@ -189,10 +197,15 @@ class Framing:
         self.held_until = min(unanswered[peer] for peer in held) + FRAME_HELD_S if held else math.inf
 
     def _parts(self, peer: NodeId, sections: list[bytes]) -> Iterator[bytes]:
-        """Divide sections into frames. A section that the peer would refuse is dropped, because it would break the link."""
+        """Divide sections into frames.
+
+        A section that the peer would refuse is dropped, because it would break the link.
+        """
         size_max = self._turn.frame_bytes_max - frames.HEADER_BYTES
         for part in frames.joined(sections):
             if len(part) <= size_max:
                 yield part
             else:
-                self._turn.events.append(("warning", f"dropped a message of {len(part)} bytes to {peer[:8]}: it does not fit into a frame"))
+                self._turn.events.append(
+                    ("warning", f"dropped a message of {len(part)} bytes to {peer[:8]}: it does not fit into a frame")
+                )

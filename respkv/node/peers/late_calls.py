@@ -1,7 +1,8 @@
 """Drops commands from other nodes that arrive after their timeout. Other calls do no harm when they are late. Pure.
 
-A link that was interrupted, or a process that was stopped, can deliver a command long after its client was told of a timeout. The
-command would overwrite what others have written since. Therefore, after a silence, the caller is asked for which calls it still waits.
+A link that was interrupted, or a process that was stopped, can deliver a command long after its client was told of a
+timeout. The command would overwrite what others have written since. Therefore, after a silence, the caller is asked for
+which calls it still waits.
 
 Rule 1: Clocks are not compared. A call that arrives after a silence may be as old as the silence was long.
 Rule 2: Links keep the order, so the answer to a question that was asked after the last silence follows all old calls.
@@ -24,7 +25,8 @@ from respkv.transport import codec
 from respkv.transport.steps import Rpc, RpcRequest, Steps
 
 QUESTION_S = 0.1
-"""How long to wait for the answer to the first question, before the caller is asked again. Then twice as long each time."""
+"""How long to wait for the answer to the first question, before the caller is asked again. Then twice as long each
+time."""
 _decode_sequences = codec.decoder(set[int])
 
 
@@ -45,7 +47,9 @@ class LateCalls:
 
     __slots__ = ("_carry_out", "_doubts", "_operations", "_statistics", "_turn")
 
-    def __init__(self, operations: Operations, statistics: NodeStatistics, *, carry_out: Callable[[RpcRequest], None]) -> None:
+    def __init__(
+        self, operations: Operations, statistics: NodeStatistics, *, carry_out: Callable[[RpcRequest], None]
+    ) -> None:
         self._operations = operations
         self._turn = operations.coordinator.turn
         self._statistics = statistics
@@ -71,7 +75,8 @@ class LateCalls:
         turn, timeout_s, question_s = self._turn, self._operations.coordinator.request_timeout_s, QUESTION_S
         while doubt.calls:
             asked_at = turn.now
-            # Just after its start, a node may receive calls before it can send to their caller. A question that is sent then is lost.
+            # Just after its start, a node may receive calls before it can send to their caller. A question that is sent
+            # then is lost.
             answers = yield Rpc([peer], "waits", timeout_s=question_s, decode=_decode_sequences)
             question_s *= 2
             answer = answers[peer]

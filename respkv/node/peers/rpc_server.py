@@ -76,7 +76,9 @@ class RpcServer:
         except ClientError as error:
             request.answer(error.reply())
         except PeerProtocolError as error:
-            self._coordinator.turn.events.append(("warning", f"malformed call {request.name} from {request.source[:8]}: {error}"))
+            self._coordinator.turn.events.append(
+                ("warning", f"malformed call {request.name} from {request.source[:8]}: {error}")
+            )
             request.answer(b"-ERR malformed call\r\n")
         except Exception as error:
             request.answer(self._command_stats.internal_error(error))

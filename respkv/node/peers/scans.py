@@ -82,7 +82,9 @@ class Scans:
             is_current = store.update_trees(CHANGES_PER_CHECK) or store.changes.are_up_to_date(look)
         self._check_role(request.role, request.partitions)
         live, trees = store.key_counts.live, store.trees
-        roots = [trees.roots[number] if is_current and number not in trees.spoilt else None for number in request.partitions]
+        roots = [
+            trees.roots[number] if is_current and number not in trees.spoilt else None for number in request.partitions
+        ]
         return _encode(PartitionCount([live[number] for number in request.partitions], roots))
 
     def _list(self, call: RpcRequest) -> None:
@@ -134,7 +136,9 @@ class Scans:
 
     def _find_keys(self, request: ScanRequest) -> Steps:
         found = yield from self._find_rows(request)
-        return _encode([msgspec.structs.replace(piece, keys=self._visible(rows, request.kind)) for piece, rows in found])
+        return _encode(
+            [msgspec.structs.replace(piece, keys=self._visible(rows, request.kind)) for piece, rows in found]
+        )
 
     def _random(self, request: RpcRequest) -> None:
         """Return a list with a random key of some partitions. It is empty if none was found."""
@@ -183,5 +187,7 @@ class Scans:
         holds = self._local.replica.holds
         if self._local.replica.rebuilding:
             raise ClientError("this node is being rebuilt")
-        if len(partitions) > len(holds) or not all(0 <= each < len(holds) and (holds[each] or each in stands_in) for each in partitions):
+        if len(partitions) > len(holds) or not all(
+            0 <= each < len(holds) and (holds[each] or each in stands_in) for each in partitions
+        ):
             raise ClientError("this node does not hold all of these partitions")

@@ -1,7 +1,7 @@
 """Once a second: publish figures about this node, check for slow turns, and divide the time spent among commands. Pure.
 
-Single commands are not timed, because reading a clock twice would cost more than a plain GET. Instead, the time of all turns that
-answered clients is divided equally among the commands of that second.
+Single commands are not timed, because reading a clock twice would cost more than a plain GET. Instead, the time of all
+turns that answered clients is divided equally among the commands of that second.
 """
 
 from __future__ import annotations
@@ -60,7 +60,8 @@ class Cron:
         """The `request-timeout` that the log has called too short."""
         self.due = coordinator.turn.now
         self.busy_s = 0.0
-        """How long turns that answered clients took since the last beat. The shell adds it up, because only the shell has a clock."""
+        """How long turns that answered clients took since the last beat. The shell adds it up, because only the shell
+        has a clock."""
 
     def tick(self) -> None:
         self.due = self._turn.now + INTERVAL_S
@@ -94,7 +95,11 @@ class Cron:
         timeout_ms = self._settings.request_timeout
         for node, round_trip_s in self._membership.far_peers.items():
             needed_ms = round(ROUND_TRIPS_PER_COMMAND * round_trip_s * 1000)
-            if needed_ms >= timeout_ms and timeout_ms != self._warned_timeout_ms and self._membership.is_distance_known(node):
+            if (
+                needed_ms >= timeout_ms
+                and timeout_ms != self._warned_timeout_ms
+                and self._membership.is_distance_known(node)
+            ):
                 self._warned_timeout_ms = timeout_ms
                 text = f"a round trip to node {node[:8]} takes {round_trip_s * 1000:.0f} ms, so some commands need {needed_ms} ms"
                 self._turn.events.append(("warning", f"{text}: raise request-timeout, which is {timeout_ms}"))

@@ -1,7 +1,7 @@
 """Chooses the records that leave memory once it is full (`maxmemory`). The tables keep them. Pure.
 
-Young tombstones go first, before memory is quite full: no client reads them, and reaping needs them last. Ripe ones stay as long as other
-records do, because reaping asks for them twice within seconds.
+Young tombstones go first, before memory is quite full: no client reads them, and reaping needs them last. Ripe ones
+stay as long as other records do, because reaping asks for them twice within seconds.
 """
 
 from __future__ import annotations
@@ -50,7 +50,11 @@ class Eviction:
         """Evict what is necessary. Call it in each turn while there is a limit."""
         store, now, maxmemory = self._store, self._turn.now, self._settings.maxmemory
         count = 0
-        if now >= self._tombstones_at and not store.resident and store.used_bytes > maxmemory - maxmemory // TOMBSTONES_SHARE:
+        if (
+            now >= self._tombstones_at
+            and not store.resident
+            and store.used_bytes > maxmemory - maxmemory // TOMBSTONES_SHARE
+        ):
             self._tombstones_at = now + TOMBSTONES_INTERVAL_S
             count += self._evict_tombstones()
         if store.used_bytes > maxmemory:
@@ -72,6 +76,10 @@ class Eviction:
                 islice(reversed(store.key_counts.reapable[partition].items()), TOMBSTONES_PER_PARTITION),
             )
             dirty = store.dirty[partition]
-            young = [key for key, since_ms in newest if since_ms > ripe_ms and key not in dirty and not holds_value(shard[key])]
+            young = [
+                key
+                for key, since_ms in newest
+                if since_ms > ripe_ms and key not in dirty and not holds_value(shard[key])
+            ]
             count += store.evict_keys(partition, young, keep=keep)
         return count

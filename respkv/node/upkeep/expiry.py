@@ -2,11 +2,12 @@
 
 If the timetable of keys that are not in memory has left some out, the tables are read for them before they expire.
 
-Rule 1: a record that is only in the tables is loaded before it changes, like for any other write. So its value leaves the tables, too.
-Rule 2: a node whose clock is ahead of its peers' uses the median of their clocks. A value that expired too early would be lost, because
-hash trees treat a copy with its value and one without as equal.
-Rule 3: the elements of a collection are removed by its leader only, like by any command. A replica that removed them by itself would lose
-those of which another node has changed the expiry.
+Rule 1: a record that is only in the tables is loaded before it changes, like for any other write. So its value leaves
+the tables, too.
+Rule 2: a node whose clock is ahead of its peers' uses the median of their clocks. A value that expired too early would
+be lost, because hash trees treat a copy with its value and one without as equal.
+Rule 3: the elements of a collection are removed by its leader only, like by any command. A replica that removed them by
+itself would lose those of which another node has changed the expiry.
 """
 
 from __future__ import annotations
@@ -35,13 +36,15 @@ from respkv.versions.records import is_collection, will_expire
 
 INTERVAL_S: Final = 0.03
 KEYS_PER_TURN: Final = 200
-"""Keys that one turn checks, unless clients write more. If all of them have expired, this takes about half a millisecond."""
+"""Keys that one turn checks, unless clients write more. If all of them have expired, this takes about half a
+millisecond."""
 BACKLOG_INTERVAL_S: Final = 0.002
 UNDER_WAY_MAX: Final = 4000
 """Keys that are being loaded, and collections that are being deleted. Clients wait behind them."""
 RETRY_MS_MIN: Final = 250
 RETRY_MS_MAX: Final = 60_000
-"""A collection that this node cannot delete is checked again after a quarter of the time since its expiry, within these limits."""
+"""A collection that this node cannot delete is checked again after a quarter of the time since its expiry, within these
+limits."""
 ROWS_PER_CYCLE: Final = 250
 CYCLE_S: Final = 0.1
 COST_OF_A_SCAN: Final = 10
@@ -49,7 +52,8 @@ COST_OF_A_SCAN: Final = 10
 SWEEP_LEAD_MS: Final = 10_000
 """Keys should be in the timetable so long before they expire."""
 URGENT_SHARE: Final = 10
-"""A sweep does not pause while one in so many rows is later than that. So a backlog ends at this share of the tables."""
+"""A sweep does not pause while one in so many rows is later than that. So a backlog ends at this share of the
+tables."""
 PAUSE_AFTER_SWEEP_S: Final = 1.0
 CLOCKS_KNOWN_AFTER_S: Final = 1.0
 """A node that has just started may not know yet that its clock is ahead of its peers'."""
@@ -129,7 +133,9 @@ class Expiry:
         if self._key_counts.cold_timetable.complete_before_ms < NEVER_MS:
             return self.due
         first_ms = self._first_ms()
-        return max(self.due, self._turn.now + (first_ms - self._turn.wall_ms) / 1000) if first_ms < NEVER_MS else math.inf
+        return (
+            max(self.due, self._turn.now + (first_ms - self._turn.wall_ms) / 1000) if first_ms < NEVER_MS else math.inf
+        )
 
     def figures(self) -> dict[str, int | str]:
         cold = self._key_counts.cold_timetable
@@ -147,7 +153,9 @@ class Expiry:
         size = arrears.step_size()
         keys = key_counts.timetable.take(wall_ms, size if len(self._deleting) < UNDER_WAY_MAX else 0)
         self._expire(keys)
-        cold = key_counts.cold_timetable.take(wall_ms, min(size, UNDER_WAY_MAX - self._loading_count - len(self._deleting)))
+        cold = key_counts.cold_timetable.take(
+            wall_ms, min(size, UNDER_WAY_MAX - self._loading_count - len(self._deleting))
+        )
         if cold:
             self._loading_count += len(cold)
             self._coordinator.load_queue.when_loaded(cold, partial(self._loaded, cold))
@@ -178,7 +186,9 @@ class Expiry:
         self._tracking.expired(expired)
         if self._notifications.is_on:
             # All replicas see that a string has expired. Its leader says so.
-            self._notifications.publish([("expired", key) for key in expired if self._executor.leader_of(key) == coordinator.me])
+            self._notifications.publish(
+                [("expired", key) for key in expired if self._executor.leader_of(key) == coordinator.me]
+            )
         for key in keys:
             partition = store.partition(key)
             if key in self._key_counts.volatile[partition]:
@@ -202,7 +212,8 @@ class Expiry:
         if not self._leads(partition):
             return
         if self._may_miss_writes(partition):
-            # The other side of a network cut may have changed the expiry. Clients do not see the key meanwhile, nor may they cache it.
+            # The other side of a network cut may have changed the expiry. Clients do not see the key meanwhile, nor may
+            # they cache it.
             self._tracking.expired([key])
             return
         try:
@@ -234,7 +245,9 @@ class Expiry:
         left_out_ms = self._key_counts.cold_timetable.complete_before_ms
         if left_out_ms == NEVER_MS:
             return NEVER_MS
-        rows = self._store.keys_count() + sum(self._key_counts.reapable_dropped) + COST_OF_A_SCAN * self._store.ring_size
+        rows = (
+            self._store.keys_count() + sum(self._key_counts.reapable_dropped) + COST_OF_A_SCAN * self._store.ring_size
+        )
         return left_out_ms - SWEEP_LEAD_MS - int(1000 * CYCLE_S * rows / ROWS_PER_CYCLE)
 
     def _sweep(self) -> Steps:

@@ -2,9 +2,10 @@
 
 FLUSHALL sets a floor: records with a stamp below it are invisible at once, and leave memory during the next turns.
 
-Rule 1: no turn visits all records. A node without records above the floor drops its dictionaries as a whole. One that learned of the
-floor late, and has taken newer writes, sweeps one partition after another.
-Rule 2: keys above the floor that are only in the tables have to be counted again, so each partition of the tables is read once.
+Rule 1: no turn visits all records. A node without records above the floor drops its dictionaries as a whole. One that
+learned of the floor late, and has taken newer writes, sweeps one partition after another.
+Rule 2: keys above the floor that are only in the tables have to be counted again, so each partition of the tables is
+read once.
 """
 
 from __future__ import annotations
@@ -78,6 +79,10 @@ class Flush:
                 if store.floor != floor:
                     return b""
                 # Large collections are always in memory.
-                found += [key for key, record in rows if not refers_to_rows(record) and holds_value(without_flushed(record, floor))]
+                found += [
+                    key
+                    for key, record in rows
+                    if not refers_to_rows(record) and holds_value(without_flushed(record, floor))
+                ]
             store.sweep(partition, found)
         return b""

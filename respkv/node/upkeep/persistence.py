@@ -1,4 +1,7 @@
-"""Decides what a turn writes to the disk: log records, syncs, and the move of records from memory to the tables. Pure."""
+"""Decides what a turn writes to the disk: log records, syncs, and the move of records from memory to the tables.
+
+Pure.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +47,9 @@ def memtable_bytes(settings: Settings) -> int:
 class Persistence:
     """Keeps the log short and the memory within its limit."""
 
-    def __init__(self, *, coordinator: Coordinator, hints: HintBook, settings: Settings, statistics: NodeStatistics) -> None:
+    def __init__(
+        self, *, coordinator: Coordinator, hints: HintBook, settings: Settings, statistics: NodeStatistics
+    ) -> None:
         self._turn = coordinator.turn
         self._settings = settings
         self._store = coordinator.store
@@ -69,7 +74,10 @@ class Persistence:
         self._log_bytes = FREEZE_NOW
 
     def count_replayed(self, log_bytes: int) -> None:
-        """Count the log that the node has started with. Its records cannot leave memory, nor can it be deleted, before a freeze."""
+        """Count the log that the node has started with.
+
+        Its records cannot leave memory, nor can it be deleted, before a freeze.
+        """
         self._log_bytes += log_bytes
 
     def next_due(self) -> float:
@@ -80,7 +88,8 @@ class Persistence:
     def depart(self, out: Departures) -> None:
         turn = self._turn
         if self._must_log:
-            # The freeze of the last turn began a new segment and lets the older ones be deleted. Unconfirmed writes must stay in the log.
+            # The freeze of the last turn began a new segment and lets the older ones be deleted. Unconfirmed writes
+            # must stay in the log.
             self._must_log = False
             unconfirmed = self._writes.unconfirmed()
             turn.log += unconfirmed
@@ -88,7 +97,9 @@ class Persistence:
             self._log_bytes -= _size(unconfirmed)
         if turn.log:
             self._checkpoints.wrote()
-        turn.log += self._checkpoints.tick(now=turn.now, turn_number=turn.number, oldest_in_flight=self._writes.oldest_turn())
+        turn.log += self._checkpoints.tick(
+            now=turn.now, turn_number=turn.number, oldest_in_flight=self._writes.oldest_turn()
+        )
         if turn.log:
             out.log, turn.log = turn.log, []
             self._log_bytes += _size(out.log)
@@ -144,12 +155,14 @@ def _size(entries: list[tuple[int, bytes]]) -> int:
 class Pressure:
     """Refuses writes while the disk is full or too slow, and stand-ins take them.
 
-    Records that are not in the tables yet cannot leave memory. So memory grows with every write while a freeze does not end.
-    `maxmemory` limits memory as long as the disk keeps up. If it does not, records may use twice as much, and at least
-    `STALL_BYTES_MIN` more: a disk that takes a second to sync is not stalled, however little memory the node has.
+    Records that are not in the tables yet cannot leave memory. So memory grows with every write while a freeze does not
+    end. `maxmemory` limits memory as long as the disk keeps up. If it does not, records may use twice as much, and at
+    least `STALL_BYTES_MIN` more: a disk that takes a second to sync is not stalled, however little memory the node has.
     """
 
-    def __init__(self, *, coordinator: Coordinator, replica: Replica, settings: Settings, freeze_soon: Callable[[], None]) -> None:
+    def __init__(
+        self, *, coordinator: Coordinator, replica: Replica, settings: Settings, freeze_soon: Callable[[], None]
+    ) -> None:
         self._turn = coordinator.turn
         self._settings = settings
         self._store = coordinator.store

@@ -97,7 +97,13 @@ def expiry_from_arrival() -> list[Patch]:
     def from_arrival(self: Replica, *arguments: Any) -> None:
         peer, sequence, pairs, body = arguments
         wall_ms = self._turn.wall_ms
-        merge(self, peer, sequence, [item if place % 2 == 0 else moved(item, wall_ms) for place, item in enumerate(pairs)], body)
+        merge(
+            self,
+            peer,
+            sequence,
+            [item if place % 2 == 0 else moved(item, wall_ms) for place, item in enumerate(pairs)],
+            body,
+        )
 
     return [(Replica, "_merge", from_arrival)]
 

@@ -23,4 +23,10 @@ def returning_leader_overlaps() -> list[Patch]:
 @bug("reservations left behind", faults=("term",), directives=STRICT)
 def reservations_left_behind() -> list[Patch]:
     """The new leader begins while the former one has reserved keys."""
-    return [(handover, "Unfinished", lambda has_commands, _, needs_replicas: Unfinished(has_commands, False, needs_replicas))]
+    return [
+        (
+            handover,
+            "Unfinished",
+            lambda has_commands, _, needs_replicas: Unfinished(has_commands, False, needs_replicas),
+        )
+    ]

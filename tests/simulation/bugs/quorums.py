@@ -39,7 +39,10 @@ def stale_read_counted() -> list[Patch]:
 )
 def read_repair_left_to_hints() -> list[Patch]:
     """A read answers before its value is on enough replicas, so the next read may not find it."""
-    return [(ReadRepairs, "begin", lambda self, batch: 0), (ReadRepairs, "on_late_answer", lambda self, batch, peer, records: None)]
+    return [
+        (ReadRepairs, "begin", lambda self, batch: 0),
+        (ReadRepairs, "on_late_answer", lambda self, batch, peer, records: None),
+    ]
 
 
 @bug("write answered early", directives=STRICT)
@@ -86,7 +89,9 @@ def refused_yet_done() -> list[Patch]:
         except NoQuorumError:
             partition = self._store.partition(key)
             if self.routes[partition].local_write:
-                self._store.merge(partition, key, records.pack_stamp(self._clock.next()) + self._local_actor.string_tail + value)
+                self._store.merge(
+                    partition, key, records.pack_stamp(self._clock.next()) + self._local_actor.string_tail + value
+                )
             raise
 
     return [(Writes, "set_plain", eager)]

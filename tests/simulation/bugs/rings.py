@@ -1,4 +1,7 @@
-"""Planted bugs in changes of the ring. Each one leaves out a rule of `placement.ring`, `cluster.ring_paxos` or `repair.moving`."""
+"""Planted bugs in changes of the ring.
+
+Each one leaves out a rule of `placement.ring`, `cluster.ring_paxos` or `repair.moving`.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +70,13 @@ def cleanup_loses_copies() -> list[Patch]:
 def reused_names_get_old_data() -> list[Patch]:
     """A replica checks the copies of a forgotten node against its reaped stamp only if it has no record of the key."""
     may_be_reaped = cleanup.may_be_reaped
-    return [(cleanup, "may_be_reaped", lambda record, *, held, below: not held and may_be_reaped(record, held=held, below=below))]
+    return [
+        (
+            cleanup,
+            "may_be_reaped",
+            lambda record, *, held, below: not held and may_be_reaped(record, held=held, below=below),
+        )
+    ]
 
 
 @bug("forgotten node is read", rare="forgetting", faults=(), directives={"anti-entropy-interval": "3"})
@@ -82,7 +91,14 @@ def forgotten_node_is_read() -> list[Patch]:
     return [(LiveNodes, "may_have_old_copies", lambda self, node: False), (Topology, "plan_redraw", trusting)]
 
 
-@bug("reaped while moving", rare="moves", faults=("stop",), directives={**STRICT, "tombstone-grace": "1"}, reaps=True, **CALM)
+@bug(
+    "reaped while moving",
+    rare="moves",
+    faults=("stop",),
+    directives={**STRICT, "tombstone-grace": "1"},
+    reaps=True,
+    **CALM,
+)
 def reaped_while_moving() -> list[Patch]:
     """Tombstones are deleted while new replicas still copy older versions."""
     find_unrest = Reaper._find_unrest
@@ -155,7 +171,10 @@ def lowest_ballot_wins() -> list[Patch]:
         found = yield from ask(self, *arguments)
         order = sorted({votes.accepted for votes in found.values() if votes.ring}, reverse=True)
         ranks = {ballot: (rank, "") for rank, ballot in enumerate(order, 1)}
-        return {node: msgspec.structs.replace(votes, accepted=ranks.get(votes.accepted, (0, ""))) for node, votes in found.items()}
+        return {
+            node: msgspec.structs.replace(votes, accepted=ranks.get(votes.accepted, (0, "")))
+            for node, votes in found.items()
+        }
 
     return [(RingPaxos, "_ask", reversing)]
 
@@ -190,7 +209,9 @@ def lost_nodes_forgotten_at_once() -> list[Patch]:
 
     def forgetting(self: Ring, lost: Any) -> Ring:
         ring = without(self, lost)
-        return msgspec.structs.replace(ring.with_members([each for each in ring.members if each.node not in lost]), epoch=ring.epoch)
+        return msgspec.structs.replace(
+            ring.with_members([each for each in ring.members if each.node not in lost]), epoch=ring.epoch
+        )
 
     return [(Ring, "without", forgetting)]
 
@@ -227,7 +248,9 @@ def newcomer_read_uncompared() -> list[Patch]:
 def only_newcomers_compare() -> list[Patch]:
     """Replicas that remain are not compared, even if there are fewer of them afterwards."""
     has_compared = Moving._has_compared
-    return [(Moving, "_has_compared", lambda self, ring: self._local.me not in ring.newcomers or has_compared(self, ring))]
+    return [
+        (Moving, "_has_compared", lambda self, ring: self._local.me not in ring.newcomers or has_compared(self, ring))
+    ]
 
 
 @bug("old comparisons count")

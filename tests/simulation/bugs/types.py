@@ -22,7 +22,15 @@ from respkv.storage.store import Store
 from respkv.versions.records import COLLECTION, VERSION_BYTES, identity, is_visible
 from tests.simulation.bug import SLOPPY, STRICT, Patch, bug
 
-BUSY: dict[str, Any] = {"keys": 2, "clients": 9, "think_s": 0.03, "fault_pause_s": 0.4, "factors": (), "rules": (), "flushes": False}
+BUSY: dict[str, Any] = {
+    "keys": 2,
+    "clients": 9,
+    "think_s": 0.03,
+    "fault_pause_s": 0.4,
+    "factors": (),
+    "rules": (),
+    "flushes": False,
+}
 """Few keys, many clients and many faults."""
 
 
@@ -106,7 +114,11 @@ def stranger_confirms_version() -> list[Patch]:
     """A node that is no replica says that a key does not exist, and the leader counts that as an answer."""
     return [
         (Executor, "testimony", lambda self, job: identity(self._store.get(job.keys[0]))),
-        (Executor, "_is_witnessed", lambda self, job, route: job.sender is not None and job.sender_version == self.version_to_forward(job)),
+        (
+            Executor,
+            "_is_witnessed",
+            lambda self, job, route: job.sender is not None and job.sender_version == self.version_to_forward(job),
+        ),
     ]
 
 
@@ -114,7 +126,13 @@ def stranger_confirms_version() -> list[Patch]:
 def reply_before_what_it_saw() -> list[Patch]:
     """A reply waits for the change of its own command only, not for those that the command has seen."""
     lead = Writes.lead
-    return [(Writes, "lead", lambda self, operation, pairs, quorum, *, after: lead(self, operation, pairs, quorum, after=[]))]
+    return [
+        (
+            Writes,
+            "lead",
+            lambda self, operation, pairs, quorum, *, after: lead(self, operation, pairs, quorum, after=[]),
+        )
+    ]
 
 
 @bug("stand-in leads", faults=("cut", "kill"), directives=SLOPPY, nodes=5, **BUSY)
@@ -153,7 +171,10 @@ def totals_folded() -> list[Patch]:
 
 @bug("fold is an ordinary write", faults=("cut", "stop"), directives=SLOPPY, **BUSY)
 def fold_is_an_ordinary_write() -> list[Patch]:
-    """A sum of totals stays when its anchor is removed. So a deletion that does not know of the fold leaves the number."""
+    """A sum of totals stays when its anchor is removed.
+
+    So a deletion that does not know of the fold leaves the number.
+    """
 
     def own_version(total: bytes) -> bytes:
         return total[:VERSION_BYTES]
