@@ -23,7 +23,7 @@ Batch = Annotated[list[Candidate], msgspec.Meta(max_length=KEYS_PER_BATCH)]
 
 
 class Look(msgspec.Struct, array_like=True):
-    """The leader's question to all members."""
+    """The leader's request to all members to confirm some records."""
 
     epoch: int
     batch: Batch

@@ -1,4 +1,4 @@
-"""Delete tombstones and other remains once all replicas have them. `reapable` explains when that is safe. Pure.
+"""Delete tombstones and other reapable records once all replicas have them. `tombstones` explains when that is safe. Pure.
 
 A leader reaps only while the cluster is calm: all members are up and have their data. Members that were away for too
 long do not count, because they are rebuilt when they return. `tombstone-grace` and the rest between two steps are
@@ -64,7 +64,7 @@ _decode_reap: Final = codec.decoder(Reap)
 
 @dataclass(slots=True)
 class _Batch:
-    """Keys on their way through the steps of `reapable`."""
+    """Keys on their way through the steps of `tombstones`."""
 
     candidates: list[Candidate]
     """Those on which all members have agreed so far."""
@@ -188,7 +188,7 @@ class Reaper:
         return float(max(settings.tombstone_grace, 2 * settings.request_timeout / 1000))
 
     def ripe_age_ms(self) -> int | None:
-        """Return how old remains have to be, or None if none may be reaped now."""
+        """Return how old reapable records have to be, or None if none may be reaped now."""
         now = self._local.turn.now
         age_s = self._calm.age_s(self._grace_s(), now)
         return math.ceil(age_s * 1000) if self._calm.is_running(now) and age_s < math.inf else None
@@ -291,7 +291,7 @@ class Reaper:
         return KEEP
 
     def _scan(self, partition: int) -> Generator[Step, Any, None]:
-        """Find ripe remains that are only in the tables."""
+        """Find ripe records that are only in the tables."""
         local, store = self._local, self._local.store
         self._scan_at[partition] = local.turn.now + self._grace_s() / 2
         store.key_counts.begin_scan(partition)
@@ -316,7 +316,7 @@ class Reaper:
                 yield Rest(local.turn.now + SCAN_PAUSE_S * max(len(rows), 1) / SCAN_ROWS)
         store.key_counts.end_scan(partition, has_left_some=has_left_some)
 
-    # --- look, rest, reap: see `reapable`
+    # --- look, rest, reap: see `tombstones`
 
     def _begin_batches(self, size_min: int) -> Generator[Step, Any, None]:
         """Begin with what was found, as long as there are at least `size_min` keys."""
@@ -402,7 +402,7 @@ class Reaper:
         return {"reap-look": self._serve_look, "reap": self._serve_reap}
 
     def _serve_look(self, request: RpcRequest) -> None:
-        """The call "reap-look": return one byte for each key, 1 if it may be deleted, and this node's actor.
+        """Return one byte for each key, 1 if it may be deleted, and this node's actor.
 
         It answers when its log is durable.
         """
@@ -434,7 +434,7 @@ class Reaper:
         )
 
     def _serve_reap(self, request: RpcRequest) -> None:
-        """The call "reap": delete or shorten the records that have not changed."""
+        """Delete or shorten the records that have not changed."""
         reap = _decode_reap(request.argument)
         tombstones.check_reaped_stamp(reap.below, clock=self._local.coordinator.clock)
         if reap.epoch != self._local.cluster.ring.epoch:

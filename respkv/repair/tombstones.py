@@ -1,13 +1,14 @@
-"""When the remains of old writes can be deleted: tombstones, expired records, and the vectors of siblings. Pure.
+"""When tombstones, expired records and the vectors of siblings can be deleted. Pure.
 
 Rule 1: a tombstone may go when all replicas have it, and when nothing older is left anywhere: no hint, no copy on a
-stand-in, no request under way. Age alone is never enough: a replica that was away for longer would bring the deleted
+fallback, no request under way. Age alone is never enough: a replica that was away for longer would bring the deleted
 value back.
 Rule 2: this takes three steps:
 
-    look   The leader of the partition (its first primary) asks all members. Each primary says whether it has exactly this record on its
-           disk. Every member says whether it has a hint or a stand-in copy for the key.
-    rest   The leader waits until messages that were sent before have arrived. A link that is silent for longer is closed.
+    look   The leader of the partition (its first primary) asks all members. Each primary says whether it has exactly
+           this record on its disk. Every member says whether it has a hint or a fallback's copy for the key.
+    rest   The leader waits until messages that were sent before have arrived. A link that is silent for longer is
+           closed.
     reap   All replicas delete the record if they still have exactly this one.
 
 If a node was away during the rest, or hints were held, an old write may have become a hint since the look. Then the
@@ -84,6 +85,6 @@ def check_reaped_stamp(below: bytes, *, clock: HybridClock) -> None:
 
 
 def raise_reaped_stamp(below: bytes, *, store: Store, turn: Turn) -> None:
-    """Refuse writes of absent keys below this stamp from now on, because the tombstones that would hide them are gone."""
+    """Refuse writes of absent keys below this stamp, because the tombstones that would hide them are gone."""
     if store.raise_reaped(below):
         turn.log.append((LOG_REAPED, below))
