@@ -150,8 +150,7 @@ class Blocked:
         if not answer.is_set:
             answer.set((wait, reply))
         elif not reply.startswith((b"+", b"-")):
-            # Another leader was first. This one may have reserved the key after the release, if the wait was held up
-            # there.
+            # Another leader was first. If the wait was delayed here, it may have reserved the key after the release.
             self._release(wait)
 
     def _release(self, wait: Wait) -> None:
@@ -165,7 +164,7 @@ class Blocked:
 
 
 def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes], list[bytes]]) -> Steps:
-    """Do the same as `move_across`, but wait until there is an element."""
+    """Wait until the source has an element, and move it. See `move_across` for `look` and `give`."""
     words, partition = request.words, request.context.coordinator.store.partition
     source, destination = words[1:3]
     blocked, token = Blocked(request, parse_timeout(words[-1])), new_token(request)

@@ -4,9 +4,8 @@ Rule 1: All keys of a script are in one partition. So its changes leave in one w
 Rule 2: A key that was not declared is treated like the others: what the script has written is undone, and it starts
 again once the replicas were asked about the key. In a transaction it cannot start again, and sees what this node holds.
 Rule 3: Until it starts again, such a script goes on, to find out which keys it needs. Nobody sees the result.
-Rule 4: A script is undone, too, and runs beside the node (see `script_thread`) if it takes long, or has started again
-often and still needs keys that are not in memory. If it cannot run there, it ends with an error, and nothing of it
-remains.
+Rule 4: A script is undone, too, and runs in a thread (see `script_thread`) if it takes long, or has started again often
+and still needs keys that are not in memory. If it cannot run there, it ends with an error and changes nothing.
 Rule 5: What a script publishes is sent once its changes have a quorum.
 """
 
@@ -122,7 +121,8 @@ def _allow(words: list[bytes]) -> _Allowed:
         raise ClientError("Wrong number of args calling Redis command from script")
     if command.name in _FINDING_KEYS:
         raise ClientError(
-            f"{command.name} is not allowed from script, because it asks all nodes. Use SCAN first, and pass on its keys"
+            f"{command.name} is not allowed from script, because it asks all nodes. "
+            "Use SCAN first, and pass on its keys"
         )
     run = _WITHOUT_KEYS.get(command.name.partition("|")[0], command.run)
     if run is None or "noscript" in command.flags:
@@ -200,7 +200,7 @@ class ScriptRun(Caller):
         raise NotReadyError(keys=self._needed)
 
     def _end(self, ended: _EndedError) -> bytes:
-        """Undo what the script has written, and let it run beside the node, or raise an error."""
+        """Undo what the script has written, and let it run in a thread, or raise an error."""
         self._take_back()
         if self._scripts.may_move(self._ready):
             return self._take_long()
@@ -301,7 +301,7 @@ class ScriptRun(Caller):
             self._undo.keep(self._db.partition(key), key)
 
     def is_over(self) -> bool:
-        """Do the same as for a library, but do not let the script catch it."""
+        """End the script once its time is up, with an error that it cannot catch."""
         if super().is_over():
             raise _EndedError(_TOO_LONG)
         return False
@@ -346,7 +346,7 @@ def run_without_leader(request: Request, command: Command) -> Steps:
                 key = needed.keys[0]
                 (reply,) = yield Lead([[AT_KEY, key, *words]], request.resp)
                 if reply.startswith(TAKES_LONG):
-                    # It runs again beside this node, and may use other keys then.
+                    # It runs again in a thread, and may use other keys then.
                     release(request, key, *blobs_in(reply))
                     return TAKES_LONG + bulk(new_token(request))
                 return bytes(reply)

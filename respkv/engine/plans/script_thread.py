@@ -1,4 +1,4 @@
-"""Scripts that take long run beside the node: in a thread, with an interpreter of their own, on copies of their keys.
+"""Runs scripts that take long in a thread, with an interpreter of their own, on copies of their keys.
 
 The leader of the keys has undone such a script after a moment, and keeps the keys reserved (see `script`). The node of
 the client then copies the keys and runs the script on the copies. At the end the leader writes what has changed, in one
@@ -40,7 +40,7 @@ from respkv.versions.clock import HybridClock
 from respkv.versions.records import ABSENT, identity, is_visible
 
 THREADS_MAX: Final = 4
-"""How many scripts may run beside a node. Each may take as much memory as all short ones together."""
+"""How many scripts may run in threads of one node. Each may take as much memory as all short ones together."""
 KILLED: Final = "Script killed by user with SCRIPT KILL..."
 ABANDONED: Final = (
     f"the script was ended because its client has left, and it has run for {ABANDONED_S:.0f} s; nothing was done"
@@ -48,11 +48,11 @@ ABANDONED: Final = (
 LOG_INTERVAL_S: Final = 60.0
 _ANY_VERSION: Final = b"\xff" * 16
 """Later than all versions. A key that is watched with it has changed only if it exists (see
-`transactions.has_changed`)."""
+`transaction.has_changed`)."""
 
 
 def run_in_thread(request: Request, command: Command, reply: bytes) -> Steps:
-    """Run a script beside this node, and return its reply.
+    """Run a script in a thread, and return its reply.
 
     `reply` is that of the leader of its keys, which has reserved them.
     """
@@ -87,7 +87,7 @@ def _run_until_done(request: Request, script: _LongScript) -> Steps:
 
 
 class _LongScript:
-    """A script that runs beside this node, perhaps several times."""
+    """A script that runs in a thread, perhaps several times."""
 
     def __init__(self, request: Request, command: Command, token: bytes) -> None:
         self._request = request

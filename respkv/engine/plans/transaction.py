@@ -6,7 +6,7 @@ with a single write. `together` decides that.
 Otherwise EXEC checks the quorums of all keys first, then starts all commands in one turn, in order for each key, and
 replies when all of them are done. Other clients may read and write in between. EXEC reads the watched keys again and
 does nothing if one of them has another version. To keep two transactions from passing this check at the same time, it
-asks the leader of the smallest watched key for a place in a queue (see `engine.plans.cross_partition`). A plain write
+asks the leader of the smallest watched key for a place in a queue (see `cross_partition`). A plain write
 between the check and the commands goes unnoticed.
 """
 
@@ -33,7 +33,8 @@ Watched = tuple[bytes, bool]
 TOGETHER_MAX: Final = 100_000
 """The most commands that run as one step. They take about as long as a script may take."""
 TOO_LONG: Final = ClientError(
-    "the transaction was carried out, but its replies are longer than client-output-buffer-limit allows; read less at a time"
+    "the transaction was carried out, but its replies are longer than client-output-buffer-limit allows; "
+    "read less at a time"
 ).reply()
 _encode: Final = msgspec.msgpack.Encoder().encode
 
