@@ -1,22 +1,22 @@
-"""Check the pages: their tables match the code, and every command does what it shows.
+"""Check the manual: its tables match the code, what it names exists, and every command does what it shows.
 
 Fenced blocks by language:
-    console   Commands after `$ `, and what they print. They are run and compared line by line, except for numbers of more than one
-              digit. Lines may be left out, or replaced by `...`.
+    console   Commands after `$ `, and what they print. They are run and compared line by line, except for numbers of
+              more than one digit. Lines may be left out, or replaced by `...`.
     sh        Commands that must succeed.
     python    Programs that must succeed.
     conf      Configurations that a node must accept.
     text      Shown only.
 A block that cannot be run here follows the line `<!-- not run: REASON -->`.
 
-Rule 1: All blocks run on one cluster, which the first block of README.md starts. README.md comes first, then the other
-pages.
+Rule 1: Each page gets a new, empty cluster of `respkv up`, unless it starts one itself. So no page depends on another.
 Rule 2: Readers would type the same, except for ports, process ids, the folder and `request-timeout`.
 """
 
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import signal
@@ -35,7 +35,7 @@ import pytest
 from respkv.cli.processes import dying_with
 from respkv.config.conf_file import configure
 from respkv.config.directives import lookup
-from tools.generate_readme import PAGES, ROOT, generated
+from tools.generate_readme import MANUAL, PAGES, README, ROOT, generated
 
 LANGUAGES = {"console", "sh", "python", "conf", "text"}
 BLOCK = re.compile(
@@ -50,6 +50,7 @@ CLUSTER_PORT_OFFSET = 10000
 # Nodes also need these ports + 10000. Both ranges are below the one that the kernel uses for outgoing connections.
 FIRST_PORTS = range(20000, 22700, PORTS_COUNT)
 
+UP = "./tools/respkv up"
 READY = "Ctrl-C stops all nodes."
 START_S = 180.0
 COMMAND_S = 60.0
@@ -58,19 +59,23 @@ REQUEST_TIMEOUT_MS = 5000
 """Other tests keep the machine busy, so commands may take longer than usual."""
 POLL_S = 0.2
 
+README_LINES_MAX = 150
+POINTER_LINES_MAX = 10
+"""For a README in a folder, which only points to the manual."""
+
+FOLDERS = (".ci", "conf", "docs", "respkv", "tests", "tools")
+PATH_FROM_THE_TOP = re.compile(rf"(?:(?<![\w./-])|(?<=\./))((?:{'|'.join(map(re.escape, FOLDERS))})/[\w./*-]*[\w*])")
+FILE_NAME = re.compile(r"`([\w/]+\.(?:py|lua|md|toml))`")
+"""Pages name files of the code without the first folders."""
+WRITTEN_BY_THE_READER = {"conf/secret.conf"}
+INSTALL_BY_NAME = re.compile(r"""pipx?3? install (?:-\S+ +)*['"]?respkv(?![\w/-])(?!\S* ?@)""")
+"""It would ask PyPI. A path, a wheel and `respkv @ URL` do not."""
+
 NOT_DIRECTIVES = {
-    "apt-get",
-    "argv-mem",
-    "del-node",
-    "multi-mem",
-    "py-spy",
-    "redis-benchmark",
-    "redis-cli",
-    "redis-server",
-    "redis-tools",
-    "set-timeout",
+    *("apt-get", "import-linter", "lint-imports", "py-spy"),
+    *("redis-benchmark", "redis-cli", "redis-server", "redis-tools", "respkv-clients"),
+    *("add-node", "del-node", "set-timeout", "argv-mem", "multi-mem", "tot-mem"),
 }
-NOT_DIRECTIVES |= {"import-linter", "lint-imports", "tot-mem"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,6 +133,14 @@ def free_first_port() -> int:
     raise AssertionError("no free ports")
 
 
+def is_running(process_id: str) -> bool:
+    """Whether a process exists, and is not a zombie."""
+    try:
+        return Path("/proc", process_id, "stat").read_text().rpartition(")")[2].split()[0] != "Z"
+    except (FileNotFoundError, ProcessLookupError):
+        return False
+
+
 class Reader:
     """Types the commands of the pages in a folder of its own."""
 
@@ -164,10 +177,10 @@ class Reader:
                 )
             )
 
-    def start_cluster(self, command: str, expected: str) -> str:
+    def start_cluster(self, expected: str = "") -> str:
         """Run `respkv up`, wait for its banner, and learn the process ids."""
         output = self.folder / "up.log"
-        self.start(f"{command} --port {FIRST_PORT} --request-timeout {REQUEST_TIMEOUT_MS}", output)
+        self.start(f"{UP} --port {FIRST_PORT} --request-timeout {REQUEST_TIMEOUT_MS}", output)
         deadline = time.monotonic() + START_S
         while READY not in output.read_text() and self.started[-1].poll() is None and time.monotonic() < deadline:
             time.sleep(POLL_S)
@@ -197,13 +210,26 @@ class Reader:
             check=False,
         )
 
+    def shut_down(self, client: str) -> str:
+        """Stop a node, and wait until it has ended. It closes its clients before it gives up its directory."""
+        info = self.run(["bash", "-c"], f"{client} INFO server").stdout
+        (process_id,) = re.findall(r"^process_id:(\d+)", info, re.MULTILINE)
+        done = self.run(["bash", "-c"], f"{client} SHUTDOWN")
+        deadline = time.monotonic() + COMMAND_S
+        while is_running(process_id):
+            assert time.monotonic() < deadline, f"the node goes on: {done.stdout}{done.stderr}"
+            time.sleep(POLL_S)
+        return done.stdout + done.stderr
+
     def type(self, command: str, expected: str) -> str:
         """Type a command, and repeat it until it prints what is expected. Return what it printed last."""
         if command.endswith("&"):
             self.start(command.removesuffix("&"), self.folder / f"background-{len(self.started)}.log")
             return expected
-        if command.endswith("respkv up"):
-            return self.start_cluster(command, expected)
+        if command == UP:
+            return self.start_cluster(expected)
+        if shutdown := re.fullmatch(r"(redis-cli .*)SHUTDOWN", command):
+            return self.shut_down(shutdown[1])
         may_repeat = not command.startswith("kill") and "--pipe" not in command
         deadline = time.monotonic() + (SETTLE_S if may_repeat else 0.0)
         while True:
@@ -252,7 +278,46 @@ def work_through(block: Block, reader: Reader) -> None:
         )
 
 
-each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def name_of(path: Path) -> str:
+    return str(path.relative_to(ROOT))
+
+
+def prose_of(page: Path) -> str:
+    return BLOCK.sub("", page.read_text())
+
+
+def blocks_to_run(page: Path) -> list[Block]:
+    return [block for block in blocks_of(page) if block.reason is None and block.language not in {"conf", "text"}]
+
+
+def anchors_of(page: Path) -> set[str]:
+    titles = re.findall(r"^#+ (.+)$", prose_of(page), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-") for title in titles}
+
+
+def leads_somewhere(target: str, page: Path) -> bool:
+    """Whether the file and the heading of a relative link exist."""
+    name, _, anchor = target.partition("#")
+    linked = page.parent / name if name else page
+    return linked.exists() and (not anchor or anchor in anchors_of(linked))
+
+
+@functools.cache
+def files() -> list[Path]:
+    """The files of the repository, without what Python has cached."""
+    below = [path for folder in FOLDERS for path in (ROOT / folder).rglob("*")]
+    foreign = {"__pycache__", "node_modules"}
+    return [path for path in [*ROOT.iterdir(), *below] if path.is_file() and foreign.isdisjoint(path.parts)]
+
+
+def texts() -> Iterator[tuple[str, str]]:
+    """The name and the text of each file that can give advice: pages, code, and files for deployment."""
+    for path in files():
+        if path.suffix in {"", ".conf", ".html", ".js", ".md", ".py", ".service", ".sh", ".toml", ".yaml"}:
+            yield name_of(path), path.read_text(errors="replace")
+
+
+each_page = pytest.mark.parametrize("page", PAGES, ids=name_of)
 
 
 @each_page
@@ -268,52 +333,84 @@ def test_blocks_have_a_language_and_configurations_are_valid(page: Path) -> None
         assert block.language in LANGUAGES, block.place
         assert block.language != "console" or block.body.startswith("$ "), block.place
         if block.language == "conf":
-            configure([block.place], read=lambda path, block=block: [(path, block.body)])  # type: ignore[misc]
+            configure([block.place], read=lambda path, block=block: [(path, block.body)])
 
 
 @each_page
 def test_directives_in_the_text_exist(page: Path) -> None:
-    names = set(re.findall(r"`([a-z]+(?:-[a-z]+)+)(?: [^`]*)?`", BLOCK.sub("", page.read_text()))) - NOT_DIRECTIVES
+    names = set(re.findall(r"`([a-z]+(?:-[a-z]+)+)(?: [^`]*)?`", prose_of(page))) - NOT_DIRECTIVES
     assert [name for name in sorted(names) if lookup(name) is None] == []
 
 
 @each_page
+def test_fields_of_info_and_metrics_exist(page: Path) -> None:
+    # The tests of upgrades compare this list with running nodes.
+    offers = re.findall(r"^(?:info \w+|metric) (\w+)", (ROOT / "tests/upgrades/offers.txt").read_text(), re.MULTILINE)
+    named = re.findall(r"(?<![\w/])respkv_\w*[a-z0-9]\b(?!\.py)", page.read_text())
+    assert sorted(set(named) - set(offers)) == []
+
+
+@each_page
 def test_links_lead_somewhere(page: Path) -> None:
-    for target in re.findall(r"\]\(([^)]+)\)", BLOCK.sub("", page.read_text())):
-        if not target.startswith("https://"):
-            name, _, anchor = target.partition("#")
-            linked = (page.parent / name).resolve() if name else page
-            assert linked.exists(), target
-            titles = re.findall(r"^#+ (.+)$", linked.read_text(), re.MULTILINE) if anchor else []
-            assert not anchor or anchor in {
-                re.sub(r"[^a-z0-9 -]", "", title.lower()).replace(" ", "-") for title in titles
-            }, target
+    targets = [target for target in re.findall(r"\]\(([^)]+)\)", prose_of(page)) if not target.startswith("https://")]
+    assert [target for target in targets if not leads_somewhere(target, page)] == []
+
+
+@each_page
+def test_paths_exist(page: Path) -> None:
+    paths = set(PATH_FROM_THE_TOP.findall(page.read_text())) - WRITTEN_BY_THE_READER
+    assert [path for path in sorted(paths) if not any(ROOT.glob(path))] == []
+    known = [str(path) for path in files()]
+    names = sorted(set(FILE_NAME.findall(prose_of(page))))
+    assert [name for name in names if not any(path.endswith(f"/{name}") for path in known)] == []
 
 
 def test_functions_in_tables_exist() -> None:
-    rows = re.findall(r"^\| `([\w/]+\.py)` \| `(\w+)` \|", (ROOT / "respkv" / "README.md").read_text(), re.MULTILINE)
+    rows = re.findall(r"^\| `([\w/]+\.py)` \| `(\w+)` \|", (ROOT / "docs/code.md").read_text(), re.MULTILINE)
     assert rows
     assert [row for row in rows if f"def {row[1]}(" not in (ROOT / "respkv" / row[0]).read_text()] == []
 
 
+def test_comments_and_messages_point_to_pages_of_the_manual() -> None:
+    mention = re.compile(rf"\b(?:{'|'.join(FOLDERS[1:])})/[\w/-]+\.md(?:#[\w-]+)?")
+    mentions = [
+        (name, target) for name, text in texts() if not name.endswith(".md") for target in mention.findall(text)
+    ]
+    assert mentions
+    assert [each for each in mentions if not (each[1].startswith("docs/") and leads_somewhere(each[1], README))] == []
+
+
+def test_the_readme_is_short_and_lists_every_page() -> None:
+    text = README.read_text()
+    assert len(text.splitlines()) <= README_LINES_MAX
+    assert [name_of(page) for page in MANUAL if page != README and f"]({name_of(page)})" not in text] == []
+
+
+def test_a_readme_in_a_folder_only_points_to_the_manual() -> None:
+    for page in PAGES:
+        if page.name == README.name and page != README:
+            assert len(page.read_text().splitlines()) <= POINTER_LINES_MAX, name_of(page)
+            assert "docs/" in page.read_text(), name_of(page)
+
+
+def test_nothing_advises_to_install_from_pypi() -> None:
+    advised = ["respkv", "'respkv[console]'", "-U respkv==0.2.0"]
+    harmless = ["'.[compile]'", "respkv-0.2.0-py3-none-any.whl", "'respkv[console] @ git+https://example.org/respkv'"]
+    assert [words for words in advised + harmless if INSTALL_BY_NAME.search(f"pip install {words}")] == advised
+    assert [name for name, text in texts() if INSTALL_BY_NAME.search(text)] == []
+
+
 @pytest.mark.cluster
 @pytest.mark.stock("redis-cli", "openssl")
-def test_every_command_does_what_it_shows(tmp_path: Path) -> None:
-    reader = Reader(tmp_path)
+@pytest.mark.parametrize("page", [page for page in MANUAL if blocks_to_run(page)], ids=name_of)
+def test_every_command_does_what_it_shows(page: Path, tmp_path: Path) -> None:
+    reader, blocks = Reader(tmp_path), blocks_to_run(page)
     try:
-        for page in PAGES:
-            for block in blocks_of(page):
-                if block.reason is None:
-                    work_through(block, reader)
-        info = reader.run(["bash", "-c"], f"redis-cli -p {FIRST_PORT} INFO everything").stdout
+        if not any(f"$ {UP}\n" in block.body for block in blocks):
+            printed = reader.start_cluster()
+            assert READY in printed, printed
+        for block in blocks:
+            work_through(block, reader)
     finally:
         reader.stop()
     assert "All nodes ended." in (tmp_path / "up.log").read_text()
-    fields = {line.split(":")[0] for line in info.splitlines()}
-    named = {
-        name
-        for page in PAGES
-        for name in re.findall(r"\brespkv_[a-z0-9_]+", page.read_text())
-        if not name.endswith("_")
-    }
-    assert sorted(named - fields) == []
