@@ -1,4 +1,5 @@
-# Three nodes in containers on one machine, for Docker Compose 2.23.1 or newer. README.md explains how to add a fourth.
+# Three nodes in containers on one machine, for Docker Compose 2.23.1 or newer.
+# docs/containers.md explains how to start them, and how to add a fourth.
 
 services:
   node1: &node

@@ -1,4 +1,4 @@
-# A cluster in Kubernetes. README.md explains how to start it, and how to change the number of nodes.
+# A cluster in Kubernetes. docs/containers.md explains how to start it, and how to change the number of nodes.
 
 apiVersion: v1
 kind: Service

@@ -23,31 +23,33 @@ The configuration of a respkv node.
 
     respkv server /path/to/respkv.conf [--directive value ...]
 
-This file is generated. Every line shows the default, so you only need the lines that you change.
+This file is generated. Every line shows the default, so you only need the lines that you change. \
+docs/configuration.md lists all directives in tables.
 
-Each line has the name of a directive, in any case, and its arguments. Put an argument with blanks between double quotes, \
-where \\n, \\t and \\xHH are understood, or between single quotes. `include PATH` reads another file, or all files that match a \
-pattern like /etc/respkv/*.conf. If a directive is set several times, the last line counts. Options of the command line, such as \
---port 7001, count more than this file. The file may be UTF-8, or UTF-16 with a byte order mark. With all that it includes, \
-it may have 4 MB.
+Each line has the name of a directive, in any case, and its arguments. Put an argument with blanks between double \
+quotes, where \\n, \\t and \\xHH are understood, or between single quotes. `include PATH` reads another file, or \
+all files that match a pattern like /etc/respkv/*.conf. If a directive is set several times, the last line counts. \
+Options of the command line, such as --port 7001, count more than this file. The file may be UTF-8, or UTF-16 with \
+a byte order mark. With all that it includes, it may have 4 MB.
 
 Numbers of bytes may have a unit: 1k is 1000 bytes and 1kb is 1024 bytes, and so on for m, mb, g and gb.
 
-Scope `cluster`: all nodes have the same value, and CONFIG SET on any node changes it everywhere. The cluster remembers the change \
-and ignores this file from then on. Scope `node`: each node has its own value. "At start": CONFIG SET cannot change it."""
+Scope `cluster`: all nodes have the same value, and CONFIG SET on any node changes it everywhere. The cluster \
+remembers the change and ignores this file from then on. Scope `node`: each node has its own value. "At start": \
+CONFIG SET cannot change it."""
 INCLUDES = """\
 INCLUDES
 
-An included file is read at the position of its line. CONFIG REWRITE does not change included files; it writes to the end of this \
-file instead.
+An included file is read at the position of its line. CONFIG REWRITE does not change included files; it writes to \
+the end of this file instead.
 
     include /etc/respkv/common.conf"""
 
 USERS = """\
 USERS
 
-`user NAME RULES` adds a user, with rules as in ACL SETUSER. Like the directives of the scope `cluster`, users belong to the cluster: \
-these lines only count when it is founded.
+`user NAME RULES` adds a user, with rules as in ACL SETUSER. Like the directives of the scope `cluster`, users \
+belong to the cluster: these lines only count when it is founded.
 
     user alice on #<SHA-256 of the password> ~app:* +@all -@dangerous"""
 

@@ -1,7 +1,6 @@
-"""Write the tables in the pages (README.md and others) from the tables of commands and directives.
+"""Write the tables of commands, directives and metrics into the pages of the manual. A test compares them.
 
-A test compares them. A table stands between the lines `<!-- generated: NAME -->` and `<!-- end of NAME -->`. The rest
-is written by hand.
+A table stands between the lines `<!-- generated: NAME -->` and `<!-- end of NAME -->`. The rest is written by hand.
 """
 
 from __future__ import annotations
@@ -15,15 +14,18 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
 import respkv.commands.registry  # noqa: E402, F401 - fills the table
+from respkv.cli.console.exposition import exposition  # noqa: E402
 from respkv.config import legacy  # noqa: E402
-from respkv.config.directive import AnyDirective  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
 from respkv.engine.table import COMMANDS  # noqa: E402
 from tools.generate_conf import documentation, range_of, title_of  # noqa: E402
 
+README = ROOT / "README.md"
+MANUAL = [README, *sorted((ROOT / "docs").glob("*.md"))]
 PAGES = [
-    ROOT / "README.md",
-    *sorted(page for name in ("conf", "docs", "respkv", "tests", "tools") for page in (ROOT / name).rglob("*.md")),
+    *MANUAL,
+    ROOT / "CHANGELOG.md",
+    *sorted(page for name in ("conf", "respkv", "tests", "tools") for page in (ROOT / name).rglob("*.md")),
 ]
 TITLES = {
     "string": "Strings and counters",
@@ -43,6 +45,7 @@ TITLES = {
     "server": "Server",
     "cluster": "Cluster",
 }
+_DIRECTIVE_COLUMNS = "directive | default | range | meaning"
 
 
 def commands_table() -> str:
@@ -55,28 +58,14 @@ def commands_table() -> str:
 
 
 def cluster_directives_table() -> str:
-    """Return the directives that are the same on all nodes, with the first sentence of their documentation."""
-    rows = []
-    for group in GROUPS:
-        for name, text in documentation(group).items():
-            directive = BY_NAME[name]
-            if directive.is_shared:
-                sentence = re.split(r"\.\s", text)[0].removesuffix(".").replace("\n", " ").replace("|", "\\|")
-                alias = f" (`{directive.alias}`)" if directive.alias else ""
-                unit = f" {directive.unit}" if directive.unit and directive.default.isdecimal() else ""
-                choices = range_of(directive).replace(" | ", ", ")
-                rows.append(f"`{name}`{alias} | {directive.default}{unit} | {choices} | {sentence}")
-    return _table("directive | default | range | meaning", rows)
+    """Return the directives that are the same on all nodes."""
+    return _table(_DIRECTIVE_COLUMNS, [row for group in GROUPS for row in _directive_rows(group, is_shared=True)])
 
 
-def node_directives_table() -> str:
-    """Return the directives that each node has for itself, with their defaults."""
-    rows = []
-    for group in GROUPS:
-        own = [BY_NAME[name] for name in documentation(group) if not BY_NAME[name].is_shared]
-        if own:
-            rows.append(f"{title_of(group)} | {', '.join(map(_with_default, own))}")
-    return _table("group | directives with their defaults", rows)
+def node_directives_tables() -> str:
+    """Return the directives that each node has for itself, with a heading and a table for each group."""
+    groups = {title_of(group): _directive_rows(group, is_shared=False) for group in GROUPS}
+    return "\n\n".join(f"### {title}\n\n{_table(_DIRECTIVE_COLUMNS, rows)}" for title, rows in groups.items() if rows)
 
 
 def earlier_directives_table() -> str:
@@ -85,9 +74,25 @@ def earlier_directives_table() -> str:
     return _table("directive | successor", [*rows, f"{', '.join(f'`{name}`' for name in legacy.IGNORED)} | no effect"])
 
 
-def _with_default(directive: AnyDirective) -> str:
-    default = directive.default or '""'
-    return f"`{directive.name} {default}`{' (at start)' if directive.at_start else ''}"
+def metrics_table() -> str:
+    """Return the metrics for Prometheus, with their types and help texts."""
+    families = re.findall(r"^# HELP (\w+) (.*)\.\n# TYPE \w+ (\w+)$", exposition([], {}).decode(), re.MULTILINE)
+    return _table("metric | type | meaning", [f"`{name}` | {kind} | {text}" for name, text, kind in sorted(families)])
+
+
+def _directive_rows(group: type, *, is_shared: bool) -> list[str]:
+    """Return a row for each directive of one scope, with the first sentence of its documentation."""
+    rows = []
+    for name, text in documentation(group).items():
+        directive = BY_NAME[name]
+        if directive.is_shared == is_shared:
+            sentence = re.split(r"\.\s", text)[0].removesuffix(".").replace("\n", " ").replace("|", "\\|")
+            alias = f" (`{directive.alias}`)" if directive.alias else ""
+            at_start = " (at start)" if directive.at_start else ""
+            unit = f" {directive.unit}" if directive.unit and directive.default.isdecimal() else ""
+            choices = range_of(directive).replace(" | ", ", ")
+            rows.append(f"`{name}`{alias}{at_start} | {directive.default}{unit} | {choices} | {sentence}")
+    return rows
 
 
 def _table(heading: str, rows: list[str]) -> str:
@@ -97,8 +102,9 @@ def _table(heading: str, rows: list[str]) -> str:
 TABLES: dict[str, Callable[[], str]] = {
     "commands": commands_table,
     "directives of the cluster": cluster_directives_table,
-    "directives of a node": node_directives_table,
+    "directives of a node": node_directives_tables,
     "directives of earlier releases": earlier_directives_table,
+    "metrics": metrics_table,
 }
 
 

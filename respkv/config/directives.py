@@ -85,7 +85,7 @@ class Tls:
     """TLS.
 
     CONFIG SET of any of the files, even to the same path, reads all of them again, for new connections. Set a
-    certificate and its key in one command. conf/README.md shows how to make certificates.
+    certificate and its key in one command. docs/security.md shows how to make certificates.
     """
 
     tls_port = Integer("0", maximum=65535, at_start=True)

@@ -179,7 +179,7 @@ def test_cluster_clients_learn_the_ports_with_tls(secure: Cluster, authority: Au
 
 def test_certificates_of_the_manual_pass_the_strict_check_of_python_3_13(tmp_path: Path) -> None:
     (commands,) = [
-        block for block in (ROOT / "conf/README.md").read_text().split("```") if block.startswith("sh\nopenssl req")
+        block for block in (ROOT / "docs/security.md").read_text().split("```") if block.startswith("sh\nopenssl req")
     ]
     check = "openssl verify -x509_strict -CAfile ca.crt node.crt client.crt"
     done = subprocess.run(
