@@ -3,10 +3,12 @@
 After concurrent writes, and for numbers that were incremented, a cell has several entries: [values, totals].
 
     value   version (16 bytes), then what was written. Of several values, clients see the latest
-    total   version (16 bytes), the stamp at which it began (8 bytes), the version of the value that it was added to (16 bytes, zeros for
-            none), then two numbers with a blank between them: the sum of all increments that one leader has made, and the result
+    total   version (16 bytes), the stamp at which it began (8 bytes), the version of the value that it was added to
+            (16 bytes, zeros for none), then two numbers with a blank between them: the sum of all increments that one
+            leader has made, and the result
     sum     a total of the actor FOLDER, which replaces totals of dead leaders (see `folding`; format 3). It has the
-            version of its anchor in place of that of the value, and the versions that it replaces in place of the result
+            version of its anchor in place of that of the value, and the versions that it replaces in place of the
+            result
 
 Rule 1: A leader keeps one running total in a cell. Its new total replaces its old one, so an increment is never counted
 twice, and the totals of several leaders add up.
@@ -66,7 +68,7 @@ def take_body(record: bytes) -> Body:
 
 
 def take_short_body(record: bytes) -> Body:
-    """Do the same without looking for the names. A body that was just checked is not decoded again."""
+    """Return the body of a collection as it is packed. One that was just checked is not decoded again."""
     last_record, last_body = _last_read[0]
     if record is not last_record:
         return decode(record[context_end(record) :])
@@ -138,7 +140,7 @@ def counting(cell: Cell) -> tuple[bytes | None, list[bytes]]:
     """Return the latest value and the totals that add to it."""
     values, totals = entries_of(cell)
     if len(totals) > 1:
-        # A copy that lacks a change may hold an older total of an actor beside its newest one, which includes it.
+        # A copy that lacks a change may hold an older total of an actor next to its newest one, which includes it.
         totals = list({total[8:24]: total for total in sorted(totals)}.values())
     if not values:
         return None, totals

@@ -111,7 +111,7 @@ class Collection:
         self.bytes = 0
         """About how much memory it took when it was measured last. Kept by `storage.open_collections`."""
         self.large_bytes = 0
-        """The same if it was large then, or 0."""
+        """`bytes` if it was large then, or 0."""
         self.shed: list[Part] = []
         """Large parts that were removed. Freeing them at once would take too long."""
 
@@ -159,7 +159,7 @@ class Collection:
         return part
 
     def again(self, kind: int, actor: bytes, *, stamp: int) -> Part | None:
-        """Do the same for a further change since the last delta. Returns None if there is more to check."""
+        """Return `part` for a further change since the last delta, or None if there is more to check."""
         part = self.parts.get(kind)
         if part is None or actor != self._changing or len(self.parts) > 1 or not len(part.cells):
             return None
@@ -279,7 +279,7 @@ class Collection:
         self._drop_old_expiry()
 
     def merge_record(self, record: bytes) -> None:
-        """Do the same with a record of any form.
+        """Merge a record of any form into this copy.
 
         Usually it is the next delta of the leader, which needs no collection of its own.
         """

@@ -70,7 +70,7 @@ class Snapshot:
                         yield
 
     def _overlapping(self, kind: int, start: bytes, end: bytes) -> list[tuple[bytes, bytes, Section]]:
-        """Return (place at which it begins, place at which the next one does, section) for those with a part of a range."""
+        """Return (first place, first place of the next section, section) for each section that overlaps a range."""
         sections = self._sections.get(kind, [])
         starts = [place for place, _ in sections]
         first = max(bisect_right(starts, start) - 1, 0)
@@ -112,7 +112,10 @@ class Snapshot:
         return [total % _DIGESTS for total in sums]
 
     def divide(self, kind: int, start: bytes, end: bytes, *, cells_max: int) -> tuple[list[bytes], dict[bytes, Cell]]:
-        """Return the places at which to divide a range, or its cells if they are short and at most `cells_max`, or only one."""
+        """Return the places at which to divide a range, or else its cells.
+
+        The cells are returned if they are short and at most `cells_max`, or if there is only one.
+        """
         sections = self._overlapping(kind, start, end)
         if len(sections) > 1:
             step = -(-len(sections) // RANGES_MAX)
@@ -190,7 +193,10 @@ def _placed(kind: int, cells: dict[bytes, Cell]) -> Iterator[tuple[bytes, bytes,
 
 
 def _removals(gone: list[tuple[int, bytes, bytes]], reader: Snapshot | Collection, kinds: list[int]) -> list[Entry]:
-    """Return what the first delta for a copy removes, given the removals that the other copy remembers and the types that this one has."""
+    """Return what the first delta for `reader` removes.
+
+    `gone` are the removals that the other copy remembers, and `kinds` the types that `reader` holds.
+    """
     if not kinds and not reader.context.intervals and reader.expiry != NO_EXPIRY:
         # This was a string, whose value was dropped when it expired. The log still has it, and would bring it back with
         # a later expiry.

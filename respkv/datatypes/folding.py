@@ -55,7 +55,7 @@ Place = tuple[int, bytes]
 class Crowded:
     """The collections that a leader has changed and that may be worth shortening.
 
-    What finds no room here is noted at a later change.
+    What exceeds `NOTED_MAX` is noted at a later change.
     """
 
     __slots__ = ("_count", "places")

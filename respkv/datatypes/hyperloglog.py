@@ -82,7 +82,7 @@ def is_dense(value: bytes) -> bool:
 
 
 def cached(value: bytes) -> int | None:
-    """Return the estimate that a redis-server has stored in a string. respkv stores none, because PFCOUNT would have to write."""
+    """Return the estimate that Redis has cached in a string. respkv caches none, as PFCOUNT would have to write."""
     return int.from_bytes(value[8:16], "little") if value[15] < 0x80 else None
 
 
@@ -138,14 +138,17 @@ def added(registers: bytes, elements: Iterable[bytes]) -> bytes:
 def united(left: bytes, right: bytes) -> bytes:
     """Return the greater one of each pair of registers."""
     one, other = int.from_bytes(left, "little"), int.from_bytes(right, "little")
-    # No register uses the highest bit of its byte. It remains set where the subtraction borrows nothing from it.
+    # No register uses the highest bit of its byte. It stays set where the subtraction borrows nothing from it.
     not_less = ((one | _TOP_BITS) - other) & _TOP_BITS
     mask = not_less - (not_less >> 7)
     return (other ^ ((one ^ other) & mask)).to_bytes(REGISTERS, "little")
 
 
 def estimate(registers: bytes) -> int:
-    """Return about how many elements were added (Ertl, "New cardinality estimation algorithms for HyperLogLog sketches")."""
+    """Return about how many elements were added.
+
+    See Ertl, "New cardinality estimation algorithms for HyperLogLog sketches".
+    """
     counts = [0] * (_HASH_BITS + 2)
     left, value = REGISTERS, 0
     while left and value < len(counts):

@@ -50,7 +50,7 @@ _STRING_CELL_NUMBER: Final = int.from_bytes(_STRING_CELL)
 ALIKE: Final = 2
 _NONE: Final = b"\x90"
 _END: Final = 0x90
-"""The same as a number."""
+"""`_NONE` as a number."""
 _ELEMENTS_AT: Final = 92
 """Where the elements of a collection with one interval begin."""
 _NOTHING: Final = b"\x92\x80\x90"
@@ -88,7 +88,7 @@ def _have_version(one: bytes, place: int, other: bytes, other_place: int) -> boo
 
 
 def _find_total(packed: bytes, start: int = 0) -> int:
-    """Return where the total begins, or 0 unless the string has a single total, at most one value, and no removed versions.
+    """Return where the total begins, or 0 unless the string has one total, at most one value, and no early removals.
 
     Its elements begin at `start`.
     """
@@ -131,7 +131,7 @@ def incremented(
 
 
 def _incremented_again(record: bytes, elements: bytes, version: bytes, *, amount: int, result: int) -> bytes | None:
-    """Do the same with a string that was incremented before."""
+    """Add to a string that was incremented before. Returns None if `Collection` has to do it."""
     stamp, at = version[:8], _find_total(elements)
     if (
         not at

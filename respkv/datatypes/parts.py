@@ -1,6 +1,6 @@
-"""The elements of one type in a collection: hashes, sets and strings as dictionaries, the others also in their order.
+"""The elements of one type in a collection: hashes, sets and strings as dictionaries, the others in order. Pure.
 
-Pure. type         name of a cell                                    value
+type         name of a cell                                    value
 string       empty                                             the string
 hash         field                                             the value
 set          member                                            nothing
@@ -8,7 +8,7 @@ sorted set   member                                            the score, 8 byte
 list         the place, which is the order of the elements     the element
 stream       the ID of an entry                                its fields and values, as clients receive them
              `STATE`                                           what is known of removed entries
-             longer names, see `consumer_groups`                        consumer groups
+             longer names, see `consumer_groups`               consumer groups
 """
 
 from __future__ import annotations
@@ -115,7 +115,7 @@ class Part:
         return self.cells.remove(name) if cell is None else self.cells.put(name, cell)
 
     def replace_if(self, name: bytes, cell: Cell | None, versions: bytes, at: int) -> bool:
-        """Do the same if the old cell is only the entry whose version begins at `at`.
+        """Replace a cell only if it is the single entry whose version begins at `at`. Returns whether it was.
 
         It nearly always is, so this looks only once.
         """
@@ -126,7 +126,7 @@ class Part:
         return False
 
     def settle(self, version: bytes, living: frozenset[bytes]) -> None:
-        """Make a single value of each cell that has several entries, unless an actor that is still alive may add to them."""
+        """Make a single value of each cell that has several entries, unless a living actor may add to them."""
         for name, cell in [(name, cell) for name, cell in self.cells.items() if not isinstance(cell, bytes)]:
             if living.isdisjoint([total[8:16] for total in cell[1]]):
                 self.cells.put(name, version + (self.get(name) or b""))
@@ -285,7 +285,7 @@ class List(Part):
     """Elements in the order of their places.
 
     The place of a pushed element comes from its version, so concurrent pushes stand in the order of their time. Between
-    two places there is always room for another one, because places may become longer.
+    two places there is always a free one, because places may become longer.
     """
 
     __slots__ = ()
@@ -339,7 +339,7 @@ class List(Part):
         return values
 
     def find(self, value: bytes, *, left: bool, matches_max: int, elements_max: int = 0) -> list[tuple[int, bytes]]:
-        """Return (index, place) of elements with this value, in the order in which they are found from one end. 0 means no maximum."""
+        """Return (index, place) of the elements with this value, searching from one end. A maximum of 0 means none."""
         last, size = len(self.cells) - 1, VERSION_BYTES + len(value)
         elements_max = elements_max or last + 1
         found: list[tuple[int, bytes]] = []

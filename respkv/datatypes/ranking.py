@@ -25,7 +25,7 @@ def ranked(score: float, name: bytes) -> bytes:
 
 
 def ranked_as(packed: bytes, name: bytes) -> bytes:
-    """Do the same for a score that is packed. 0.0 has no sign."""
+    """Return what stands for a member in a ranking, given its packed score. 0.0 has no sign."""
     if packed[0] < 128:
         return b"\x01%b%b" % (packed, name)
     return b"\x00%b%b" % (packed.translate(_INVERTED), name)

@@ -33,7 +33,7 @@ UNDIVIDED_SECTIONS: Final = 64
 FRAMING_BYTES: Final = 4
 """About what packing adds to a name and its cell."""
 CELL_BYTES: Final = 110
-"""What a cell takes in memory beside its packed bytes."""
+"""What a cell takes in memory in addition to its packed bytes."""
 SECTION_BYTES: Final = 200
 _digest: Final = xxh64_digest
 """Compiled code finds constants without a dictionary."""
@@ -287,7 +287,7 @@ class Cells:
         return list(zip(self._starts, self._sections, strict=True))
 
     def share(self) -> list[tuple[bytes, Section]]:
-        """Do the same for a reader who goes on after the next change. These sections keep the present cells."""
+        """Return the sections for a reader that goes on after the next change. They keep the present cells."""
         for section in self._sections:
             section.is_shared = True
         return self.sections()
@@ -354,7 +354,7 @@ class Cells:
                 return next(islice(cells, place, None))
 
     def names_from(self, place: bytes) -> Iterator[Iterable[bytes]]:
-        """Yield the names of each section in the order of their places, beginning with the section to which a place belongs."""
+        """Yield the names of each section in the order of their places, beginning with the section of `place`."""
         for section in self._sections[bisect_right(self._starts, place) - 1 :]:
             yield section.view()
 
@@ -368,7 +368,7 @@ class Cells:
     def walk(
         self, *, left: bool, start: bytes = b"", end: bytes = b""
     ) -> Iterator[tuple[list[bytes], dict[bytes, Cell]]]:
-        """Yield (names in order, cells) of each section, if the names are in order, beginning at their left or their right end.
+        """Yield (names in order, cells) of each section of an ordered type, from the left or from the right.
 
         They are the names from `start` up to `end`, which is not included. An empty end stands for the last one.
         """
@@ -387,7 +387,7 @@ class Cells:
         )
 
     def ranges(self, start: int, stop: int) -> list[tuple[list[bytes], dict[bytes, Cell]]]:
-        """Find the elements of a list from the index `start` up to `stop`, which is not included: (names in order, cells) by section."""
+        """Return (names in order, cells) by section, for the elements of a list from `start` to before `stop`."""
         sections = self._sections
         index = before = 0
         if start > self._count // 2:

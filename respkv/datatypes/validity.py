@@ -60,7 +60,7 @@ def is_well_formed(record: bytes) -> bool:
 
 
 def is_answer(record: bytes) -> bool:
-    """Do the same for the answer to a read, which may lack the elements of a collection."""
+    """Return whether a node can have answered a read with this. It may lack the elements of a collection."""
     if is_identity(record):
         return _context_of(record) is not None
     return is_well_formed(record)

@@ -61,19 +61,19 @@ class Connection:
         world, rng = self.world, self._rng
         now = world.schedule.now
         transaction: list[Request] | None = None
-        for arguments in commands:
+        for words in commands:
             request = self.history.begin(
-                connection=self.number, order=self._sent, node=self.process.index, arguments=arguments, now=now
+                connection=self.number, order=self._sent, node=self.process.index, words=words, now=now
             )
-            request.is_calm = arguments[0] in ADDING and world.is_connected()
+            request.is_calm = words[0] in ADDING and world.is_connected()
             self._sent += 1
             self.waiting.append(request)
-            if arguments[0] == b"EXEC":
+            if words[0] == b"EXEC":
                 request.transaction, transaction = transaction, None
             if transaction is not None:
                 transaction.append(request)
                 request.is_queued = True
-            if arguments[0] == b"MULTI":
+            if words[0] == b"MULTI":
                 transaction = []
         data = b"".join(map(bulks, commands))
         pieces = [data]

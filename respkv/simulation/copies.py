@@ -50,7 +50,7 @@ def held_record(process: Process, key: bytes) -> bytes:
 
 
 def _settled(record: bytes) -> bytes:
-    """Return the shortest record with the same values, for one that all replicas have while no older copy exists anywhere."""
+    """Return a record as it is once all replicas have settled it."""
     if not is_collection(record):
         return settled(record)
     collection = open_record(record)
@@ -63,7 +63,7 @@ def newest_record(world: World, key: bytes) -> bytes:
 
 
 def value_seen(world: World, key: bytes) -> bytes | None:
-    """Return what clients see once everything is merged: the value of a string, or of the only element of a collection."""
+    """Return what clients see once all is merged: the value of a string, or of the only element of a collection."""
     record, wall_ms = newest_record(world, key), world.last_wall_ms()
     if not is_collection(record):
         return value_of(record, wall_ms)
@@ -125,7 +125,8 @@ def check_copies(world: World) -> Iterator[str]:
         for process, _ in world.nodes():
             if process.index not in owners and held_record(process, key):
                 yield (
-                    f"n{process.index} still holds {key!r}, which belongs to {sorted(owners)}: {describe(held_record(process, key))}"
+                    f"n{process.index} still holds {key!r}, which belongs to {sorted(owners)}: "
+                    f"{describe(held_record(process, key))}"
                 )
 
 
@@ -176,7 +177,8 @@ def check_surveys(world: World) -> Iterator[str]:
             if cursor == b"0":
                 break
         if not surely <= set(scanned) <= visible or len(scanned) != len(set(scanned)):
-            yield f"SCAN on n{process.index} lacks {sorted(surely - set(scanned))}, has {sorted(set(scanned) - visible)} or twice"
+            lacking, extra = sorted(surely - set(scanned)), sorted(set(scanned) - visible)
+            yield f"SCAN on n{process.index} lacks {lacking}, has {extra} or twice"
         reader.close()
 
 
@@ -192,20 +194,23 @@ def last_expiry_s(world: World) -> float:
     return max(left_ms) / 1000 + 2 * world.skew_now_s() + 0.5
 
 
-def check_leftovers(world: World) -> Iterator[str]:
+def check_idle(world: World) -> Iterator[str]:
     """Check that nodes at rest have no locks, waiting requests or errors left."""
     for process, node in world.nodes():
-        yield from [f"n{process.index}: {text}" for text in (*_leftovers(node), *_miscounts(process, node))]
+        yield from [f"n{process.index}: {text}" for text in (*_unfinished(node), *_miscounts(process, node))]
 
 
-def _leftovers(node: Node) -> Iterator[str]:
+def _unfinished(node: Node) -> Iterator[str]:
     if node.executor.keyspace.reserved:
         yield f"{len(node.executor.keyspace.reserved)} keys are still reserved"
     if node.coordinator.request_stats.waiting_count:
         yield f"{node.coordinator.request_stats.waiting_count} requests are still counted as waiting"
     for number, session in node.clients.items():
         if session.pending or session.backlog:
-            yield f"client {number} still waits for {len(session.pending)} replies, {len(session.backlog)} commands are not begun"
+            yield (
+                f"client {number} still waits for {len(session.pending)} replies, "
+                f"{len(session.backlog)} commands are not begun"
+            )
 
 
 def _miscounts(process: Process, node: Node) -> Iterator[str]:

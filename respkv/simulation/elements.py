@@ -64,7 +64,7 @@ class Story:
     reads: list[tuple[Request, list[bytes]]] = field(default_factory=list)
 
     def note(self, request: Request, *, slack_s: float) -> None:
-        command, _, *words = request.arguments
+        command, _, *words = request.words
         is_done, reply = request.outcome is Outcome.DONE, request.reply
         if command in ADDING:
             self.added |= dict.fromkeys(ADDING[command](words), request)
@@ -98,15 +98,15 @@ class Story:
         A later write across a cut then keeps the old elements.
         """
         return any(
-            each.request.arguments[0] in EXPIRING and removal.request.invoked <= each.until for each in self.removals
+            each.request.words[0] in EXPIRING and removal.request.invoked <= each.until for each in self.removals
         )
 
 
 def stories(history: History, *, slack_s: float) -> dict[bytes, Story]:
     found: defaultdict[bytes, Story] = defaultdict(Story)
     for request in history.requests:
-        if len(request.arguments) > 1 and request.arguments[1][:1] in FAMILIES:
-            found[request.arguments[1]].note(request, slack_s=slack_s)
+        if len(request.words) > 1 and request.words[1][:1] in FAMILIES:
+            found[request.words[1]].note(request, slack_s=slack_s)
     return found
 
 
@@ -131,7 +131,8 @@ def check_elements(world: World) -> Iterator[str]:
                 name for name in names if name not in story.added or story.added[name].outcome is Outcome.REFUSED
             ]
             if unknown or len(set(names)) < len(names):
-                yield f"{key!r} has elements that were never added, refused, or there twice: {unknown or names} {request}"
+                wrong = unknown or names
+                yield f"{key!r} has elements that were never added, refused, or there twice: {wrong} {request}"
         if key[:1] in {b"l", b"x"}:
             yield from _check_order(key, [*story.reads, end])
         if world.scenario.counts_exactly:

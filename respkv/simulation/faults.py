@@ -87,7 +87,7 @@ class Faults:
     def wipe(self) -> None:
         """A process is killed and its directory is deleted.
 
-        The other replicas have what one node loses, but copying it back takes time. Copies that stand-ins held and
+        The other replicas have what one node loses, but copying it back takes time. Copies that fallbacks held and
         hints are not copied back, so with a sloppy quorum only one directory is deleted. The only voter keeps its own:
         that would need `respkv recover`.
         """
@@ -117,7 +117,7 @@ class Faults:
             process.stop(self._rng.choice((0.1, 0.5, 2.0, 5.0)) * self._rng.uniform(0.5, 1.5))
 
     def returns(self) -> None:
-        """Two replicas that lack the same hinted writes are the first to answer, because the others are paused in turn."""
+        """Pause the other replicas in turn, so that two that lack the same hinted writes are the first to answer."""
         living, rng = self._living(), self._rng
         if len(living) < len(self._world.processes):
             return

@@ -1,7 +1,7 @@
 """A node is away and is forgotten. Its keys are deleted, reaped and used again. Then it returns with its old directory.
 
 Random clients never leave a key alone until its tombstone is reaped, so this has keys of its own, which begin with `f`.
-It runs beside the load and the faults. Every command may be repeated without changing the result, except INCR.
+It runs alongside the load and the faults. Every command may be repeated without changing the result, except INCR.
 """
 
 from __future__ import annotations

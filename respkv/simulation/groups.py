@@ -31,7 +31,7 @@ class Story:
 
     def note(self, request: Request) -> None:
         is_done = request.outcome is Outcome.DONE
-        match request.arguments, request.reply:
+        match request.words, request.reply:
             case [b"XGROUP", *_], _ if is_done:
                 self.created.append(request)
             case [b"XADD", *_], bytes(entry_id):
@@ -49,7 +49,7 @@ class Story:
 def stories(history: History) -> dict[bytes, Story]:
     found: defaultdict[bytes, Story] = defaultdict(Story)
     for request in history.requests:
-        keys = [word for word in request.arguments[1:] if word[:1] == b"g" and word[1:].isdigit()]
+        keys = [word for word in request.words[1:] if word[:1] == b"g" and word[1:].isdigit()]
         if keys:
             found[keys[0]].note(request)
     return found
@@ -65,7 +65,7 @@ def check_groups(world: World) -> Iterator[str]:
 
 def _check_deliveries(key: bytes, story: Story) -> Iterator[str]:
     counts = Counter(
-        entry_id for request, ids in story.delivered if request.arguments[0] == b"XREADGROUP" for entry_id in ids
+        entry_id for request, ids in story.delivered if request.words[0] == b"XREADGROUP" for entry_id in ids
     )
     if twice := [entry_id for entry_id, count in counts.items() if count > 1]:
         yield f"{key!r}: a group got entries twice: {twice}"

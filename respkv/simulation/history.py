@@ -55,7 +55,7 @@ class Request:
     order: int
     """Its position among the requests of its connection."""
     node: int
-    arguments: list[bytes]
+    words: list[bytes]
     invoked: float
     replied: float = NEVER
     reply: object = None
@@ -77,7 +77,7 @@ class Request:
             self.outcome = Outcome.UNKNOWN if str(reply).startswith("TIMEOUT") else Outcome.REFUSED
 
     def __str__(self) -> str:
-        line = b" ".join(argument[:40] for argument in self.arguments).decode("utf-8", "replace")
+        line = b" ".join(word[:40] for word in self.words).decode("utf-8", "replace")
         end = f"{self.replied:.4f}" if self.replied < NEVER else "..."
         place = f"#{self.number} n{self.node} connection {self.connection}.{self.order}"
         return f"{place} [{self.invoked:.4f}, {end}] {line} -> {self.reply!r:.80}"
@@ -171,10 +171,10 @@ class History:
         """Those that are FLUSHALL."""
         self.connection_numbers = itertools.count()
 
-    def begin(self, *, connection: int, order: int, node: int, arguments: list[bytes], now: float) -> Request:
-        request = Request(len(self.requests), connection, order, node, arguments, now)
+    def begin(self, *, connection: int, order: int, node: int, words: list[bytes], now: float) -> Request:
+        request = Request(len(self.requests), connection, order, node, words, now)
         self.requests.append(request)
-        if arguments[0] == b"FLUSHALL":
+        if words[0] == b"FLUSHALL":
             self._flushes.append(request)
         return request
 
@@ -202,7 +202,7 @@ class History:
         """Return what was added to each counter (`c`, `m`) or growing string (`a`)."""
         found: dict[bytes, Additions] = {}
         for request in self.requests:
-            name, key, *_ = [*request.arguments, b""]
+            name, key, *_ = [*request.words, b""]
             if key[:1] != family:
                 continue
             additions = found.setdefault(key, Additions([], [], []))
@@ -218,9 +218,9 @@ class History:
 
 def _effects_of(request: Request) -> Iterator[tuple[bytes, Write | Read | Deadline]]:
     """Yield what a request has done to whole values, or may have done, with their keys."""
-    name, *rest = request.arguments
+    name, *rest = request.words
     reply, done = request.reply, request.outcome is Outcome.DONE
-    match request.arguments:
+    match request.words:
         case [b"SET", key, value, *options] if not (done and reply is None and {b"NX", b"XX"}.intersection(options)):
             ttl_s = int(options[options.index(b"PX") + 1]) / 1000 if b"PX" in options else None
             yield key, Write(value, request, done, ttl_s)

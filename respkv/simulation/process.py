@@ -1,4 +1,4 @@
-"""A simulated machine that runs a node: collects arrivals, runs turns, and hands the departures to the disk, peers and clients.
+"""A simulated machine that runs a node: it collects arrivals, runs turns, and delivers the departures.
 
 A turn takes a moment of virtual time, so the next one has several arrivals. The fewer turns, the less a seed costs. A
 stopped process (SIGSTOP) runs no turns while its arrivals pile up.

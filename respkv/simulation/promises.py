@@ -109,7 +109,7 @@ def follows(later: Request, earlier: Request) -> bool:
 
 
 def check_read(key: bytes, register: Register, read: Read, order: Order, *, lasting: list[Write]) -> Iterator[str]:
-    """Check that a read returns nothing that had been superseded before it began, by one of the acknowledged writes in `lasting`."""
+    """Check that a read returns nothing that an acknowledged write in `lasting` had superseded before it began."""
     request = read.request
     earlier = [write for write in lasting if write.done < request.invoked or follows(request, write.request)]
     if request is not END and not order.flushes_at_once:
@@ -170,7 +170,7 @@ def may_be_lost(world: World, write: Request) -> bool:
     """Return whether power cuts and deleted directories may have destroyed all copies of an acknowledged write."""
     count = world.scenario.least_w
     # With a strict quorum, data is copied back before the next directory is deleted, so only the last deletion counts.
-    # Copies on stand-ins, and what power cuts lost, are never copied back.
+    # Copies on fallbacks, and what power cuts lost, are never copied back.
     wipes = world.wipes()[-1:] if world.scenario.is_strict and not world.scenario.loses_power else world.wipes()
     gone = {index for when, index in wipes if when >= write.invoked}
     if world.scenario.loses_power:
@@ -242,7 +242,7 @@ def check_counters(world: World) -> Iterator[str]:
 def check_transfers(world: World) -> Iterator[str]:
     """Check that a script changes both of its keys or none: whatever it moves, the sum stays 0."""
     scenario = world.scenario
-    transfers = [request for request in world.history.requests if request.arguments[0] == b"EVAL"]
+    transfers = [request for request in world.history.requests if request.words[0] == b"EVAL"]
     if scenario.counts_exactly:
         yield from [
             f"a script saw half of another one: {request}"
@@ -252,23 +252,23 @@ def check_transfers(world: World) -> Iterator[str]:
     # Replicas are repaired key by key, so losing one meanwhile may separate the two keys.
     if scenario.keeps_all_siblings or scenario.loses_power or world.wipes() or world.history.flushes():
         return
-    for request_stats in sorted({(request.arguments[3], request.arguments[4]) for request in transfers}):
-        found = [int(value_seen(world, key) or 0) for key in request_stats]
+    for accounts in sorted({(request.words[3], request.words[4]) for request in transfers}):
+        found = [int(value_seen(world, key) or 0) for key in accounts]
         if sum(found):
-            yield f"{request_stats} are {found}: half of a transfer is missing"
+            yield f"{accounts} are {found}: half of a transfer is missing"
 
 
 def amount_of(request: Request) -> int:
-    return next((int(word) for word in request.arguments[2:] if word.isdigit()), 1)
+    return next((int(word) for word in request.words[2:] if word.isdigit()), 1)
 
 
 def check_beginnings(world: World) -> Iterator[str]:
-    """Check that INCR and APPEND do not start from an empty key after an acknowledged write, even if hints are still under way."""
+    """Check that INCR and APPEND see an acknowledged write instead of an empty key, even while hints are held."""
     first: dict[bytes, Request] = {}
     if not world.scenario.hints_are_found:
         return
     for request in sorted(world.history.requests, key=lambda request: request.replied):
-        name, key, *rest = [*request.arguments, b"", b""]
+        name, key, *rest = [*request.words, b"", b""]
         if name not in ADDING or request.outcome is not Outcome.DONE:
             continue
         earliest = first.setdefault(key, request)
@@ -283,7 +283,7 @@ def check_appends(world: World) -> Iterator[str]:
     On a healthy cluster none is missing, and reads are prefixes of the end.
     """
     for key, additions in world.history.additions(b"a"):
-        done, maybe = ({request.arguments[2] for request in requests} for requests in (additions.done, additions.maybe))
+        done, maybe = ({request.words[2] for request in requests} for requests in (additions.done, additions.maybe))
         final = value_seen(world, key) or b""
         for request, value in [*additions.reads, ("at the end", final)]:
             pieces = [piece + b"," for piece in value.split(b",")[:-1]]
@@ -310,9 +310,9 @@ def check_patience(world: World) -> Iterator[str]:
         process = world.processes[request.node]
         # Commands of one transaction that use the same key wait for each other.
         allowed_s = patience_s(world) * (1 + len(request.transaction or ()))
-        if "slow-disk" in world.scenario.faults and not WAITS_FOR_THE_DISK.isdisjoint(request.arguments[:2]):
+        if "slow-disk" in world.scenario.faults and not WAITS_FOR_THE_DISK.isdisjoint(request.words[:2]):
             allowed_s += 2 * SAVE_S
-        if request.arguments[0] == b"RESPKV" and request.arguments[1] in CHANGES_THE_RING:
+        if request.words[0] == b"RESPKV" and request.words[1] in CHANGES_THE_RING:
             allowed_s += 2 * ANSWER_S_MAX
         begun = max(request.invoked, request.expected_after)
         if any(0 <= begun - start < STARTING_S for start in process.starts):
@@ -339,13 +339,13 @@ class Story:
     def replacements(self, value: bytes) -> list[Request]:
         """Return the writes that had seen a value."""
         writes = [write for write in self.writes.values() if write.outcome is not Outcome.REFUSED]
-        return [write for write in writes if value in self.seen.get(write.arguments[3], ())]
+        return [write for write in writes if value in self.seen.get(write.words[3], ())]
 
 
 def stories(history: History) -> dict[bytes, Story]:
     found: defaultdict[bytes, Story] = defaultdict(Story)
     for request in history.requests:
-        match request.arguments:
+        match request.words:
             case [b"RESPKV", b"SIBLINGS", key] if isinstance(request.reply, list):
                 context, values = request.reply
                 found[key].reads.append((request, values))
@@ -384,7 +384,8 @@ def check_story(world: World, key: bytes, story: Story) -> Iterator[str]:
             if write is None or write.outcome is Outcome.REFUSED or write.invoked > request.replied:
                 yield f"{key!r}: {value[:40]!r} was never written, refused, or not yet written ({write}): {request}"
         if isinstance(request.reply, list) and story.seen[request.reply[0]] != frozenset(values):
-            yield f"{key!r}: one context came with two sets of values: {sorted(story.seen[request.reply[0]])} and {request}"
+            earlier = sorted(story.seen[request.reply[0]])
+            yield f"{key!r}: one context came with two sets of values: {earlier} and {request}"
     replacements = {value: story.replacements(value) for value in story.writes}
     for request, values in [*(story.reads if world.scenario.reads_overlap else ()), end]:
         for value, write in story.writes.items():
@@ -408,7 +409,7 @@ def is_done_before(write: Request, later: Request) -> bool:
 
 
 def is_excused(world: World, request: Request) -> bool:
-    """Return whether an acknowledged write may be gone, because of FLUSHALL or because all nodes that held it lost it."""
+    """Return whether an acknowledged write may be gone: by FLUSHALL, or because all its replicas lost it."""
     slack_s = world.skew_s() + SAME_MOMENT_S + 1.0
     if any(flush.request.replied + slack_s >= request.invoked for flush in world.history.flushes()):
         return True

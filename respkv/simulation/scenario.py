@@ -129,7 +129,7 @@ class Scenario:
 
     @cached_property
     def may_speculate(self) -> bool:
-        """Whether a slow answer can make a healthy cluster ask a stand-in."""
+        """Whether a slow answer can make a healthy cluster ask a fallback."""
         retry_s = self.settings().speculative_retry / 1000
         slowest_s = (
             4 * (self.delay_s[1] + self.turn_s[1])
@@ -163,7 +163,7 @@ class Scenario:
 
     @property
     def hints_are_found(self) -> bool:
-        """Whether INCR and APPEND see every acknowledged write once all nodes are back, even before hints are delivered."""
+        """Whether INCR and APPEND see every acknowledged write once all nodes are back, even while hints are held."""
         fixed = not (
             self.rules
             or self.factors
@@ -190,7 +190,7 @@ class Scenario:
 
     @property
     def may_differ(self) -> bool:
-        """Whether replicas may stay different at the end, because a coordinator lost its hints or died before it wrote any."""
+        """Whether replicas may differ at the end, because a coordinator lost its hints or died before writing them."""
         if self.compares_trees:
             return False
         # A node that sets its data aside loses the hints in it.
@@ -225,7 +225,8 @@ class Scenario:
             if getattr(self, name)
         ]
         directives = [f"{name}={text}" for name, text in self.directives.items()]
-        return f"{self.nodes} nodes, {'+'.join(self.faults) or 'healthy'}, skew={self.skew_ms:.0f}ms {' '.join(features + directives)}"
+        faults = "+".join(self.faults) or "healthy"
+        return f"{self.nodes} nodes, {faults}, skew={self.skew_ms:.0f}ms {' '.join(features + directives)}"
 
 
 SIBLINGS_PREFIXES = "s siblings u siblings o siblings"
@@ -401,7 +402,7 @@ def _with_returns(scenario: Scenario, rng: random.Random) -> Scenario:
 
 
 def _with_outages(scenario: Scenario, rng: random.Random) -> Scenario:
-    """Cut the power of single nodes again and again, so that they forget what they have acknowledged, and nothing but reads repairs it."""
+    """Cut the power of single nodes repeatedly: they forget acknowledged writes, and only reads repair them."""
     own = {
         **MAJORITIES,
         "sloppy-quorum": "no",

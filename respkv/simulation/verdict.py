@@ -44,7 +44,7 @@ CHECKS = (
     promises.check_beginnings,
     promises.check_siblings,
     promises.check_patience,
-    copies.check_leftovers,
+    copies.check_idle,
     copies.check_surveys,
     groups.check_groups,
 )
@@ -159,7 +159,7 @@ def _unmet(world: World, before: dict[NodeId, dict[NodeId, int]]) -> str:
 
 
 def _read_everything(world: World) -> None:
-    """Read every key from all replicas, so that read repair copies records that only one node holds and nobody has a hint for."""
+    """Read every key from all replicas, so that read repair copies records that have one copy and no hint."""
     keys: dict[int, list[bytes]] = {}
     for key in copies.all_keys(world):
         keys.setdefault(world.primaries(key)[0].index, []).append(key)

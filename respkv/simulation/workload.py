@@ -134,7 +134,7 @@ class Workload:
 
     def heard(self, request: Request) -> None:
         """Remember the context of a reply, or the entries in it. All clients share them."""
-        match request.arguments, request.reply:
+        match request.words, request.reply:
             case [b"RESPKV", b"SIBLINGS", key], [bytes(context), list()]:
                 self._contexts[key].append(context)
             case [b"XREADGROUP", *_], [[bytes(key), list(entries)]]:
@@ -250,8 +250,8 @@ class Workload:
 
     def _transfer(self) -> list[bytes]:
         """Move an amount between two accounts that were empty at the beginning. The reply is their sum."""
-        request_stats = b"{%b}" % self._key("b")
-        return [b"EVAL", TRANSFER, b"2", request_stats + b"1", request_stats + b"2", b"%d" % self._rng.randint(1, 9)]
+        accounts = b"{%b}" % self._key("b")
+        return [b"EVAL", TRANSFER, b"2", accounts + b"1", accounts + b"2", b"%d" % self._rng.randint(1, 9)]
 
     def _append(self) -> list[bytes]:
         key = self._key("a")

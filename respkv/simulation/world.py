@@ -1,4 +1,4 @@
-"""The cluster of a scenario: its processes, network and clocks, and questions about the whole of it."""
+"""The cluster of a scenario: its processes, network and clocks, and the state of the whole."""
 
 from __future__ import annotations
 

@@ -94,7 +94,7 @@ class Load:
         counts = {b"n%d" % key: [] for key in KEYS}
         pushed, popped = Counter(), Counter()
         for request in self.answered:
-            match request.arguments, request.reply:
+            match request.words, request.reply:
                 case ([b"INCR", key] | [b"EVAL", *_, key], int(number)):
                     counts[key].append(number)
                 case [b"RPUSH", _, element], _:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.simulation.copies import check_leftovers
+from respkv.simulation.copies import check_idle
 from tests.simulation.scene import Scene, both_ways
 
 STRICT = {"sloppy-quorum": "no"}
@@ -159,7 +159,7 @@ def test_a_node_that_missed_flushall_counts_its_new_keys() -> None:
     assert sum(len(shard) for shard in store.shards) < 50
     scene.mend(*both_ways(0, 2), *both_ways(1, 2))
     scene.wait_for_rest()
-    assert list(check_leftovers(scene.world)) == []
+    assert list(check_idle(scene.world)) == []
     assert scene.ask(2, "DBSIZE") == [50]
 
 

@@ -2,8 +2,8 @@
 
     number of nodes; for each of them the ID of its first entry, and a listpack
     number of entries, last ID; since Redis 7 also first ID, greatest deleted ID, number of entries that were ever added
-    number of groups; for each of them its name and position, its pending entries, and its consumers with the IDs that each of them has;
-        since Redis 8.8 also the IDs that XNACK has released
+    number of groups; for each of them its name and position, its pending entries, and its consumers with the IDs that
+        each of them has; since Redis 8.8 also the IDs that XNACK has released
     since Redis 8.6 what XADD IDMP remembers of its producers. respkv has no such option, so it does not read that
 
 A listpack begins with how many entries it has, how many were deleted, and common names of fields. Then the entries

@@ -70,7 +70,7 @@ def dumped(kind: int, part: Part, known: CausalContext) -> bytes:
 
 
 def dumped_elements(kind: int, elements: list[bytes] | dict[bytes, bytes]) -> bytes:
-    """Do the same with the elements of a list, or the names and values of another collection."""
+    """Return what DUMP returns for the elements of a list, or for the names and values of another collection."""
     if isinstance(elements, list) or kind == SET:
         packed = [string(element) for element in elements]
     elif kind == HASH:
@@ -162,7 +162,7 @@ def _lasting_pairs(reader: Reader) -> list[bytes]:
 
 
 def _lasting_listpack(reader: Reader) -> list[bytes]:
-    """Do the same with a listpack that has an expiry after each value."""
+    """Read the fields and values of a listpack that has an expiry after each value. No field may expire."""
     reader.skip(8)
     words = reader.elements(listpack_elements)
     if len(words) % 3 or set(words[2::3]) != {b"0"}:
