@@ -6,7 +6,7 @@ old value. If it came after the SET, the session waits for the SET first.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
@@ -41,9 +41,10 @@ class Coordinator:
         turn: Turn,
         hints: HintBook,
         load_queue: LoadQueue,
+        far_peers: Mapping[NodeId, float],
         on_late: Callable[[NodeId], None],
     ) -> None:
-        """`use_routes` has to follow before the first request. See `Deadlines` for `on_late`."""
+        """`use_routes` has to follow before the first request. See `Deadlines` for `far_peers` and `on_late`."""
         self.me = me
         self.store = store
         self.clock = clock
@@ -53,10 +54,10 @@ class Coordinator:
         self.quorum = Quorums(3, 2, 2, 0, 0)
         """Among the present replicas of a partition."""
         self._epoch: int | None = None
-        """The epoch of the ring from which the present routes were drawn."""
+        """The epoch of the ring from which the present routes were computed."""
         self.request_stats = request_stats = RequestStats(turn)
         self.statistics = request_stats.statistics
-        self.deadlines = deadlines = Deadlines(turn, request_stats.statistics, on_late=on_late)
+        self.deadlines = deadlines = Deadlines(turn, request_stats.statistics, far_peers=far_peers, on_late=on_late)
         self.repairs = ReadRepairs(
             me=me, store=store, turn=turn, request_stats=request_stats, deadlines=deadlines, take_in=self.take_in
         )
@@ -127,7 +128,7 @@ class Coordinator:
         return self.table.stored(partition)
 
     def is_ready(self, key: bytes) -> bool:
-        """Return whether a request for a key need not wait for the disk: the record is in memory, or this node does not hold it."""
+        """Return whether a request need not wait for the disk: the key is in memory, or this node does not hold it."""
         if self.load_queue.is_unneeded():
             return True
         partition = key_slot(key) >> self.store.shift

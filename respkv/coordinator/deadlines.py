@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from heapq import heappop, heappush
 from typing import Final
 
@@ -28,7 +28,14 @@ SPECULATION_RATIO: Final = 0.05
 class Deadlines:
     """The batches in flight, by the time when something has to be done about them."""
 
-    def __init__(self, turn: Turn, statistics: CoordinatorStatistics, *, on_late: Callable[[NodeId], None]) -> None:
+    def __init__(
+        self,
+        turn: Turn,
+        statistics: CoordinatorStatistics,
+        *,
+        far_peers: Mapping[NodeId, float],
+        on_late: Callable[[NodeId], None],
+    ) -> None:
         self._turn = turn
         self._statistics = statistics
         self.request_timeout_s = 1.0
@@ -37,7 +44,7 @@ class Deadlines:
         self.speculation_allowed = True
         self.on_late = on_late
         """Called for each replica that is slower than `speculative-retry`: evidence for the failure detector."""
-        self.far_peers: dict[NodeId, float] = {}
+        self.far_peers = far_peers
         """The round trip in seconds to each peer that is not near. Membership keeps it up to date."""
         self._slow: deque[tuple[float, Batch]] = deque()
         self._extended: list[tuple[float, int, Batch, list[NodeId]]] = []

@@ -128,7 +128,7 @@ class Wiring:
 
         `listed` is `cluster-nodes`. `facts` are shown by INFO.
         """
-        me = self.me = address.node
+        self.me = address.node
         self.settings = settings
         self.store, self.hints, self.clock = store, hints, clock
         clock.advance(wall_ms)
@@ -142,30 +142,10 @@ class Wiring:
         self._build_cluster(address, actor=actor, ring=ring, config=config, rng=rng, directory_format=directory_format)
         self._is_returning = self.cluster.is_founded
         """Whether it was a member before this start, so that others may lead its partitions."""
-        self.coordinator = Coordinator(
-            me=me,
-            actor=actor,
-            store=store,
-            clock=clock,
-            turn=turn,
-            hints=hints,
-            load_queue=self.load_queue,
-            on_late=lambda peer: self.membership.late_answer(peer, turn.now),
-        )
-        self.coordinator.deadlines.far_peers = self.membership.far_peers
-        self.operations = Operations(
-            self.coordinator,
-            serve=lambda call: self.rpc_server.serve(call),  # noqa: PLW0108 - it is built later
-            internal_error=partial(report_bug, self.statistics, turn),
-        )
+        self._build_quorums(actor)
         self.upgrades = Upgrades(
             self.cluster, self.ring_paxos, self.membership, start=self._start, newest=newest_format
         )
-        self.replica = Replica(store=store, turn=turn, hints=hints, load_queue=self.load_queue)
-        self.persistence = Persistence(
-            coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics
-        )
-        self.freeze_soon = self.persistence.freeze_soon
         self._build_background(rng)
         self._build_executor()
         self._build_repair(rng)
@@ -173,8 +153,8 @@ class Wiring:
         self._build_context(rng=rng, facts=facts if facts is not None else {})
         self._build_service()
         self._build_upkeep()
-        self._connect()
-        self.coordinator.local_actor.rng = random.Random(rng.random())
+        self._connect(rng)
+        self._list_machines()
         self._apply_changes()
 
     def _build_cluster(
@@ -208,6 +188,31 @@ class Wiring:
         )
         self.ring_paxos = RingPaxos(self.cluster, rng=random.Random(rng.random()))
         self.live = LiveNodes(membership=self.membership, cluster=self.cluster, hints=self.hints)
+
+    def _build_quorums(self, actor: bytes) -> None:
+        """Build both sides of reads and writes, and what brings them to the disk."""
+        store, hints, turn = self.store, self.hints, self._turn
+        self.coordinator = Coordinator(
+            me=self.me,
+            actor=actor,
+            store=store,
+            clock=self.clock,
+            turn=turn,
+            hints=hints,
+            load_queue=self.load_queue,
+            far_peers=self.membership.far_peers,
+            on_late=lambda peer: self.membership.late_answer(peer, turn.now),
+        )
+        self.operations = Operations(
+            self.coordinator,
+            serve=lambda request: self.rpc_server.serve(request),  # noqa: PLW0108 - it is built later
+            internal_error=partial(report_bug, self.statistics, turn),
+        )
+        self.replica = Replica(store=store, turn=turn, hints=hints, load_queue=self.load_queue)
+        self.persistence = Persistence(
+            coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics
+        )
+        self.freeze_soon = self.persistence.freeze_soon
 
     def _build_background(self, rng: random.Random) -> None:
         """Build what all background work uses."""
@@ -243,8 +248,10 @@ class Wiring:
         """Build what runs the commands of the keys that this node leads, and what it publishes to."""
         self.clients: dict[int, Session] = {}
         self.subscriptions = Subscriptions(
-            live=self.live, rpc=self.operations.rpc, on_new_link=lambda: self.tracking.forget_all()
-        )  # noqa: PLW0108
+            live=self.live,
+            rpc=self.operations.rpc,
+            on_new_link=lambda: self.tracking.forget_all(),  # noqa: PLW0108 - it is built later
+        )
         self.messages = Messages(self.subscriptions, turn=self._turn)
         self.notifications = Notifications(self.messages, show_line=lambda line: show_line(self.context, line))
         self.tracking = Tracking(self.subscriptions, clients=self.clients, settings=self.settings, turn=self._turn)
@@ -435,8 +442,8 @@ class Wiring:
             background=self.background,
         )
 
-    def _connect(self) -> None:
-        """Let parts call those that were built after them."""
+    def _connect(self, rng: random.Random) -> None:
+        """Set the fields that cannot be arguments of constructors, because what they refer to is built later."""
         self.operations.lead = self.coordinator.request_stats.lead = self.forwarding.run_words
         self.executor.keyspace.scripts = self.scripts
         self.executor.redirect = self.forwarding.redirect
@@ -444,6 +451,10 @@ class Wiring:
         self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         self.coordinator.request_stats.on_ended = self.command_stats.plain_ended
+        # The last draw. The keyspace keeps the generator that the actor has had until here.
+        self.coordinator.local_actor.rng = random.Random(rng.random())
+
+    def _list_machines(self) -> None:
         self.machines: tuple[Machine, ...] = (
             self.topology.survey,
             self.flush,
@@ -464,15 +475,13 @@ class Wiring:
         )
         """The background work, in the order in which it runs."""
         self.waiting: tuple[Waiting, ...] = (
-            *(
-                self.executor,
-                self.operations,
-                self.forwarding,
-                self.handoff,
-                self.expiry,
-                self.persistence,
-                self.schedule,
-            ),
+            self.executor,
+            self.operations,
+            self.forwarding,
+            self.handoff,
+            self.expiry,
+            self.persistence,
+            self.schedule,
             *self.machines,
             self.stopping,
         )
@@ -480,7 +489,7 @@ class Wiring:
         """When to look at them next. Before that, turns only handle what arrives."""
 
     def _calls(self) -> dict[str, Callable[[RpcRequest], None]]:
-        """Return the handlers of the calls that nodes make of each other."""
+        """Return the handlers of the RPCs that nodes send to each other."""
         local, anti_entropy = self.local, self.anti_entropy
         exchange_server = ExchangeServer(
             local,
@@ -494,7 +503,7 @@ class Wiring:
             "value": self.cluster.serve_config,
             SUBSCRIPTIONS_CALL: self.subscriptions.serve,
             hint_survey.CALL: self.topology.survey.answer,
-            "sync": lambda call: self._turn.when_durable(lambda: call.answer(SYNCED)),
+            "sync": lambda request: self._turn.when_durable(lambda: request.answer(SYNCED)),
             "mark": self.downtime.serve_mark,
             "repair": anti_entropy.repair,
             "repair-progress": anti_entropy.tell_progress,

@@ -186,6 +186,7 @@ class Bench:
             turn=self.turn,
             hints=self.hints,
             load_queue=self.load_queue,
+            far_peers={},
             on_late=lambda _: None,
         )
         self.executor = Executor(
