@@ -14,5 +14,5 @@
 `routes`         follow from the ring and from what this node believes about the others.
 `replica`        is the other side: it carries out what the coordinators of other nodes ask.
 `operations`     run commands of several rounds: generators that yield reads and writes.
-`rpc`            sends what nodes ask of each other beside reads and writes.
+`rpc`            sends RPCs: what nodes ask of each other apart from reads and writes.
 """

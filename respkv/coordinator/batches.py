@@ -1,9 +1,9 @@
 """The reads and writes of one turn that go to the same replicas, and who waits for them. Pure.
 
-Batching saves work: each turn sends one section to each replica, gets one answer and counts it once, however many keys
+Batching saves work: each turn sends one message to each replica, gets one answer and counts it once, however many keys
 it has.
-A reply that is not known yet is a cell: a list with one element, which is None until then. A connection keeps its cells
-in the order of its commands.
+A reply that is not known yet is a reply slot: a list with one element, which is None until then. A connection keeps its
+slots in the order of its commands.
 """
 
 from __future__ import annotations
@@ -252,9 +252,9 @@ class ReadBatch(ReadTally):
         self.best: list[bytes] = []
         """The newest record of each key so far."""
         self.reply_slots: list[Any] = []
-        """For each key a cell, or the index that an operation gave it."""
+        """For each key a reply slot, or the index that an operation gave it."""
         self.conns: list[Any] = []
-        """For each key the connection (Waiter) or the operation (Reading) that waits."""
+        """For each key the connection (ReplyQueue) or the operation (Reading) that waits."""
         self.answers: list[tuple[NodeId, list[bytes]]] = []
         self.count = self.stamp = 0
         """For RESPKV LAST, once `keys` and `best` are dropped: their number, and the stamp of the last record."""
@@ -350,7 +350,7 @@ class Repair:
         self.holders_count = 0
         """How many nodes have them."""
         self.readers: list[tuple[bytes, bytes, Any, Any]] = []
-        """The key, the newest record, the cell and the connection of each reader."""
+        """The key, the newest record, the reply slot and the connection of each reader."""
         self.indices: frozenset[int] = frozenset()
         """The indices of these keys in the batch."""
         self.sent: list[NodeId] = []

@@ -54,7 +54,7 @@ def completed(
             if not context_of(record).is_within(context_of(own[index])):
                 unequal.setdefault(key, Inequality()).ahead.add(peer)
             elif peer in batch.route.primary_set:
-                # A stand-in has only what it took in for others, so it usually knows less.
+                # A fallback has only what it took in for others, so it usually knows less.
                 unequal.setdefault(key, Inequality()).behind.add(peer)
             records[index] = frames.SAME
         elif is_identity(own[index]):

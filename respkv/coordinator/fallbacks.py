@@ -1,4 +1,4 @@
-"""What happens to records that a replica did not take: fallbacks stand in for it, or this node keeps a hint. Pure.
+"""What happens to records that a replica did not take: fallbacks take them, or this node keeps a hint. Pure.
 
 Source: Dynamo, section 4.6. Every record that a primary does not acknowledge in time becomes a hint on some node,
 whether or not its client was answered. A fallback's copy counts towards the quorum only while the quorum is sloppy.
@@ -59,12 +59,12 @@ class Fallbacks:
     # --- Instead of a node that does not take a batch.
 
     def replace(self, batch: WriteBatch, node: NodeId) -> None:
-        """Let fallbacks stand in for a node, or keep hints if there are none."""
+        """Send the records of a node to fallbacks, or keep hints if there are none."""
         if not self.send_to_fallbacks(batch, node):
             self.keep_for(batch, node)
 
     def send_to_fallbacks(self, batch: WriteBatch, node: NodeId) -> bool:
-        """Ask fallbacks to stand in for a node. Returns whether they were asked for all of the batch."""
+        """Ask fallbacks to take the records of a node. Returns whether they were asked for all of the batch."""
         owners = self._owners_behind(batch, node)
         if not self.table.sloppy or not batch.items or not owners:
             return False
@@ -72,7 +72,7 @@ class Fallbacks:
         return all(asked)
 
     def keep_for(self, batch: WriteBatch, node: NodeId) -> None:
-        """Keep hints on this node for what another one was asked to take, unless fallbacks stand in already."""
+        """Keep hints on this node for what another one was asked to take, unless fallbacks were asked already."""
         for owner in self._owners_behind(batch, node):
             if owner not in batch.diverted:
                 batch.diverted[owner] = FallbackSet()
@@ -80,7 +80,7 @@ class Fallbacks:
 
     @staticmethod
     def _owners_behind(batch: WriteBatch, node: NodeId) -> list[NodeId]:
-        """Return for which owners a node was asked to take a batch: itself if it is a primary, and those for which it stands in."""
+        """Return for which owners a node was asked to take a batch: itself as a primary, others as a fallback."""
         owners = [node] if node in batch.route.stored_set else []
         for peer, stood_for in batch.route.fallback_peers:
             if peer == node:
@@ -108,7 +108,7 @@ class Fallbacks:
         return is_whole
 
     def keep_as_fallback(self, batch: WriteBatch) -> bool:
-        """Keep hints for the owners for which this node stands in. Returns whether its copy counts.
+        """Keep hints for the owners whose fallback this node is. Returns whether its copy counts.
 
         A copy without a hint does not count and is not kept: it would never be handed back.
         """
@@ -150,10 +150,10 @@ class Fallbacks:
         return True
 
     def _find_fallbacks(self, batch: WriteBatch, pairs: list[bytes]) -> dict[NodeId, list[bytes]] | None:
-        """Divide records among fallbacks: each goes to the first live node of its preference list that was not asked to take it yet.
+        """Divide records among fallbacks: each goes to the first live node of its preference list not yet asked for it.
 
-        Returns None if there is no such node for some record. A node that stands in for another owner of the same key
-        is passed over, because it would count twice.
+        Returns None if there is no such node for some record. A node that is the fallback for another owner of the same
+        key is passed over, because it would count twice.
         """
         route, table = batch.route, self.table
         taken = (

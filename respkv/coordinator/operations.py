@@ -196,7 +196,7 @@ class Operations:
         serve: Callable[[RpcRequest], None],
         internal_error: Callable[[Exception], object],
     ) -> None:
-        """`serve` carries out a call that was made of this node."""
+        """`serve` carries out an RPC that was sent to this node."""
         self.coordinator = coordinator
         self.rpc = RpcClient(
             me=coordinator.me,

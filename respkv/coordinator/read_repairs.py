@@ -207,7 +207,8 @@ class ReadRepairs:
         if repair.holders_count < repair.needed and not self.table.sloppy:
             request_stats.statistics.blocking_repair_timeouts_total += len(readers)
             error = QuorumTimeoutError(
-                f"the newest version must be on {repair.needed} replicas, but only {repair.holders_count} stored it in time"
+                f"the newest version must be on {repair.needed} replicas, "
+                f"but only {repair.holders_count} stored it in time"
             )
             request_stats.report_reads(repair.asked_at, readers, error.reply())
             for _, reply_slot, conn in readers:
@@ -223,7 +224,7 @@ class ReadRepairs:
                 conn.drain()
 
     def _extend(self, repair: Repair) -> None:
-        """Send the newest records to as many further primaries as are needed; first to those that were not asked anything."""
+        """Send the newest records to as many further primaries as needed, first to those that were not asked yet."""
         if not repair.readers:
             return
         route = self.table.routes[key_slot(repair.readers[0][0]) >> self._shift]

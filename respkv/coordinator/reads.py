@@ -88,7 +88,7 @@ class Reads:
     def get_plain(self, conn: ReplyQueue, key: bytes) -> bytes | None:
         """Carry out a GET at the default quorum.
 
-        Returns the reply, or None if it follows in one of the connection's cells.
+        Returns the reply, or None if it follows in one of the connection's reply slots.
         """
         partition = key_slot(key) >> self._shift
         route: Route = self.routes[partition]
@@ -331,7 +331,7 @@ class Reads:
         self._turn.add(peer, frames.pack_message(kind, batch.sequence, body))
 
     def _ask_missing(self, batch: ReadBatch, body: bytes = b"") -> None:
-        """Ask as many further nodes as the quorum needs beside the answers that are on their way."""
+        """Ask as many further nodes as the quorum needs in addition to the answers that are on their way."""
         while chosen := batch.next_to_ask(self._candidates(batch)):
             body = body or batch.request()
             for peer in chosen:
@@ -419,7 +419,7 @@ class Reads:
             if record and record[16] == VALUE:
                 reply_slot[0] = bulk(record[HEADER_BYTES:])
             elif conn is not NOBODY:
-                # For a counter, this asks its leader. Done for nobody, that question would begin another repair, and so
+                # For a counter, this asks its leader. Done for nobody, that request would begin another repair, and so
                 # on.
                 self._request_stats.answer(batch.keys[index], record, reply_slot, conn)
             if conn is not last:

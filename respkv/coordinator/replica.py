@@ -2,7 +2,7 @@
 
 Rule 1: an acknowledgement is sent only once the records are in the log, at the level of `appendfsync`.
 Rule 2: there is one answer for each frame and kind, not one for each record.
-Rule 3: a node refuses keys that it does not hold, unless the request names the primary for which it is to stand in.
+Rule 3: a node refuses keys that it does not hold, unless the request names the primary whose fallback it is.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Replica:
         self.holds: list[bool] = []
         """For each partition whether this node is one of its primaries."""
         self.others: frozenset[NodeId] = frozenset()
-        """The other members of the ring, for which this node can stand in."""
+        """The other members of the ring, for which this node can be a fallback."""
         self.distrusted: frozenset[NodeId] = frozenset()
         """Nodes that were away for too long. Their copies must not be merged. They may not know it yet."""
         self.rebuilding = False

@@ -17,7 +17,7 @@ from respkv.versions.records import STRING, is_collection, is_collection_of, is_
 
 NEVER_SLOW: Final = 1 << 62
 ENDED_SHOWN_MAX: Final = 8
-"""Of the commands that were slow or failed together, at most this many are reported with their arguments."""
+"""Of the commands that were slow or failed together, at most this many are reported with their words."""
 
 
 @dataclass(slots=True)
@@ -129,7 +129,7 @@ class RequestStats:
         return microseconds >= self.slow_us
 
     def report_reads(self, asked_at: float, readers: Iterable[tuple[bytes, Any, Any]], error: bytes = b"") -> None:
-        """Report the plain GETs among readers that were slow or failed. Each reader is (key, cell, connection)."""
+        """Report the plain GETs among readers that were slow or failed. Each is (key, reply slot, connection)."""
         gets: list[tuple[ReplyQueue | None, list[bytes]]] = [
             (conn, [b"GET", key])
             for key, reply_slot, conn in readers

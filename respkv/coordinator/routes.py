@@ -1,6 +1,6 @@
 """Where the reads and writes of each partition go. Pure.
 
-Routes are drawn when the ring, the quorum or the view of the members changes, never for a request. Partitions whose
+Routes are computed when the ring, the quorum or the view of the members changes, never for a request. Partitions whose
 replicas are the same share a route, and so a batch in each turn.
 """
 
@@ -91,15 +91,15 @@ class Route:
     def __init__(
         self, placement: Placement, *, view: View, fallbacks: list[NodeId], quorums: Callable[[int], Quorums]
     ) -> None:
-        """Draw a route.
+        """Compute a route.
 
-        `fallbacks` are the nodes that can stand in for primaries, in the order of the preference list.
+        `fallbacks` are the nodes that can replace primaries, in the order of the preference list.
         """
         me, primaries = view.me, placement.stored
         self.stored_set = frozenset(primaries)
         """The nodes that writes are sent to."""
         self.primary_set = core = frozenset(placement.counting)
-        """Those of them that count for quorums. New replicas that still copy the data can only stand in."""
+        """Those of them that count for quorums. New replicas that still copy the data can only be fallbacks."""
         self._sizes = placement.sizes
         self.spare = len(core) - min(self._sizes, default=0)
         """While partitions move: how many more nodes count than before, or than afterwards."""
@@ -163,7 +163,7 @@ class Route:
         return max(self._answering_count - min(self._sizes, default=0), 0)
 
     def has_quorum(self, *, of_primaries: bool = False) -> bool:
-        """Return whether reads and writes at the cluster's quorum can succeed now; with `of_primaries`, even without fallbacks."""
+        """Return whether requests at the cluster's quorum can succeed; with `of_primaries`, without fallbacks."""
         quorum = self.quorum
         readers = self.primaries_up if of_primaries else len(self.read_peers) + self.local_read
         writers = self.primaries_up if of_primaries else self.write_up
@@ -177,7 +177,7 @@ class Route:
     def _compute_reads(
         self, view: View, *, counting: list[NodeId], counting_fallbacks: list[NodeId], last: list[NodeId]
     ) -> None:
-        """Decide which nodes reads ask: first primaries that count, then fallbacks that stand in for others, last those that did."""
+        """Decide which nodes reads ask: first primaries that count, then present fallbacks, last former ones."""
         me, quorum = view.me, self.quorum
         self.local_read = me in counting or me in counting_fallbacks or me in last
         self.local_fallback = self.local_read and me not in self.primary_set
@@ -194,8 +194,8 @@ class Route:
         """Nodes to ask before a command writes what depends on the answers. Empty unless replicas may lack hinted
         writes."""
         self.trusted_senders = frozenset(clean if self.local_confirms and not holders else ())
-        """Replicas whose forwarded commands may need no question (rule 6 of `leader.executor`). Empty while a replica
-        may lack hinted writes."""
+        """Replicas whose forwarded commands may need no version check (rule 6 of `leader.executor`). Empty while a
+        replica may lack hinted writes."""
         # A fallback does not know what it lacks, so it has to ask a primary.
         self.instant_read = (
             self.local_read and me in self.primary_set and quorum.r <= 1 and quorum.pr <= 1 and me not in view.stale
@@ -219,7 +219,7 @@ class PartitionRoute:
         quorums: Callable[[int], Quorums],
         shared: dict[object, Route],
     ) -> None:
-        """Draw the route of the partition, unless one in `shared` is equal."""
+        """Compute the route of the partition, unless one in `shared` is equal."""
         stored = placement.stored
         down = sum(node not in view.usable for node in stored)
         able = [
@@ -262,7 +262,7 @@ class RouteTable:
         """Nodes whose acknowledgements and answers count."""
         self._placements = placements = ring.placements
         preferences: list[tuple[NodeId, ...]] = [()] * ring.size
-        # Only replicas that are away need stand-ins. Preference lists take a while to work out, and only matter if
+        # Only replicas that are away need fallbacks. Preference lists take a while to work out, and only matter if
         # there is a choice.
         if not view.usable.issuperset(ring.holders):
             spares = view.usable.intersection([member.node for member in ring.members if member.weight])
@@ -296,7 +296,7 @@ class RouteTable:
         """For each partition whether this node is one of its primaries."""
 
     def _keep(self, former: RouteTable) -> dict[object, PartitionRoute]:
-        """Return what the former table has drawn of partitions whose nodes have not changed."""
+        """Return what the former table has computed for partitions whose nodes have not changed."""
         view, before = self._view, former._view
         if former.quorums is not self.quorums or (view.me, view.sloppy) != (before.me, before.sloppy):
             return {}

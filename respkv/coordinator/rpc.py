@@ -1,6 +1,6 @@
-"""The calls that nodes make of each other. Pure.
+"""RPCs between nodes. Pure.
 
-A call is sent once. It is answered by its node, or by None if the node does not answer in time or the link breaks.
+An RPC is sent once. It is answered by its node, or by None if the node does not answer in time or the link breaks.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _decode_request = codec.decoder(tuple[bytes, bytes])
 
 @dataclass(slots=True, eq=False)
 class _Pending:
-    """A call that was sent and not answered yet."""
+    """An RPC that was sent and not answered yet."""
 
     node: NodeId
     on_answer: OnAnswer
@@ -48,7 +48,7 @@ class _Pending:
 
 
 class RpcClient:
-    """The calls that this node makes and serves."""
+    """The RPCs that this node makes and serves."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class RpcClient:
         deadlines: Deadlines,
         serve: Callable[[RpcRequest], None],
     ) -> None:
-        """`serve` carries out a call that was made of this node."""
+        """`serve` carries out an RPC that was sent to this node."""
         self._me = me
         self._turn = turn
         self._request_stats = request_stats
@@ -68,10 +68,10 @@ class RpcClient:
         self._pending: dict[int, _Pending] = {}
         """By sequence, so the oldest come first."""
         self._due = math.inf
-        """No call is late before. It may be too early: calls that were answered do not move it."""
+        """No RPC is late before. It may be too early: RPCs that were answered do not move it."""
 
     def make(self, step: Rpc, on_answer: OnAnswer, *, replies_count: int = 0, wait_s: float = 0.0) -> None:
-        """Call the nodes of a step. `on_answer` is called with each node and its answer.
+        """Send an RPC to its nodes. `on_answer` is called with each node and its answer.
 
         For commands, it gets lists of replies until there are `replies_count` of them. Their leader may let them wait
         for `wait_s`. The timeout begins after that.
@@ -108,46 +108,56 @@ class RpcClient:
         def reply(answer: bytes) -> None:
             turn.post(peer, frames.RESULT, sequence, answer if turn.fits(peer, answer) else _TOO_LONG_RESULT)
 
-        call = RpcRequest(peer, name.decode("ascii", "replace"), argument, reply, came_at=turn.now, sequence=sequence)
-        call.sent_after = self._request_stats.last_answered.get(peer, -math.inf)
-        self._serve(call)
+        request = RpcRequest(
+            peer, name.decode("ascii", "replace"), argument, reply, came_at=turn.now, sequence=sequence
+        )
+        request.sent_after = self._request_stats.last_answered.get(peer, -math.inf)
+        self._serve(request)
 
     def on_result(self, peer: NodeId, sequence: int, body: bytes) -> None:
-        """A node answers a call. An answer with an unknown format counts as none, and raises PeerProtocolError."""
-        call = self._pending.get(sequence)
-        if call is None or call.node != peer:
+        """A node answers an RPC. An answer with an unknown format counts as none, and raises PeerProtocolError."""
+        pending = self._pending.get(sequence)
+        if pending is None or pending.node != peer:
             return
         try:
-            answer = _read(call.decode, body)
+            answer = _read(pending.decode, body)
         except PeerProtocolError:
             del self._pending[sequence]
-            call.on_answer(peer, None)
+            pending.on_answer(peer, None)
             raise
-        call.left -= len(answer) if call.left and not is_error(answer) else call.left
-        if call.left <= 0:
+        pending.left -= len(answer) if pending.left and not is_error(answer) else pending.left
+        if pending.left <= 0:
             del self._pending[sequence]
-        call.on_answer(peer, answer)
+        pending.on_answer(peer, answer)
 
     def on_peer_closed(self, peer: NodeId) -> None:
         """The link to a peer broke. Its answers are lost."""
-        self._fail([sequence for sequence, call in self._pending.items() if call.node == peer])
+        self._fail([sequence for sequence, pending in self._pending.items() if pending.node == peer])
 
     def _fail(self, sequences: list[int]) -> None:
-        for call in [self._pending.pop(sequence) for sequence in sequences]:
-            call.on_answer(call.node, None)
+        for pending in [self._pending.pop(sequence) for sequence in sequences]:
+            pending.on_answer(pending.node, None)
 
     def awaited(self, peer: NodeId) -> list[int]:
-        """Return the sequences of the calls whose answers by a peer would still be in time."""
-        return [sequence for sequence, call in self._pending.items() if call.node == peer and self._turn.now < call.due]
+        """Return the sequences of the RPCs whose answers by a peer would still be in time."""
+        return [
+            sequence
+            for sequence, pending in self._pending.items()
+            if pending.node == peer and self._turn.now < pending.due
+        ]
 
     def awaits_replies(self) -> bool:
         """Return whether commands were sent to other nodes and are not answered yet."""
-        return any(call.left for call in self._pending.values())
+        return any(pending.left for pending in self._pending.values())
 
     def late_peers(self) -> set[NodeId]:
-        """Return the peers that have not answered a call for longer than `speculative-retry`, beside their round trip."""
+        """Return the peers that have not answered an RPC within their round trip plus `speculative-retry`."""
         sent_by, far = self._turn.now - self._deadlines.speculative_retry_s, self._deadlines.far_peers
-        return {call.node for call in self._pending.values() if call.sent_at + far.get(call.node, 0.0) <= sent_by}
+        return {
+            pending.node
+            for pending in self._pending.values()
+            if pending.sent_at + far.get(pending.node, 0.0) <= sent_by
+        }
 
     def next_due(self) -> float:
         if not self._pending:
@@ -157,8 +167,8 @@ class RpcClient:
     def expire(self) -> None:
         now = self._turn.now
         if self._due <= now:
-            late = [sequence for sequence, call in self._pending.items() if call.due <= now]
-            self._due = min((call.due for call in self._pending.values() if call.due > now), default=math.inf)
+            late = [sequence for sequence, pending in self._pending.items() if pending.due <= now]
+            self._due = min((pending.due for pending in self._pending.values() if pending.due > now), default=math.inf)
             self._fail(late)
 
 

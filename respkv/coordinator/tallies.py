@@ -1,6 +1,6 @@
 """Decide whether enough replicas have answered. Tallies count and decide; `reads` and `writes` send. Pure.
 
-Rule 1: a node counts once, however many others it stands in for.
+Rule 1: a node counts once, even if it is the fallback for several others.
 Rule 2: a read finds a key missing only if a primary says so. A fallback does not know what it never received.
 Rule 3: NOQUORUM is returned before anything was done. After a TIMEOUT a write may still take effect.
 """
@@ -68,7 +68,8 @@ class WriteTally:
         if self.outstanding:
             answered = min(answered, needed - 1)
         return QuorumTimeoutError(
-            f"write needed {needed} acknowledgements, got {answered} in time (hinted {hinted}); it may still take effect"
+            f"write needed {needed} acknowledgements, got {answered} in time (hinted {hinted}); "
+            "it may still take effect"
         )
 
 

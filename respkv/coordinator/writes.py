@@ -100,8 +100,8 @@ class Writes:
     def set_plain(self, conn: ReplyQueue, key: bytes, value: bytes) -> bytes | None:
         """Carry out a SET without options at the default quorum.
 
-        Returns the reply, or None if it follows in one of the connection's cells. The caller has checked that the key
-        is in memory if that matters (`Coordinator.is_ready`).
+        Returns the reply, or None if it follows in one of the connection's reply slots. The caller has checked that the
+        key is in memory if that matters (`Coordinator.is_ready`).
         """
         partition = key_slot(key) >> self._shift
         route: Route = self.routes[partition]
@@ -392,7 +392,7 @@ class Writes:
                 self._retire(batch)
 
     def finish(self, batch: WriteBatch) -> None:
-        """Answer everybody who waits for a batch that has its quorum, and for others that have waited only for this one."""
+        """Send the replies of a batch that has its quorum, and of the batches that have waited only for this one."""
         finished = [batch]
         for each in finished:
             each.open = False
@@ -456,7 +456,7 @@ class Writes:
                 self._retire(batch)
 
     def speculate(self, batch: WriteBatch, peers: list[NodeId]) -> None:
-        """A batch is slow: ask fallbacks to stand in for the peers that should have acknowledged it by now."""
+        """A batch is slow: send it to fallbacks for the peers that should have acknowledged it by now."""
         for peer in peers:
             if self._fallbacks.send_to_fallbacks(batch, peer):
                 self._request_stats.statistics.speculative_writes_total += batch.count

@@ -1,7 +1,7 @@
 """The commands that a leader runs together. Pure.
 
-Commands on one partition wait in a lane. Those in lanes with the same replicas form a group, which has one question and
-one write.
+Commands on one partition wait in a queue. Those in queues with the same replicas form a batch, which has one version
+check and one write.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from respkv.versions.records import is_identity
 
 
 class CommandBatch:
-    """Commands that share a question and a write."""
+    """Commands that share a version check and a write."""
 
     __slots__ = (
         "_doubtful",
@@ -43,7 +43,7 @@ class CommandBatch:
         doubtful: set[bytes],
         publish: Callable[[list[Event | Message]], None],
     ) -> None:
-        """Take the commands that wait in some lanes. All of them go to the same replicas.
+        """Take the commands that wait in some queues. All of them go to the same replicas.
 
         `doubtful` has the keys of a write that is failing.
         """
@@ -79,20 +79,20 @@ class CommandBatch:
             job.fail(error)
 
     def take_late(self, now: float) -> list[Job]:
-        """Remove the commands that may do nothing any more, and forget their keys. No question may be under way."""
+        """Remove the commands that are too late, and forget their keys. No version check may be under way."""
         if late := [job for job in self.jobs if now >= job.write_by]:
             self.jobs = [job for job in self.jobs if now < job.write_by]
             self._list_keys()
         return late
 
     def keep_first(self, count: int) -> list[Job]:
-        """Remove all commands but the first ones, and return them. No question may be under way."""
+        """Remove all commands but the first ones, and return them. No version check may be under way."""
         self.jobs, others = self.jobs[:count], self.jobs[count:]
         self._list_keys()
         return others
 
     def split(self) -> list[CommandBatch]:
-        """Return a group for each lane, which takes the place of this one. No question may be under way."""
+        """Return a batch for each queue, which takes the place of this one. No version check may be under way."""
         if len(self.queues) == 1:
             return [self]
         jobs: dict[int, list[Job]] = {queue.partition: [] for queue in self.queues}
@@ -110,7 +110,7 @@ class CommandBatch:
     def follow(self, write: WriteBatch) -> None:
         """Note the write with the changes of these commands.
 
-        Until it has its quorum, later groups of the same lanes wait for it, too.
+        Until it has its quorum, later batches of the same queues wait for it, too.
         """
         for job in self.jobs:
             job.last = write
@@ -142,7 +142,7 @@ class CommandBatch:
 
 
 class VersionCheck:
-    """Collects what the replicas know of the keys of a group."""
+    """Collects what the replicas know of the keys of a batch."""
 
     __slots__ = ("_answered", "_batch", "_failed", "_found", "_is_open", "_left")
 
@@ -172,7 +172,7 @@ class VersionCheck:
     def failed(self, error: ClientError) -> None:
         """Too few replicas have answered.
 
-        This is called for each key that could not be read, and the group fails once.
+        This is called for each key that could not be read, and the batch fails once.
         """
         if self._is_open:
             self._is_open = False
@@ -187,18 +187,18 @@ class PartitionQueue:
     def __init__(self, partition: int) -> None:
         self.partition = partition
         self.is_ready = False
-        """Whether it asks its next question at the end of this turn."""
+        """Whether it starts its next version check at the end of this turn."""
         self.waiting: list[Job] = []
         self.batch: CommandBatch | None = None
-        """The commands whose question is under way."""
+        """The commands whose version check is under way."""
         self.is_alone = False
-        """Whether the next group takes no commands on other partitions."""
+        """Whether the next batch takes no commands on other partitions."""
         self.last: WriteBatch | None = None
         """The last write that needed other nodes."""
 
     def is_idle(self) -> bool:
         """Return whether a new command has nothing to wait for.
 
-        While commands wait, the lane is ready or has a group.
+        While commands wait, the queue is ready or has a batch.
         """
         return not self.is_ready and self.batch is None and (self.last is None or not self.last.open)

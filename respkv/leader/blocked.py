@@ -218,7 +218,7 @@ class BlockedCommands:
         return False
 
     def _may_join(self, job: Job) -> bool:
-        """Return whether a command may use reserved keys: it has reserved them itself, or like those that have, it moves an element."""
+        """Return whether a command may use reserved keys: it has reserved them itself, or all of them move elements."""
         words, key = job.words, job.keys[0]
         if words[0] == ISOLATE:
             return all(self._keyspace.reserved.get(each, {}).keys() == {words[-3]} for each in job.keys)
@@ -271,7 +271,7 @@ class BlockedCommands:
         return served
 
     def after_deputy(self, jobs: list[Job]) -> list[Job]:
-        """Do the same for commands that another replica has run.
+        """Follow commands that another replica has run: those that found nothing begin to wait here.
 
         Returns those that have ended. Waits for their keys have to run again.
         """
@@ -286,7 +286,10 @@ class BlockedCommands:
         return ended
 
     def shorten_reservations(self, is_orphaned: Callable[[bytes, bytes], bool], *, until: float) -> None:
-        """Let the reservations end by this time whose release will not arrive here, given their keys and tokens (rule 4)."""
+        """Let the reservations end by this time whose release will not arrive here (rule 4).
+
+        `is_orphaned` gets the key and the token.
+        """
         for key, owners in self._keyspace.reserved.items():
             for token, (end, element) in owners.items():
                 if end > until and is_orphaned(key, token):
@@ -311,7 +314,7 @@ class BlockedCommands:
         job.reply = b""
         job.write_by = math.inf
         if wait.token in self._by_token:
-            # Both were held, or are in one group.
+            # Both were held, or are in one batch.
             self._forget(self._by_token[wait.token])
         waiting = self._by_token[wait.token] = _Waiting(job, wait)
         self._set_due(waiting, wait.milliseconds / 1000)
@@ -446,7 +449,10 @@ class BlockedCommands:
         self._resume([each.job for each in sorted(waiting) if each.job.is_wanted()])
 
     def follow_leaders(self, leads: Callable[[bytes], bool]) -> None:
-        """End the waits for keys that other nodes lead now, and those whose link has broken: it may be open again when they are served."""
+        """End the waits for keys that other nodes lead now.
+
+        Also end those whose link has broken: it may be open again when they are served.
+        """
         for waiting in [
             each for each in self._by_token.values() if not (leads(each.job.keys[0]) and each.job.is_wanted())
         ]:

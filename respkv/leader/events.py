@@ -1,4 +1,4 @@
-"""What commands do besides changing keys: they publish messages, and `leader.notifications` learns what has happened to keys.
+"""What commands publish: messages, and events that tell `notifications` what has happened to keys.
 
 While clients use MONITOR, the calls of scripts are events, too. So those of a script that was undone are not shown.
 """

@@ -1,21 +1,21 @@
 """Run commands on the keys that this node leads. Pure.
 
-The leader of a key is its first live replica. Commands that arrive while others wait form a group. A group asks the
+The leader of a key is its first live replica. Commands that arrive while others wait form a batch. A batch asks the
 other replicas once whether they know more of its keys, runs all its commands in order, and sends what they have changed
 in one write.
 
-Rule 1: A command waits for the next question to the replicas, never for one that was sent before it arrived. In
+Rule 1: A command waits for the next version check, never for one that was sent before it arrived. In
 between, another node may have led the key and changed it.
 Rule 2: A reply leaves when every change that the command has made or seen has its quorum. So a write waits for the one
 before it.
-Rule 3: The next group does not wait for the acknowledgements of this one.
-Rule 4: Only a replica leads a collection. A node that stands in for a replica may lack elements.
+Rule 3: The next batch does not wait for the acknowledgements of this one.
+Rule 4: Only a replica leads a collection. A fallback may lack elements.
 Rule 5: While a script runs, it may turn out that its text or further keys are needed. Then it and the commands behind
-it wait for the next question.
-Rule 6: A replica that forwards a command (a witness) adds the identity of its record (its testimony). If this node has
-the same record and R is at most 2, the two are a read quorum, and no question is sent. The witness must have answered a
-request of the last `FORWARDED_VERSION_S`. Otherwise the testimony may be old, or the replicas may no longer hear this
-node.
+it wait for the next version check.
+Rule 6: A replica that forwards a command (the sender) adds the identity of its record (the forwarded version). If this
+node has the same record and R is at most 2, the two are a read quorum, and no version check is sent. The sender must
+have answered a request of the last `FORWARDED_VERSION_S`. Otherwise the forwarded version may be old, or the replicas
+may no longer hear this node.
 """
 
 from __future__ import annotations
@@ -60,16 +60,16 @@ from respkv.versions.records import identity, is_collection
 WAITING_MAX: Final = 100_000
 """The most commands that may wait for one partition."""
 RUN_BYTES_MAX: Final = 1 << 20
-"""After this many bytes of replies, the rest of a group waits for another turn. A long turn would look like a dead
+"""After this many bytes of replies, the rest of a batch waits for another turn. A long turn would look like a dead
 node."""
 WRITTEN_RATIO: Final = 32
-"""This many bytes of written values count as one byte of replies: what a group writes has to fit into the queues to the
+"""This many bytes of written values count as one byte of replies: what a batch writes has to fit into the queues to the
 replicas."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 FORWARDED_VERSION_S: Final = 0.02
-"""The maximum age of a testimony (rule 6). A command may miss writes that other nodes have made in this time."""
+"""The maximum age of a forwarded version (rule 6). A command may miss what other nodes wrote in this time."""
 SYNCS_MAX: Final = 5
-"""How often a group waits for this node and a replica to agree on a collection. While other nodes write to it, they
+"""How often a batch waits for this node and a replica to agree on a collection. While other nodes write to it, they
 might never agree."""
 
 
@@ -112,7 +112,7 @@ class Executor:
         self.redirect: Callable[[list[Job]], None]
         """Brings commands to another leader. Set by the owner."""
         self.hold: Callable[[CommandBatch, dict[bytes, Inequality]], None]
-        """Takes over a group that cannot run because copies of large collections differ (see `engine.catching_up`). Set
+        """Takes over a batch that cannot run because copies of large collections differ (see `engine.catching_up`). Set
         by the owner."""
         self.repair: Callable[[dict[bytes, Inequality]], None] = lambda _: None
         """Makes such copies equal while commands go on. Set by the owner."""
@@ -131,9 +131,9 @@ class Executor:
         """Where the last change goes of those commands that have run at once since the last `flush`."""
         self._routes_count = 0
         self._resting_turn = -1
-        """The last turn in which scripts took too long, or a group made too many bytes."""
+        """The last turn in which scripts took too long, or a batch made too many bytes."""
         self._ready: list[PartitionQueue] = []
-        """The lanes that ask their next question at the end of this turn."""
+        """The queues that start their next version check at the end of this turn."""
 
     def __len__(self) -> int:
         """Return the number of partitions on which commands wait."""
@@ -164,7 +164,7 @@ class Executor:
         """
         self.flush()
         has_sent = self._coordinator.seal()
-        # After the writes, because these questions compare what the replicas have with what was written in this turn.
+        # After the writes, because version checks compare what the replicas have with what was written in this turn.
         return self.ask() or has_sent
 
     def next_due(self) -> float:
@@ -268,7 +268,7 @@ class Executor:
         shared: dict[Any, list[PartitionQueue]] = {}
         for queue in ready:
             shared.setdefault(self._sharing_key(queue), []).append(queue)
-        # All groups are formed before one runs, because that may add commands to the other lanes.
+        # All batches are formed before one runs, because that may add commands to the other queues.
         batches = [
             (
                 CommandBatch(queues, quorum, routes=self._routes, doubtful=self._writes.doubtful, publish=self.publish),
@@ -287,11 +287,11 @@ class Executor:
         return True
 
     def _sharing_key(self, queue: PartitionQueue) -> tuple[Any, Quorums | None, tuple[bool, bool, bool], bool]:
-        """Return what partitions have in common if their commands can share a group: (replicas, quorum, kind, needs no question).
+        """Return what partitions must have in common to share a batch: (replicas, quorum, kind, needs no check).
 
         The quorum is enough for each command. Reads do not wait for the writes of others, keys in memory not for the
-        disk, and nobody for a script of others. Blind commands run even if the question fails, so they share it only
-        with each other.
+        disk, and nobody for a script of others. Blind commands run even if the version check fails, so they share it
+        only with each other.
         """
         jobs, route, is_alone = queue.waiting, self._routes[queue.partition], queue.is_alone
         queue.is_alone = is_write = has_quorum = is_cold = False
@@ -326,17 +326,17 @@ class Executor:
         )
 
     def version_to_forward(self, job: Job) -> bytes | None:
-        """Return the identity of this node's record of a command's first key, or None if it cannot answer as a replica at once."""
+        """Return the version of a command's first key, or None if this node cannot answer as a replica at once."""
         if not self._routes[job.partition].local_confirms or not self._load_queue.is_unneeded():
             return None
         return identity(self._store.held(job.partition, job.keys[0]))
 
     def is_resting(self) -> bool:
-        """Return whether commands wait for the next turn, because others have taken too much time or memory in this one."""
+        """Return whether commands wait for the next turn, because others have taken too much time or memory."""
         return self._resting_turn == self._turn.number
 
     def load_and_ask(self, batch: CommandBatch) -> None:
-        """Ask the replicas about the keys of a group, once they are in memory."""
+        """Ask the replicas about the keys of a batch, once they are in memory."""
         self._load_queue.when_loaded(batch.keys, lambda: self._ask(batch))
 
     def _ask(self, batch: CommandBatch) -> None:
@@ -359,7 +359,7 @@ class Executor:
             self.waits.give_up(late, QuorumTimeoutError("the key's leader took too long, and did nothing"))
 
     def answered(self, batch: CommandBatch, found: list[bytes]) -> None:
-        """Run a group once its keys are in memory. They may have left it while the replicas were asked."""
+        """Run a batch once its keys are in memory. They may have left it while the replicas were asked."""
         reads = self._reads
         if reads.unequal and not reads.unequal.keys().isdisjoint(batch.keys):
             unequal = {key: reads.unequal.pop(key) for key in batch.keys if key in reads.unequal}
@@ -414,7 +414,7 @@ class Executor:
         if left_bytes <= 0:
             self._resting_turn = self._turn.number
         if keyspace.is_followed:
-            # A command that began to wait in this group may have been served in it, too.
+            # A command that began to wait in this batch may have been served in it, too.
             batch.jobs = [job for job in dict.fromkeys(batch.jobs + served) if job.reply]
             self.waits.end_run()
         pairs = self._take_changes()
@@ -537,7 +537,7 @@ class Executor:
             raise OutOfMemoryError
 
     def fail(self, batch: CommandBatch, error: ClientError) -> None:
-        """Reply to the commands of a group with an error. Blind ones run nevertheless, because they do not read."""
+        """Reply to the commands of a batch with an error. Blind ones run nevertheless, because they do not read."""
         if len(batch.queues) > 1 and not isinstance(error, QuorumTimeoutError):
             self._ask_alone(batch)
             return
@@ -557,14 +557,14 @@ class Executor:
             self.go_on(batch)
 
     def _ask_alone(self, batch: CommandBatch) -> None:
-        """Ask again for each partition alone, because a command has to wait or fails, which must not harm those on other partitions."""
+        """Check each partition alone, so that a command that waits or fails does not harm those on other partitions."""
         for queue in batch.queues:
             queue.is_alone = True
         self.resume(batch.jobs)
         self.go_on(batch)
 
     def go_on(self, batch: CommandBatch) -> None:
-        """Let the commands ask that have arrived since the last question."""
+        """End a batch, so that the commands that have arrived since can form the next one."""
         for queue in batch.queues:
             queue.batch = None
             self._ask_soon(queue)

@@ -23,7 +23,8 @@ longer."""
 HOPS_MAX: Final = 3
 """How often a command is passed on while nodes disagree about the leader. The last one runs it or refuses it."""
 _TOO_LONG: Final = ClientError(
-    "the command was carried out, but the replies of its pipeline are longer than client-output-buffer-limit allows; read less at a time"
+    "the command was carried out, but the replies of its pipeline are longer than client-output-buffer-limit allows; "
+    "read less at a time"
 ).reply()
 
 
@@ -111,7 +112,7 @@ class Job:
         """How many nodes have passed it on to the next one."""
         self.sender: Sender | None = None
         self.sender_version = b""
-        """The identity of the record that the witness held of the first key."""
+        """The identity of the record that the sender held of the first key."""
         self.script = b""
         """The SHA1 of a script that this node has to get from others first."""
         self.restarts_left = RESTARTS_MAX

@@ -76,10 +76,9 @@ class Keyspace:
         self.asked: list[bytes] | None = None
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
         self.usable: set[bytes] | None = None
-        """The same, to find them quickly: scripts may have thousands. The first script of a command or a transaction
-        makes this set."""
+        """`asked` as a set, because scripts may have thousands. The first script of a command makes it."""
         self.has_fragments = False
-        """Whether this node stands in for the replicas of these keys, so that it may lack elements of collections."""
+        """Whether this node is only a fallback for these keys, so that it may lack elements of collections."""
         self.resp = 2
         self.seen: bytes | None = None
         """What the client has read of a key that keeps siblings. Its SET replaces only that."""
@@ -92,33 +91,27 @@ class Keyspace:
         """(partition, key, collection): those that the current command has changed."""
         self._key = b""
         self._part: Part | None = None
-        """One more collection that it has changed, under `_key`. Its record in the store stays valid unless no element
-        is left."""
+        """One more collection that it has changed, under `_key`. Its stored record stays valid unless it is empty."""
         self._outdated: dict[bytes, None] = {}
         """Keys in `collections` whose records in the store lack the latest changes. Commands see no difference."""
         self._taken = 0
         """The latest stamp at the last `take`. Records with later ones were written since."""
         self.reserved: dict[bytes, dict[bytes, tuple[float, bytes | None]]] = {}
-        """Keys that only some commands may use now. For each token: until when, and the element that the command moves.
-        See `blocked`."""
+        """Keys that only some commands may use (see `blocked`). For each token: until when, and the moved element."""
         self.busy: dict[bytes, bool] = {}
-        """Reserved keys on which commands get -BUSY instead of waiting, because a script has used them for long, or a
-        function (true)."""
+        """Reserved keys on which commands get -BUSY, because a script, or a function (true), has used them for long."""
         self.located, self.located_in = b"", 0
-        """The key that was looked up last, and its partition. A command and its caller ask for the same one several
-        times."""
+        """The key that was looked up last, and its partition. A command asks for the same one several times."""
         self.is_followed = False
         """Whether commands wait, or keys are reserved, so that `blocked` has to follow each command."""
         self.places: Sequence[int] = ()
         """For each partition the place of this node among its replicas."""
         self.missing: set[bytes] | None = None
-        """If this keyspace holds copies of some keys (see `engine.plans.cross_partition`): other keys that a command
-        has looked for."""
+        """On copies (see `engine.plans.scratch`): the keys that a command has looked for in vain."""
         self.observer: Observer | None = None
         """Set while keyspace notifications are on."""
         self.events: list[Event | Message] = []
-        """The events that the observer has found, and what scripts have published. The caller of a command takes them
-        from here."""
+        """What the observer has found and scripts have published. The caller of a command takes it from here."""
 
     @property
     def now_ms(self) -> int:
@@ -274,7 +267,7 @@ class Keyspace:
         return not self._store.cold(keys)
 
     def reserve(self, key: bytes, token: bytes, *, seconds: float, moving: bytes | None = None) -> None:
-        """Let other commands on a key wait until the one with this token has released it, except for those that move other elements."""
+        """Let other commands on a key wait until this token is released, except those that move other elements."""
         self.reserved.setdefault(key, {})[token] = self._turn.now + seconds, moving
         self.is_followed = True
 
@@ -314,7 +307,7 @@ class Keyspace:
         return self._store.open(partition, key).string() if elements is None else value_in(elements)
 
     def string_read(self, key: bytes) -> bytes | None:
-        """Do the same as `string`, and count a hit or a miss."""
+        """Return the value of a string or None, and count a hit or a miss."""
         value = self.string(key)
         self._count(is_hit=value is not None)
         return value
@@ -344,7 +337,7 @@ class Keyspace:
         part.add(b"", amount, total)
 
     def add_integer(self, key: bytes, amount: int) -> int:
-        """Do the same with an integer, and return the total."""
+        """Add an integer to the number in a string, and return the total."""
         partition, record = self._locate(key)
         elements = self._packed(key, record)
         is_counter = records.is_collection_of(record, STRING) and records.is_visible(record, self._turn.wall_ms)
@@ -483,7 +476,7 @@ class Keyspace:
         return cast("SortedSet", self.overwrite(key, SORTED_SET))
 
     def _write_again(self, key: bytes, kind: int) -> Part | None:
-        """Return the elements of a collection that an earlier command has changed since the last `take`, if nothing has to be checked."""
+        """Return the elements of a collection that was changed since the last `take`, if nothing has to be checked."""
         collection = self.collections.get(key)
         if collection is None or self._part is not None:
             return None

@@ -6,7 +6,7 @@ Rule 1: A node keeps the texts that it has run in a small file. Like the log, it
 failure.
 Rule 2: A node that lacks a text asks all live nodes before it replies NOSCRIPT. So a node that is new, or was down,
 needs no copies first.
-Rule 3: The shared value of the cluster says which libraries exist. Their texts are sent to all live nodes before it
+Rule 3: The shared config of the cluster says which libraries exist. Their texts are sent to all live nodes before it
 changes.
 """
 
@@ -34,7 +34,7 @@ from respkv.transport.turn import Turn
 
 SCRIPTS_FILE: Final = "scripts"
 FETCH, SHARE, FORGET, KILL, RUNNING = "scripts", "share-scripts", "forget-scripts", "kill-scripts", "running-functions"
-"""The calls that nodes make of each other."""
+"""The names of the RPCs."""
 OTHERS: Final = b":2\r\n"
 """The answer to KILL if there are only functions instead of scripts, or the other way round."""
 LUA_BYTES_MAX: Final = 128 << 20
@@ -48,7 +48,7 @@ SHORT_S: Final = 0.002
 TURN_S: Final = 0.05
 """After scripts have run for this long in one turn, further ones wait for the next turn."""
 SCRIPT_S_MAX: Final = 0.1
-"""After this time a script is undone, and runs again beside the node (see `engine.plans.script_thread`)."""
+"""After this time a script is undone, and runs again in a thread (see `engine.plans.script_thread`)."""
 FIXED_S_MAX: Final = 0.5
 """How long a script may run that cannot run again, and how long the text of a library."""
 SHOWN_MAX: Final = 128
@@ -58,7 +58,7 @@ ABANDONED_S: Final = 60.0
 together."""
 LOG_LINES_MAX: Final = 1000
 LOG_LINE_BYTES_MAX: Final = 4096
-"""What scripts log waits in memory until the turn ends, or for a second if they run beside the node. The rest is
+"""What scripts log waits in memory until the turn ends, or for a second if they run in a thread. The rest is
 dropped."""
 LEVELS: Final = ("debug", "verbose", "notice", "warning")
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -76,7 +76,7 @@ class _Text:
 
 
 class ScriptThread:
-    """A script that runs beside the node (see `engine.plans.script_thread`)."""
+    """A script that runs in a thread (see `engine.plans.script_thread`)."""
 
     def __init__(self, words: list[bytes], *, started: float) -> None:
         """`words` are the command that runs it."""
@@ -204,7 +204,7 @@ class Texts:
         return OK
 
     def require(self, sha1: bytes) -> Steps:
-        """Do the same for one text. Raises NoScriptError if no live node has it."""
+        """Ask the other nodes for one text, if this one lacks it. Raises NoScriptError if no live node has it."""
         yield from self.fetch([sha1])
         if not self.knows(sha1):
             raise NoScriptError
@@ -297,7 +297,7 @@ class Scripts:
         self._last_s = 0.0
         self._is_in_thread = False
         self.running: list[ScriptThread] = []
-        """The scripts that run beside this node."""
+        """The scripts that run in threads of this node."""
         self.may_restart = True
         """Whether a script may run again if it needs further keys. Within a transaction it may not."""
         self.transaction: Undo | None = None
@@ -325,7 +325,7 @@ class Scripts:
             self._turn.events.append((LEVELS[level], as_text(text[:LOG_LINE_BYTES_MAX])))
 
     def may_move(self, keys: list[bytes]) -> bool:
-        """Return whether a script can run beside the node.
+        """Return whether a script can run in a thread.
 
         Copying a large collection would stop the node for longer than the script.
         """
@@ -350,7 +350,7 @@ class Scripts:
         return seconds
 
     def has_used_turn(self) -> bool:
-        """Return whether the next script has to wait for another turn, so that the node answers its peers in between."""
+        """Return whether the next script has to wait for another turn, so that the node can answer its peers."""
         return self._spent_s > TURN_S and self._timed_turn == self._turn.number
 
     # --- scripts
@@ -382,13 +382,13 @@ class Scripts:
         return others
 
     def close(self) -> None:
-        """Break the reference cycles of those that `in_thread` has returned, after their thread has ended (see `server.collector`)."""
+        """Break the reference cycles of a result of `in_thread` once its thread has ended (see `server.collector`)."""
         self.clock = _no_time
         if self._machine is not None:
             self._machine.close()
 
     def calls(self) -> dict[str, Callable[[RpcRequest], None]]:
-        """Return the handlers of calls that other nodes make."""
+        """Return the handlers of its RPCs."""
         return {**self.texts.calls(), KILL: self._serve_kill, RUNNING: self._serve_running}
 
     def _serve_kill(self, request: RpcRequest) -> None:

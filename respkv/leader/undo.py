@@ -21,9 +21,19 @@ class Undo:
     """The keys that a script or a transaction changes, as they were before."""
 
     __slots__ = (
-        "_collections", "_counted_bytes", "_counted_cells", "_counted_pairs", "_events", "_events_count", "_kept", "_last_record",
-        "_outdated", "_pairs", "_pairs_count", "_store",
-    )  # fmt: skip
+        "_collections",
+        "_counted_bytes",
+        "_counted_cells",
+        "_counted_pairs",
+        "_events",
+        "_events_count",
+        "_kept",
+        "_last_record",
+        "_outdated",
+        "_pairs",
+        "_pairs_count",
+        "_store",
+    )
 
     def __init__(
         self,

@@ -107,7 +107,10 @@ class Node(Wiring):
     def _give_way(self) -> None:
         """Do not use the id of this node any longer, because another running process has it, and precedes this one."""
         if self.stopping.code is None:
-            text = "this node stops, because another running node has the same id. Is its directory a copy? Empty it to start a new node"
+            text = (
+                "this node stops, because another running node has the same id. "
+                "Is its directory a copy? Empty it to start a new node"
+            )
             self._turn.events.append(("warning", text))
             self.stopping.abandon(turns.REFUSED)
 

@@ -24,9 +24,7 @@ SIGNALLED: Final = 12  # (kind, name): "TERM", "INT", ...
 PRESSURE: Final = 13  # (kind, free_disk_bytes): without the bytes that a compaction needs
 CLIENT_ENDED: Final = 14  # (kind, connection_id): it sends nothing more, but may still read
 PEER_BACKLOG: Final = 15  # (kind, node_id, bytes): what waits to be sent to this peer, or 0 if it is little
-CLIENT_HELD: Final = (
-    16  # (kind, connection_id, is_held): whether it does not read its replies, so that its commands have to wait
-)
+CLIENT_HELD: Final = 16  # (kind, connection_id, is_held): it does not read its replies, so its commands wait
 ID_TAKEN: Final = 17  # (kind,): another running process has the id of this node, and precedes it
 THREAD_ENDED: Final = 18  # (kind, done): see `Departures.threads`
 OTHER_CLUSTER: Final = 19  # (kind, address): the node there belongs to another cluster

@@ -2,8 +2,7 @@
 
 `subscriptions`  knows the subscribers of this node, and how many each other node has.
 `messages`       delivers a message to the subscribers of this node, and sends it to the nodes that have others.
-`leader.notifications`  publishes an event when a command changes a key (`notify-keyspace-events`).
-`tracking`  tells clients when keys change that they may have cached.
+`tracking`       tells clients when keys change that they may have cached.
 
 A message is delivered at most once, as in Redis: nothing is stored or sent again.
 """

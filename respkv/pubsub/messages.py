@@ -73,7 +73,7 @@ class Messages:
         return count
 
     def flush(self) -> None:
-        """Send the messages of this turn to other nodes, in one section for each."""
+        """Send the messages of this turn to other nodes, all together for each node."""
         if self._outgoing:
             outgoing, self._outgoing = self._outgoing, {}
             for node, messages in sorted(outgoing.items()):

@@ -31,8 +31,8 @@ TRACKING: Final = 3
 """Not a channel: the clients that use CLIENT TRACKING, all under an empty name. See `tracking`."""
 KINDS: Final = (CHANNEL, PATTERN, SHARD_CHANNEL, TRACKING)
 CALL: Final = "subscriptions"
-_CALL_BYTES: Final = 128 * 1024
-"""About how many bytes of names one call has."""
+_RPC_BYTES: Final = 128 * 1024
+"""About how many bytes of names one RPC has."""
 
 Topic = tuple[int, bytes]
 """The kind, and the name of the channel or the pattern."""
@@ -42,7 +42,7 @@ _decode: Final = codec.decoder(tuple[bool, list[tuple[Literal[0, 1, 2, 3], bytes
 
 
 class Subscriber(Protocol):
-    """What this room uses of a client."""
+    """What this package uses of a client."""
 
     resp: int
     topics: dict[Topic, None]
@@ -94,7 +94,7 @@ class Announcement:
 
 
 class HeldReplies:
-    """The replies of a client that wait: confirmations of subscriptions that other nodes do not know yet, and all later replies."""
+    """Confirmations of subscriptions that other nodes do not know yet, and all later replies to the same client."""
 
     __slots__ = ("announcement", "parts")
 
@@ -227,7 +227,7 @@ class Subscriptions:
             self._tell(sorted(self._live.links), counts, announcement, is_all=False)
 
     def _tell(self, peers: Sequence[NodeId], counts: list[Count], announcement: Announcement, *, is_all: bool) -> None:
-        parts = frames.parts([len(name) + 8 for _, name, _ in counts], bytes_max=_CALL_BYTES)
+        parts = frames.parts([len(name) + 8 for _, name, _ in counts], bytes_max=_RPC_BYTES)
         announcement.sent(len(parts) * len(peers))
         for part in parts:
             body = msgspec.msgpack.encode((is_all and not part.start, counts[part.start : part.stop]))

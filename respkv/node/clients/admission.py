@@ -13,10 +13,11 @@ from respkv.resp.reader import RequestReader
 STOPPING: Final = b"-LOADING this node is shutting down\r\n"
 FULL: Final = b"-ERR max number of clients reached\r\n"
 PROTECTED: Final = (
-    b"-DENIED respkv is running in protected mode because protected mode is enabled and no password is set for the default user. "
-    b"In this mode connections are only accepted from the loopback interface. If you want to connect from external computers, "
-    b"set a password with requirepass, or switch protected mode off with 'CONFIG SET protected-mode no' from a client on this "
-    b"machine, and make sure that the port cannot be reached from the internet.\r\n"
+    b"-DENIED respkv is running in protected mode because protected mode is enabled and no password is set for the "
+    b"default user. In this mode connections are only accepted from the loopback interface. If you want to connect "
+    b"from external computers, set a password with requirepass, or switch protected mode off with 'CONFIG SET "
+    b"protected-mode no' from a client on this machine, and make sure that the port cannot be reached from the "
+    b"internet.\r\n"
 )
 BULK_BYTES_MIN: Final = 4096
 UNAUTHENTICATED_INPUT_BYTES_MAX: Final = 1 << 20
@@ -173,7 +174,7 @@ class Admission:
             out.closes.append(client_id)
 
     def close_malformed(self, out: Departures) -> None:
-        """Close the clients that have sent malformed requests, after the replies to their earlier commands and an error."""
+        """Close the clients that have sent malformed requests, after their earlier replies and an error."""
         if self._malformed:
             self._malformed = [session for session in self._malformed if not self._close_malformed(out, session)]
 

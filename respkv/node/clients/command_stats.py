@@ -33,7 +33,7 @@ class CommandStats:
         """How many slow commands the log still takes until then, and the slowest one that it has taken."""
 
     def count_plain(self, sets: int, gets: int, others: int) -> None:
-        """Count plain SETs and GETs, which are not reported one by one, and others whose own statistics are kept already."""
+        """Count plain SETs and GETs, which are not reported one by one, and add other commands to the total."""
         if sets:
             self._set.statistics.calls += sets
         if gets:
@@ -91,7 +91,7 @@ class CommandStats:
             self._record_latency("command", microseconds)
 
     def _takes_slow(self, microseconds: int) -> bool:
-        """Return whether the slow log takes a command: it is among the first of a tenth of a second, or slower than those.
+        """Return whether the slow log takes a command: it is among the first of a tenth of a second, or slower.
 
         While a node is overloaded, every command is slow.
         """

@@ -95,7 +95,7 @@ class Dispatcher:
     ) -> bytes | ReplySlot | None:
         """Run a command.
 
-        Returns its reply, or a cell that will receive it, or None for no reply. Raises ClientError.
+        Returns its reply, or a reply slot that will receive it, or None for no reply. Raises ClientError.
         """
         try:
             return self._start(command, request, keys, session)
@@ -232,7 +232,7 @@ class _Waiting:
             self.end_calls(NO_ITEMS, reply)
 
     def end_calls(self, joined: list[list[bytes]], reply: bytes) -> None:
-        """Do the same for the calls of a job (see `Job.joined`)."""
+        """Count the calls of a job (see `Job.joined`), and send their replies."""
         dispatcher, command = self._dispatcher, self._command
         # A command that waits for an element is not slow.
         took_s = 0.0 if command.blocks else dispatcher.context.turn.now - self._started

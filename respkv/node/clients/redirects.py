@@ -53,7 +53,7 @@ def check_membership(context: Context, client: Client, command: Command) -> None
 
 
 def check_place(context: Context, client: Client, command: Command, words: list[bytes]) -> None:
-    """Raise MovedError if another node should run a command, or ClusterDownError if another one should return the map."""
+    """Raise MovedError if another node should run a command, or ClusterDownError if another should return the map."""
     table = context.coordinator.table
     # The map of such a node gives all slots to itself. A client that took it would forget the other nodes.
     if command.name in MAPS and is_cut_off(context) and not any(route.has_quorum() for route in table.routes):

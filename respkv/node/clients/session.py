@@ -86,7 +86,7 @@ class Session(Client):
         self._joined_count = 0
         """How many commands have joined those that are pending."""
         self._postponed: dict[int, tuple[bytes, int]] = {}
-        """GETs of long values that wait until there is room: (key, length) by the id of their cell in `pending`."""
+        """GETs of long values that wait until there is room: (key, length) by the id of their slot in `pending`."""
         self._barrier = False
         """Whether a pending command without keys makes all later ones wait."""
         self._window = WINDOW_START if reader is not None else TRANSACTION_WINDOW
@@ -250,7 +250,7 @@ class Session(Client):
         return True
 
     def _is_taken(self, key: bytes, user: str, *, is_write: bool) -> bool:
-        """Return whether a command of this user (see `ReplyQueue.busy`) has to wait for pending ones that use the same key.
+        """Return whether a command of this user (see `ReplyQueue.busy`) has to wait for pending ones on the same key.
 
         A leader keeps the order of its commands, except for scripts, which leave it if they take long. A GET waits for
         SETs even if this node has the new value: another replica may still have a version that wins over it.
@@ -289,7 +289,7 @@ class Session(Client):
         return sum([len(reply_slot[0]) for reply_slot in self.pending if reply_slot[0]])
 
     def weigh(self, reply: bytes) -> bytes:
-        """Count a reply or a message, and return what to keep of it: nothing if the client has to be closed because of its replies."""
+        """Count a reply or a message, and return what to keep of it: nothing if the client is over its limit."""
         self._schedule.count_reply(len(reply))
         self._unsent_bytes += len(reply)
         if self._is_overfull or self._schedule.is_too_much(self, self._unsent_bytes, self._dispatcher.context.settings):

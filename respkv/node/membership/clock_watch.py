@@ -40,7 +40,10 @@ class ClockWatch:
         was_far_ahead = self._is_far_ahead
         self._is_far_ahead = ahead_ms is not None and ahead_ms > CLOCK_AHEAD_MAX_MS
         if self._is_far_ahead and not was_far_ahead:
-            text = f"this node's stamps are {ahead_ms} ms ahead of its peers' clocks, so they refuse everything that it sends"
+            text = (
+                f"this node's stamps are {ahead_ms} ms ahead of its peers' clocks, "
+                "so they refuse everything that it sends"
+            )
             turn.events.append(("warning", f"{text}. Correct its clock and restart it."))
 
     def _check_jump(self) -> None:

@@ -39,7 +39,7 @@ HEARD_S = 10.0
 
 
 class Application(msgspec.Struct, frozen=True, array_like=True):
-    """What a node says about itself to those that it asks to join, and to those that ask it while it belongs to no cluster."""
+    """What a node says about itself when it asks to join, or is asked while it belongs to no cluster."""
 
     host: Host
     port: Port
@@ -122,7 +122,8 @@ class Founding:
             node, answer = found[address.place]
             if answer.founders != digest:
                 raise NotYetError(
-                    f"{host_and_port(address.host, address.port)} has other addresses in cluster-nodes, or was told to wait"
+                    f"{host_and_port(address.host, address.port)} has other addresses in cluster-nodes, "
+                    "or was told to wait"
                 )
             members.append(Member(node, answer.zone))
         if me.node != min(member.node for member in members):

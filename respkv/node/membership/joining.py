@@ -35,7 +35,7 @@ from respkv.transport.steps import Rpc, RpcRequest, Steps
 CALL = "join"
 ASK_S = 0.5
 ANSWER_S = 2.5
-"""Long enough for far nodes. Questions overlap, so one that is lost delays nothing."""
+"""Long enough for far nodes. Requests overlap, so one that is lost delays nothing."""
 PATIENCE_S = 5.0
 """After this time the log says why a node still belongs to no cluster. Before it, others may just be starting."""
 DISMISSAL_S = 2.0
@@ -52,7 +52,7 @@ def _decode_answer(answer: bytes) -> Application | None:
 
 
 class Joining:
-    """Makes and serves the call "join"."""
+    """Makes and serves the RPC "join"."""
 
     def __init__(
         self,
@@ -198,7 +198,8 @@ class Joining:
             self._member_at = now
         elif now - self._member_at >= GUEST_S and not self._has_keys() and not cluster.is_leaving:
             self._warn_once(
-                "the cluster has forgotten this node, which refuses clients from now on. To use it again, empty its directory"
+                "the cluster has forgotten this node, which refuses clients from now on. "
+                "To use it again, empty its directory"
             )
             self._addresses.start_again_with([])
         removed_s = now - self._member_at

@@ -1,4 +1,4 @@
-"""Receives frames from other nodes and hands each section to its handler. Pure.
+"""Receives frames from other nodes and hands each message to its handler. Pure.
 
 Rule 1: Each frame moves this node's clock forward and shows that its sender is alive. After a silence it may be an old
 one.
@@ -58,7 +58,7 @@ class FrameHandlers:
         late_calls: LateCalls,
         topology: Topology,
     ) -> None:
-        calls, coordinator = operations.rpc, operations.coordinator
+        rpc, coordinator = operations.rpc, operations.coordinator
         self._turn = coordinator.turn
         self._clock = coordinator.clock
         self._membership = membership
@@ -84,8 +84,8 @@ class FrameHandlers:
             ),
             frames.RECORDS: coordinator.reads.on_records,
             frames.TOO_LONG: coordinator.reads.on_too_long,
-            frames.REQUEST: calls.on_request,
-            frames.RESULT: calls.on_result,
+            frames.REQUEST: rpc.on_request,
+            frames.RESULT: rpc.on_result,
             frames.GOSSIP: topology.on_gossip,
             frames.REPAIR: replica.repair,
             frames.REFUSED: self._on_refused,
@@ -178,7 +178,7 @@ class Framing:
         turn, unanswered = self._turn, self.unanswered
         held: list[NodeId] = []
         unlinked: list[NodeId] = []
-        for peer, sections in turn.messages.items():
+        for peer, messages in turn.messages.items():
             if peer not in links:
                 if turn.now < self._keeps_until:
                     unlinked.append(peer)
@@ -189,20 +189,20 @@ class Framing:
                 continue
             if peer not in turn.urgent:
                 unanswered[peer] = turn.now
-            if bytes_in(sections) <= MESSAGE_BYTES_MAX:
-                out.frames.append((peer, b"".join([header, *sections])))
+            if bytes_in(messages) <= MESSAGE_BYTES_MAX:
+                out.frames.append((peer, b"".join([header, *messages])))
             else:
-                out.frames += [(peer, header + part) for part in self._parts(peer, sections)]
+                out.frames += [(peer, header + part) for part in self._parts(peer, messages)]
         turn.framed(held=held + unlinked if unlinked else held)
         self.held_until = min(unanswered[peer] for peer in held) + FRAME_HELD_S if held else math.inf
 
-    def _parts(self, peer: NodeId, sections: list[bytes]) -> Iterator[bytes]:
-        """Divide sections into frames.
+    def _parts(self, peer: NodeId, messages: list[bytes]) -> Iterator[bytes]:
+        """Divide messages into frames.
 
-        A section that the peer would refuse is dropped, because it would break the link.
+        A message that the peer would refuse is dropped, because it would break the link.
         """
         size_max = self._turn.frame_bytes_max - frames.HEADER_BYTES
-        for part in frames.joined(sections):
+        for part in frames.joined(messages):
             if len(part) <= size_max:
                 yield part
             else:

@@ -1,13 +1,13 @@
-"""Drops commands from other nodes that arrive after their timeout. Other calls do no harm when they are late. Pure.
+"""Drops commands from other nodes that arrive after their timeout. Other RPCs do no harm when they are late. Pure.
 
 A link that was interrupted, or a process that was stopped, can deliver a command long after its client was told of a
 timeout. The command would overwrite what others have written since. Therefore, after a silence, the caller is asked for
-which calls it still waits.
+which RPCs it still waits.
 
-Rule 1: Clocks are not compared. A call that arrives after a silence may be as old as the silence was long.
-Rule 2: Links keep the order, so the answer to a question that was asked after the last silence follows all old calls.
-Rule 3: The calls of a node are carried out in the order of their arrival.
-Rule 4: Calls can also grow old while they wait here, so none is carried out after its timeout.
+Rule 1: Clocks are not compared. An RPC that arrives after a silence may be as old as the silence was long.
+Rule 2: Links keep the order, so the answer to "waits", if that was sent after the last silence, follows all old RPCs.
+Rule 3: The RPCs of a node are carried out in the order of their arrival.
+Rule 4: RPCs can also grow old while they wait here, so none is carried out after its timeout.
 """
 
 from __future__ import annotations
@@ -24,26 +24,26 @@ from respkv.metrics import NodeStatistics
 from respkv.transport import codec
 from respkv.transport.steps import Rpc, RpcRequest, Steps
 
-QUESTION_S = 0.1
-"""How long to wait for the answer to the first question, before the caller is asked again. Then twice as long each
+ANSWER_S = 0.1
+"""How long to wait for the answer to the first "waits", before the caller is asked again. Then twice as long each
 time."""
 _decode_sequences = codec.decoder(set[int])
 
 
 class _Doubt:
-    """A peer whose calls may be late."""
+    """A peer whose RPCs may be late."""
 
-    __slots__ = ("calls", "since")
+    __slots__ = ("requests", "since")
 
     def __init__(self) -> None:
         self.since = 0.0
         """When the last silence ended."""
-        self.calls: list[RpcRequest] = []
+        self.requests: list[RpcRequest] = []
         """Those that wait here."""
 
 
 class LateCalls:
-    """Lets calls wait until it is known whether their callers still want them."""
+    """Lets RPCs wait until it is known whether their callers still want them."""
 
     __slots__ = ("_carry_out", "_doubts", "_operations", "_statistics", "_turn")
 
@@ -57,43 +57,43 @@ class LateCalls:
         self._doubts: dict[NodeId, _Doubt] = {}
 
     def doubt(self, peer: NodeId) -> None:
-        """Expect late calls from a peer, because it was silent until now."""
+        """Expect late RPCs from a peer, because it was silent until now."""
         self._doubts.setdefault(peer, _Doubt()).since = self._turn.now
 
     def keeps(self, request: RpcRequest) -> bool:
-        """Return whether a call has to wait here, because it or an earlier one may be late."""
+        """Return whether an RPC has to wait here, because it or an earlier one may be late."""
         doubt = self._doubts.get(request.source)
         if doubt is None or request.name != COMMANDS:
             return False
-        doubt.calls.append(request)
-        if len(doubt.calls) == 1:
+        doubt.requests.append(request)
+        if len(doubt.requests) == 1:
             self._operations.start(self._inquire(request.source, doubt))
         return True
 
     def _inquire(self, peer: NodeId, doubt: _Doubt) -> Steps:
-        """Ask a peer for which calls it waits, until it has answered or all of them are too old."""
-        turn, timeout_s, question_s = self._turn, self._operations.coordinator.request_timeout_s, QUESTION_S
-        while doubt.calls:
+        """Ask a peer for which RPCs it waits, until it has answered or all of them are too old."""
+        turn, timeout_s, answer_s = self._turn, self._operations.coordinator.request_timeout_s, ANSWER_S
+        while doubt.requests:
             asked_at = turn.now
-            # Just after its start, a node may receive calls before it can send to their caller. A question that is sent
+            # Just after its start, a node may receive RPCs before it can send to their caller. A request that is sent
             # then is lost.
-            answers = yield Rpc([peer], "waits", timeout_s=question_s, decode=_decode_sequences)
-            question_s *= 2
+            answers = yield Rpc([peer], "waits", timeout_s=answer_s, decode=_decode_sequences)
+            answer_s *= 2
             answer = answers[peer]
             awaited: set[int] | None = answer if isinstance(answer, set) and doubt.since <= asked_at else None
             if awaited is not None:
                 del self._doubts[peer]
-            calls, doubt.calls = doubt.calls, []
-            for call in calls:
-                if turn.now >= call.came_at + timeout_s or (awaited is not None and call.sequence not in awaited):
+            requests, doubt.requests = doubt.requests, []
+            for request in requests:
+                if turn.now >= request.came_at + timeout_s or (awaited is not None and request.sequence not in awaited):
                     self._statistics.late_calls_total += 1
-                    call.answer(TOO_LATE)
+                    request.answer(TOO_LATE)
                 elif awaited is None:
-                    doubt.calls.append(call)
+                    doubt.requests.append(request)
                 else:
-                    self._carry_out(call)
+                    self._carry_out(request)
         return b""
 
     def answer_waits(self, request: RpcRequest) -> None:
-        """Serve the call "waits": tell a peer for which of its answers this node still waits."""
+        """Serve the RPC "waits": tell a peer for which of its answers this node still waits."""
         request.answer(msgspec.msgpack.encode(self._operations.rpc.awaited(request.source)))

@@ -1,4 +1,4 @@
-"""Serves the calls that other nodes make of this one, and those that it makes of itself. Pure."""
+"""Serves the RPCs that other nodes send to this one, and those that it sends to itself. Pure."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL
 from respkv.transport.steps import RpcRequest
 
 AT_ONCE = frozenset(("value", "waits", SUBSCRIPTIONS_CALL))
-"""Calls that do not wait for earlier requests, even if those need the disk."""
+"""RPCs that do not wait for earlier requests, even if those need the disk."""
 
 
 class RpcServer:
-    """Finds the handler of each call, and decides when it runs."""
+    """Finds the handler of each RPC, and decides when it runs."""
 
     __slots__ = ("_command_stats", "_coordinator", "_delayed", "_handlers", "_is_starting", "late_calls")
 
@@ -32,7 +32,7 @@ class RpcServer:
         statistics: NodeStatistics,
         handlers: dict[str, Callable[[RpcRequest], None]],
     ) -> None:
-        """`handlers` serve the calls, by name."""
+        """`handlers` serve the RPCs, by name."""
         self._coordinator = operations.coordinator
         self._command_stats = command_stats
         self._is_starting = True
@@ -51,7 +51,7 @@ class RpcServer:
             self._carry_out(request)
 
     def begin_delayed(self, *, has_started: bool, now: float) -> None:
-        """Run the commands that have waited for `request-timeout` while this node starts, or all once it has started."""
+        """Run the commands that have waited for `request-timeout` while this node starts, or all after the start."""
         self._is_starting = not has_started
         came_by = now - self._coordinator.request_timeout_s
         while self._delayed and (has_started or self._delayed[0].came_at <= came_by):

@@ -1,6 +1,6 @@
 """Answer what other nodes ask about the keys on this node. Pure.
 
-A node answers for the partitions that it holds or stands in for, and not while it is being rebuilt.
+A node answers for the partitions that it holds as a replica or a fallback, and not while it is being rebuilt.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def _check_search(request: ListRequest | ScanRequest) -> None:
 
 
 class Scans:
-    """Serves the calls "census", "list" and "key", and for earlier releases "count", "scan" and "random"."""
+    """Serves the RPCs "census", "list" and "key", and for earlier releases "count", "scan" and "random"."""
 
     def __init__(self, local: LocalNode, *, rng: random.Random) -> None:
         self._local = local
@@ -67,11 +67,11 @@ class Scans:
             "random": self._random,
         }
 
-    def _key_counts(self, call: RpcRequest) -> None:
+    def _key_counts(self, rpc: RpcRequest) -> None:
         """Return the numbers of keys and the roots of some partitions, for `commands.keys.key_counts`."""
-        request = _decode_count_request(call.argument)
+        request = _decode_count_request(rpc.argument)
         self._check_role(request.role, request.partitions)
-        self._local.operations.start(self._count_partitions(request), on_done=call.answer)
+        self._local.operations.start(self._count_partitions(request), on_done=rpc.answer)
 
     def _count_partitions(self, request: CountRequest) -> Steps:
         store, turn = self._local.store, self._local.turn
@@ -87,12 +87,12 @@ class Scans:
         ]
         return _encode(PartitionCount([live[number] for number in request.partitions], roots))
 
-    def _list(self, call: RpcRequest) -> None:
+    def _list(self, rpc: RpcRequest) -> None:
         """Return the keys of some partitions with their identities, for `commands.keys.partition_walk`."""
-        request = _decode_list_request(call.argument)
+        request = _decode_list_request(rpc.argument)
         _check_search(request)
         self._check_role(request.role, [partition for partition, _ in request.positions])
-        self._local.operations.start(self._find_listings(request), on_done=call.answer)
+        self._local.operations.start(self._find_listings(request), on_done=rpc.answer)
 
     def _find_listings(self, request: ListRequest) -> Steps:
         listings = []
@@ -127,12 +127,12 @@ class Scans:
         live = self._local.store.key_counts.live
         request.answer(b"%d" % sum(live[partition] for partition in partitions))
 
-    def _scan(self, call: RpcRequest) -> None:
+    def _scan(self, rpc: RpcRequest) -> None:
         """Return the keys of some partitions that exist here."""
-        request = _decode_request(call.argument)
+        request = _decode_request(rpc.argument)
         _check_search(request)
         self._check_held([partition for partition, _ in request.positions])
-        self._local.operations.start(self._find_keys(request), on_done=call.answer)
+        self._local.operations.start(self._find_keys(request), on_done=rpc.answer)
 
     def _find_keys(self, request: ScanRequest) -> Steps:
         found = yield from self._find_rows(request)

@@ -101,7 +101,10 @@ class Cron:
                 and self._membership.is_distance_known(node)
             ):
                 self._warned_timeout_ms = timeout_ms
-                text = f"a round trip to node {node[:8]} takes {round_trip_s * 1000:.0f} ms, so some commands need {needed_ms} ms"
+                text = (
+                    f"a round trip to node {node[:8]} takes {round_trip_s * 1000:.0f} ms, "
+                    f"so some commands need {needed_ms} ms"
+                )
                 self._turn.events.append(("warning", f"{text}: raise request-timeout, which is {timeout_ms}"))
 
     def _divide_time(self) -> None:

@@ -177,7 +177,7 @@ class Expiry:
     # --- keys whose time has come
 
     def _expire(self, keys: list[bytes]) -> None:
-        """Remove the values of these keys that have expired, and enter those that keep a value into the timetable again."""
+        """Remove the values of these keys that have expired, and put those that keep a value back on the timetable."""
         if not keys:
             return
         store, coordinator, wall_ms = self._store, self._coordinator, self._wall_ms()

@@ -153,7 +153,7 @@ def _size(entries: list[tuple[int, bytes]]) -> int:
 
 
 class Pressure:
-    """Refuses writes while the disk is full or too slow, and stand-ins take them.
+    """Refuses writes while the disk is full or too slow, and fallbacks take them.
 
     Records that are not in the tables yet cannot leave memory. So memory grows with every write while a freeze does not
     end. `maxmemory` limits memory as long as the disk keeps up. If it does not, records may use twice as much, and at
