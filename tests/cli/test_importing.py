@@ -20,8 +20,8 @@ from respkv.cli.connection import Address
 from respkv.cli.importing import run_import
 from respkv.cli.redis_node import Command, RedisNode
 from tests.cli.running import respkv
-from tests.processes.test_backups import EXPIRY_MS, fill
-from tests.processes.test_tls import Authority
+from tests.support.certificates import Authority
+from tests.support.sample_data import EXPIRY_MS, fill
 from tests.support.stock import StockConnection, stock_server
 from tools.cluster.harness import free_ports, wait_until
 

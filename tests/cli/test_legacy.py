@@ -9,7 +9,7 @@ import pytest
 
 from respkv.cli.legacy import Restart
 from respkv.cli.output import EXIT_PROBLEM
-from tests.processes.test_up import ask, free_run, supervised
+from tests.support.supervisor import ask, free_run, supervised
 from tools.cluster.harness import PATIENCE_S, wait_until
 
 

@@ -20,8 +20,8 @@ from respkv.leader import executor, limits
 from respkv.node import turns
 from respkv.node.clients import schedule, session
 from respkv.scripting.machine import sha1_of
-from tests.engine.test_scripts import decoded
 from tests.support.harness import Connection, World, count_replies
+from tests.support.replies import decoded
 
 LIMIT_BYTES = 1 << 20
 VALUE = b"v" * 50_000

@@ -12,9 +12,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from respkv.datatypes.rdb.encoding import opened, sealed, string
-from tests.commands.test_streams import without_times
 from tests.support.beside_redis import Command, compare, decoded, forms, mostly, options, sequences
 from tests.support.keyspace_alone import Leader
+from tests.support.replies import without_times
 from tests.support.stock import StockConnection, stock_server
 
 pytestmark = pytest.mark.stock("redis-server")

@@ -8,8 +8,8 @@ import msgspec
 
 from respkv.commands.legacy import fields
 from respkv.placement.slots import key_slot
-from tests.commands.test_respkv_commands import pairs, whereabouts
 from tests.support.harness import World
+from tests.support.replies import pairs, whereabouts
 
 
 def info(client):

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.commands.test_transcripts import sections_of
 from tests.support.harness import Connection, World, packed, split_replies
 from tests.support.stock import Command, StockConnection, is_same, stock_server
+from tests.support.transcripts import sections_of
 
 END = b"$3\r\nend\r\n"
 

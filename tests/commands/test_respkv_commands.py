@@ -1,20 +1,11 @@
 from __future__ import annotations
 
-from typing import Any
-
 import msgspec
 import pytest
 
-from respkv.commands.cluster.reports import Status, Whereabouts
-from tests.support.harness import Connection, World
-
-
-def pairs(flat: list[Any]) -> dict[str, Any]:
-    return {name.decode(): value for name, value in zip(flat[::2], flat[1::2], strict=True)}
-
-
-def whereabouts(client: Connection, key: str) -> Whereabouts:
-    return msgspec.json.decode(client("RESPKV", "KEY", key), type=Whereabouts)
+from respkv.commands.cluster.reports import Status
+from tests.support.harness import World
+from tests.support.replies import pairs, whereabouts
 
 
 def test_status() -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -14,8 +13,8 @@ from hypothesis import strategies as st
 from respkv.datatypes import sections
 from tests.support.beside_redis import Command, compare, decoded, forms, mostly, options, sequences
 from tests.support.keyspace_alone import Leader
+from tests.support.replies import without_times
 from tests.support.stock import stock_server
-from tools.programs import redis_version
 
 ids = [b"%d-%d" % (milliseconds, sequence) for milliseconds in range(1, 7) for sequence in range(3)]
 odd_ids = [
@@ -69,12 +68,6 @@ reads = forms(
     "XREAD count STREAMS key 0", "XREAD count block STREAMS a b starts", "XREAD STREAMS a a starts", "XREAD count STREAMS",
     "XINFO STREAM key", "XINFO STREAM key full", **words,
 )  # fmt: skip
-
-
-def without_times(reply: bytes) -> bytes:
-    """Leave out times, how Redis stores a stream, and what redis-server 7.0 counts differently: consumers and deleted entries."""
-    older = rb"|\r\nconsumers|\r\nlag|\r\nentries-read" if redis_version() < "7.2" else b""
-    return re.sub(rb"(\r\n\$1\r\n[cd]|\r\nradix-tree-[a-z]+%b)\r\n(:-?\d+|\$-1|_)" % older, rb"\1", reply)
 
 
 @pytest.fixture(scope="module")

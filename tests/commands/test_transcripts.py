@@ -9,28 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from respkv.config.quoting import split_words
 from tests.support.harness import Connection, World
 from tests.support.script import check, play
 from tests.support.stock import Command, StockConnection, differences, stock_server
-
-DATA = Path(__file__).parent / "data"
+from tests.support.transcripts import DATA, sections_of
 
 # What redis-server 7.0.15 says, and what 7.2 says instead (https://github.com/redis/redis/pull/11809).
 NEWER_WORDS = {b"otherwise the HELLO AUTH <user>": b"otherwise the HELLO <proto> AUTH <user>"}
-
-
-def sections_of(name: str) -> list[list[Command]]:
-    """The commands of each connection of a transcript."""
-    sections: list[list[Command]] = [[]]
-    for line in (DATA / f"{name}.txt").read_text().splitlines():
-        words = split_words(line.encode())
-        assert words is not None, line
-        if not words:
-            sections.append([])
-        elif not line.startswith("#"):
-            sections[-1].append(words)
-    return sections
 
 
 @pytest.fixture(scope="module")

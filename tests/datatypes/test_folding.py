@@ -17,7 +17,7 @@ from respkv.datatypes.parts import SortedSet
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions import records
 from respkv.versions.records import HASH, SORTED_SET, STRING, stamped
-from tests.datatypes.test_merging import add, contents
+from tests.support.histories import add, contents
 
 NAME = b""
 SEEDS = 50

@@ -18,9 +18,9 @@ from respkv.datatypes.packed import incremented, is_counter
 from respkv.datatypes.parts import List, SortedSet, Stream, between
 from respkv.datatypes.validity import is_answer, is_well_formed
 from respkv.versions.records import SET, identity, pack_stamp
-from tests.datatypes.test_merging import History, small_sections
+from tests.support.histories import History
 
-__all__ = ["small_sections"]
+pytestmark = pytest.mark.usefixtures("small_sections")
 
 
 def use(record: bytes) -> None:

@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 
 from respkv.engine.users import User, read_user
 from respkv.errors import ClientError
-from tests.commands.test_transcripts import sections_of
 from tests.support.harness import World
 from tests.support.script import play
 from tests.support.stock import StockConnection, differences
+from tests.support.transcripts import sections_of
 
 
 @pytest.fixture(scope="module")

@@ -10,8 +10,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from respkv.node import turns
-from tests.engine.test_scripts import with_slow_scripts
 from tests.support.harness import World, split_replies
+from tests.support.slow_scripts import with_slow_scripts
 
 RELAXED = settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 

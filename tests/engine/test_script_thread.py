@@ -7,8 +7,9 @@ import pytest
 from respkv.leader.script_cache import ABANDONED_S, LOG_LINE_BYTES_MAX, LOG_LINES_MAX
 from respkv.node import turns
 from respkv.scripting.machine import sha1_of
-from tests.engine.test_scripts import ENDLESS, decoded, with_slow_scripts
 from tests.support.harness import World
+from tests.support.replies import decoded
+from tests.support.slow_scripts import ENDLESS, with_slow_scripts
 
 SLOW = b"for _ = 1, 200 do redis.call('PING') end "
 WRITES = ["SET {k}s 1", "INCR {k}n", "HSET {k}h f 1", "RPUSH {k}l a", "XADD {k}x 1-1 f v"]

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
 
-import hiredis
 import pytest
 
 from respkv.commands.scripting.scripts import eval_
@@ -14,18 +12,14 @@ from respkv.engine.plans.script_thread import THREADS_MAX
 from respkv.resp.writer import NULL_2
 from respkv.scripting.machine import sha1_of
 from tests.support.harness import World, split_replies
+from tests.support.replies import decoded
 from tests.support.script import ask, play
+from tests.support.slow_scripts import ENDLESS, with_slow_scripts
 from tests.support.stock import StockConnection, stock_server
 
 COUNT = b"local n = tonumber(redis.call('GET', KEYS[1]) or 0) redis.call('SET', KEYS[1], n + 1) return n + 1"
 """An increment that would lose others if anything ran between its two commands."""
 MOVE = b"redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY', KEYS[2], ARGV[1]) return redis.call('MGET', KEYS[1], KEYS[2])"
-
-
-def decoded(replies: bytes) -> list[Any]:
-    reader = hiredis.Reader()
-    reader.feed(replies)
-    return [reader.gets() for _ in split_replies(replies)]
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -142,14 +136,6 @@ SCRIPTS = {
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_conversation(name: str, nodes: int) -> None:
     play(World(nodes), SCRIPTS[name])
-
-
-def with_slow_scripts(nodes: int) -> World:
-    """Return a cluster whose clocks advance by a millisecond with each command of a script."""
-    world, ticks = World(nodes), iter(range(10**9))
-    for node in world.nodes:
-        node.scripts.clock = lambda: next(ticks) / 1000
-    return world
 
 
 LONG = b"""
@@ -269,9 +255,6 @@ def test_a_long_script_whose_key_expires_meanwhile_runs_again() -> None:
     world.run(20.0)
     assert decoded(client.take()) == [1]
     assert decoded(client.ask("GET {a}n", "EXISTS {a}lock")) == [b"1", 0]
-
-
-ENDLESS = b"function(keys) redis.call('SET', keys[1], 2) while true do redis.call('INCR', keys[1]) end end"
 
 
 @pytest.mark.parametrize("nodes", [1, 3])

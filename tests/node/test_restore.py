@@ -21,6 +21,7 @@ from respkv.storage.log_format import (
 )
 from respkv.storage.store import Store
 from respkv.versions.records import string, tombstone
+from tests.support.log_entries import writes
 
 ME, A, B = "a" * 40, "b" * 40, "c" * 40
 ACTOR = b"an actor"
@@ -50,10 +51,6 @@ class Start:
 
 def record(stamp: int, value: bytes = b"v") -> bytes:
     return string(value, stamp=stamp, actor=ACTOR)
-
-
-def writes(*pairs: bytes) -> tuple[int, bytes]:
-    return LOG_WRITES, msgspec.msgpack.encode(list(pairs))
 
 
 def hints(owner: str, *pairs: bytes) -> tuple[int, bytes]:

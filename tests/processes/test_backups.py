@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import random
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from threading import Event
@@ -17,40 +16,11 @@ from respkv.cli.redis_node import Command, RedisNode
 from respkv.datatypes.rdb import files
 from respkv.datatypes.rdb.values import dumped_string
 from tests.cli.running import respkv
+from tests.support.sample_data import EXPIRY_MS, LIBRARY, contents, fill
 from tests.support.stock import stock_server
 from tools.cluster.harness import Cluster, free_ports, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.stock("redis-server")]
-
-LIBRARY = "#!lua name=mine\nredis.register_function('hello', function() return 'hi' end)"
-EXPIRY_MS = 4102444800000
-
-
-def fill(client: Any) -> None:
-    """Write values of all types: short ones, and one of each type that travels in pieces."""
-    rng = random.Random(1)
-    for count in (1, 5, 1500):
-        words = [f"{rng.randrange(10**9)}" * rng.randint(1, 3) for _ in range(count)]
-        client.set(f"string:{count}", " ".join(words))
-        client.rpush(f"list:{count}", *words)
-        client.sadd(f"set:{count}", *words)
-        client.hset(f"hash:{count}", mapping=dict.fromkeys(words, count))
-        client.zadd(f"zset:{count}", {word: rng.random() for word in words} | {"inf": float("inf")})
-        client.xadd(f"stream:{count}", {"field": words[0]})
-        client.pexpireat(f"hash:{count}", EXPIRY_MS)
-
-
-def contents(client: Any) -> dict[bytes, Any]:
-    """Return all keys with their values and expiries."""
-    reads = {
-        b"string": client.get,
-        b"list": lambda key: client.lrange(key, 0, -1),
-        b"set": client.smembers,
-        b"hash": client.hgetall,
-        b"zset": lambda key: client.zrange(key, 0, -1, withscores=True),
-        b"stream": client.xrange,
-    }
-    return {key: (client.pexpiretime(key), reads[client.type(key)](key)) for key in client.scan_iter()}
 
 
 def test_backups_go_to_redis_and_back(

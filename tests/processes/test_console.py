@@ -10,7 +10,6 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -19,7 +18,8 @@ import pytest
 from playwright.sync_api import expect, sync_playwright
 
 from respkv.cli.processes import dying_with
-from tests.processes.test_up import ask, free_run, supervised
+from tests.support.http_client import request
+from tests.support.supervisor import ask, free_run, supervised
 from tools.cluster.harness import HOST, PATIENCE_S, ROOT, Cluster, wait_until
 
 pytestmark = pytest.mark.cluster
@@ -47,15 +47,6 @@ def console(port: int) -> Iterator[str]:
             assert process.wait(PATIENCE_S) == 0
         finally:
             process.kill()
-
-
-def request(place: str, path: str, body: object = None, **headers: str) -> tuple[int, str]:
-    """Return the status and the text of an answer. Underscores in the names of headers stand for hyphens."""
-    with contextlib.closing(HTTPConnection(place, timeout=20)) as connection:
-        method, data = ("GET", None) if body is None else ("POST", json.dumps(body))
-        connection.request(method, path, data, {name.replace("_", "-"): value for name, value in headers.items()})
-        answer = connection.getresponse()
-        return answer.status, answer.read().decode()
 
 
 def test_the_page_shows_the_cluster_to_those_who_have_the_address(cluster: Cluster) -> None:

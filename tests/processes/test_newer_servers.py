@@ -13,7 +13,7 @@ import redis
 from respkv.cli import backups, redis_source
 from respkv.datatypes.rdb.values import FIELDS_EXPIRE
 from tests.cli.running import respkv
-from tests.processes.test_backups import LIBRARY, contents, fill
+from tests.support.sample_data import LIBRARY, contents, fill
 from tests.support.stock import stock_server
 from tools.cluster.harness import HOST, Cluster, free_ports, wait_until
 

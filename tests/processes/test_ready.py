@@ -13,7 +13,7 @@ import pytest
 
 from respkv.cli.processes import dying_with
 from tests.cli.running import respkv
-from tests.processes.test_console import request
+from tests.support.http_client import request
 from tools.cluster.harness import HOST, PATIENCE_S, ROOT, running_cluster, wait_until
 
 pytestmark = pytest.mark.cluster

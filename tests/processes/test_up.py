@@ -5,97 +5,22 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import re
 import signal
-import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from random import SystemRandom
-from typing import IO
 
 import pytest
 
 from respkv.cli.output import EXIT_PROBLEM
 from respkv.cli.processes import dying_with
 from tests.cli import running
-from tools.cluster.harness import HOST, PATIENCE_S, PORTS, ROOT, wait_until
+from tests.support.supervisor import ask, free_run, supervised
+from tools.cluster.harness import PATIENCE_S, ROOT, wait_until
 from tools.cluster.wire import wire_to
 
 pytestmark = pytest.mark.cluster
-
-OFFSET = 10_000
-RESPKV = (sys.executable, "-m", "respkv")
-
-
-def free_run(count: int) -> int:
-    """Return the first of several consecutive ports that are free, and whose cluster ports are free."""
-    for first in SystemRandom().sample(range(PORTS.start, PORTS.stop - count), 200):
-        with contextlib.ExitStack() as stack:
-            try:
-                for port in range(first, first + count):
-                    for each in (port, port + OFFSET):
-                        stack.enter_context(socket.socket()).bind((HOST, each))
-            except OSError:
-                continue
-            return first
-    raise AssertionError("no free ports")
-
-
-class Supervisor:
-    """A `respkv up` process and its output."""
-
-    def __init__(self, folder: Path, *arguments: str, command: Sequence[str] = RESPKV) -> None:
-        self.process = subprocess.Popen(
-            [*command, "up", "--dir", str(folder), *arguments],
-            cwd=ROOT,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            process_group=0,
-            preexec_fn=dying_with(os.getpid()),  # noqa: PLW1509
-        )
-        assert self.process.stdout is not None
-        self._output: IO[str] = self.process.stdout
-        self.said = ""
-
-    def read_until(self, text: str) -> str:
-        """Wait for a line with this text, and return all output up to it."""
-        while text not in self.said:
-            line = self._output.readline()
-            assert line, f"it ended without {text!r}:\n{self.said}"
-            self.said += line
-        return self.said
-
-    def nodes(self) -> dict[str, tuple[int, int, list[str]]]:
-        """Return the port, process id and start command of each node in the banner."""
-        rows = re.findall(r"^  (n\d+) +(\d+) +(\d+) +(.+)$", self.said, flags=re.MULTILINE)
-        return {name: (int(port), int(pid), line.split()) for name, port, pid, line in rows}
-
-    def stop(self, number: signal.Signals = signal.SIGINT) -> int:
-        """Send a signal and return the exit code."""
-        self.process.send_signal(number)
-        self.said += self._output.read()
-        return self.process.wait(PATIENCE_S)
-
-
-@contextlib.contextmanager
-def supervised(folder: Path, *arguments: str, command: Sequence[str] = RESPKV) -> Iterator[Supervisor]:
-    supervisor = Supervisor(folder, *arguments, command=command)
-    try:
-        yield supervisor
-    finally:
-        # This also ends its nodes.
-        supervisor.process.kill()
-        supervisor.process.wait()
-        supervisor.process.stdout.close()  # type: ignore[union-attr]
-
-
-def ask(port: int, *words: str) -> object:
-    with wire_to(port) as wire:
-        return wire.ask(*words)
 
 
 def fields_of(port: int) -> dict[str, str]:

@@ -23,7 +23,7 @@ from respkv.storage.store import Store
 from respkv.transport.steps import Rpc, RpcRequest
 from respkv.versions import records
 from respkv.versions.records import HASH, LIST, pack_stamp
-from tests.datatypes.test_merging import History, contents
+from tests.support.histories import History, contents
 
 KEY = b"k"
 NOW_MS = 1 << 40

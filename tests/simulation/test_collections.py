@@ -6,11 +6,9 @@ from typing import Any
 
 import pytest
 
-from respkv.datatypes.collection import open_record
-from respkv.simulation.copies import all_keys, held_record
-from respkv.simulation.process import Process
-from respkv.versions.records import identity, is_collection
+from respkv.versions.records import is_collection
 from tests.simulation.scene import Scene, both_ways
+from tests.support.equal_replicas import check_equal
 
 KINDS = ("hash", "set", "sorted", "list", "counter", "gone")
 FIRST = (
@@ -58,23 +56,6 @@ def play(scene: Scene, index: int, commands: tuple[str, ...]) -> None:
     for tag in TAGS:
         replies = scene.ask(index, *(command % tag for command in commands))
         assert not any(isinstance(reply, Exception) for reply in replies), replies
-
-
-def contents(process: Process, key: bytes) -> object:
-    """Return what a node holds of a key, in any order."""
-    record = held_record(process, key)
-    collection = open_record(record)
-    return (
-        identity(record),
-        {kind: dict(part.cells.items()) for kind, part in collection.parts.items()},
-        collection.gone,
-    )
-
-
-def check_equal(scene: Scene) -> None:
-    for key in all_keys(scene.world):
-        held = [contents(process, key) for process in scene.world.primaries(key)]
-        assert all(each == held[0] for each in held), (key, held)
 
 
 def check(scene: Scene) -> None:

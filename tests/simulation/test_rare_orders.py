@@ -10,7 +10,7 @@ from respkv.repair.downtime import LOST_S
 from respkv.simulation.copies import held_record
 from respkv.versions.records import siblings_count
 from tests.simulation.scene import Scene, both_ways
-from tests.simulation.test_collections import check_equal
+from tests.support.equal_replicas import check_equal
 from tests.support.harness import World
 
 STRICT = {"sloppy-quorum": "no", "anti-entropy-interval": "0"}

@@ -13,7 +13,7 @@ from respkv.node.restore import Restoration
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.store import Store
 from respkv.versions.records import HASH, LIST, SORTED_SET, identity, pack_stamp, string
-from tests.node.test_restore import writes
+from tests.support.log_entries import writes
 
 KEYS = (b"a", b"b")
 Table = dict[tuple[int, bytes], bytes]

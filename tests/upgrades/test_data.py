@@ -11,7 +11,7 @@ from respkv import formats
 from respkv.storage.directory import state_path
 from respkv.storage.files import write_atomic
 from respkv.storage.format_file import read_format
-from tests.processes.test_up import free_run, supervised
+from tests.support.supervisor import free_run, supervised
 from tests.upgrades import contents, stored
 from tests.upgrades.contents import run
 from tests.upgrades.releases import FORMAT_1, FORMAT_2
