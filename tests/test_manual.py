@@ -400,6 +400,7 @@ def test_nothing_advises_to_install_from_pypi() -> None:
     assert [name for name, text in texts() if INSTALL_BY_NAME.search(text)] == []
 
 
+@pytest.mark.slow
 @pytest.mark.cluster
 @pytest.mark.stock("redis-cli", "openssl")
 @pytest.mark.parametrize("page", [page for page in MANUAL if blocks_to_run(page)], ids=name_of)
