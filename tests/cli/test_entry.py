@@ -55,7 +55,8 @@ def test_it_refuses_to_run_without_assertions() -> None:
 def test_the_process_list_shows_no_password(arguments: list[str]) -> None:
     program = (
         "import sys, pathlib; from respkv.cli.entry import hide_passwords; hide_passwords(); "
-        "print(pathlib.Path('/proc/self/cmdline').read_text().split(chr(0), 3)[3].replace(chr(0), ' '), 'hush' in ''.join(sys.argv))"
+        "print(pathlib.Path('/proc/self/cmdline').read_text().split(chr(0), 3)[3].replace(chr(0), "
+        "' '), 'hush' in ''.join(sys.argv))"
     )
     shown = subprocess.run(
         [sys.executable, "-c", program, *arguments], cwd=ROOT, capture_output=True, text=True, check=True
@@ -76,7 +77,10 @@ def test_the_launcher_says_why_it_installs_again() -> None:
 
 def test_the_launcher_passes_over_a_python_that_is_too_new(tmp_path: Path) -> None:
     """The installation of rocksdict failed, although another Python was installed."""
-    as_315 = "import runpy, sys; sys.version_info = (3, 15, 0); del sys.argv[0]; runpy.run_path(sys.argv[0], run_name='__main__')"
+    as_315 = (
+        "import runpy, sys; sys.version_info = (3, 15, 0); del sys.argv[0]; "
+        "runpy.run_path(sys.argv[0], run_name='__main__')"
+    )
     for name, options in (("python3", f'-c "{as_315}"'), ("python3.12", "")):
         (tmp_path / name).write_text(f'#!/bin/sh\nexec "{sys.executable}" {options} "$@"\n')
         (tmp_path / name).chmod(0o755)

@@ -7,7 +7,8 @@ from respkv.cli.key import absence, exit_code, gaps, headline, show_ttl, table, 
 from respkv.cli.output import print_parts
 from respkv.commands.cluster.reports import Replica, Whereabouts
 
-REPLY = b"""{"key":"user:42","slot":10778,"partition":673,"preference_list":["aaaaaaaaaa","bbbbbbbbbb","cccccccccc"],"replicas":[
+REPLY = b"""{"key":"user:42","slot":10778,"partition":673,
+"preference_list":["aaaaaaaaaa","bbbbbbbbbb","cccccccccc"],"replicas":[
 {"id":"aaaaaaaaaa","host":"127.0.0.1","port":7001,"role":"primary","state":"in step",
  "version":"18f3.a1","type":"string","ttl_ms":58000,"size":16},
 {"id":"bbbbbbbbbb","host":"127.0.0.1","port":7002,"role":"fallback","state":"unreachable",

@@ -78,10 +78,16 @@ def test_zones_and_rebuilding_are_shown(capsys: pytest.CaptureFixture[str]) -> N
 def test_nodes_that_refuse_writes_are_named_with_the_reason() -> None:
     full = b'"rebuilding":false,"refuses_writes":"the disk is nearly full (min-free-disk)"'
     status = msgspec.json.decode(REPLY.replace(b'"rebuilding":false', full, 1), type=Status)
-    told = "[WARN] no writes are stored by n1: the disk is nearly full (min-free-disk); there is nobody to stand in: clients are refused"
+    told = (
+        "[WARN] no writes are stored by n1: the disk is nearly full (min-free-disk); "
+        "there is nobody to stand in: clients are refused"
+    )
     assert warnings(status)[-1].plain == told
     others = [*status.nodes, msgspec.structs.replace(status.nodes[0], name="n3", refuses_writes="")]
-    told = "[WARN] no writes are stored by n1: the disk is nearly full (min-free-disk); others stand in while they have room"
+    told = (
+        "[WARN] no writes are stored by n1: the disk is nearly full (min-free-disk); "
+        "others stand in while they have room"
+    )
     assert warnings(msgspec.structs.replace(status, nodes=others))[-1].plain == told
 
 

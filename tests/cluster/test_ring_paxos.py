@@ -120,7 +120,7 @@ def test_a_proposer_whose_first_answers_were_lost_hears_that_its_ring_was_chosen
 
 
 def test_a_recovery_that_was_not_finished_changes_no_votes() -> None:
-    """Otherwise the voters would forget a ring that may be in force somewhere, and choose another one with the same epoch."""
+    """Otherwise voters would forget a ring that may be in force, and choose another one with the same epoch."""
     a, b, c, d, e = (Voter(node) for node in (A, B, C, D, E))
     a.propose(weighing(2), [a, b, c], accepting=[a, b, c])
     d.propose(RING.without([A]), [b, c, d, e], accepting=[], lost=frozenset([A]))

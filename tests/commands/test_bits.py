@@ -34,7 +34,10 @@ kind = mostly(
 fields = st.lists(
     st.one_of(
         *forms(
-            *["GET kind offset", "SET kind offset number", "incrby kind offset number", "INCRBY kind offset number"] * 2,
+            *["GET kind offset", "SET kind offset number", (
+                "incrby kind "
+                "offset number"
+            ), "INCRBY kind offset number"] * 2,
             *["OVERFLOW SAT", "OVERFLOW fail", "overflow WRAP"] * 2, "OVERFLOW x", "OVERFLOW", "SET kind offset", "x",
             kind=kind, offset=offset, number=number,
         )
@@ -55,13 +58,15 @@ vocabulary: dict[str, Words] = {
     "read": forms("GET kind offset GET kind offset", kind=kind, offset=offset)[0],
 }
 writes = forms(
-    *["SETBIT key offset bit", "BITFIELD key fields", "SET key value"] * 3, "BITOP operation key keys", "BITOP NOT key key", "DEL key",
+    *["SETBIT key offset bit", "BITFIELD key fields", "SET key value"] * 3, "BITOP operation key keys",
+    "BITOP NOT key key", "DEL key",
     "SET key value", "BITOP operation key key key", "RPUSH list x", **vocabulary,
 )  # fmt: skip
 reads = forms(
     "GET key", "GET key", "GETBIT key offset", "BITCOUNT key", "BITCOUNT key bound", "BITCOUNT key bound bound",
     "BITCOUNT key bound bound unit", "BITPOS key bit", "BITPOS key bit bound", "BITPOS key bit bound bound",
-    "BITPOS key bit bound bound unit", "BITPOS key bit bound bound unit", "BITFIELD_RO key fields", "BITFIELD_RO key read",
+    "BITPOS key bit bound bound unit", "BITPOS key bit bound bound unit", "BITFIELD_RO key fields",
+    "BITFIELD_RO key read",
     **vocabulary,
 )  # fmt: skip
 
@@ -89,7 +94,8 @@ def test_all_ranges_of_bits_are_those_of_redis(stock: Path, unit: list[bytes]) -
 
 text = st.text("abc", max_size=12).map(str.encode)
 lcs_options = options(
-    "", "", "LEN", "len", "IDX", "IDX MINMATCHLEN 2", "IDX WITHMATCHLEN", "idx withmatchlen minmatchlen 3", "WITHMATCHLEN MINMATCHLEN -1",
+    "", "", "LEN", "len", "IDX", "IDX MINMATCHLEN 2", "IDX WITHMATCHLEN", "idx withmatchlen minmatchlen 3",
+    "WITHMATCHLEN MINMATCHLEN -1",
     odd=("x", "LEN IDX", "MINMATCHLEN", "MINMATCHLEN x"),
 )  # fmt: skip
 lcs = forms(

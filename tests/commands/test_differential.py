@@ -177,8 +177,9 @@ FORMS = [
     form(b"PING", values),
 ]
 NAMES = [
-    b"GET", b"SET", b"GETEX", b"MGET", b"MSET", b"MSETNX", b"SETEX", b"PSETEX", b"SETRANGE", b"GETRANGE", b"INCRBY", b"APPEND",
-    b"DEL", b"EXISTS", b"EXPIRE", b"PEXPIREAT", b"TTL", b"PING", b"ECHO", b"MULTI", b"EXEC", b"nosuch", b"", b"SELECT", b"STRLEN",
+    b"GET", b"SET", b"GETEX", b"MGET", b"MSET", b"MSETNX", b"SETEX", b"PSETEX", b"SETRANGE", b"GETRANGE", b"INCRBY",
+    b"APPEND", b"DEL", b"EXISTS", b"EXPIRE", b"PEXPIREAT", b"TTL", b"PING", b"ECHO", b"MULTI", b"EXEC", b"nosuch", b"",
+    b"SELECT", b"STRLEN",
     b"CLIENT",
 ]  # fmt: skip
 wild = st.tuples(st.sampled_from(NAMES), st.lists(keys | words | integers, max_size=5)).map(

@@ -200,10 +200,14 @@ payloads = [
 commands = forms(
     *["RESTORE key ttl payload", "RESTORE key ttl payload chosen", "RESTORE key date payload ABSTTL chosen"] * 3,
     "DUMP none", "LRANGE key 0 -1", "SETNX key x",
-    key=st.sampled_from([b"a", b"b"]), ttl=mostly([b"0"], b"-1", b"x"), date=mostly([b"4102444800000", b"1", b"0"], b"-1"),
+    key=st.sampled_from([b"a", b"b"]), ttl=mostly([b"0"], b"-1", b"x"),
+    date=mostly([b"4102444800000", b"1", b"0"], b"-1"),
     payload=mostly(payloads[:2], *payloads), chosen=options(
         "replace", "REPLACE", "REPLACE IDLETIME 5", "replace freq 255",
-        odd=("", "FREQ 256", "FREQ -1", "FREQ x", "IDLETIME -1", "IDLETIME", "IDLETIME 1 FREQ 1", "FREQ 1 FREQ 2 REPLACE", "x"),
+        odd=("", "FREQ 256", "FREQ -1", "FREQ x", "IDLETIME -1", "IDLETIME", "IDLETIME 1 FREQ 1", (
+            "FREQ 1 FREQ 2 "
+            "REPLACE"
+        ), "x"),
     ),
 )  # fmt: skip
 

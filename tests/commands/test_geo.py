@@ -38,12 +38,16 @@ vocabulary: dict[str, Words] = {
     "unit": unit,
     "flags": options("", "", "NX", "xx", "CH", "CH XX", odd=("NX XX", "GT", "INCR")),
     "fields": fields,
-    "order": options("", "", "ASC", "desc", "COUNT 3", "count 2 DESC", "COUNT 3 ANY", "COUNT 1 ANY ASC", odd=("COUNT 0", "ANY", "COUNT")),
+    "order": options("", "", "ASC", "desc", "COUNT 3", "count 2 DESC", "COUNT 3 ANY", (
+        "COUNT 1 "
+        "ANY ASC"
+    ), odd=("COUNT 0", "ANY", "COUNT")),
     "stored": options("STORE b", "storedist b", "STORE c STOREDIST b", odd=("STORE", "STORE b WITHDIST")),
 }  # fmt: skip
 places = forms(
-    *["GEOADD key flags lon lat name"] * 4, "GEOADD key lon lat name lon lat name", "GEOADD key lon lat name lon", "ZREM key name",
-    "GEOPOS key names", "GEOHASH key names", "GEODIST key name name", "GEODIST key name name unit", "GEODIST key name name unit unit",
+    *["GEOADD key flags lon lat name"] * 4, "GEOADD key lon lat name lon lat name", "GEOADD key lon lat name lon",
+    "ZREM key name", "GEOPOS key names", "GEOHASH key names", "GEODIST key name name", "GEODIST key name name unit",
+    "GEODIST key name name unit unit",
     "ZRANGE a 0 -1 WITHSCORES",
     "ZRANGE b 0 -1",  # Redis 7.0 prints the distances there with more digits than 7.2.
     **vocabulary,
@@ -53,7 +57,8 @@ CENTERS = ["FROMMEMBER name", "FROMLONLAT lon lat"]
 searches = forms(
     *[f"GEOSEARCH key {center} {shape} order fields" for center in CENTERS for shape in SHAPES],
     *[f"GEOSEARCHSTORE b key {shape} {center} order" for center in CENTERS for shape in SHAPES],
-    "GEOSEARCHSTORE b key BYRADIUS size unit FROMMEMBER name STOREDIST fields", "GEOSEARCH key FROMMEMBER name order order order",
+    "GEOSEARCHSTORE b key BYRADIUS size unit FROMMEMBER name STOREDIST fields",
+    "GEOSEARCH key FROMMEMBER name order order order",
     "GEOSEARCH key BYRADIUS size unit BYBOX size size unit", "GEOSEARCH key BYRADIUS size unit order fields fields",
     "GEORADIUS key lon lat size unit fields order", "GEORADIUS key lon lat size unit order stored",
     "GEORADIUS_RO key lon lat size unit order fields", "GEORADIUS_RO key lon lat size unit stored",

@@ -1,4 +1,4 @@
-"""Malformed input gets the same replies as from redis-server, closes the same connections, and affects no other client."""
+"""Malformed input is answered as by redis-server, closes the same connections, and affects no other client."""
 
 from __future__ import annotations
 

@@ -25,7 +25,8 @@ HEADERS = [
 ]
 RUNS = [b"", b"\x7f\xff" * 2, b"\x7f", b"\x7f\xfe", b"\x7f\xfe\x80", b"\x7f\xfe\x81"]
 commands_on_counts = forms(
-    *["PFADD key elements", "PFADD key many"] * 3, "PFMERGE key keys", "PFMERGE key", "PFCOUNT key", "PFCOUNT keys", "DEL key",
+    *["PFADD key elements", "PFADD key many"] * 3, "PFMERGE key keys", "PFMERGE key", "PFCOUNT key", "PFCOUNT keys",
+    "DEL key",
     "SETRANGE key 0 nothing",  # It returns the length.
     key=key, keys=st.lists(key, min_size=1, max_size=3), elements=elements, many=many, nothing=st.just(b""),
 )  # fmt: skip

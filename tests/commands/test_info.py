@@ -6,13 +6,17 @@ from respkv.commands.server.info import human
 from tests.support.harness import Connection, World
 
 REDIS_FIELDS = (
-    "redis_version redis_mode os arch_bits process_id run_id tcp_port uptime_in_seconds uptime_in_days hz config_file executable "
-    "connected_clients maxclients blocked_clients tracking_clients used_memory used_memory_human used_memory_rss used_memory_peak "
+    "redis_version redis_mode os arch_bits process_id run_id tcp_port uptime_in_seconds "
+    "uptime_in_days hz config_file executable "
+    "connected_clients maxclients blocked_clients tracking_clients used_memory used_memory_human "
+    "used_memory_rss used_memory_peak "
     "maxmemory maxmemory_policy mem_fragmentation_ratio number_of_cached_scripts loading rdb_changes_since_last_save "
     "rdb_bgsave_in_progress rdb_last_save_time rdb_last_bgsave_status aof_enabled aof_rewrite_in_progress "
-    "total_connections_received total_commands_processed instantaneous_ops_per_sec total_net_input_bytes total_net_output_bytes "
+    "total_connections_received total_commands_processed instantaneous_ops_per_sec "
+    "total_net_input_bytes total_net_output_bytes "
     "instantaneous_input_kbps instantaneous_output_kbps rejected_connections expired_keys evicted_keys keyspace_hits "
-    "keyspace_misses pubsub_channels pubsub_patterns total_error_replies total_reads_processed total_writes_processed role "
+    "keyspace_misses pubsub_channels pubsub_patterns total_error_replies "
+    "total_reads_processed total_writes_processed role "
     "connected_slaves master_replid master_repl_offset used_cpu_sys used_cpu_user cluster_enabled "
 )
 

@@ -35,13 +35,15 @@ words: dict[str, st.SearchStrategy[Any]] = {
     ).map(lambda pairs: [word for pair in pairs for word in pair]),
 }
 writes = forms(
-    *["RPUSH key elements", "LPUSH key elements", "LINSERT key side element element"] * 3, "RPUSHX key elements", "LPUSHX key elements",
-    "LPOP key", "RPOP key", "LPOP key count", "RPOP key count", "RPOP key count count", "LSET key place element", "LREM key index element",
-    "LTRIM key index index", "LMOVE key key end end", "RPOPLPUSH key key", "LMPOP numkeys keys end", "LMPOP numkeys keys end options",
+    *["RPUSH key elements", "LPUSH key elements", "LINSERT key side element element"] * 3, "RPUSHX key elements",
+    "LPUSHX key elements", "LPOP key", "RPOP key", "LPOP key count", "RPOP key count", "RPOP key count count",
+    "LSET key place element", "LREM key index element", "LTRIM key index index", "LMOVE key key end end",
+    "RPOPLPUSH key key", "LMPOP numkeys keys end", "LMPOP numkeys keys end options",
     "SET key element", "SADD key element", "DEL key", **words,
 )  # fmt: skip
 reads = forms(
-    "LLEN key", "LRANGE key index index", "LRANGE key 0 -1", "LINDEX key index", "LPOS key element", "LPOS key element options",
+    "LLEN key", "LRANGE key index index", "LRANGE key 0 -1", "LINDEX key index", "LPOS key element",
+    "LPOS key element options",
     "LPOS key element RANK", **words,
 )  # fmt: skip
 

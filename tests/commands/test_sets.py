@@ -33,16 +33,20 @@ limit = st.sampled_from(
 )
 scan_options = st.lists(st.sampled_from([b"COUNT", b"match", b"TYPE", b"100", b"*", b"[1-2]", b"0", b"x"]), max_size=4)
 writes = forms(
-    *["SADD key members"] * 6, "SREM key members", "SMOVE key key member", "SPOP key", "SPOP key count", "SPOP key count count",
-    "SINTERSTORE key keys", "SUNIONSTORE key keys", "SDIFFSTORE key keys", "SET key member", "HSET key member member", "DEL key",
-    key=key, member=member, members=st.lists(member, min_size=1, max_size=4), count=count, keys=st.lists(key, min_size=1, max_size=3),
+    *["SADD key members"] * 6, "SREM key members", "SMOVE key key member", "SPOP key", "SPOP key count",
+    "SPOP key count count", "SINTERSTORE key keys", "SUNIONSTORE key keys", "SDIFFSTORE key keys", "SET key member",
+    "HSET key member member", "DEL key",
+    key=key, member=member, members=st.lists(member, min_size=1, max_size=4),
+    count=count, keys=st.lists(key, min_size=1, max_size=3),
 )  # fmt: skip
 reads = forms(
-    "SISMEMBER key member", "SMISMEMBER key members", "SMEMBERS key", "SCARD key", "SINTER keys", "SUNION keys", "SDIFF keys",
-    "SINTERCARD numkeys keys limit", "SRANDMEMBER key", "SRANDMEMBER key count", "SRANDMEMBER key count count", "HRANDFIELD key",
-    "HRANDFIELD key count", "HRANDFIELD key count WITHVALUES", "HRANDFIELD key count member", "SSCAN key cursor options",
+    "SISMEMBER key member", "SMISMEMBER key members", "SMEMBERS key", "SCARD key", "SINTER keys", "SUNION keys",
+    "SDIFF keys", "SINTERCARD numkeys keys limit", "SRANDMEMBER key", "SRANDMEMBER key count",
+    "SRANDMEMBER key count count", "HRANDFIELD key", "HRANDFIELD key count", "HRANDFIELD key count WITHVALUES",
+    "HRANDFIELD key count member", "SSCAN key cursor options",
     "HSCAN key cursor options",
-    key=key, member=member, members=st.lists(member, min_size=1, max_size=4), count=count, keys=st.lists(key, min_size=1, max_size=3),
+    key=key, member=member, members=st.lists(member, min_size=1, max_size=4),
+    count=count, keys=st.lists(key, min_size=1, max_size=3),
     numkeys=numkeys, limit=limit, cursor=st.sampled_from([b"0", b"", b"x"]), options=scan_options,
 )  # fmt: skip
 UNORDERED = frozenset((b"SMEMBERS", b"SINTER", b"SUNION", b"SDIFF", b"SSCAN", b"HSCAN"))

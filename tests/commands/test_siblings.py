@@ -125,7 +125,8 @@ SCRIPTS = {
         1 DBSIZE -> 0
     """,
     "all commands on strings work": """
-        0 INCR n | INCRBY n 5 | APPEND s ab | SETRANGE s 2 c | GETSET s x | SETNX s y | GET s | STRLEN s -> 1 6 2 3 abc 0 x 1
+        0 INCR n | INCRBY n 5 | APPEND s ab | SETRANGE s 2 c | GETSET s x | SETNX s y | GET s | STRLEN s \
+            -> 1 6 2 3 abc 0 x 1
         0 MSET a 1 b 2 c 3 | MGET a b c -> OK [1 2 3]
         0 MSETNX a 9 z 9 | MSETNX {y}1 9 {y}2 9 | DEL a b nosuch | EXISTS a b c -> 0 1 2 1
         0 SET t v PX 5000 | PERSIST t | PTTL t | GETDEL t | GET t -> OK 1 -1 v nil
@@ -406,7 +407,7 @@ def test_a_replica_that_has_lost_a_copy_writes_as_another_actor() -> None:
 
 
 def test_a_vector_does_not_grow_with_what_happens_to_other_keys(world: World) -> None:
-    """The vector of a key that is written all the time would collect actors, because only idle vectors are shortened."""
+    """Only idle vectors are shortened, so that of a key that is written all the time would collect actors."""
     client = world.connect(0)
     partition = world.nodes[0].store.partition
     keys = {partition(key): key for key in (b"k%d" % number for number in range(60))}

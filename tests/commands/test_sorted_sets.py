@@ -59,18 +59,22 @@ vocabulary: dict[str, Words] = {
     "scan": options("0", "0 MATCH a*", "0 COUNT 1", odd=("0 COUNT 0", "x", "0 TYPE zset")),
 }
 writes = forms(
-    *["ZADD key pairs"] * 6, "ZADD key flags pairs", "ZADD key flags pairs", "ZADD key flags INCR score member", "ZADD key INCR pairs",
-    "ZADD key score member member", "ZINCRBY key score member", "ZINCRBY key score member", "ZREM key members", "ZPOPMIN key",
+    *["ZADD key pairs"] * 6, "ZADD key flags pairs", "ZADD key flags pairs", "ZADD key flags INCR score member",
+    "ZADD key INCR pairs", "ZADD key score member member", "ZINCRBY key score member", "ZINCRBY key score member",
+    "ZREM key members", "ZPOPMIN key",
     "ZPOPMIN key count", "ZPOPMAX key", "ZPOPMAX key count", "ZPOPMIN key count count", "ZMPOP two source key end",
     "ZREMRANGEBYRANK key index index", "ZREMRANGEBYSCORE key bound bound", "ZRANGESTORE key key index index",
-    "ZRANGESTORE key key bound bound BYSCORE rev limit", "ZUNIONSTORE key two source source weights aggregate", "DEL key",
-    "ZINTERSTORE key two source source weights aggregate", "ZDIFFSTORE key two source source", "ZDIFFSTORE key two source source scored",
+    "ZRANGESTORE key key bound bound BYSCORE rev limit", "ZUNIONSTORE key two source source weights aggregate",
+    "DEL key", "ZINTERSTORE key two source source weights aggregate", "ZDIFFSTORE key two source source",
+    "ZDIFFSTORE key two source source scored",
     **vocabulary,
 )  # fmt: skip
 reads = forms(
-    "ZSCORE key member", "ZMSCORE key members", "ZCARD key", "ZRANK key member", "ZREVRANK key member", "ZCOUNT key bound bound",
+    "ZSCORE key member", "ZMSCORE key members", "ZCARD key", "ZRANK key member", "ZREVRANK key member",
+    "ZCOUNT key bound bound",
     "ZRANGE key index index scored", "ZRANGE key index index rev scored", "ZRANGE key index index limit",
-    "ZRANGE key bound bound BYSCORE rev scored limit", "ZREVRANGE key index index scored", "ZREVRANGE key index index rev",
+    "ZRANGE key bound bound BYSCORE rev scored limit", "ZREVRANGE key index index scored",
+    "ZREVRANGE key index index rev",
     "ZRANGEBYSCORE key bound bound scored limit", "ZREVRANGEBYSCORE key bound bound limit scored", "ZSCAN key scan",
     "ZUNION two source source weights aggregate scored",
     "ZINTER two source source weights aggregate scored", "ZDIFF two source source scored",

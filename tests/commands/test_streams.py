@@ -60,12 +60,14 @@ words: dict[str, st.SearchStrategy[Any]] = {
     ),
 }
 writes = forms(
-    *["XADD key new fields"] * 6, "XADD key trim new fields", "XADD s * fields", "XADD s trim * fields", "XDEL key ids", "XTRIM key trim",
+    *["XADD key new fields"] * 6, "XADD key trim new fields", "XADD s * fields", "XADD s trim * fields", "XDEL key ids",
+    "XTRIM key trim",
     "XSETID key late", "XSETID key late state", "SET key x", "DEL key", "DEL key", **words,
 )  # fmt: skip
 reads = forms(
     "XLEN key", "XRANGE key bound bound count", "XREVRANGE key bound bound count", "XRANGE key - +", "XRANGE s - +",
-    "XREAD count STREAMS key 0", "XREAD count block STREAMS a b starts", "XREAD STREAMS a a starts", "XREAD count STREAMS",
+    "XREAD count STREAMS key 0", "XREAD count block STREAMS a b starts", "XREAD STREAMS a a starts",
+    "XREAD count STREAMS",
     "XINFO STREAM key", "XINFO STREAM key full", **words,
 )  # fmt: skip
 
@@ -123,11 +125,13 @@ group_words: dict[str, st.SearchStrategy[Any]] = words | {
 }
 group_writes = forms(
     "EXPIRE key 100", "PERSIST key",
-    *["XADD key new fields"] * 3, "XADD key trim new fields", "XDEL key ids", "XTRIM key trim", "XGROUP CREATE key group start making",
+    *["XADD key new fields"] * 3, "XADD key trim new fields", "XDEL key ids", "XTRIM key trim",
+    "XGROUP CREATE key group start making",
     "XGROUP CREATE key group start MKSTREAM", "XGROUP SETID key group start making", "XGROUP DESTROY key group",
     "XGROUP CREATECONSUMER key group e", "XGROUP DELCONSUMER key group consumer",
     *["XREADGROUP GROUP group consumer reading STREAMS key start_or_new"] * 4, "XREADGROUP GROUP g c STREAMS a b > >",
-    *["XACK key group ids"] * 2, "XCLAIM key group consumer idle ids claiming", "XAUTOCLAIM key group consumer idle start taking",
+    *["XACK key group ids"] * 2, "XCLAIM key group consumer idle ids claiming",
+    "XAUTOCLAIM key group consumer idle start taking",
     "SET b x", "DEL b", **group_words,
 )  # fmt: skip
 group_reads = forms(

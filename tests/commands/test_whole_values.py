@@ -17,11 +17,13 @@ from tests.support.keyspace_alone import Leader
 KEYS = [b"list", b"set", b"zset", b"hash", b"stream", b"string", b"none"]
 key = st.sampled_from(KEYS)
 commands_on_keys = forms(
-    "SET string value", "SADD set value value", "RPUSH list value value", "ZADD zset 1.5 value", "HSET hash value value", "DEL key",
+    "SET string value", "SADD set value value", "RPUSH list value value", "ZADD zset 1.5 value",
+    "HSET hash value value", "DEL key",
     "XADD stream 5-* value value", "XRANGE key - +",
     "XGROUP CREATE stream g 0", "XREADGROUP GROUP g c COUNT 1 STREAMS stream >",
     "RENAME key key", "RENAMENX key key", "COPY key key", "COPY key key copying", "COPY key key REPLACE",
-    "OBJECT REFCOUNT key", "OBJECT FREQ key", "LRANGE key 0 -1", "ZRANGE key 0 -1 WITHSCORES", "HGETALL key", "SMEMBERS key",
+    "OBJECT REFCOUNT key", "OBJECT FREQ key", "LRANGE key 0 -1", "ZRANGE key 0 -1 WITHSCORES", "HGETALL key",
+    "SMEMBERS key",
     key=key, value=st.sampled_from([b"a", b"b", b"c"]),
     copying=options("DB 0", "DB 0 replace", odd=("DB 99", "DB 99 x", "DB x", "DB", "x")),
 )  # fmt: skip

@@ -120,7 +120,10 @@ def test_shared_directives_are_staged_for_the_cluster() -> None:
         (
             ["proto-max-bulk-len", "512mb"],
             "proto-max-bulk-len",
-            "peer-queue-limit 268435456 is below proto-max-bulk-len 536870912: the longest value could not reach a replica",
+            (
+                "peer-queue-limit 268435456 is below proto-max-bulk-len 536870912: "
+                "the longest value could not reach a replica"
+            ),
         ),
         (["handoff-rate-max", "1kb"], "handoff-rate-max", "handoff-rate-min 1048576 is above handoff-rate-max 1024"),
     ],

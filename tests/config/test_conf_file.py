@@ -308,8 +308,10 @@ def comments_in(text: str) -> list[str]:
 
 @given(changed_settings(), changed_settings(), st.booleans())
 def test_the_new_file_gives_the_same_settings_and_keeps_its_comments(
-    before: Settings, settings: Settings, from_reference: bool
-) -> None:  # noqa: FBT001
+    before: Settings,
+    settings: Settings,
+    from_reference: bool,  # noqa: FBT001
+) -> None:
     lines = [line_for(directive.name, directive.words(before.value(directive))) for directive in DIRECTIVES]
     text = CONF.read_text() if from_reference else "# mine\n" + "\n".join(lines)
     written = rewrite(text, settings)

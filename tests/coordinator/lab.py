@@ -4,10 +4,11 @@ A transcript begins with a title. Then come blocks of lines, one turn a line, an
 these turns:
 
     # All N replicas get the write.
-    nodes abcde n=3 r=2 w=2       five nodes, the first is this one; key `k` belongs to a, b and c, key `k2` to c, d and e, and so on
+    nodes abcde n=3 r=2 w=2       five nodes, the first is this one; key `k` belongs to a, b and c,
+                                  key `k2` to c, d and e, and so on
                                   (ring=abced...: the owners of the partitions, in their order)
     view down=b stale=c           b is away, c lacks hinted writes (also: rebuilding= owing= sloppy=no n= r= w= pr= pw=)
-                                  (while partitions move: stage=copy or both, next= replicas in the next set, next-w= its W)
+                                  (while partitions move: stage=copy or both, next= the next replicas, next-w= their W)
     c1 set k v ; c1 get k         plain commands of client c1
     op read k,m r=1               an operation reads
     op write k=v,m=~ w=3          an operation writes (v!99: with an expiry; v@5!99: version 5 gets an expiry)
@@ -481,7 +482,10 @@ class Lab(Bench):
         coordinator = self.coordinator
         coordinator.next_due()
         held = [f"{owner[0]}:{','.join(map(key_name, keys))}" for owner, keys in sorted(self.hints.rows.items())]
-        in_flight = f"reads={len(coordinator.reads)} writes={len(coordinator.writes)} waiting={coordinator.request_stats.waiting_count}"
+        in_flight = (
+            f"reads={len(coordinator.reads)} writes={len(coordinator.writes)} "
+            f"waiting={coordinator.request_stats.waiting_count}"
+        )
         self.out.append(f"{in_flight} hints={' '.join(held) or '-'}")
 
 

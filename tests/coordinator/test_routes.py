@@ -122,8 +122,10 @@ FIELDS = ["usable", "rebuilding", "stale", "forgotten", "hint_holders"]
 
 @given(views(), st.lists(st.tuples(st.sampled_from(FIELDS), views()), min_size=1, max_size=4), st.booleans())
 def test_a_table_that_keeps_former_routes_equals_a_new_one(
-    view: View, changes: list[tuple[str, View]], moves: bool
-) -> None:  # noqa: FBT001 - hypothesis fills it in
+    view: View,
+    changes: list[tuple[str, View]],
+    moves: bool,  # noqa: FBT001 - hypothesis fills it in
+) -> None:
     ring = first_ring([Member(node) for node in NODES], ring_size=64)
     former = None
     for name, other in [("usable", view), *changes]:

@@ -41,26 +41,31 @@ def test_replies_are_those_of_redis(stock: Path, nodes: int, protocol: int) -> N
 
 
 COMMANDS = """
-GET a | GET b | SET a 1 | SET b 1 GET | SETNX a 1 | GETSET a 1 | GETEX a | GETDEL b | APPEND a x | INCR a | STRLEN a | EXISTS a b
-DEL a b | MGET a b | MSET a 1 b 1 | SETRANGE a 0 x | GETRANGE b 0 1 | LCS a b | TYPE a | TTL a | EXPIRE a 1 | PERSIST b | RENAME a b
-RENAMENX b a | COPY a b | COPY b a | DUMP a | RESTORE a 0 x | TOUCH a | OBJECT ENCODING a | MEMORY USAGE a | KEYS * | SCAN 0 | DBSIZE
-RANDOMKEY | SORT a | SORT a STORE b | SORT_RO a | SORT a BY nosort GET # STORE b | WATCH a | UNWATCH | SETBIT a 0 1 | GETBIT a 0
-BITFIELD a | BITFIELD a GET u8 0 | BITFIELD a GET u8 0 SET u8 0 1 | BITFIELD_RO a GET u8 0 | BITOP AND a b | BITOP NOT b a
-BITCOUNT a | BITPOS a 1
-PFADD a x | PFCOUNT a b | PFMERGE a b | PFMERGE b a | GEOADD a 1 1 x | GEODIST a x y | GEOSEARCHSTORE a b FROMMEMBER x BYRADIUS 1 m
-GEORADIUS a 1 1 1 m | GEORADIUS a 1 1 1 m STORE b | GEORADIUSBYMEMBER b x 1 m STOREDIST a | GEOSEARCH a FROMMEMBER x BYRADIUS 1 m
-HSET a f v | HGET a f | HINCRBY a f 1 | HLEN a | HEXISTS a f | HDEL a f | HRANDFIELD a | HSTRLEN a f | LPUSH a x | LPOP a | LRANGE a 0 1
-LLEN b | LMOVE a b LEFT LEFT | LMOVE b a LEFT LEFT | RPOPLPUSH a b | BLPOP a b 1 | BLMPOP 1 2 a b LEFT | LMPOP 1 b LEFT | LSET a 0 x
-SADD a x | SREM a x | SPOP a | SISMEMBER a x | SMISMEMBER a x | SCARD a | SMOVE a b x | SUNION a b | SUNIONSTORE a b | SINTERSTORE b a
-SINTERCARD 2 a b | SMEMBERS a | ZADD a 1 x | ZINCRBY a 1 x | ZSCORE a x | ZCARD a | ZPOPMIN a | BZPOPMAX a b 1 | ZMPOP 1 a MIN
-ZUNIONSTORE a 1 b | ZUNIONSTORE b 2 a b | ZDIFF 2 a b | ZRANGESTORE a b 0 1 | XADD a * f v | XLEN a | XRANGE a - +
-XREAD STREAMS a b 0 0 | XREADGROUP GROUP g c STREAMS a > | XGROUP CREATE a g $ | XACK a g 1-1 | XINFO STREAM a | XCLAIM a g c 0 1-1
-EVAL x 1 a | EVAL x 0 | EVAL_RO x 1 a | FCALL f 2 a b | FCALL_RO f 1 b | SCRIPT LOAD x | SCRIPT EXISTS x | FUNCTION LIST | MULTI | EXEC
-PUBLISH a x | SPUBLISH b x | SUBSCRIBE a b | SSUBSCRIBE a | PSUBSCRIBE a | PSUBSCRIBE a* | PSUBSCRIBE * | UNSUBSCRIBE a
-PUBSUB CHANNELS | CONFIG GET x | CONFIG SET x y | CLIENT ID | CLIENT KILL x | COMMAND COUNT | ACL WHOAMI | ACL LIST | PING | AUTH x
+GET a | GET b | SET a 1 | SET b 1 GET | SETNX a 1 | GETSET a 1 | GETEX a | GETDEL b | APPEND a x | INCR a | STRLEN a
+EXISTS a b | DEL a b | MGET a b | MSET a 1 b 1 | SETRANGE a 0 x | GETRANGE b 0 1 | LCS a b | TYPE a | TTL a | EXPIRE a 1
+PERSIST b | RENAME a b | RENAMENX b a | COPY a b | COPY b a | DUMP a | RESTORE a 0 x | TOUCH a | OBJECT ENCODING a
+MEMORY USAGE a | KEYS * | SCAN 0 | DBSIZE | RANDOMKEY | SORT a | SORT a STORE b | SORT_RO a
+SORT a BY nosort GET # STORE b | WATCH a | UNWATCH | SETBIT a 0 1 | GETBIT a 0 | BITFIELD a | BITFIELD a GET u8 0
+BITFIELD a GET u8 0 SET u8 0 1 | BITFIELD_RO a GET u8 0 | BITOP AND a b | BITOP NOT b a | BITCOUNT a | BITPOS a 1
+PFADD a x | PFCOUNT a b | PFMERGE a b | PFMERGE b a | GEOADD a 1 1 x | GEODIST a x y
+GEOSEARCHSTORE a b FROMMEMBER x BYRADIUS 1 m | GEORADIUS a 1 1 1 m | GEORADIUS a 1 1 1 m STORE b
+GEORADIUSBYMEMBER b x 1 m STOREDIST a | GEOSEARCH a FROMMEMBER x BYRADIUS 1 m | HSET a f v | HGET a f | HINCRBY a f 1
+HLEN a | HEXISTS a f | HDEL a f | HRANDFIELD a | HSTRLEN a f | LPUSH a x | LPOP a | LRANGE a 0 1 | LLEN b
+LMOVE a b LEFT LEFT | LMOVE b a LEFT LEFT | RPOPLPUSH a b | BLPOP a b 1 | BLMPOP 1 2 a b LEFT | LMPOP 1 b LEFT
+LSET a 0 x | SADD a x | SREM a x | SPOP a | SISMEMBER a x | SMISMEMBER a x | SCARD a | SMOVE a b x | SUNION a b
+SUNIONSTORE a b | SINTERSTORE b a | SINTERCARD 2 a b | SMEMBERS a | ZADD a 1 x | ZINCRBY a 1 x | ZSCORE a x | ZCARD a
+ZPOPMIN a | BZPOPMAX a b 1 | ZMPOP 1 a MIN | ZUNIONSTORE a 1 b | ZUNIONSTORE b 2 a b | ZDIFF 2 a b | ZRANGESTORE a b 0 1
+XADD a * f v | XLEN a | XRANGE a - + | XREAD STREAMS a b 0 0 | XREADGROUP GROUP g c STREAMS a > | XGROUP CREATE a g $
+XACK a g 1-1 | XINFO STREAM a | XCLAIM a g c 0 1-1 | EVAL x 1 a | EVAL x 0 | EVAL_RO x 1 a | FCALL f 2 a b
+FCALL_RO f 1 b | SCRIPT LOAD x | SCRIPT EXISTS x | FUNCTION LIST | MULTI | EXEC | PUBLISH a x | SPUBLISH b x
+SUBSCRIBE a b | SSUBSCRIBE a | PSUBSCRIBE a | PSUBSCRIBE a* | PSUBSCRIBE * | UNSUBSCRIBE a | PUBSUB CHANNELS
+CONFIG GET x | CONFIG SET x y | CLIENT ID | CLIENT KILL x | COMMAND COUNT | ACL WHOAMI | ACL LIST | PING | AUTH x
 HELLO | RESET | INFO | FLUSHALL | DEBUG x | SHUTDOWN | SLOWLOG GET
 """
-CATEGORIES = "keyspace read write set list hash string pubsub admin fast slow blocking dangerous connection transaction scripting all"
+CATEGORIES = (
+    "keyspace read write set list hash string pubsub admin fast slow blocking dangerous "
+    "connection transaction scripting all"
+)
 
 
 def one_of(words: str) -> st.SearchStrategy[str]:
@@ -122,8 +127,10 @@ def test_rules_change_no_other_user(rules: list[bytes]) -> None:
 
 CONVERSATIONS = {
     "without a file for them, users are kept by the cluster, not by CONFIG REWRITE": """
-        0 ACL SAVE -> -ERR This Redis instance is not configured to use an ACL file. The cluster keeps its users without one...
-        0 ACL LOAD -> -ERR This Redis instance is not configured to use an ACL file. The cluster keeps its users without one...
+        0 ACL SAVE \
+            -> -ERR This Redis instance is not configured to use an ACL file. The cluster keeps its users without one...
+        0 ACL LOAD \
+            -> -ERR This Redis instance is not configured to use an ACL file. The cluster keeps its users without one...
     """,
     "users and their rights are the same on all nodes": """
         0 ACL SETUSER alice on >p ~a* +@all -@dangerous -> OK
@@ -136,13 +143,19 @@ CONVERSATIONS = {
         0 ACL SETUSER alice on nopass ~a* +@all -del -> OK
         1 AUTH alice x | SET a1 x | SET a2 x | SET a3 x -> OK OK OK OK
         1 EVAL "return redis.call('get', 'a1')" 0 | EVAL "return redis.call('get', 'a2')" 0 -> x x
-        1 EVAL "return redis.call('get', 'b1')" 0 -> -ERR ACL failure in script: No permissions to access a key script: ...
-        1 EVAL "return redis.call('del', KEYS[1])" 1 a1 -> -ERR ACL failure in script: User alice has no permissions to run ...
-        1 EVAL "return redis.call('del', KEYS[1])" 1 a2 -> -ERR ACL failure in script: User alice has no permissions to run ...
-        1 EVAL "return redis.call('del', KEYS[1])" 1 a3 -> -ERR ACL failure in script: User alice has no permissions to run ...
-        1 MULTI | INCR a{t}n | EVAL "return redis.call('del', KEYS[1])" 1 a{t}n | EXEC -> OK QUEUED QUEUED [1 -ERR ACL failure...]
+        1 EVAL "return redis.call('get', 'b1')" 0 \
+            -> -ERR ACL failure in script: No permissions to access a key script: ...
+        1 EVAL "return redis.call('del', KEYS[1])" 1 a1 \
+            -> -ERR ACL failure in script: User alice has no permissions to run ...
+        1 EVAL "return redis.call('del', KEYS[1])" 1 a2 \
+            -> -ERR ACL failure in script: User alice has no permissions to run ...
+        1 EVAL "return redis.call('del', KEYS[1])" 1 a3 \
+            -> -ERR ACL failure in script: User alice has no permissions to run ...
+        1 MULTI | INCR a{t}n | EVAL "return redis.call('del', KEYS[1])" 1 a{t}n | EXEC \
+            -> OK QUEUED QUEUED [1 -ERR ACL failure...]
         1 MULTI | INCR a{t}n | EVAL_RO "return redis.call('get', 'a{t}n')" 1 a{t}n | EXEC -> OK QUEUED QUEUED [2 2]
-        1 MULTI | GET a1 | EVAL "return redis.call('del', KEYS[1])" 1 a2 | EXEC -> OK QUEUED QUEUED [x -ERR ACL failure...]
+        1 MULTI | GET a1 | EVAL "return redis.call('del', KEYS[1])" 1 a2 | EXEC \
+            -> OK QUEUED QUEUED [x -ERR ACL failure...]
         0 EVAL "return redis.call('del', KEYS[1])" 1 a1 | EVAL "return redis.call('del', KEYS[1])" 1 a2 -> 1 1
         0 EVAL "return redis.call('del', KEYS[1])" 1 a3 -> 1
     """,
@@ -254,7 +267,10 @@ def test_the_log_counts_similar_refusals_and_has_a_limit() -> None:
     client.ask("AUTH alice x", "GET b", "GET b", "KEYS *", "GET c", "AUTH bob x", "MULTI", "GET b")
     play(
         world,
-        "0 ACL LOG -> [[...context multi object b ...] [count 1 reason auth ...object AUTH username bob ...] [...object c ...]]",
+        (
+            "0 ACL LOG -> [[...context multi object b ...] [count 1 reason auth ...object AUTH "
+            "username bob ...] [...object c ...]]"
+        ),
     )
     info = admin.ask("INFO stats")
     assert b"acl_access_denied_key:4\r\n" in info
@@ -263,7 +279,8 @@ def test_the_log_counts_similar_refusals_and_has_a_limit() -> None:
     client.ask("DISCARD", "GET b", "GET b")
     play(
         world,
-        "0 ACL LOG -> [[count 2 reason key context toplevel object b username alice age-seconds 0...client-info id=...user=alice..."
+        "0 ACL LOG -> [[count 2 reason key context toplevel object b username alice age-seconds "
+        "0...client-info id=...user=alice..."
         " entry-id 5 timestamp-created ... timestamp-last-updated ...]]",
     )
 

@@ -1,4 +1,4 @@
-"""Scripts that take long: they work on copies of keys whatever happened before, are logged, and do not outlast their clients for long."""
+"""Long scripts always work on copies of keys, are logged, and end soon after their clients have gone."""
 
 from __future__ import annotations
 
@@ -22,7 +22,8 @@ def test_a_long_script_writes_after_flushdb(nodes: int, is_written_again: bool) 
     client = with_slow_scripts(nodes).connect()
     client.ask(*WRITES, "FLUSHDB", *(WRITES if is_written_again else []))
     source = SLOW + (
-        b"return {redis.call('APPEND', KEYS[1], 'x'), redis.call('INCR', KEYS[2]), redis.call('HINCRBY', KEYS[3], 'f', 1), "
+        b"return {redis.call('APPEND', KEYS[1], 'x'), redis.call('INCR', KEYS[2]), "
+        b"redis.call('HINCRBY', KEYS[3], 'f', 1), "
         b"redis.call('RPUSH', KEYS[4], 'b'), redis.call('DEL', KEYS[5]) + 1, redis.call('INCR', '{k}undeclared')}"
     )
     count = 1 + is_written_again

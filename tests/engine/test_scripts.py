@@ -19,7 +19,10 @@ from tests.support.stock import StockConnection, stock_server
 
 COUNT = b"local n = tonumber(redis.call('GET', KEYS[1]) or 0) redis.call('SET', KEYS[1], n + 1) return n + 1"
 """An increment that would lose others if anything ran between its two commands."""
-MOVE = b"redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY', KEYS[2], ARGV[1]) return redis.call('MGET', KEYS[1], KEYS[2])"
+MOVE = (
+    b"redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY', KEYS[2], ARGV[1]) "
+    b"return redis.call('MGET', KEYS[1], KEYS[2])"
+)
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -104,26 +107,34 @@ SCRIPTS = {
         0 GET a -> 1
     """,
     "commands on all keys are refused": """
-        0 EVAL "return redis.call('keys', '*')" 0 -> -ERR KEYS is not allowed from script, because it asks all nodes. Use SCAN first...
+        0 EVAL "return redis.call('keys', '*')" 0 \
+            -> -ERR KEYS is not allowed from script, because it asks all nodes. Use SCAN first...
         0 EVAL "return redis.call('dbsize')" 0 -> -ERR This Redis command is not allowed from script...
-        0 EVAL "return redis.call('xread', 'BLOCK', '0', 'STREAMS', KEYS[1], '$')" 1 s -> -ERR xread command is not allowed with BLOCK...
+        0 EVAL "return redis.call('xread', 'BLOCK', '0', 'STREAMS', KEYS[1], '$')" 1 s \
+            -> -ERR xread command is not allowed with BLOCK...
         0 RPUSH {t}l 1 2 | EVAL "return redis.call('sort', KEYS[1], 'BY', 'w*')" 1 {t}l -> 2 -ERR BY and GET patterns...
-        0 SCRIPT DEBUG YES | SCRIPT DEBUG NO | SCRIPT KILL | FUNCTION KILL -> -ERR there is no debugger... OK -NOTBUSY... -NOTBUSY...
+        0 SCRIPT DEBUG YES | SCRIPT DEBUG NO | SCRIPT KILL | FUNCTION KILL \
+            -> -ERR there is no debugger... OK -NOTBUSY... -NOTBUSY...
     """,
     "a script publishes once, even if it starts again": """
         0 SUBSCRIBE news -> ...
-        1 EVAL "redis.call('get', '{a}b') redis.call('publish', 'news', 'x') return redis.call('incr', KEYS[1])" 1 a -> 1
+        1 EVAL "redis.call('get', '{a}b') redis.call('publish', 'news', 'x') return redis.call('incr', KEYS[1])" 1 a \
+            -> 1
         1 EVAL "return redis.call('publish', 'news', 'y')" 0 -> 1
         1 MULTI | INCR a | PUBLISH news z | EXEC -> OK QUEUED QUEUED [2 1]
         1 EVAL "redis.call('publish', 'news', 'x') return redis.call('incr', 'a')" 0 -> 3
-        1 EVAL_RO "return redis.call('publish', 'news', 'x')" 0 -> -ERR Write commands are not allowed from read-only scripts...
+        1 EVAL_RO "return redis.call('publish', 'news', 'x')" 0 \
+            -> -ERR Write commands are not allowed from read-only scripts...
     """,
     "a script that uses an undeclared key after a write writes once": """
-        0 EVAL "redis.call('incr', KEYS[1]) redis.call('incr', '{a}b') return redis.call('mget', KEYS[1], '{a}b')" 1 a -> [1 1]
-        1 EVAL "redis.call('incr', KEYS[1]) redis.call('incr', '{a}b') return redis.call('mget', KEYS[1], '{a}b')" 1 a -> [2 2]
+        0 EVAL "redis.call('incr', KEYS[1]) redis.call('incr', '{a}b') return redis.call('mget', KEYS[1], '{a}b')" 1 a \
+            -> [1 1]
+        1 EVAL "redis.call('incr', KEYS[1]) redis.call('incr', '{a}b') return redis.call('mget', KEYS[1], '{a}b')" 1 a \
+            -> [2 2]
     """,
     "a script may invent a new key each time it starts again": """
-        0 EVAL "local n = redis.call('time') return {redis.call('incr', KEYS[1]), redis.call('incr', '{a}' .. n[1] .. n[2])}" 1 a -> [1 1]
+        0 EVAL "local n = redis.call('time') \
+            return {redis.call('incr', KEYS[1]), redis.call('incr', '{a}' .. n[1] .. n[2])}" 1 a -> [1 1]
     """,
     "a script gives waiting clients what it has pushed": """
         0 EVAL "return redis.call('rpush', '{q}2', 'x')" 1 {q}1 -> 1
@@ -327,7 +338,10 @@ def test_a_long_script_starts_again_if_a_plain_write_has_changed_its_key() -> No
 def test_a_long_script_may_invent_a_new_key_each_time_it_runs() -> None:
     """It ran ten times, and ended with an error."""
     client = with_slow_scripts(3).connect()
-    source = b"for _ = 1, 200 do redis.call('GET', KEYS[1]) end return redis.call('INCR', KEYS[1] .. table.concat(redis.call('TIME')))"
+    source = (
+        b"for _ = 1, 200 do redis.call('GET', KEYS[1]) end return redis.call('INCR', "
+        b"KEYS[1] .. table.concat(redis.call('TIME')))"
+    )
     assert client.ask([b"EVAL", source, b"1", b"{k}"]) == b":1\r\n"
 
 
@@ -343,7 +357,10 @@ def test_a_long_script_in_a_transaction_is_ended() -> None:
 def test_no_command_overtakes_a_long_script() -> None:
     """It was sent to the leader at once, which the script had left."""
     client = with_slow_scripts(3).connect()
-    source = b"redis.call('GET', '{o}other') for _ = 1, 200 do redis.call('GET', KEYS[1]) end redis.call('SET', KEYS[1], 100)"
+    source = (
+        b"redis.call('GET', '{o}other') for _ = 1, 200 do redis.call('GET', KEYS[1]) "
+        b"end redis.call('SET', KEYS[1], 100)"
+    )
     client.post([b"EVAL", source, b"1", b"{o}k"], "INCR {o}k")
     assert decoded(client.replies(2)) == [None, 101]
 

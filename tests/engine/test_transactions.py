@@ -17,9 +17,12 @@ INSIDE = (
 )
 SCRIPTS = {
     "commands keep their order for each key": f"""
-        0 DEL a b | MULTI | {INSIDE} | EXEC -> ... [OK 2 2 OK -ERR value is not an integer or out of range 2 xy 1 0 OK [1 2]]
-        1 DEL a b | MULTI | {INSIDE} | EXEC -> ... [OK 2 2 OK -ERR value is not an integer or out of range 2 xy 1 0 OK [1 2]]
-        0 SET a 1 | MULTI | INCR a | EXEC | GET a | MULTI | SET a 9 | EXEC | GET a | PING -> OK OK QUEUED [2] 2 OK QUEUED [OK] 9 PONG
+        0 DEL a b | MULTI | {INSIDE} | EXEC \
+            -> ... [OK 2 2 OK -ERR value is not an integer or out of range 2 xy 1 0 OK [1 2]]
+        1 DEL a b | MULTI | {INSIDE} | EXEC \
+            -> ... [OK 2 2 OK -ERR value is not an integer or out of range 2 xy 1 0 OK [1 2]]
+        0 SET a 1 | MULTI | INCR a | EXEC | GET a | MULTI | SET a 9 | EXEC | GET a | PING \
+            -> OK OK QUEUED [2] 2 OK QUEUED [OK] 9 PONG
     """,
     "an abandoned transaction does not affect the next one": """
         0 MULTI | NOSUCH | DISCARD | MULTI | PING | EXEC -> ... [PONG]

@@ -288,7 +288,7 @@ def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_s
 
 
 def test_commands_run_at_once_after_one_that_has_waited() -> None:
-    """A write that needed no other node made all later ones on its partition wait, until a command read something there."""
+    """A write that needed no other node made later ones on its partition wait, until a command read there."""
     lab = Lab("abc", n="1", r="1", w="1")
     executor, key = lab.executor, wire_key("k")
 

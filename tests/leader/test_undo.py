@@ -14,9 +14,10 @@ from tests.support.keyspace_alone import Leader, contents
 KEYS = (b"a", b"b")
 many = " ".join(f"{number} {number}" for number in range(12))
 commands = forms(
-    "SET key x", "SET key 5", "DEL key", "INCR key", "EXPIRE key 100", "PERSIST key", "RENAME a b", f"HSET key {many}", "HSET key 3 x",
-    "HINCRBY key 3 2", "HDEL key 1 2 3 4 5 6 7 8 9 10", f"SADD key {many}", "SADD key x", "SREM key 3 x", "SUNIONSTORE key a b",
-    f"ZADD key {many}", "ZADD key 7 x", "ZINCRBY key 2 3", "ZPOPMIN key 3", f"RPUSH key {many}", "LPUSH key x", "LPOP key 2",
+    "SET key x", "SET key 5", "DEL key", "INCR key", "EXPIRE key 100", "PERSIST key", "RENAME a b", f"HSET key {many}",
+    "HSET key 3 x", "HINCRBY key 3 2", "HDEL key 1 2 3 4 5 6 7 8 9 10", f"SADD key {many}", "SADD key x",
+    "SREM key 3 x", "SUNIONSTORE key a b", f"ZADD key {many}", "ZADD key 7 x", "ZINCRBY key 2 3", "ZPOPMIN key 3",
+    f"RPUSH key {many}", "LPUSH key x", "LPOP key 2",
     "RPOP key 30", "LINSERT key BEFORE 3 y", "LTRIM key 2 5", "XADD key * f v", "XADD key MAXLEN 1 * f v",
     "XGROUP CREATE key g 0", key=st.sampled_from(KEYS),
 )  # fmt: skip

@@ -227,7 +227,7 @@ def test_commands_after_a_silence_run_in_order(world: FaultyWorld) -> None:
 
 
 def test_testimony_does_not_become_recent_while_its_call_waits(world: FaultyWorld) -> None:
-    """An acknowledgement that arrived behind a call made it look recent, so SETNX replaced a value that was written meanwhile."""
+    """An acknowledgement behind a request made it look recent, so SETNX replaced a value written meanwhile."""
     node, replicas = world.nodes[PRIMARY], {world.addresses[index].node for index in (LEFT, PRIMARY, RIGHT)}
     by_partition = {node.store.partition(key.encode()): key for key in world.keys("k", 100)}
     keys = [

@@ -1,4 +1,4 @@
-"""Clients that send long pipelines and read late: they cost a limited amount of memory, and get all replies once they read."""
+"""Clients that send long pipelines and read late take limited memory, and get all replies once they read."""
 
 from __future__ import annotations
 

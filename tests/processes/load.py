@@ -172,7 +172,7 @@ class Load(Clients[Writer]):
         return max(writer.slowest_s for writer in self.clients)
 
     def wrong_in(self, values: dict[bytes, list[object]]) -> list[str]:
-        """Return the keys whose replicas differ, or hold a refused write or one older than the last acknowledged one."""
+        """Return the keys whose replicas differ, hold a refused write, or lack the last acknowledged one."""
         problems = []
         for writer in self.clients:
             for key, acknowledged in writer.acknowledged.items():
@@ -184,7 +184,8 @@ class Load(Clients[Writer]):
                 )
                 if too_old or invented or len(set(numbers)) > 1:
                     problems.append(
-                        f"{key!r}: replicas hold {numbers}, acknowledged is {acknowledged}, last tried {writer.attempted[key]}"
+                        f"{key!r}: replicas hold {numbers}, acknowledged is {acknowledged}, "
+                        f"last tried {writer.attempted[key]}"
                     )
         return problems
 

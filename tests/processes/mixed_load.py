@@ -161,7 +161,7 @@ class MixedLoad(Clients[MixedClient]):
         self.wait_more(50)
 
     def results(self):
-        """Return the numbers that each counter has returned, and how often each element was taken from a list or the stream."""
+        """Return the replies of each counter, and how often each element was taken from a list or the stream."""
         numbers, taken = defaultdict(list), Counter()
         for entry in self.entries:
             match entry.words[0], entry.reply:

@@ -67,7 +67,7 @@ def test_settings_survive_restarts_and_reach_nodes_that_were_down(tmp_path: Path
 
 
 def test_a_read_does_not_overtake_the_write_before_it(cluster: Cluster) -> None:
-    """With R=1 and W=1, a client writes through one replica and reads through another, which has the write in its socket by then."""
+    """With R=1 and W=1, a client writes to one replica and reads from another, whose socket holds the write."""
     assert cluster[0].ask("CONFIG", "SET", "read-quorum", "one", "write-quorum", "one") == b"OK"
     writer, reader, _ = cluster.preference_list(b"k")[:3]
     with writer.connect() as writing, reader.connect() as reading:

@@ -81,7 +81,7 @@ def wait_in_step(cluster: Cluster, keys: list[bytes]) -> None:
 
 
 class Merged(NamedTuple):
-    """What two sides do with a key `k` without seeing each other, the right one later, and what a command replies afterwards."""
+    """What the two sides of a cut do with the key `k`, the right one later, and what a command replies afterwards."""
 
     before: str
     left: str

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.cluster
 
 
 def command_in_both_files(name: str, *, folder: Path) -> list[str]:
-    """Return the words of a command, which reads its configuration from a folder, and stays on the loopback interface."""
+    """Return the words of a command that reads its configuration from a folder and stays on loopback."""
     found = []
     for file in ("compose.yaml", "kubernetes.yaml"):
         (line,) = re.findall(rf"{name},? --[^]\n]*", (ROOT / "conf" / file).read_text())
@@ -69,8 +69,12 @@ def test_the_exporter_waits_for_the_nodes_and_serves_only_their_figures(tmp_path
         words = [*command_in_both_files("metrics", folder=tmp_path), "-p", str(node.port), "--listen", "0"]
         command = [sys.executable, "-m", "respkv", *words]
         with subprocess.Popen(
-            command, cwd=ROOT, stdout=subprocess.PIPE, text=True, preexec_fn=dying_with(os.getpid())
-        ) as exporter:  # noqa: PLW1509
+            command,
+            cwd=ROOT,
+            stdout=subprocess.PIPE,
+            text=True,
+            preexec_fn=dying_with(os.getpid()),  # noqa: PLW1509
+        ) as exporter:
             try:
                 assert exporter.stdout is not None
                 place = urlsplit(exporter.stdout.readline().strip()).netloc

@@ -187,7 +187,10 @@ def test_tables_that_vanish_stop_the_node(tmp_path: Path) -> None:
 
 def test_maxclients_is_half_of_the_open_files_that_are_allowed(tmp_path: Path) -> None:
     node = lone_node(tmp_path)
-    limited = "import resource, sys; resource.setrlimit(resource.RLIMIT_NOFILE, (512, 512)); from respkv.server.main import run_server; "
+    limited = (
+        "import resource, sys; resource.setrlimit(resource.RLIMIT_NOFILE, (512, 512)); "
+        "from respkv.server.main import run_server; "
+    )
     node.entry = (sys.executable, "-c", limited + "sys.exit(run_server(sys.argv[1:]))")
     node.start()
     try:

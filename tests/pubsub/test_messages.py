@@ -104,7 +104,10 @@ def test_events_of_keys_reach_subscribers_of_any_node_once_their_changes_can_be_
     listener.ask("PSUBSCRIBE __key*")
     play(
         world,
-        "1 CONFIG SET notify-keyspace-events EKA | CONFIG GET notify-keyspace-events -> OK [notify-keyspace-events AKE]",
+        (
+            "1 CONFIG SET notify-keyspace-events EKA | CONFIG GET notify-keyspace-events -> "
+            "OK [notify-keyspace-events AKE]"
+        ),
     )
     play(world, "2 CONFIG SET notify-keyspace-events q -> ...Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")
     world.run(1)

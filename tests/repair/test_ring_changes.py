@@ -51,7 +51,7 @@ def held(node: Node) -> dict[bytes, bytes]:
 
 
 def check(world: World, n: int, count: int) -> None:
-    """Each key and each tombstone is on exactly the first N nodes of its preference list, and every node can read it."""
+    """Each key and tombstone is on exactly the first N nodes of its preference list, and all nodes can read it."""
     copies = {node.me: held(node) for node in world.nodes}
     table, store = world.nodes[0].coordinator.table, world.nodes[0].store
     for number in range(count):

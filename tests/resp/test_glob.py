@@ -11,7 +11,7 @@ from respkv.resp.glob import PATTERN_BYTES_MAX, PATTERNS_KEPT, _segments, matche
 
 
 def class_allows(pattern: bytes, byte: int) -> tuple[bool, bytes]:
-    """Return whether the class at the start of `pattern`, without its `[`, allows the byte, and what follows the class."""
+    """Return whether the class that starts `pattern`, without its `[`, allows the byte, and the rest of the pattern."""
     inverted = pattern.startswith(b"^")
     pattern = pattern.removeprefix(b"^")
     found = False

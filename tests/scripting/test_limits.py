@@ -53,7 +53,8 @@ def test_endless_script_is_stopped(machine: Machine, script: str) -> None:
         b"return ('x'):rep(1e9)",
         # Calls of Python need memory, too.
         b"local t = {} pcall(function() while true do t[#t + 1] = {} end end)"
-        b" for _ = 1, 100 do pcall(redis.call, 'echo', {}) pcall(redis.sha1hex, t) pcall(struct.pack, 'd', 1) end return ('x'):rep(1e9)",
+        b" for _ = 1, 100 do pcall(redis.call, 'echo', {})"
+        b" pcall(redis.sha1hex, t) pcall(struct.pack, 'd', 1) end return ('x'):rep(1e9)",
     ],
 )
 def test_script_without_memory_fails(machine: Machine, script: bytes) -> None:

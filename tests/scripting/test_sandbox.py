@@ -116,7 +116,9 @@ def test_libraries_hold_no_python_objects(machine: Machine) -> None:
                     end
                 end
             end
-            for _, name in ipairs({'bit', 'cjson', 'cmsgpack', 'coroutine', 'redis', 'struct'}) do search(respkv[name], name) end
+            for _, name in ipairs({'bit', 'cjson', 'cmsgpack', 'coroutine', 'redis', 'struct'}) do
+                search(respkv[name], name)
+            end
             for _, name in ipairs({'math', 'string', 'table'}) do search(_G[name], name) end
             return table.concat(found, ' ')
         end)()"""

@@ -1,4 +1,4 @@
-"""`appendfsync always`: what waits for the log is told when it is durable, whether or not its own turn has logged anything."""
+"""With `appendfsync always`, a waiter is woken once the log is durable, even if its own turn logged nothing."""
 
 from __future__ import annotations
 

@@ -79,7 +79,9 @@ SCENES: dict[str, Callable[[], None]] = {
     "lowest ballot wins": test_ring_paxos.test_a_proposer_that_restarts_does_not_use_its_ballots_again,
     "majority of the next ring": test_ring_changes.test_a_minority_changes_nothing_and_goes_on_serving,
     "newcomer read uncompared": test_ring_changes.test_new_replicas_are_not_read_before_they_were_compared,
-    "newer version ignored": test_rare_orders.test_a_later_write_wins_although_its_coordinator_has_not_heard_of_a_fast_clock,
+    (
+        "newer version ignored"
+    ): test_rare_orders.test_a_later_write_wins_although_its_coordinator_has_not_heard_of_a_fast_clock,
     "no fence": test_rings.test_replicas_refuse_writes_by_an_older_ring,
     "old comparisons count": rare_rings.test_the_replica_that_remains_is_compared_anew_before_it_is_read_alone,
     "old copies taken back": rare_rings.test_a_node_that_gets_its_partitions_back_brings_back_no_deleted_keys,
@@ -93,7 +95,9 @@ SCENES: dict[str, Callable[[], None]] = {
     ),
     "reaped while moving": test_rare_orders.test_tombstones_stay_while_partitions_move,
     "rebuilt unjudged": test_absences.test_nobody_is_marked_while_another_replica_lacks_data,
-    "replica removes expired elements": test_rare_orders.test_a_replica_that_hears_late_of_persist_still_has_the_elements,
+    (
+        "replica removes expired elements"
+    ): test_rare_orders.test_a_replica_that_hears_late_of_persist_still_has_the_elements,
     "reply before what it saw": test_rare_orders.test_a_reply_tells_of_no_element_that_lacks_its_quorum,
     "reservations left behind": partial(
         test_handover.test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader, "stops"
@@ -107,7 +111,9 @@ SCENES: dict[str, Callable[[], None]] = {
     "stopping leader overlaps": test_handover.test_the_new_leader_waits_for_a_command_that_the_stopping_one_has_begun,
     "sync lies": test_rare_orders.test_with_appendfsync_always_a_write_survives_a_power_cut_right_after_its_reply,
     "stranger is a witness": test_rare_orders.test_a_node_without_a_copy_is_no_witness,
-    "witness not compared": test_rare_orders.test_a_replica_that_passes_a_command_on_saves_the_question_if_it_holds_the_same,
+    (
+        "witness not compared"
+    ): test_rare_orders.test_a_replica_that_passes_a_command_on_saves_the_question_if_it_holds_the_same,
     "witness never too old": test_rare_orders.test_what_a_replica_has_told_grows_old_on_a_slow_link,
     "votes forgotten": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "write answered early": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,

@@ -341,7 +341,7 @@ def test_only_one_of_two_nodes_that_operators_name_at_the_same_time_is_rebuilt()
 
 
 def test_no_live_node_is_rebuilt_while_there_are_hints() -> None:
-    """Two stand-ins set aside what they had acknowledged for others, and then the only replica that had the write did so."""
+    """Two fallbacks set aside what they had acknowledged, and then so did the only replica with the write."""
     scene = Scene(nodes=5, directives={**FIVE, "sloppy-quorum": "yes", "anti-entropy-interval": "0"})
     first, *full = scene.world.primaries(b"k")
     for process in full:

@@ -162,7 +162,7 @@ def test_an_overdue_exchange_waits_for_gossip_about_hints() -> None:
 
 @pytest.mark.parametrize("flapping_s", [0.3, 1.5])
 def test_an_exchange_waits_for_hints_but_not_for_ever(flapping_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A pair that was long overdue did not wait for hints at all, and each return of a flapping node began the wait again."""
+    """A pair that was long overdue did not wait for hints, and each return of a flapping node restarted the wait."""
     monkeypatch.setattr(anti_entropy, "HINTS_PATIENCE_S", 3.0)
     scene = Scene(nodes=3, directives={**RARELY, "anti-entropy-interval": "5", "sloppy-quorum": "no"})
     holder, peer, starter = sorted(range(3), key=lambda index: scene.process(index).me)

@@ -28,7 +28,7 @@ BLOCKING = (
 
 
 class Caller:
-    """A client that sends a request whenever the last one is answered, and goes to the next node if its connection is closed."""
+    """A client that sends one request after another, and goes to the next node if its connection is closed."""
 
     def __init__(self, load, index):
         self.load = load

@@ -102,7 +102,7 @@ def test_a_pipeline_of_long_elements_is_written_in_parts(monkeypatch: pytest.Mon
 
 
 def far_behind(monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int = 3, **directives: str) -> tuple[Scene, str]:
-    """Return a cluster with a node that has just returned and needs many seconds to get a list, and the key, which node 0 leads."""
+    """Return a cluster in which a node that is just back needs seconds to get a list, and its key, led by node 0."""
     monkeypatch.setattr(sections, "CELLS_MAX", 4)
     monkeypatch.setattr("respkv.datatypes.comparison.ENTRIES_PER_DELTA", 4)
     monkeypatch.setattr("respkv.repair.collection_sync.RANGES_PER_CALL", 1)

@@ -55,7 +55,7 @@ def test_a_founder_without_its_disk_is_replaced_by_a_new_node_at_its_address(nod
 
 
 def test_a_new_member_that_loses_its_disk_at_once_is_replaced_after_a_restart() -> None:
-    """The other node had not saved its address yet, so it did not know that the next one at this address replaces it."""
+    """The other node had not saved its address yet, so it did not know that the next one there replaces it."""
     scene = Scene(nodes=2, newcomers=1, directives=STRICT)
     scene.world.grow()
     first, second = scene.world.processes

@@ -55,7 +55,7 @@ def test_power_cut_takes_nothing_from_a_node_that_was_just_rebuilt(appendfsync: 
 
 
 def test_an_emptied_node_without_other_replicas_counts_only_with_the_ring_of_the_others() -> None:
-    """It had nothing to copy, so it answered by the ring with which the cluster was founded until it heard of the present one."""
+    """It had nothing to copy, so it answered by the cluster's first ring until it heard of the present one."""
     scene = Scene(nodes=5, directives={"replication-factor": "1"})
     assert scene.ask(0, f"RESPKV LEAVE {scene.process(4).me}") == [b"OK"]
     scene.wait_for_rest()

@@ -173,7 +173,10 @@ def test_tables_that_a_running_node_found_damaged_are_rebuilt(path: Path) -> Non
     node = Node(path)
     assert node.damages == [
         "the tables are damaged: Corruption: somewhere",
-        "404 rows were saved, 0 partitions lost some; the old tables are kept in tables.damaged-1 until you delete them",
+        (
+            "404 rows were saved, 0 partitions lost some; "
+            "the old tables are kept in tables.damaged-1 until you delete them"
+        ),
     ]
     assert len(node.keys()) == 403
     assert not node.is_complete

@@ -20,7 +20,7 @@ def decoded(replies: bytes) -> list[Any]:
 
 
 def without_times(reply: bytes) -> bytes:
-    """Leave out times, how Redis stores a stream, and what redis-server 7.0 counts differently: consumers and deleted entries."""
+    """Leave out times, Redis's layout of a stream, and what 7.0 counts differently: consumers and deleted entries."""
     older = rb"|\r\nconsumers|\r\nlag|\r\nentries-read" if redis_version() < "7.2" else b""
     return re.sub(rb"(\r\n\$1\r\n[cd]|\r\nradix-tree-[a-z]+%b)\r\n(:-?\d+|\$-1|_)" % older, rb"\1", reply)
 

@@ -1,4 +1,4 @@
-"""Prints what a release declares in its code: flags, environment variables, routes, and JSON fields that only rare states show.
+"""Prints what a release declares in its code: flags, environment variables, routes, and rare JSON fields.
 
 `offers` runs this file as a program with the package of any release, so it may rely only on what that release has.
 """

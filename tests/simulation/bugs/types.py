@@ -184,7 +184,7 @@ def fold_is_an_ordinary_write() -> list[Patch]:
 
 @bug("replica removes expired elements", directives=SLOPPY, skew_ms=1500.0, **BUSY)
 def replica_removes_expired() -> list[Patch]:
-    """Each replica removes the elements of an expired collection by itself, although its leader may have changed the expiry."""
+    """Each replica empties an expired collection by itself, although the leader may have changed the expiry."""
     expire_keys = Store.expire_keys
 
     def remove(self: Store, keys: list[bytes], now_ms: int) -> list[bytes]:
@@ -217,7 +217,7 @@ def replica_removes_expired() -> list[Patch]:
     factors=(),
 )
 def late_entries_skipped() -> list[Patch]:
-    """A consumer group goes on after the last ID that it was given, and never gets entries from the other side of a cut."""
+    """A consumer group goes on after its last ID, and never gets entries from the other side of a cut."""
     return [(Group, "note_late", lambda self: None)]
 
 
