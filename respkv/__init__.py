@@ -1,23 +1,26 @@
 """A server cluster that speaks the Redis protocol and keeps its data the way Amazon's Dynamo does.
 
-Imports go down only. Rooms on one line do not import each other.
+Imports go down only. Packages on one line do not import each other.
 
 `cli` | `simulation`     the command line | a whole cluster under virtual time, with faults
 `server`                 the process: sockets, disk, signals
 `migration`              opening the directories of earlier formats
-`node`                   the synchronous object: turns, client sessions, dispatch, timers
+`node`                   the synchronous object: turns, clients, peers, membership, upkeep
 `commands`               the handlers of commands
 `engine`                 what a command is, who may run it, and how it reaches its keys
 `leader`                 runs the commands of a partition in order
 `repair` | `pubsub`      making copies equal again | messages to subscribers
 `coordinator`            quorums: reads and writes
-`cluster`                the ring, shared settings, gossip, failure detection
+`cluster`                the ring, the shared config, gossip, failure detection
 `storage`                commit log, memory, tables, hints
-`datatypes` | `scripting`     hashes, sets, sorted sets, lists and counters in memory | Lua
-`versions` | `resp` | `transport` | `placement`     clocks and merging | the protocol | frames between nodes | slots and who holds them
+`datatypes` | `scripting`
+                         hashes, sets, sorted sets, lists, streams and counters in memory | Lua
+`versions` | `resp` | `transport` | `placement`
+                         clocks and merging | the protocol | frames between nodes | slots and who holds them
 `config`                 directives
 `formats`                the numbers of the formats of data and messages
 `errors` | `ids` | `metrics` | `compilation`
+                         errors with their replies | ids of nodes and actors | counters and histograms | mypyc
 """
 
 from __future__ import annotations

@@ -31,33 +31,34 @@ _HOT_BY_PACKAGE: Final = {
     "placement": "slots",
     "versions": "clock policy records",
     "resp": "numbers budget replies pipeline writer reader",
-    "scripting": "machine",
     "transport": "codec bounds frames packets steps turn",
     "datatypes": "causal_context cells sections ranking names parts collection folding packed validity",
+    "scripting": "machine",
     "storage": "log_format log timetables key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes store load_queue tables",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
-    "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "coordinator": "routes tallies batches request_stats rpc comparisons deadlines fallbacks replica reads writes "
     "actor operations read_repairs coordinator",
-    "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers internal_names",
+    "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",
+    "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers internal_names",
     "engine": "spec client context forwarding catching_up",
-    "commands.strings": "counters basic",
-    "commands.shared": "elements expiry options",
+    "engine.plans": "script_thread script",
     "commands": "hashes lists sets",
     "commands.keys": "basic",
     "commands.scripting": "scripts",
+    "commands.shared": "elements expiry options",
     "commands.sorted_sets": "basic",
-    "engine.plans": "script_thread script",
-    "node": "turns wiring node",
-    "node.upkeep": "expiry eviction persistence cron",
+    "commands.strings": "counters basic",
     "node.clients": "schedule redirects command_stats session transaction dispatch admission",
-    "node.peers": "late_calls rpc_server frame_handlers",
     "node.membership": "topology clock_watch",
+    "node.peers": "late_calls rpc_server frame_handlers",
+    "node.upkeep": "expiry eviction persistence cron",
+    "node": "turns wiring node",
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",
 }
+"""From the lowest layer up. The server must import the last module, because `describe` looks at it."""
 HOT: Final = (
     "respkv.metrics",
     *(f"respkv.{package}.{name}" for package, names in _HOT_BY_PACKAGE.items() for name in names.split()),
@@ -85,7 +86,11 @@ class OnAllCores(build_ext):
     def build_extensions(self):
         compile_files = self.compiler.compile
         with ThreadPoolExecutor(min(len(os.sched_getaffinity(0)), 4)) as pool:
-            self.compiler.compile = lambda files, **options: sum(pool.map(lambda file: compile_files([file], **options), files), [])
+
+            def compile_each(files, **options):
+                return sum(pool.map(lambda file: compile_files([file], **options), files), [])
+
+            self.compiler.compile = compile_each
             super().build_extensions()
 
 

@@ -1,6 +1,6 @@
 """Which nodes exist, which of them are up, and the settings that they share. Pure.
 
-`state`       the ring and the shared settings, and how they reach the other nodes
+`state`       the ring and the shared config, and how they reach the other nodes
 `ring_paxos`  how a majority of the nodes that hold partitions chooses the next ring
 `upgrades`    switches the cluster to a newer format once all members can read it
 `saved_file`  a small file that is replaced as a whole, and who waits for it

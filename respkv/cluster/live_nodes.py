@@ -15,7 +15,7 @@ from respkv.storage.hints import HintBook
 
 
 class LiveNodes:
-    """Combines open links with what membership and the cluster's value say about each node."""
+    """Combines open links with what membership and the shared config say about each node."""
 
     def __init__(self, *, membership: Membership, cluster: ClusterState, hints: HintBook) -> None:
         """`hints` are those of this node."""
@@ -46,7 +46,7 @@ class LiveNodes:
         return 2 * len(self.usable() & voters) > len(voters)
 
     def why_ring_is_stuck(self) -> str:
-        """Return why the ring cannot change, and what an operator can do about it, or nothing if enough voters are up."""
+        """Return why the ring cannot change and what an operator can do, or nothing if enough voters are up."""
         voters = self._cluster.ring.voters
         # Others are only late, or were not heard yet because this node has just started. Nobody should give them up.
         away = {node for node in voters if self._membership.state_of(node) is MemberState.DOWN}
@@ -54,8 +54,8 @@ class LiveNodes:
             return ""
         names = " ".join(sorted(node[:8] for node in away))
         return (
-            f"{len(away)} of the {len(voters)} nodes that choose the ring are away, so no node can join or leave. Start them. "
-            f"If they are lost for ever, with all that only they had: respkv recover --without {names}"
+            f"{len(away)} of the {len(voters)} nodes that choose the ring are away, so no node can join or leave. "
+            f"Start them. If they are lost for ever, with all that only they had: respkv recover --without {names}"
         )
 
     def lacks_data(self, node: NodeId) -> bool:
@@ -76,7 +76,10 @@ class LiveNodes:
         return not (count == "0" and epoch.isdecimal() and int(epoch) >= ring.members[ring.places[node]].since)
 
     def behind(self) -> frozenset[NodeId]:
-        """Return the members that are known to lack writes: hints wait for them, or they got none and have not been repaired since."""
+        """Return the members that are known to lack writes.
+
+        Hints wait for them, or they got none and have not been repaired since.
+        """
         members = self._cluster.members
         told = [text for node in self.usable() if (text := self._membership.application_value(node, published.BEHIND))]
         return frozenset(self.hints_outstanding()).union(
@@ -84,7 +87,10 @@ class LiveNodes:
         )
 
     def are_in_step(self, nodes: Sequence[NodeId]) -> bool:
-        """Return whether some replicas should differ only by writes on their way: none is behind, or was away since they were compared."""
+        """Return whether some replicas should differ only by writes on their way.
+
+        That is so if none of them is behind, and none was away since they were compared.
+        """
         told = [self._membership.application_value(node, published.UNCOMPARED) for node in nodes]
         return self.behind().isdisjoint(nodes) and not any(
             published.names(text, node) for text in told for node in nodes

@@ -207,7 +207,7 @@ class Liveness:
         )
 
     def up(self) -> frozenset[NodeId]:
-        """Return the nodes that take requests: this one, and those that were heard, are not DOWN and have an open link."""
+        """Return this node, and those that were heard, are not DOWN and have an open link. They take requests."""
         return frozenset([self._me, *(node for node, peer in self.peers.items() if peer.is_reachable())])
 
     def prompt(self) -> frozenset[NodeId]:

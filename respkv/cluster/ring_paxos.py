@@ -2,8 +2,10 @@
 
 Which ring follows the present one is decided once, by the two rounds of Paxos (Lamport, "Paxos Made Simple", 2001):
 
-    promise   The proposer asks the voters to accept no lower ballot. They answer with the ring that they have accepted, if any.
-    accept    It asks them to accept its ring. If any voter has accepted one, it proposes the one with the highest ballot instead.
+    promise   The proposer asks the voters to accept no lower ballot. They answer with the ring that they have
+              accepted, if any.
+    accept    It asks them to accept its ring. If any voter has accepted one, it proposes the one with the highest
+              ballot instead.
 
 Rule 1: the voters are those of the present ring.
 Rule 2: a voter answers once its vote is on the disk.
@@ -57,7 +59,7 @@ class Votes(msgspec.Struct, frozen=True, array_like=True):
     ring: bytes = b""
 
 
-class Question(msgspec.Struct, array_like=True):
+class Proposal(msgspec.Struct, array_like=True):
     """A proposer asks for a promise, or if it names a ring, to accept that."""
 
     epoch: int
@@ -67,7 +69,7 @@ class Question(msgspec.Struct, array_like=True):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode_question = codec.decoder(Question)
+_decode_proposal = codec.decoder(Proposal)
 _decode_votes = codec.decoder(Votes)
 
 
@@ -99,19 +101,19 @@ class RingPaxos:
     # --- Voting.
 
     def serve(self, request: RpcRequest) -> None:
-        """The call "ring-vote": answer with the votes of this node, after it has followed the question if it can."""
-        question = _decode_question(request.argument)
+        """Answer with the votes of this node, after it has followed the proposal if it can."""
+        proposal = _decode_proposal(request.argument)
         votes, cluster = self.votes, self._cluster
-        if question.epoch != cluster.ring.epoch + 1 or not cluster.is_founded:
+        if proposal.epoch != cluster.ring.epoch + 1 or not cluster.is_founded:
             request.answer(b"-ERR this node knows another ring, or none\r\n")
             return
-        if votes.epoch != question.epoch:
-            votes = Votes(votes.disk, question.epoch)
-        if question.ballot >= votes.promised:
-            votes = msgspec.structs.replace(votes, promised=question.ballot)
-            if question.ring:
-                _check_ring(question.ring, present=cluster.ring)
-                votes = msgspec.structs.replace(votes, accepted=question.ballot, ring=question.ring)
+        if votes.epoch != proposal.epoch:
+            votes = Votes(votes.disk, proposal.epoch)
+        if proposal.ballot >= votes.promised:
+            votes = msgspec.structs.replace(votes, promised=proposal.ballot)
+            if proposal.ring:
+                _check_ring(proposal.ring, present=cluster.ring)
+                votes = msgspec.structs.replace(votes, accepted=proposal.ballot, ring=proposal.ring)
             self._voted_at = cluster.turn.now
         if votes != self.votes:
             self.votes = votes
@@ -147,19 +149,19 @@ class RingPaxos:
                 # Another proposer has finished it.
                 return OK
             if cluster.ring is not present or not _can_follow(wanted, present):
-                msg = f"the ring is now of epoch {cluster.ring.epoch}, and this change was meant for an earlier one; look again"
-                raise RingChangedError(msg)
+                msg = f"the ring is now of epoch {cluster.ring.epoch}, and this change was meant for an earlier one"
+                raise RingChangedError(f"{msg}; look again")
             self._highest += 1
             ballot = (self._highest, cluster.actor.hex())
             asked = [node for node in cluster.live_peers() if node in voters]
             if len(asked) < needed or cluster.turn.now >= give_up_at:
                 break
-            promises = yield from self._ask(asked, Question(epoch, ballot))
+            promises = yield from self._ask(asked, Proposal(epoch, ballot))
             if _count(promises, ballot) >= needed:
                 ring = max(promises.values(), key=lambda votes: votes.accepted).ring
                 if not ring:
                     ring = proposed = wanted.with_disks({node: votes.disk for node, votes in promises.items()}).encoded
-                if _count((yield from self._ask(asked, Question(epoch, ballot, ring))), ballot) >= needed:
+                if _count((yield from self._ask(asked, Proposal(epoch, ballot, ring))), ballot) >= needed:
                     chosen = decode_ring(ring)
                     if cluster.ring.epoch < chosen.epoch:
                         cluster.use_chosen(chosen)
@@ -170,24 +172,25 @@ class RingPaxos:
         if proposed:
             raise QuorumTimeoutError("too few nodes have answered; the change may still be carried out")
         raise NoQuorumError(
-            f"{needed} of the {len(voters)} nodes that choose the ring have to answer, and fewer do; nothing was changed"
+            f"{needed} of the {len(voters)} nodes that choose the ring have to answer, and fewer do; "
+            "nothing was changed"
         )
 
-    def _ask(self, voters: Sequence[NodeId], question: Question) -> Generator[Rpc, Any, dict[NodeId, Votes]]:
+    def _ask(self, voters: Sequence[NodeId], proposal: Proposal) -> Generator[Rpc, Any, dict[NodeId, Votes]]:
         """Ask some voters. Returns the votes of those whose directory the ring knows."""
         disks = {member.node: member.disk for member in self._cluster.ring.members}
         # Operators wait for the two rounds of an attempt, and get an error after about twice the timeout of other
         # commands.
         turn, usual_s = self._cluster.turn, self._cluster.settings.request_timeout / 2000
         asked_at = turn.now
-        answers = yield Rpc(voters, CALL, _encode(question), min(usual_s * self._patience, ANSWER_S_MAX), _decode_votes)
+        answers = yield Rpc(voters, CALL, _encode(proposal), min(usual_s * self._patience, ANSWER_S_MAX), _decode_votes)
         if None in answers.values():
             self._patience = min(2 * self._patience, PATIENCE_MAX)
         elif turn.now - asked_at < usual_s / 2:
             # Only after quick answers. Otherwise the second round with far voters would always time out.
             self._patience = 1
         found = {
-            node: votes for node, votes in answers.items() if isinstance(votes, Votes) and votes.epoch == question.epoch
+            node: votes for node, votes in answers.items() if isinstance(votes, Votes) and votes.epoch == proposal.epoch
         }
         self._highest = max(self._highest, *(votes.promised[0] for votes in found.values()), 0)
         return {node: votes for node, votes in found.items() if disks.get(node) in {"", votes.disk}}
@@ -202,7 +205,7 @@ class RingPaxos:
 
 
 def _count(votes: Mapping[NodeId, Votes], ballot: Ballot) -> int:
-    """Return how many voters have followed a question."""
+    """Return how many voters have followed a proposal."""
     return sum(vote.promised == ballot for vote in votes.values())
 
 

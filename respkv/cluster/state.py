@@ -1,6 +1,6 @@
-"""The ring and the shared settings as this node knows them, and how they reach the other nodes. Pure.
+"""The ring and the shared config as this node knows them, and how they reach the other nodes. Pure.
 
-Rule 1: a value is merged and saved before it is confirmed.
+Rule 1: a shared config is merged and saved before it is confirmed.
 Rule 2: while quorums change, the stricter one of the old and the new quorum applies on all nodes.
 Rule 3: a fresh node, which belongs to no cluster yet, follows the first one that it meets. Any other node stays in its
 cluster.
@@ -92,7 +92,7 @@ class ClusterState:
         self.votes_file = SavedFile(VOTES_FILE, save)
         self._files = {file.name: file for file in (self._config_file, self._ring_file, self.votes_file)}
         self._sent_at: dict[tuple[int, NodeId], float] = {}
-        """When the value or the ring was last sent to a peer, by the kind of section."""
+        """When the shared config or the ring was last sent to a peer, by the kind of message."""
         self.was_removed = False
         """Whether the others removed this node from the ring while it was away, and have not added it again."""
         self.has_old_copies = self.is_founded and ring.is_outsider(me)
@@ -125,10 +125,10 @@ class ClusterState:
         """
         return next((node for node in self.live_peers() if node in self.ring.voters), None) == self.me
 
-    # --- the shared value
+    # --- the shared config
 
     def adopt(self, config: SharedConfig) -> bool:
-        """Merge a value into the present one, and return whether that changed it."""
+        """Merge a shared config into the present one, and return whether that changed it."""
         merged = shared_config.merge(self.config, config)
         if merged == self.config:
             return False
@@ -146,14 +146,14 @@ class ClusterState:
             self._files[name].saved()
 
     def _may_send(self, kind: int, peer: NodeId) -> bool:
-        """Return whether to send the value or the ring to a peer now: at most ten times a second."""
+        """Return whether to send the shared config or the ring to a peer now: at most ten times a second."""
         is_due = self.turn.now - self._sent_at.get((kind, peer), -1.0) >= 0.1
         if is_due:
             self._sent_at[kind, peer] = self.turn.now
         return is_due
 
     def on_other_config(self, peer: NodeId) -> None:
-        """Send the shared value to a peer whose frames carry another mark."""
+        """Send the shared config to a peer whose frames carry another hash of it."""
         if self._may_send(frames.SHARED_CONFIG, peer):
             self.turn.post(peer, frames.SHARED_CONFIG, 0, shared_config.encode(self.config))
 
@@ -166,7 +166,7 @@ class ClusterState:
                 )
 
     def serve_config(self, request: RpcRequest) -> None:
-        """Serve the call "value": merge a value, and answer once it is saved."""
+        """Merge a shared config, and answer once it is saved."""
         self.adopt(self._read(request.argument))
         self._config_file.when_saved(lambda: request.answer(OK))
 
@@ -179,10 +179,10 @@ class ClusterState:
         return config
 
     def spread(self, change: Callable[[SharedConfig], SharedConfig], *, needs_cluster: bool = True) -> Steps:
-        """Change the value and send it to all live nodes.
+        """Change the shared config and send it to all live nodes.
 
         Return OK, or an error that names the nodes that did not confirm it. A node without a cluster waits until it has
-        one: the value of the cluster would replace what it changes.
+        one: the config of the cluster would replace what it changes.
         """
         if needs_cluster and not self.is_founded:
             deadline = self.turn.now + self.settings.request_timeout / 1000

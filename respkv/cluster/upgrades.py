@@ -198,7 +198,7 @@ class Upgrades:
         raise (RingChangedError if set(failed.values()) == {_OTHER_RING} else ClientError)(problem)
 
     def serve(self, request: RpcRequest) -> None:
-        """Serve the call "format": mark the directory for the ring after the present one, and answer once that is saved."""
+        """Mark the directory for the ring after the present one, and answer once that is saved."""
         (epoch, number), cluster = _decode(request.argument), self._cluster
         if number > self.newest:
             raise ClientError(f"this node reads formats up to {self.newest}")

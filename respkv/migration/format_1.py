@@ -1,13 +1,14 @@
-"""Format 1, and how its ring and its shared value become those of format 2. Pure.
+"""Format 1, and how its ring and its shared config become those of format 2. Pure.
 
 The commit log, the tables, the records and the hints have the same bytes in both formats. Only small files differ:
 
-    ring            [epoch, [[node id, zone], ...], [owner of each partition]] in msgpack. It never changed after the founding.
-                    The replicas of a partition were the first N different owners from that partition on
-    cluster-value   as in format 2 up to the transition, then the change of N in progress, then the marks for rebuilding.
-                    A node that only ever used the values of its configuration has no such file
+    ring            [epoch, [[node id, zone], ...], [owner of each partition]] in msgpack. It never changed after the
+                    founding. The replicas of a partition were the first N different owners from that partition on
+    cluster-value   as in format 2 up to the transition, then the change of N in progress, then the marks for
+                    rebuilding. A node that only ever used the values of its configuration has no such file
     resized         this node's progress in a change of N
-    node-id         the SHA1 of "host:cluster port". The addresses were not saved, because `cluster-nodes` named all members
+    node-id         the SHA1 of "host:cluster port". The addresses were not saved, because `cluster-nodes` named all
+                    members
 
 Rule: Each node converts its files alone, and format 2 assumes that rings of one epoch are equal. But the replicas
 depend on N, and a node that was down may know an older N. So the epoch says how far a node's N can be trusted, and the
@@ -39,7 +40,7 @@ PREPARING, SWITCHED = 1, 2
 old replicas had all data. From SWITCHED on, the new ones had."""
 
 DOUBTFUL_EPOCH = 1
-"""This node may have missed a whole change of N: the others did not wait for it, or it has lost its shared value."""
+"""This node may have missed a whole change of N: the others did not wait for it, or it has lost its shared config."""
 USUAL_EPOCH = 2
 SWITCHED_EPOCH = 3
 """Another node may have stopped while PREPARING, with the old N."""
@@ -71,7 +72,7 @@ class Resize(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
 
 
 class OldValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """The shared value of format 1."""
+    """The shared config of format 1."""
 
     stamp: int
     actor: bytes
@@ -87,7 +88,7 @@ NO_VALUE = OldValue(0, bytes(ACTOR_BYTES), {}, 0, (), None, {})
 
 
 def decode(content: bytes, kind: type[T]) -> T | None:
-    """Read a ring or a value. Returns None if it is not of format 1."""
+    """Read a ring or a shared config. Returns None if it is not of format 1."""
     try:
         return msgspec.msgpack.decode(content, type=kind)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
@@ -95,7 +96,7 @@ def decode(content: bytes, kind: type[T]) -> T | None:
 
 
 def convert_value(old: OldValue, configured: Settings, *, given: Collection[str]) -> SharedConfig:
-    """Return the value that was in force. `given` names the directives of the configuration.
+    """Return the shared config that was in force. `given` names the directives of the configuration.
 
     Directives that each node had for itself, such as `proto-max-bulk-len`, get this node's values.
     """
@@ -104,13 +105,13 @@ def convert_value(old: OldValue, configured: Settings, *, given: Collection[str]
     value = SharedConfig(
         old.stamp, old.actor, from_file.settings | saved, old.flush_floor, old.transition, old.rebuilds
     )
-    # Until the first CONFIG SET or FLUSHALL, the configuration competed with the saved value.
+    # Until the first CONFIG SET or FLUSHALL, the configuration competed with the saved config.
     defaults = {name: text for name, text in _CHANGED_DEFAULTS.items() if name not in given and name in saved}
     return shared_config.merge(value, msgspec.structs.replace(from_file, settings=from_file.settings | defaults))
 
 
 def node_settings(old: OldValue) -> dict[str, str]:
-    """Return the directives that the old value set for all nodes, and whose successors each node has for itself."""
+    """Return the directives that the old config set for all nodes, and whose successors each node has for itself."""
     return {name: text for name, text in legacy.translate(old.settings).items() if name not in _SHARED_NAMES}
 
 

@@ -2,7 +2,7 @@
 
 Rule 1: Each step replaces or deletes one small file atomically, and the content of a file tells its format. So the next
 start goes on where a migration was interrupted. The log and the tables are not touched.
-Rule 2: The ring is replaced before the shared value, because converting it needs the old value. The steps before it
+Rule 2: The ring is replaced before the shared config, because converting it needs the old config. The steps before it
 only add files that format 1 ignores. From the ring on, format 1 refuses the directory.
 Rule 3: The file that names the format comes last. `node.startup` writes it, as for any directory that lacks it.
 """
@@ -94,7 +94,7 @@ def _convert(
 
 
 def _doubt_ring_if_marked(directory: DataDirectory) -> None:
-    """Let the ring of the other nodes win if this one is marked for rebuilding, because changes of N did not wait for it.
+    """Let the others' ring win if this node is marked for rebuilding, because changes of N did not wait for it.
 
     A node that was away learns of its mark after the migration, and then starts again.
     """

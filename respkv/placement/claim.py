@@ -43,7 +43,7 @@ Sets = Sequence[tuple[int, ...]]
 
 
 def find_zone_limit(nodes: Sequence[Candidate], replica_count: int) -> int:
-    """Return how many replicas of a partition a zone may hold: the smallest number that leaves room for all replicas."""
+    """Return how many replicas of a partition a zone may hold: the smallest number with which all fit."""
     zone_sizes = Counter(node.zone for node in nodes)
     for limit in range(1, replica_count):
         if sum(min(limit, size) for size in zone_sizes.values()) >= replica_count:
@@ -157,7 +157,7 @@ class Plan:
         return crowded or (replicas if len(replicas) > self._replica_count else [])
 
     def _surplus(self, giver: int, taker: int) -> int:
-        """Return how many partitions to hand over at once: some of what could be, so that other givers have their turn."""
+        """Return how many partitions to hand over at once: not all, so that other givers have their turn."""
         spare = len(self._held[giver]) - self._least[giver]
         room = self._most[taker] - len(self._held[taker])
         return max(min(spare, room) // BATCH_SHARE, 1)
@@ -185,7 +185,7 @@ class Plan:
         return self._find_cheapest_chain(givers, takers)
 
     def _find_cheapest_chain(self, givers: list[int], takers: list[int]) -> list[int]:
-        """Return the chain that adds the fewest copies, and the shortest one of these, by the Bellman-Ford algorithm."""
+        """Return the chain that adds the fewest copies, and the shortest one of these (Bellman-Ford)."""
         if not takers:
             return []
         best = {place: (0, 1, [place]) for place in givers}  # How to reach each node: copies, length and chain.
@@ -209,7 +209,7 @@ class Plan:
         return offers if self._zone_of.get(giver) == zone else offers - self._full[zone]
 
     def _cheapest(self, giver: int, taker: int) -> tuple[int, set[int]]:
-        """Return the fewest copies that it adds if one node hands a partition to another one, and the partitions for which this is so.
+        """Return the fewest copies that handing over a partition adds, and the partitions for which this is so.
 
         The taker needs a copy unless it held the partition before. The giver saves a copy if it did not hold it before.
         """

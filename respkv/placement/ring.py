@@ -182,7 +182,10 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return [(self.placements[partitions[0]], partitions) for partitions in groups.values()]
 
     def _place(self, replicas: ReplicaSet, added: ReplicaSet, next_size: int) -> Placement:
-        """Return the placement of partitions that get more replicas, before `next_size` of all are left. 0: they do not move."""
+        """Return the placement of partitions that get more replicas, before `next_size` of all are left.
+
+        A `next_size` of 0 means that they do not move.
+        """
         present = self.names(replicas)
         if not next_size:
             return Placement(present, present, present, (len(present),))
@@ -192,7 +195,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return Placement(present, stored, stored, (len(present), next_size))
 
     def preference_list(self, partition: int) -> tuple[NodeId, ...]:
-        """Return the replicas of a partition, and then the nodes that can stand in for them (Dynamo section 4.3).
+        """Return the replicas of a partition, and then their fallbacks (Dynamo section 4.3).
 
         These are the owners of the following partitions. So the load of a failed node is spread over all others.
         """

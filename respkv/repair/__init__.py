@@ -8,7 +8,7 @@ Hints (Dynamo section 4.6):
 Comparing replicas by hash trees:
 `anti_entropy`     decides with which replica to compare, and when.
 `exchange`         compares two replicas: the node that starts, and the one that answers. `differences` finds the keys.
-`collection_sync`  makes two copies of a large collection equal. Everything in this room uses it for those.
+`collection_sync`  makes two copies of a large collection equal. The others use it for such keys.
 
 Moving partitions to other nodes:
 `ring_changes`  decides when partitions move, and when each stage of a move begins.
@@ -21,8 +21,10 @@ Refilling a node:
 `downtime`            marks nodes that were away for too long, so that they are rebuilt.
 
 Deleting tombstones:
-`reaper`  deletes them once all replicas have them; `tombstones` explains when that is safe. `reap_messages` has its calls.
-`calm`    counts the time in which all members are up, for which tombstones wait.
+`reaper`         deletes them once all replicas have them.
+`reap_messages`  has the RPCs of the reaper.
+`tombstones`     decides what may be deleted, and explains when that is safe.
+`calm`           counts the time in which all members are up, for which tombstones wait.
 
 Shortening collections:
 `shortening`  removes what former leaders have left in collections that are still in use.

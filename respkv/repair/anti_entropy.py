@@ -339,8 +339,8 @@ class AntiEntropy:
             _add_up(self._progress, figures)
             self._end_request(peer, exchange.failure)
         if figures.keys_given or figures.keys_repaired:
-            text = f"compared data with {peer[:8]}: sent {figures.keys_given} records that it lacked, received {figures.keys_repaired}"
-            turn.events.append(("notice", text))
+            text = f"sent {figures.keys_given} records that it lacked, received {figures.keys_repaired}"
+            turn.events.append(("notice", f"compared data with {peer[:8]}: {text}"))
 
     def completed_with(self, peer: NodeId, epoch: int) -> None:
         self.completed_at_ms[peer] = self._local.turn.wall_ms
@@ -384,7 +384,7 @@ class AntiEntropy:
     # --- requests of operators
 
     def repair(self, call: RpcRequest) -> None:
-        """Answer the call "repair": queue exchanges with the other replicas, and return the progress."""
+        """Queue exchanges with the other replicas, and return the progress."""
         request = _decode_request(call.argument)
         if self._progress.pairs_done >= self._progress.pairs:
             self._progress = Progress()

@@ -33,7 +33,7 @@ from respkv.transport.turn import Turn
 PIECE_BYTES: Final = 256 * 1024
 """The upper limit of a piece of work, unless a single record is longer."""
 ROW_COST_BYTES: Final = 400
-"""Copying or deleting a row takes as much processor time as sending so many bytes, beside those of the row."""
+"""Copying or deleting a row takes as much processor time as sending so many bytes, in addition to those of the row."""
 PAUSE_RATIO, PAUSE_S_MAX = 4, 0.005
 PROMPT_S = 0.02
 """A node that takes longer to answer is busy with its clients."""
@@ -272,7 +272,7 @@ class PeerBackoffs(Backoff):
     def ask(
         self, nodes: Sequence[NodeId], name: str, argument: bytes, decode: Callable[[bytes], Any] = bytes
     ) -> Generator[Rpc, Any, Mapping[NodeId, Any]]:
-        """Make a call with the present timeout, and double it if a node did not answer in time.
+        """Make an RPC with the present timeout, and double it if a node did not answer in time.
 
         A link that breaks earlier also leaves a node without an answer (None), but does not show that the node is slow.
         """

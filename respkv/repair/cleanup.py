@@ -61,7 +61,10 @@ _decode_indices = codec.decoder(list[int])
 
 
 def may_be_reaped(record: bytes, *, held: bytes, below: bytes) -> bool:
-    """Return whether a record has a write that may have been deleted, given the record that a replica holds and its reaped stamp."""
+    """Return whether a record has a write that may have been deleted.
+
+    `held` is the record that a replica holds, and `below` is its reaped stamp.
+    """
     if held and is_plain(held) and is_plain(record):
         # Only a later version replaces the one that is held, and a deletion of that version would have replaced it as
         # well.
@@ -247,7 +250,7 @@ class Cleanup:
         return {"lacking": self._serve_lacking, "keep": self._serve_keep}
 
     def _serve_lacking(self, request: RpcRequest) -> None:
-        """The call "lacking": return the indices of the listed versions that this node should be sent."""
+        """Return the indices of the listed versions that this node should be sent."""
         listing, local = _decode_listing(request.argument), self._local
         if not all(local.replica.holds[local.store.partition(key)] for key in listing.keys):
             request.answer(b"-ERR this node does not hold these keys\r\n")
@@ -271,7 +274,7 @@ class Cleanup:
         return found
 
     def _serve_keep(self, request: RpcRequest) -> None:
-        """The call "keep": take records of partitions that this node holds."""
+        """Take records of partitions that this node holds."""
         local = self._local
         pairs = decode_pairs(request.argument, wall_ms=local.turn.wall_ms)
         replica, partition = local.replica, local.store.partition

@@ -3,18 +3,18 @@
 Pure. Replica A has found that its copy is not the same as that of replica B:
 
     large          a key, and whether B may lack data      ->  what B has seen of it
-    large-ranges   ranges in which the copies may differ   ->  digests of their parts, or the cells of ranges with only a few
-    keep           the deltas that B lacks (see `partition_transfer`)
+    large-ranges   ranges in which the copies may differ   ->  digests of their parts, or their cells if these are few
+    keep           the deltas that B lacks
     large-equal    what A has seen                             B raises its floor, now that it has everything below
 
-`datatypes.comparison` finds the differences. B keeps its copy as it was at the first call until nobody has asked for a
+`datatypes.comparison` finds the differences. B keeps its copy as it was at the first RPC until nobody has asked for a
 while.
 
 Usually the node that has more gives it to the other one. In two cases it lets the other one take instead:
 
     large-take   a key   ->  +OK, once the other node has taken and logged all that it lacked
 
-A stand-in would have to read the owner's whole collection only to compare it with its fragment. And what one command
+A fallback would have to read the owner's whole collection only to compare it with its fragment. And what one command
 has written is one delta, which may be too long for a frame, while a node that takes reads it range by range.
 """
 
@@ -55,7 +55,7 @@ TAKE: Final = "large-take"
 UNKNOWN_CALL: Final = b"-ERR unknown call\r\n"
 """What nodes of an earlier release answer."""
 TAKE_S: Final = 600.0
-"""How long a node may take for one collection. If it dies, the broken link ends the call earlier."""
+"""How long a node may take for one collection. If it dies, the broken link ends the RPC earlier."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _NOTHING: Final = _encode(({}, []))
 
@@ -114,7 +114,7 @@ def sync_collection(
     """Take over what a peer has of a large collection, and give it what it lacks.
 
     Returns whether both have the same now. Without `gives`, this node only takes. A peer that is being rebuilt refuses,
-    unless it `may_lack_data`. Raises AlignmentFailedError if this node could not even take everything by the time
+    unless it `may_lack_data`. Raises SyncFailedError if this node could not even take everything by the time
     `until`. It takes nothing before it has compared all.
     """
     ask = partial(_ask, local, peer, until)
@@ -241,7 +241,7 @@ def _raise_floor(local: LocalNode, key: bytes, other: Collection) -> None:
 
 
 class CollectionSyncs:
-    """The alignments that hints and leaders ask for. Only one repair of a key runs with each peer."""
+    """The syncs that hints and leaders ask for. Only one repair of a key runs with each peer."""
 
     def __init__(self, local: LocalNode) -> None:
         self._local = local
@@ -261,7 +261,7 @@ class CollectionSyncs:
             return False
 
     def repair(self, peer: NodeId, key: bytes, then: Callable[[bool], None] = lambda _: None) -> None:
-        """Align a key with a peer in the background. `then` is told whether the peer has all that this node has now."""
+        """Sync a key with a peer in the background. `then` is told whether the peer has all that this node has now."""
         if (peer, key) in self._repairing:
             then(False)
             return
@@ -276,7 +276,7 @@ class CollectionSyncs:
         local = self._local
         partition = local.store.partition(key)
         if peer not in local.table.stored(partition):
-            # Stand-ins keep only what they were sent for others.
+            # Fallbacks keep only what they were sent for others.
             yield from self.sync_collection(peer, key, gives=False)
             return b""
         is_replica = local.replica.holds[partition]

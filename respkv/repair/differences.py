@@ -1,6 +1,6 @@
 """Find the keys of which two replicas hold different versions. Pure.
 
-Replica A starts an exchange, and replica B answers its calls:
+Replica A starts an exchange, and replica B answers its RPCs:
 
     tree-roots    the digest of A's roots    ->  B's roots, or nothing if they have the same digest
     tree-leaves   partitions that differ     ->  their leaves

@@ -33,7 +33,7 @@ STEP_MAX_S = 5.0
 SAVE_S = 60.0
 LOST_S = 60.0
 DISPLACED_S = 10.0
-"""How long a member that was told to leave has to be away before it is lost, and the same if another one has its
+"""How long a member that was told to leave has to be away before it is lost, and how long if another one has its
 address. Until then it may just be restarting, perhaps at another address."""
 
 
@@ -114,8 +114,8 @@ class Downtime:
         for member, seconds in sorted(self._away_s.items()):
             if limit and seconds > limit and member not in marked and not self._rebuild.objection(member):
                 self._is_marking = True
-                text = f"node {member[:8]} has been away for longer than max-downtime, so it will be rebuilt when it returns"
-                self._local.turn.events.append(("warning", text))
+                text = f"node {member[:8]} has been away for longer than max-downtime"
+                self._local.turn.events.append(("warning", f"{text}, so it will be rebuilt when it returns"))
                 self._local.operations.start(self._local.cluster.mark(member), on_done=self._marked)
                 return
 
@@ -139,7 +139,7 @@ class Downtime:
         )
 
     def serve_mark(self, request: RpcRequest) -> None:
-        """The call "mark". Raises ClientError if acknowledged writes could be lost."""
+        """The RPC "mark". Raises ClientError if acknowledged writes could be lost."""
         member = request.argument.decode("ascii", "replace")
         if member not in self._local.cluster.members:
             msg = "a mark for a node that is no member"

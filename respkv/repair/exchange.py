@@ -1,6 +1,6 @@
-"""Compare this node with another replica, and bring both to the same state. Pure. `differences` describes the calls.
+"""Compare this node with another replica, and bring both to the same state. Pure. `differences` describes the RPCs.
 
-Rule 1: a call covers many partitions, leaves or keys, but is worked off in small steps. After each call the exchange
+Rule 1: an RPC covers many partitions, leaves or keys, but is worked off in small steps. After each RPC the exchange
 rests as long as the pace demands.
 Rule 2: a node that lacks data does not take part, and neither does one with another ring. One that stores no writes,
 because its disk is nearly full, only gives.
@@ -60,7 +60,7 @@ KEY_COST_BYTES = 32
 SILENCE_S = 2.0
 """An exchange in which the other node asks nothing for so long has ended."""
 FOLLOW_S = 1.0
-"""How long a call for roots waits until the trees are up to date. Then the other node has to ask again."""
+"""How long an RPC for roots waits until the trees are up to date. Then the other node has to ask again."""
 KEYS_PER_LISTING_MAX = 1000
 LISTING_S = 2.0
 """Leaves that take longer to read are sent in several answers."""
@@ -341,7 +341,7 @@ class ExchangeServer:
     ) -> None:
         """`is_busy_for` tells whether this node has started an exchange that goes first.
 
-        `figures` counts what the calls repair. `on_complete` is called with the other node, and with the epoch of the
+        `figures` counts what the RPCs repair. `on_complete` is called with the other node, and with the epoch of the
         ring when the exchange began.
         """
         self._local = local

@@ -38,7 +38,7 @@ BATCH_KEYS_FIRST = 32
 """The first batch is small, because the size of records that are on disk is not known before they are loaded."""
 BATCH_BYTES_MAX = 256 * 1024
 ANSWER_S = 2.0
-"""The timeout of a batch, beside the time that a long record takes (`transfer_s`)."""
+"""The timeout of a batch, in addition to the time that a long record takes (`transfer_s`)."""
 REST_AFTER_FAILURE_S = 1.0
 UNANSWERED_MAX = 16
 """How many batches are remembered for late acknowledgements."""
@@ -264,7 +264,7 @@ class Handoff:
     # --- answers
 
     def on_ack(self, peer: NodeId, sequences: list[int]) -> None:
-        """Take note that a node has logged what it was sent under these sequence numbers, if they are batches of hints."""
+        """Note that a node has logged the batches with these sequence numbers. Other numbers are ignored."""
         flow = self._flows.get(peer)
         if flow is None or not flow.sent:
             return
@@ -308,7 +308,7 @@ class Handoff:
             return True
         if batch.may_be_outdated:
             return False
-        # The copy of a stand-in goes with its last hint. That hint has to deliver exactly this copy, which may hold a
+        # The copy of a fallback goes with its last hint. That hint has to deliver exactly this copy, which may hold a
         # write that this node took while it was still a replica.
         is_kept = self._is_replica(self._me, key)
         return is_kept or any(key in rows for other, rows in self._hints.rows.items() if other != owner)

@@ -43,8 +43,8 @@ CHANGES_PER_STEP = 200
 CHANGES_PER_READ = 500
 """How many changes the trees take in to check a leaf that is read anyway. It takes half a millisecond."""
 CHANGES_PER_CHECK = 5000
-"""The same if the leaf is read in order to be checked. It must be more than a turn of full load brings, or the tree
-never catches up."""
+"""How many they take in if the leaf is read in order to be checked. It must be more than a turn of full load brings, or
+the tree never catches up."""
 ROWS_MIN = 16
 ROWS_MAX = 500
 COST_PER_STEP = 100

@@ -84,15 +84,14 @@ class Moving:
         return ring.stage != BOTH or self._has_compared(ring)
 
     def _has_compared(self, ring: Ring) -> bool:
-        """Return whether this node was compared with enough of the present replicas of each partition that moves to it, or stays on it."""
+        """Return whether this node was compared with enough present replicas of each partition that it will hold."""
         local = self._local
         me = ring.places.get(local.me)
         live = {
             ring.places[node] for node in local.live.usable() if node in ring.places and not local.live.lacks_data(node)
         }
-        compared = {ring.places[node] for node in self._anti_entropy.compared_in(ring.epoch) if node in ring.places} | {
-            me
-        }
+        peers = self._anti_entropy.compared_in(ring.epoch)
+        compared = {me, *(ring.places[node] for node in peers if node in ring.places)}
         needed = sources_needed(local.coordinator.quorum)
         lost = {ring.places[node] for node in local.live.lost if node in ring.places}
         groups = {frozenset(present) - lost for present, following in ring.transfers if me in following}

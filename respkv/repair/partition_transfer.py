@@ -38,7 +38,7 @@ from respkv.versions.records import is_identity
 PIECE_ROWS = 150
 """How many rows an answer has at most. That takes one to two milliseconds on both sides."""
 SPARING_ROWS = 40
-"""The same while there are clients. Their requests wait behind a piece."""
+"""How many it has while there are clients. Their requests wait behind a piece."""
 PARTITIONS_PER_CALL = 256
 ANSWER_S = 5.0
 RETRY_S = 0.1
@@ -48,7 +48,7 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Wanted(msgspec.Struct, array_like=True):
-    """The argument of the call "rows"."""
+    """The argument of the RPC "rows"."""
 
     epoch: int
     cluster: bytes
@@ -58,7 +58,7 @@ class Wanted(msgspec.Struct, array_like=True):
 
 
 class Piece(msgspec.Struct, array_like=True):
-    """The answer to a call "rows"."""
+    """The answer to an RPC "rows"."""
 
     pairs: list[bytes]
     done: int
@@ -110,7 +110,7 @@ class PartitionTransfer:
         has failed."""
         self.keys_total = 0
         self.is_over = False
-        """Set by the owner to cancel the copying."""
+        """Set by the owner to cancel the transfer."""
 
     def tick(self) -> bool:
         """Every 0.1 s or so: start to read from sources that can be reached. Return whether everything is copied."""
@@ -218,7 +218,7 @@ class PartitionTransfer:
 
 
 class TransferServer:
-    """Serves the call "rows"."""
+    """Serves the RPC "rows"."""
 
     def __init__(self, local: LocalNode, *, may_set_aside: Callable[[], bool]) -> None:
         """`may_set_aside` tells whether this node may have to set aside its own data."""

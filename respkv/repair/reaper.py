@@ -1,4 +1,4 @@
-"""Delete tombstones and other reapable records once all replicas have them. `tombstones` explains when that is safe. Pure.
+"""Delete tombstones and the like once all replicas have them. `tombstones` explains when that is safe. Pure.
 
 A leader reaps only while the cluster is calm: all members are up and have their data. Members that were away for too
 long do not count, because they are rebuilt when they return. `tombstone-grace` and the rest between two steps are

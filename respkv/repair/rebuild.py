@@ -6,11 +6,11 @@ soon as they have met.
 
 Rule 1: until the copy is complete, this node stores writes, but its acknowledgements and answers do not count.
 Rule 2: a marked node restarts, and the start sets aside its directory. A small file keeps the stamp of the mark, so
-that this happens once. When the copy is complete, the node removes its mark from the cluster's value.
+that this happens once. When the copy is complete, the node removes its mark from the shared config.
 Rule 3: a damaged node marks itself if the other replicas have everything that was acknowledged, because its own records
 may be older than tombstones that were deleted everywhere. Otherwise it keeps them, and merges what the others have.
 Rule 4: the copy is complete when it is on the disk, because nobody checks it again.
-Rule 5: a node that was perhaps away for too long is held: it does not count until it has the same value as a majority.
+Rule 5: a node that was perhaps away for too long is held: it counts once it has the shared config of a majority.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ class Rebuild:
             self._restart()
 
     def _judge(self) -> None:
-        """End the hold if a majority has the same value as this node, which has no mark for it."""
+        """End the hold if a majority has the shared config of this node, which has no mark for it."""
         if self._agrees_with_majority(published.CONFIG_HASH) or not self._local.cluster.settings.max_downtime:
             self.is_held = False
             self._on_change()
@@ -180,7 +180,10 @@ class Rebuild:
             primaries = table.primaries(partition)
             if member in primaries and len(whole.intersection(primaries)) < needed:
                 left = len(whole.intersection(primaries))
-                return f"some keys have only {left} other complete replicas, and {needed} are needed to have all acknowledged writes"
+                return (
+                    f"some keys have only {left} other complete replicas, "
+                    f"and {needed} are needed to have all acknowledged writes"
+                )
         return ""
 
     def _copy(self, *, may_finish: bool) -> None:

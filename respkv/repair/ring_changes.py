@@ -58,7 +58,7 @@ class RingChanges:
         self._local = local
         self._ring_paxos = ring_paxos
         self._look_at = 0.0
-        self._is_choosing = False
+        self._is_proposing = False
         self._epoch = -1
         self._since = 0.0
         """When this node first saw the present ring."""
@@ -67,7 +67,7 @@ class RingChanges:
         """What the log says about this ring. Without a majority, the same change is tried again every second."""
 
     def next_due(self) -> float:
-        return math.inf if self._is_choosing else self._look_at
+        return math.inf if self._is_proposing else self._look_at
 
     def tick(self) -> None:
         local, ring = self._local, self._local.cluster.ring
@@ -86,11 +86,11 @@ class RingChanges:
             displaced = self._without_displaced(ring, after_s=2 * ABSENCE_MAX_S)
             steps = self._ring_paxos.choose(displaced) if displaced else None
         if steps:
-            self._is_choosing = True
+            self._is_proposing = True
             local.operations.start(steps, on_done=self._ended)
 
     def _ended(self, reply: bytes) -> None:
-        self._is_choosing = False
+        self._is_proposing = False
         self._look_at = self._local.turn.now + (0.0 if reply == OK else RETRY_S)
 
     def _next(self, ring: Ring) -> Steps | None:
@@ -112,7 +112,7 @@ class RingChanges:
         return self._plan(ring) if is_due and not self._must_wait(ring) else None
 
     def _without_displaced(self, ring: Ring, *, after_s: float) -> Ring | None:
-        """Return the next ring if a new node runs at the address of a member that is away, or None if there is no such member.
+        """Return the next ring if a new node runs at the address of a member that is away, or else None.
 
         The member may have moved, and be about to return. So it has to be away for some time, and is only forgotten
         once it holds nothing. A node that holds partitions is not new: containers that restart may get each other's
@@ -236,7 +236,7 @@ class RingChanges:
         return any(now - since >= ABSENCE_MAX_S for since in self._away_since.values())
 
     def _know_enough(self, ring: Ring, knowing: frozenset[NodeId]) -> bool:
-        """Return whether nobody can read from the present replicas alone any more, because enough of them refuse that."""
+        """Return whether enough of the present replicas refuse reads that ignore the newcomers."""
         return self._meet_all_reads(ring, knowing | self._local.live.lost, {present for present, _ in ring.transfers})
 
     def _can_read(self, ring: Ring, done: frozenset[NodeId]) -> bool:

@@ -1,4 +1,4 @@
-"""Hints: which keys this node has to send to which other nodes, because they were unreachable when the keys were written. Pure.
+"""Hints: the keys that this node has to send to nodes that were unreachable when the keys were written. Pure.
 
 A hint names a node (the owner) and a key. The record itself is stored like any other. Hints are durable: a caller that
 adds or drops some also writes that to the turn's log, and each freeze takes the changes to the tables.
@@ -19,7 +19,7 @@ _HELD = b"\xff"
 """The record of a hint in the tables. It is above every stamp, so that FLUSHALL's purge of old records leaves it
 alone."""
 ROW_OVERHEAD_BYTES = 64
-"""What `max-hints-size` counts for a hint, beside its key and record."""
+"""What `max-hints-size` counts for a hint, in addition to its key and record."""
 
 
 @dataclass(slots=True)
@@ -126,7 +126,7 @@ class HintBook:
         return self._deliveries_count
 
     def is_covered(self, owner: NodeId, key: bytes, delivery: int) -> bool:
-        """Return whether a hint still exists, and its owner has not missed another write of the key since a delivery began."""
+        """Return whether a hint exists, and its owner has missed no write of the key since a delivery began."""
         return self._first_deliveries.get((owner, key), math.inf) <= delivery
 
     def postpone(self, owner: NodeId, keys: Iterable[bytes]) -> None:

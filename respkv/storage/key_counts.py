@@ -1,4 +1,4 @@
-"""How many keys each partition has, and which of them will need attention: those that expire, and those that can be deleted. Pure.
+"""How many keys each partition has, and which of them will expire or can be reaped. Pure.
 
 `Store` keeps this up to date. All lists have one item for each partition.
 """
@@ -35,7 +35,7 @@ def first_expiry_ms(record: bytes) -> int:
 
 
 def _reapable_since_ms(record: bytes) -> int:
-    """Return when a record became remains, or an earlier time."""
+    """Return when a record became reapable, or an earlier time."""
     written_ms = milliseconds(stamp_of(record))
     return max(written_ms, expiry_of(record) or 0) if record[16] == VALUE_EXPIRING else written_ms
 
@@ -74,7 +74,7 @@ class KeyCounts:
         """Partitions whose tables may have such keys."""
         self.volatile_total = 0
         self.reapable_total = 0
-        """How many records with an expiry were written, and how many became remains. Background work has to keep up
+        """How many records with an expiry were written, and how many became reapable. Background work has to keep up
         with these counts."""
 
     def replace(self, partition: int, key: bytes, old: bytes, new: bytes, *, floor: bytes) -> None:
@@ -149,7 +149,7 @@ class KeyCounts:
         self.unscanned.add(partition)
 
     def begin_scan(self, partition: int) -> None:
-        """Note that the tables of a partition are being searched for remains. `end_scan` has to follow."""
+        """Note that the tables of a partition are being searched for reapable records. `end_scan` has to follow."""
         self.unscanned.discard(partition)
 
     def end_scan(self, partition: int, *, has_left_some: bool) -> None:
@@ -187,7 +187,7 @@ class KeyCounts:
         self.reapable[partition] = {
             key: since for key, since in self.reapable[partition].items() if is_reapable(shard.get(key, ABSENT))
         }
-        # FLUSHALL has removed most remains of the tables. The others are counted when they are evicted again.
+        # FLUSHALL has removed most reapable rows. The others are counted when they are evicted again.
         self.reapable_dropped[partition] = 0
         if not is_whole:
             self.unscanned.add(partition)

@@ -62,7 +62,7 @@ class LoadQueue:
     def when_loaded(self, keys: Sequence[bytes], action: Callable[[], object], size: int = 0) -> bool:
         """Run an action once all of these keys are in memory. Returns whether it has already run.
 
-        `size` is the number of bytes that wait with it, beside the keys.
+        `size` is the number of bytes that wait with it, in addition to the keys.
         """
         cold = self._store.cold(keys)
         if not cold and (not self.keys or self.keys.keys().isdisjoint(keys)):

@@ -132,7 +132,7 @@ class CommitLog:
     def drop_below(self, segment: int) -> None:
         """Delete the segments that are older than this one.
 
-        The mark is changed first. After a crash in between, the next start deletes leftover files instead of reporting
+        The mark is changed first. After a crash in between, the next start deletes surplus files instead of reporting
         a gap.
         """
         with self._thread_lock:

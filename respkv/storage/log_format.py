@@ -52,7 +52,7 @@ _MARK: Final = struct.Struct(f">8sIQQQQ{SALT_BYTES}s{OWNER_BYTES}s")
 _CHECKSUM: Final = struct.Struct(">Q")
 
 RECORD_OVERHEAD_BYTES: Final = _RECORD.size
-"""By how much a record moves the position, beside its body."""
+"""By how much a record moves the position, in addition to its body."""
 SEGMENT_HEADER_BYTES: Final = _HEADER.size + _CHECKSUM.size
 MARK_BYTES: Final = _MARK.size + _CHECKSUM.size
 

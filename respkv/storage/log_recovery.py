@@ -91,7 +91,7 @@ class LogRecovery:
         self._found = [found for found in segments if found.number >= self.mark.first_segment]
         self.kept_segments: list[_Found] = []
         self._rejected = [found for found in segments if found.number < self.mark.first_segment]
-        """What `cut` deletes: the leftovers of an interrupted deletion, and the segments behind a torn tail."""
+        """What `cut` deletes: what an interrupted deletion has left, and the segments behind a torn tail."""
         self.next_segment = max([self.mark.first_segment, *(found.number for found in segments)]) + 1
         self.is_new = not self.mark.salt and not self._found and not self.damages
         """Whether there is nothing here that belongs to a log."""

@@ -23,7 +23,7 @@ from respkv.versions.records import is_collection
 
 OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
-"""What an open collection takes beside its packed bytes: for itself, and for each element."""
+"""What an open collection takes besides its packed bytes: for itself, and for each element."""
 Pack = Callable[[bytes, bytes], None]
 """Adds the elements of a collection that is closed to its record: `Store.add_packed`. As a field it would be a
 reference cycle."""
@@ -110,7 +110,10 @@ class OpenCollections:
         collection.large_bytes = large
 
     def whole(self, key: bytes, record: bytes) -> bytes:
-        """Return the record of a key with all elements, given what the store holds: nothing once FLUSHALL has removed it."""
+        """Return the record of a key with all elements.
+
+        `record` is what the store holds: nothing once FLUSHALL has removed it.
+        """
         collection = self._open.get(key) if record else None
         if collection is None:
             return record
@@ -144,7 +147,7 @@ class OpenCollections:
         return collection is not None and collection.is_divided()
 
     def travels_in_pieces(self, key: bytes, record: bytes) -> bool:
-        """Return whether a key holds a collection that is too large or too long to be sent whole, given what the store holds."""
+        """Return whether the stored record of a key is a collection too large or too long to be sent whole."""
         collection = self._open.get(key)
         if collection is not None:
             return _is_long(collection)

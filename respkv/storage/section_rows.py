@@ -1,6 +1,7 @@
 """Large collections in the tables: a row for each section of their cells. Pure.
 
-    partition, key                                  the identity, and for each section: where it begins, how many cells it has, its number
+    partition, key                                  the identity, and for each section: where it begins,
+                                                    how many cells it has, its number
     partition + SECTIONS_PARTITION, number + key    the cells of one section
 
 Rule: A section that has changed gets a new row. After these rows the key's own row is written, which refers to them,

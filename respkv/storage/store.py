@@ -46,9 +46,9 @@ from respkv.versions.records import (
 from respkv.versions.vectors import merge
 
 ABSENT_KEYS_MAX: Final = 1 << 16
-"""How many keys are remembered not to exist, beside those that the tables may still have."""
+"""How many keys are remembered not to exist, in addition to those that the tables may still have."""
 ENTRY_OVERHEAD_BYTES: Final = 33 + 33 + 100
-"""What a key costs beside its own bytes and those of its record: two object headers and a share of the dictionary."""
+"""What a key costs besides its own bytes and those of its record: two object headers and a share of the dictionary."""
 
 
 class Store:
@@ -258,7 +258,7 @@ class Store:
         return self.elements.whole(key, self.held(self.partition(key), key))
 
     def get_for_log(self, key: bytes) -> bytes:
-        """The same for an entry of the log about a key that log or tables have already.
+        """The record for an entry of the log about a key that log or tables have already.
 
         Of a large collection it tells nothing.
         """
@@ -378,7 +378,7 @@ class Store:
         self.key_counts.replace(partition, key, ABSENT, record, floor=self.floor)
 
     def warm_divided(self, partition: int, key: bytes, collection: Collection, rows: set[int]) -> None:
-        """Do the same for a large collection, which always stays in memory. `rows` are the numbers of its rows."""
+        """Count and keep a large collection when the node starts. `rows` are the numbers of its rows."""
         self.elements.rows[key] = rows
         collection.flush(self.floor)
         if key in self.shards[partition]:

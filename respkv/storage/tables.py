@@ -150,7 +150,7 @@ class Tables:
         return self._walk(first, end=end, backwards=backwards)
 
     def write_raw(self, rows: Sequence[tuple[bytes, bytes | None]]) -> bool:
-        """The same as `write` for rows with their keys in RocksDB."""
+        """Write or delete rows, given their keys in RocksDB. Returns False if RocksDB takes no writes now."""
         batch = rocksdict.WriteBatch(raw_mode=True)
         put, delete = batch.put, batch.delete
         for key, record in rows:

@@ -29,7 +29,7 @@ COLD_SHARE: Final = 8
 COLD_BYTES_MIN: Final = 8 << 20
 """`ColdTimetable` may take an eighth of `maxmemory` on top of it, and at least this much."""
 COLD_SLOT_BYTES: Final = 160
-"""What a slot of `ColdTimetable` costs beside its keys."""
+"""What a slot of `ColdTimetable` costs besides its keys."""
 
 
 def tick_of(at_ms: int) -> int:

@@ -1,12 +1,12 @@
 """The protocol between nodes. Pure: bytes in, bytes out.
 
 `turn`           collects what the parts of a node send and log during one turn.
-`frames`         packs the sections of a turn into one frame for each peer, and unpacks frames.
+`frames`         packs the messages of a turn into one frame for each peer, and unpacks frames.
 `packets`        cuts frames into packets, so that heartbeats can pass between the pieces of a large value.
 `bounds`         limits the length of all of these.
 `handshake`      makes both sides of a new link prove that they know the cluster's secret.
 `duplicate_ids`  notices that two running processes have the same node id.
 `codec`          decodes messages of other nodes, and rejects malformed ones.
-`steps`          defines what an operation of several rounds can wait for, and calls between nodes.
+`steps`          defines what an operation of several rounds can wait for, and RPCs between nodes.
 `backoff`        doubles the pause after each failure.
 """

@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import Final
 
 LONG_BYTES: Final = 256 * 1024
-"""Sections longer than this are checked before they are queued."""
+"""Messages longer than this are checked before they are queued."""
 MESSAGE_BYTES_MAX: Final = 32 << 20
-"""Sections of several records are split at this length. A single record may be longer."""
+"""Messages of several records are split at this length. A single record may be longer."""
 ANSWER_BYTES_MAX: Final = 16 << 20
 """If an answer would be longer, the replica sends only the lengths of the records, and the coordinator asks for fewer
 at a time."""
@@ -46,7 +46,7 @@ def siblings_bytes_max(bulk_bytes_max: int) -> int:
 
 
 def long_bytes_max(queue_bytes_max: int, bulk_bytes_max: int) -> int:
-    """Return how many bytes of long sections may wait for a peer.
+    """Return how many bytes of long messages may wait for a peer.
 
     The rest of the queue is for short ones. One record always fits.
     """

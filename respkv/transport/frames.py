@@ -1,11 +1,11 @@
 """Frames between nodes.
 
-In each turn a node sends at most one frame to each peer. It has a header and sections:
+In each turn a node sends at most one frame to each peer. It has a header and messages:
 
-    header   clock u64, ring epoch u32, stamp of the cluster value u64
-    section  kind u8, body length u32, sequence u32, body
+    header   clock u64, ring epoch u32, hash of the shared config u64
+    message  kind u8, body length u32, sequence u32, body
 
-The sender of a request chooses its sequence number, and the answer repeats it. A WRITE section has the same bytes for
+The sender of a request chooses its sequence number, and the answer repeats it. A WRITE message has the same bytes for
 every peer, so it is packed once. Its body is also the body of the log record.
 """
 
@@ -20,15 +20,11 @@ from respkv.transport.bounds import MESSAGE_BYTES_MAX
 
 WRITE: Final = 1  # [key, record, key, record, ...]
 WRITE_ACK: Final = 2  # [sequence, ...]: these writes are in the log
-WRITE_ACK_NEWER: Final = (
-    3  # [index, stamp, ...]: in the log, but for these records the replica has a newer version, with this stamp
-)
-FALLBACK_WRITE: Final = (
-    4  # count (1 byte), owners (20 bytes each), then as WRITE: store the records with a hint for each owner
-)
+WRITE_ACK_NEWER: Final = 3  # [index, stamp, ...]: in the log, but the replica has newer versions, with these stamps
+FALLBACK_WRITE: Final = 4  # count (1 byte), owners (20 bytes each), then as WRITE: store them with a hint per owner
 READ: Final = 5  # [key, ...]
 RECORDS: Final = 6  # [record, ...]
-REQUEST: Final = 7  # [name, argument]: a call
+REQUEST: Final = 7  # [name, argument]: an RPC
 RESULT: Final = 8  # the answer to a REQUEST
 GOSSIP: Final = 9
 REPAIR: Final = 10  # as WRITE, but also accepted if older than forgotten tombstones. Answered by WRITE_ACK
@@ -40,9 +36,7 @@ TOO_LONG: Final = 15  # [length of each record, ...]: ask again for fewer at a t
 SHARED_CONFIG: Final = 12
 RING: Final = 13
 MESSAGES: Final = 18  # [[kind of channel, channel, text], ...]: for the subscribers of the other node. Not answered
-OUTDATED: Final = (
-    20  # the sender of a request has an older ring. It sends the request again once it has the present one
-)
+OUTDATED: Final = 20  # the sender of a request has an older ring. It retries once it has the present one
 CHANGED: Final = 19  # [key, ...]: for tracking clients. []: it may be any keys. Not answered
 
 SAME: Final = b"="  # Instead of a record, in the answer to COMPARE.
@@ -65,7 +59,7 @@ def pack_message(kind: int, sequence: int, body: bytes) -> bytes:
 
 
 def joined(packed: list[bytes]) -> Iterator[bytes]:
-    """Join packed sections into frames of at most `MESSAGE_BYTES_MAX`, unless a single section is longer."""
+    """Join packed messages into frames of at most `MESSAGE_BYTES_MAX`, unless a single message is longer."""
     for part in parts(list(map(len, packed)), bytes_max=MESSAGE_BYTES_MAX):
         yield b"".join(packed[part.start : part.stop])
 
@@ -94,7 +88,7 @@ def unpack_header(frame: bytes) -> tuple[int, int, int]:
 
 
 def messages(frame: bytes) -> Iterator[Message]:
-    """Yield (kind, sequence, body) for each section. Raises PeerProtocolError for a truncated one."""
+    """Yield (kind, sequence, body) for each message. Raises PeerProtocolError for a truncated one."""
     position, end = HEADER_BYTES, len(frame)
     unpack = _MESSAGE.unpack_from
     while position < end:
@@ -109,12 +103,12 @@ def messages(frame: bytes) -> Iterator[Message]:
 
 
 def pack_owners(owners: tuple[str, ...]) -> bytes:
-    """Return the beginning of the body of a STAND_IN section."""
+    """Return the beginning of the body of a FALLBACK_WRITE message."""
     return bytes((len(owners),)) + b"".join(bytes.fromhex(owner) for owner in owners)
 
 
 def unpack_owners(body: bytes) -> tuple[list[str], bytes]:
-    """Split the body of a STAND_IN section into its owners and the rest."""
+    """Split the body of a FALLBACK_WRITE message into its owners and the rest."""
     if not body or len(body) < 1 + 20 * body[0]:
         raise PeerProtocolError("truncated owners")
     end = 1 + 20 * body[0]

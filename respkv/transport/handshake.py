@@ -1,7 +1,8 @@
 """The first messages on a link. Both sides prove that they know the cluster's secret.
 
     dialler   MAGIC, version u8, its id (20), nonce (32), start of its process u64, whether it is new u8
-    listener  MAGIC, version u8, its id (20), nonce (32), its cluster (16), verdict u8, HMAC(secret, "listener" | all of this) (32)
+    listener  MAGIC, version u8, its id (20), nonce (32), its cluster (16), verdict u8,
+              HMAC(secret, "listener" | all of this) (32)
     dialler   HMAC(secret, "dialler" | all of this) (32)
 
 Rule 1: Before the proof, a node stores nothing but these few messages of fixed size.

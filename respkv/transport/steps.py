@@ -1,13 +1,13 @@
-"""The steps of an operation that needs several rounds, and the calls that nodes make of each other. Pure.
+"""The steps of an operation that needs several rounds, and the RPCs between nodes. Pure.
 
 An operation is a generator that yields steps. `coordinator.operations` carries them out and sends back their results:
 
     record, = yield Read([key])
     yield Write([(key, record)])
-    answers = yield Ask(nodes, "key", b"k")        # {node: answer, or None if it did not answer in time}
+    answers = yield Rpc(nodes, "key", b"k")        # {node: answer, or None if it did not answer in time}
     reply, = yield Lead([[b"INCR", key]])
     yield Until(condition, deadline)               # True, or False if the deadline came first
-    yield result                                   # A Result: True once a callback has set it, or False if that took too long
+    yield result                                   # A Result: True once a callback has set it, False on a timeout
     yield Pause(until)                             # None, at this time, or in the next turn if it has come
     yield Rest(until)                              # None, in a turn in which nothing arrives
 """
@@ -134,7 +134,7 @@ Steps = Generator[Step, Any, bytes]
 
 
 class RpcRequest:
-    """A call from another node. `answer` sends the result."""
+    """An RPC from another node. `answer` sends the result."""
 
     __slots__ = ("answer", "argument", "came_at", "name", "sent_after", "sequence", "source")
 
@@ -148,7 +148,7 @@ class RpcRequest:
         came_at: float,
         sequence: int = 0,
     ) -> None:
-        """`source` may be this node itself. `sequence` is the number that the calling node gave to the call."""
+        """`source` may be this node itself. `sequence` is the number that the calling node gave to the RPC."""
         self.source = source
         self.name = name
         self.argument = argument

@@ -45,11 +45,11 @@ class Turn:
         self.number = 0
         self.log: list[tuple[int, bytes]] = []
         self.messages: defaultdict[NodeId, list[bytes]] = defaultdict(list)
-        """The packed sections of this turn's frame to each peer."""
+        """The packed messages of this turn's frame to each peer."""
         self.backlog: dict[NodeId, int] = {}
         """Unsent bytes of links that have many. The links report them."""
         self.queued: dict[NodeId, int] = {}
-        """Bytes of the long sections among `messages`."""
+        """Bytes of the long messages among `messages`."""
         self.frame_bytes_max = self.long_bytes_max = self.record_bytes_max = 0
         """The last one is the maximum length of a record that can always be sent in the end."""
         self.urgent: set[NodeId] = set()
@@ -73,12 +73,12 @@ class Turn:
         return self.sequence
 
     def post(self, peer: NodeId, kind: int, sequence: int, body: bytes) -> None:
-        """Add a section to this turn's frame to a peer, and send the frame without waiting for the answer to the last one."""
+        """Add a message to this turn's frame to a peer. The frame does not wait for the answer to the last one."""
         self.urgent.add(peer)
         self.messages[peer].append(pack_message(kind, sequence, body))
 
     def add(self, peer: NodeId, message: bytes) -> None:
-        """Add a packed section to the next frame to a peer."""
+        """Add a packed message to the next frame to a peer."""
         self.messages[peer].append(message)
 
     def drop(self, peer: NodeId) -> None:
@@ -110,7 +110,7 @@ class Turn:
             self.backlog.pop(peer, None)
 
     def make_room(self, peer: NodeId, size: int) -> bool:
-        """Reserve room for a long section to a peer. Return False if its queue is full (`peer-queue-limit`)."""
+        """Reserve room for a long message to a peer. Return False if its queue is full (`peer-queue-limit`)."""
         queued = self.queued.get(peer, 0)
         if self.backlog.get(peer, 0) + queued + size > self.long_bytes_max:
             return False
@@ -118,7 +118,7 @@ class Turn:
         return True
 
     def fits(self, peer: NodeId, body: bytes) -> bool:
-        """Return whether a section that cannot be split may be sent to a peer now, and reserve room for it."""
+        """Return whether a message that cannot be split may be sent to a peer now, and reserve room for it."""
         size = len(body)
         return size <= bounds.LONG_BYTES or (
             size < self.frame_bytes_max - bounds.LONG_BYTES and self.make_room(peer, size)

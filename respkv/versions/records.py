@@ -7,11 +7,11 @@ r"""The bytes of a stored record.
 
     TOMBSTONE       nothing follows: the key was deleted
     VALUE           [18:] the value
-    VALUE_EXPIRING  [18:26] stamp of the expiry, [26:34] its time in unix ms (FOREVER after PERSIST), b"\x01", the value.
-                    Cut to 34 bytes once the value has expired
+    VALUE_EXPIRING  [18:26] stamp of the expiry, [26:34] its time in unix ms (FOREVER after PERSIST), b"\x01",
+                    the value. Cut to 34 bytes once the value has expired
     SIBLINGS        several values that were written concurrently, behind a version vector (see `vectors`)
-    COLLECTION      [18:34] floor, [34:66] expiry, [66:68] number of intervals, the intervals (24 bytes each), then the elements
-                    (see `datatypes.collection`). The type is that of the elements, or 0 if there are none
+    COLLECTION      [18:34] floor, [34:66] expiry, [66:68] number of intervals, the intervals (24 bytes each), then the
+                    elements (see `datatypes.collection`). The type is that of the elements, or 0 if there are none
 
 Rule 1: The first three forms are plain. Of two plain records the one with the greater bytes wins: the later stamp, then
 the greater actor, then the later and longer expiry, then the greater value. This is a total order, so all replicas
@@ -43,7 +43,7 @@ PLAIN_FORM_MAX: Final = VALUE_EXPIRING
 """Records of this form and those below are merged by taking the greater one, all others by `vectors.merge`."""
 
 COLLECTION_FORM: Final = bytes((COLLECTION,))
-"""The same as it stands in a record."""
+"""The form COLLECTION as it stands in a record."""
 
 STRING: Final = ord("s")
 HASH: Final = ord("h")
@@ -136,7 +136,7 @@ NOTHING_KNOWN: Final = tombstone(stamp=0, actor=bytes(8))
 
 
 def with_expiry(record: bytes, *, stamp: int, expire_at_ms: int) -> bytes:
-    """The same version with another expiry. If there are siblings, all of them expire then.
+    """The record with another expiry and the same version. If there are siblings, all of them expire then.
 
     The caller has removed expired values before: setting an expiry must not bring them back.
     """
@@ -211,7 +211,7 @@ def siblings_count(record: bytes) -> int:
 
 
 def with_siblings(record: bytes, siblings: list[bytes]) -> bytes:
-    """The same vector with other siblings. They must have the versions of the present ones, in the same order."""
+    """The record with other siblings. They must have the versions of the present ones, in the same order."""
     return record[: _vector_end(record)] + b"".join(_LENGTH.pack(len(sibling)) + sibling for sibling in siblings)
 
 
@@ -370,7 +370,7 @@ def will_expire(record: bytes) -> bool:
 
 
 def is_reapable(record: bytes) -> bool:
-    """Whether the record can be deleted or shortened once all replicas have it: a tombstone, an expired value, siblings."""
+    """Whether the reaper may delete or shorten the record: a tombstone, an expired value, siblings."""
     return traits(record) & IS_REAPABLE != 0
 
 
@@ -468,6 +468,6 @@ def describe(record: bytes) -> str:
 
 
 def describe_version(version: bytes) -> str:
-    """The same for the 16 bytes of a stamp and an actor."""
+    """The 16 bytes of a stamp and an actor for people."""
     stamp = stamp_of(version)
     return f"{stamp >> 16}.{stamp & 0xFFFF}@{version[8:16].hex()}"

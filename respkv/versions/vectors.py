@@ -153,7 +153,7 @@ def without_values(record: bytes) -> bytes:
 
 
 def settled(record: bytes) -> bytes:
-    """The same values with the shortest vector, for a record that all replicas have while no older copy exists anywhere.
+    """The record with the shortest vector. All replicas must have it, and no older copy may exist anywhere.
 
     Then no write below the oldest sibling exists any more, so the vector need not remember the actors of those writes.
     """

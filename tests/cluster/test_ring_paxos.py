@@ -9,7 +9,7 @@ from typing import cast
 import msgspec
 import pytest
 
-from respkv.cluster.ring_paxos import Question, RingChangedError, RingPaxos
+from respkv.cluster.ring_paxos import Proposal, RingChangedError, RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.config.settings import Settings
 from respkv.config.shared_config import founding_config
@@ -49,9 +49,9 @@ class Voter:
         if name == self.cluster.votes_file.name:
             self.votes = content
 
-    def answer(self, question: bytes) -> bytes:
+    def answer(self, proposal: bytes) -> bytes:
         answers: list[bytes] = []
-        self.ring_paxos.serve(RpcRequest(A, "ring-vote", question, answers.append, came_at=0.0))
+        self.ring_paxos.serve(RpcRequest(A, "ring-vote", proposal, answers.append, came_at=0.0))
         while not self.cluster.votes_file.is_saved:
             self.cluster.votes_file.saved()
         return answers[0]
@@ -84,14 +84,14 @@ class Voter:
                 answers = None
                 continue
             assert isinstance(step, Rpc)
-            question = step.argument
-            assert isinstance(question, bytes)
-            is_last_round = bool(msgspec.msgpack.decode(question, type=Question).ring)
+            proposal = step.argument
+            assert isinstance(proposal, bytes)
+            is_last_round = bool(msgspec.msgpack.decode(proposal, type=Proposal).ring)
             if is_last_round and accepting is not None:
                 for voter in accepting:
-                    voter.answer(question)
+                    voter.answer(proposal)
                 return b""
-            answers = {voter.cluster.me: step.decode(voter.answer(question)) for voter in voters}
+            answers = {voter.cluster.me: step.decode(voter.answer(proposal)) for voter in voters}
             if is_last_round and lost_answers:
                 lost_answers -= 1
                 answers = dict.fromkeys(answers)
@@ -140,11 +140,11 @@ def test_a_recovery_is_in_force_although_lost_nodes_have_chosen_another_ring(mon
     d, e = Voter(D), Voter(E)
     recovered = RING.without([A, B, C])
 
-    def answer(question: bytes) -> bytes:
+    def answer(proposal: bytes) -> bytes:
         """Let one of the lost nodes send its ring before this answer."""
-        if msgspec.msgpack.decode(question, type=Question).ring:
+        if msgspec.msgpack.decode(proposal, type=Proposal).ring:
             d.cluster.on_ring(C, 0, weighing(2).encoded)
-        return Voter.answer(e, question)
+        return Voter.answer(e, proposal)
 
     monkeypatch.setattr(e, "answer", answer)
     assert d.propose(recovered, [d, e], lost=frozenset([A, B, C])) == OK
