@@ -57,7 +57,7 @@ def test_damaged_values_are_refused_as_in_redis(stock: Path) -> None:
 
 @pytest.mark.stock("redis-server")
 def test_values_move_between_both_servers(stock: Path) -> None:
-    """The same elements give the same bytes, from the first one up to counts for which the dense form is needed."""
+    """Equal elements give the same bytes, from the first one up to counts for which the dense form is needed."""
     rng, leader = random.Random(1), Leader()
     with StockConnection(stock) as theirs:
         theirs.ask("FLUSHALL")

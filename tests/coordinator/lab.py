@@ -58,11 +58,11 @@ STAGES = {"": 0, "copy": COPY, "both": BOTH}
 ACTOR = b"actor-me"
 KINDS = {
     frames.WRITE: "write",
-    frames.FALLBACK_WRITE: "stand-in",
+    frames.FALLBACK_WRITE: "fallback",
     frames.READ: "read",
-    frames.FALLBACK_READ: "read-stand-in",
+    frames.FALLBACK_READ: "read-fallback",
     frames.COMPARE: "compare",
-    frames.FALLBACK_COMPARE: "compare-stand-in",
+    frames.FALLBACK_COMPARE: "compare-fallback",
     frames.REPAIR: "repair",
     frames.REFUSED: "refused",
     frames.WRITE_ACK: "ack",
@@ -410,15 +410,15 @@ class Lab(Bench):
                 self.coordinator.on_peer_closed(peer)
             case "write", [number, *pairs]:
                 self.replica.write(peer, int(number), self._body(pairs))
-            case "stand-in", [number, owners, *pairs]:
+            case "fallback", [number, owners, *pairs]:
                 self.replica.write_as_fallback(
                     peer, int(number), frames.pack_owners(tuple(map(node_id, owners))) + self._body(pairs)
                 )
             case "repair", [number, *pairs]:
                 self.replica.repair(peer, int(number), self._body(pairs))
-            case "read" | "read-stand-in", [number, *names]:
+            case "read" | "read-fallback", [number, *names]:
                 body = msgspec.msgpack.encode([wire_key(name) for name in names])
-                self.replica.read(peer, int(number), body, write_as_fallback=verb == "read-stand-in")
+                self.replica.read(peer, int(number), body, write_as_fallback=verb == "read-fallback")
             case _:
                 raise AssertionError(verb)
 

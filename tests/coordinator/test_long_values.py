@@ -34,7 +34,7 @@ def test_fallbacks_of_a_long_write_are_asked_later() -> None:
     due = lab.coordinator.next_due()
     assert lab.turn.now < due < lab.turn.now + 0.25
     assert not late
-    assert lab.happened("wait 250") == ["-> d #2 stand-in for c k"]
+    assert lab.happened("wait 250") == ["-> d #2 fallback for c k"]
     assert late == ["c"]
 
 
@@ -110,7 +110,7 @@ def test_clients_keep_nothing_of_a_value_that_a_fallback_took() -> None:
     """Each connection remembers its last write."""
     lab = LongLab()
     lab.happened(f"c1 set k {'x' * SIZE}")
-    assert lab.happened("c closes") == ["-> d #2 stand-in for c k"]
+    assert lab.happened("c closes") == ["-> d #2 fallback for c k"]
     lab.happened("b ack 1 ; d ack 2")
     (taken,) = lab.connections["c1"].last.diverted.values()
     assert sum(len(word) for words in taken.keys.values() for word in words) < SIZE

@@ -60,8 +60,8 @@ def test_routes_keep_their_rules(drawn: tuple[RouteTable, View, Quorums]) -> Non
         assert route.local_write or me not in primaries
         # Fallbacks are the first able nodes behind the primaries.
         able = [node for node in preference[len(primaries) :] if node in view.usable - view.rebuilding]
-        guests = {node for node in (*hint_holders, *((me,) if route.local_owners else ())) if node not in primaries}
-        assert guests == set(able[: len(guests)])
+        fallbacks = {node for node in (*hint_holders, *((me,) if route.local_owners else ())) if node not in primaries}
+        assert fallbacks == set(able[: len(fallbacks)])
         # One node keeps the hints of each owner that is away, if that is possible.
         owners = [owner for _, owners in route.fallback_peers for owner in owners] + list(route.local_owners)
         away = primaries - view.usable

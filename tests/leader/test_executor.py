@@ -87,7 +87,7 @@ def test_group_with_long_replies_runs_in_several_turns(monkeypatch: pytest.Monke
 def test_leader_of_a_counter_is_asked_once_if_a_replica_is_behind() -> None:
     """It was also asked for nobody when the repair began.
 
-    That question began the next repair, and so on until the replica caught up.
+    That version check began the next repair, and so on until the replica caught up.
     """
     key = wire_key("k2")
     keyspace = Lab().executor.keyspace
@@ -124,7 +124,7 @@ def _asked_together(monkeypatch: pytest.MonkeyPatch, *, writes: str) -> tuple[Ex
     return executor, checks, jobs
 
 
-def test_partitions_with_the_same_replicas_share_a_question(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partitions_with_the_same_replicas_share_a_version_check(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reads have one of their own, because they need not wait for the writes of others."""
     _, checks, jobs = _asked_together(monkeypatch, writes="ac")
     assert [keys for _, keys in checks] == [[b"a", b"c"], [b"b", b"d"]]
@@ -146,7 +146,7 @@ def _submit(executor: Executor, key: bytes, *, is_blind: bool) -> _Count:
 
 
 @pytest.mark.parametrize("has_new_routes", [False, True])
-def test_blind_writes_share_a_question_and_run_if_it_times_out(
+def test_blind_writes_share_a_version_check_and_run_if_it_times_out(
     monkeypatch: pytest.MonkeyPatch, *, has_new_routes: bool
 ) -> None:
     """Routes often change meanwhile, because the silent replicas are suspected.
@@ -224,7 +224,7 @@ def test_commands_follow_their_key_to_another_leader(monkeypatch: pytest.MonkeyP
     assert not executor.ask()
 
 
-def test_a_key_that_has_left_memory_during_an_alignment_is_loaded_before_it_is_written(
+def test_a_key_that_has_left_memory_during_a_sync_is_loaded_before_it_is_written(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     lab = cold_lab("abc")

@@ -300,7 +300,7 @@ CALLS = {
     "partitions out of range": ("count", [-1, 5000]),
     "too many partitions": ("count", [0] * 5000),
     "list from a negative hash": ("list", [[1, []], [[0, -1]], 10, None]),
-    "census of a fallback out of range": ("census", [[1, [5000]], [5000], True]),
+    "key counts of a fallback out of range": ("census", [[1, [5000]], [5000], True]),
     "position out of range": ("rows", [-5000, 0]),
     "no arguments": ("command", []),
     "empty command": ("command", [2, None, []]),

@@ -30,12 +30,12 @@ class FaultyWorld(World):
         self.held: list[tuple[str, str, bytes]] = []
         self.hushed: set[tuple[str, str]] = set()
         """Pairs of nodes that exchange no gossip."""
-        self.questions = 0
+        self.inquiries = 0
         super().__init__(5, conflict_resolution_prefix="cart: siblings")
 
     def deliver(self, source: str, target: str, frame: bytes) -> None:
         sections = list(frames.messages(frame))
-        self.questions += sum(kind == frames.REQUEST and b"waits" in body for kind, _, body in sections)
+        self.inquiries += sum(kind == frames.REQUEST and b"waits" in body for kind, _, body in sections)
         if (source, target) in self.hushed and all(kind == frames.GOSSIP for kind, _, _ in sections):
             return
         if (source, target) in self.cut:
@@ -178,18 +178,18 @@ def test_stopped_process_does_not_finish_commands_that_have_timed_out(world: Fau
 
 
 def test_stopped_caller_no_longer_wants_its_command(world: FaultyWorld) -> None:
-    """It answers the question before its timers have told the client of the timeout."""
+    """It answers the inquiry before its timers have told the client of the timeout."""
     (key,) = world.keys("number:")
     left, right = world.connect(LEFT), world.connect(RIGHT)
     assert right("INCR", key) == 1
     world.part([LEFT], [PRIMARY])
     left.begin("INCR", key)
     world.run(1.7)
-    world.questions = 0
+    world.inquiries = 0
     world.stop(LEFT)
     world.heal()
     world.run(0.5)
-    assert world.questions > 0
+    assert world.inquiries > 0
     world.go_on(LEFT)
     assert is_timeout(left.receive())
     world.run(1.0)
@@ -205,7 +205,7 @@ def test_commands_after_a_silence_run_in_order(world: FaultyWorld) -> None:
     world.hushed = {(world.addresses[LEFT].node, world.addresses[PRIMARY].node)}
     for round_number in range(2):
         world.run(1.5)
-        world.questions = 0
+        world.inquiries = 0
         for letter in "bc":
             client.begin("APPEND", key, letter)
             another.begin("APPEND", key, letter.upper())
@@ -217,16 +217,16 @@ def test_commands_after_a_silence_run_in_order(world: FaultyWorld) -> None:
             *[round_number + 1] * 3,
         ]
         assert [another.receive() for _ in range(2)] == [3 + 4 * round_number, 5 + 4 * round_number]
-        assert 0 < world.questions <= 5
+        assert 0 < world.inquiries <= 5
     assert client("GET", key) == b"a" + b"bBcC" * 2
-    # Without a silence there are no questions.
-    world.questions = 0
+    # Without a silence there are no inquiries.
+    world.inquiries = 0
     assert client("INCR", numbers[0]) == 3
-    assert world.questions == 0
+    assert world.inquiries == 0
     assert world.refused() == "0"
 
 
-def test_testimony_does_not_become_recent_while_its_call_waits(world: FaultyWorld) -> None:
+def test_a_forwarded_version_does_not_become_recent_while_its_request_waits(world: FaultyWorld) -> None:
     """An acknowledgement behind a request made it look recent, so SETNX replaced a value written meanwhile."""
     node, replicas = world.nodes[PRIMARY], {world.addresses[index].node for index in (LEFT, PRIMARY, RIGHT)}
     by_partition = {node.store.partition(key.encode()): key for key in world.keys("k", 100)}
@@ -279,7 +279,7 @@ def test_commands_succeed_from_one_timeout_after_their_leader_stopped(world: Fau
 
 
 class Bench:
-    """Calls from node b, and the questions that are sent to it."""
+    """Calls from node b, and the inquiries that are sent to it."""
 
     def __init__(self) -> None:
         self.lab = Lab("abc")
@@ -288,8 +288,8 @@ class Bench:
         self.answers: list[tuple[int, bytes]] = []
         self.statistics = NodeStatistics()
         self.late = LateCalls(self.operations, self.statistics, carry_out=lambda call: self.done.append(call.sequence))
-        self.questions: list[int] = []
-        """The sequences of the questions that were not answered."""
+        self.inquiries: list[int] = []
+        """The sequences of the inquiries that were not answered."""
 
     def _serve(self, request: RpcRequest) -> None:
         raise AssertionError(request)
@@ -309,18 +309,18 @@ class Bench:
         self.collect()
 
     def collect(self) -> None:
-        """Collect the questions that were sent."""
+        """Collect the inquiries that were sent."""
         for section in self.lab.turn.messages.pop(node_id("b"), []):
-            for kind, question, body in frames.messages(bytes(frames.HEADER_BYTES) + section):
+            for kind, inquiry, body in frames.messages(bytes(frames.HEADER_BYTES) + section):
                 assert (kind, msgspec.msgpack.decode(body)) == (frames.REQUEST, [b"waits", b""])
-                self.questions.append(question)
+                self.inquiries.append(inquiry)
 
     def doubt(self) -> None:
         self.late.doubt(node_id("b"))
 
     def answer(self, *awaited: int) -> None:
-        """Node b answers the oldest question: it waits for these calls."""
-        self.operations.rpc.on_result(node_id("b"), self.questions.pop(0), msgspec.msgpack.encode(awaited))
+        """Node b answers the oldest inquiry: it waits for these calls."""
+        self.operations.rpc.on_result(node_id("b"), self.inquiries.pop(0), msgspec.msgpack.encode(awaited))
         self.collect()
 
     def wait(self, seconds: float) -> None:
@@ -338,15 +338,15 @@ def test_only_commands_after_a_silence_wait_and_all_run_in_order(bench: Bench) -
     bench.call(10)
     bench.doubt()
     bench.call(11, "scan")
-    assert (bench.done, bench.questions) == ([10, 11], [])
+    assert (bench.done, bench.inquiries) == ([10, 11], [])
     bench.done.clear()
     for sequence in (1, 2, 3):
         bench.call(sequence)
-    assert (bench.done, len(bench.questions)) == ([], 1)
+    assert (bench.done, len(bench.inquiries)) == ([], 1)
     bench.answer(1, 3)
     assert (bench.done, bench.answers) == ([1, 3], [(2, TOO_LATE)])
     bench.call(4)
-    assert (bench.done, bench.questions) == ([1, 3, 4], [])
+    assert (bench.done, bench.inquiries) == ([1, 3, 4], [])
 
 
 def test_without_an_answer_the_calls_time_out(bench: Bench) -> None:
@@ -356,19 +356,19 @@ def test_without_an_answer_the_calls_time_out(bench: Bench) -> None:
     bench.wait(bench.lab.coordinator.request_timeout_s)
     assert (bench.done, bench.answers) == ([], [(1, TOO_LATE)])
     assert bench.statistics.late_calls_total == 1
-    bench.questions.clear()
+    bench.inquiries.clear()
     bench.call(2)
     bench.answer(2)
     assert bench.done == [2]
 
 
 @pytest.mark.parametrize("request_timeout_s", [1.0, 60.0])
-def test_lost_question_is_soon_asked_again(bench: Bench, request_timeout_s: float) -> None:
+def test_lost_inquiry_is_soon_asked_again(bench: Bench, request_timeout_s: float) -> None:
     """Just after its start, a node may receive calls before it can send to their caller."""
     bench.lab.coordinator.deadlines.request_timeout_s = request_timeout_s
     bench.doubt()
     bench.call(1)
-    bench.questions.clear()
+    bench.inquiries.clear()
     bench.wait(0.5)
     bench.answer(1)
     assert (bench.done, bench.answers) == ([1], [])
@@ -381,7 +381,7 @@ def test_answer_does_not_count_after_a_new_silence(bench: Bench) -> None:
     bench.doubt()
     bench.call(2)
     bench.answer(1, 2)
-    assert (bench.done, len(bench.questions)) == ([], 1)
+    assert (bench.done, len(bench.inquiries)) == ([], 1)
     bench.answer(1, 2)
     assert bench.done == [1, 2]
 
@@ -395,4 +395,4 @@ def test_late_answer_does_not_count(bench: Bench) -> None:
     bench.answer(1)
     assert (bench.done, bench.answers) == ([], [(1, TOO_LATE)])
     bench.call(2)
-    assert len(bench.questions) == 1
+    assert len(bench.inquiries) == 1

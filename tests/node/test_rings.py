@@ -34,7 +34,7 @@ def test_a_newer_epoch_is_adopted_and_an_older_one_ignored() -> None:
     assert world.nodes[0].cluster.ring == newer
 
 
-def test_a_node_is_asked_to_stand_in_for_a_new_member_in_the_turn_in_which_it_hears_of_it() -> None:
+def test_a_node_is_asked_to_be_a_fallback_for_a_new_member_in_the_turn_in_which_it_hears_of_it() -> None:
     """It took the request for malformed, and closed the link.
 
     In other tests, its routes had followed the ring by then.

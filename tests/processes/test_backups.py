@@ -1,4 +1,4 @@
-"""`respkv backup` and `respkv restore`, with redis-server as a witness."""
+"""`respkv backup` and `respkv restore`, compared with redis-server."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ def test_with_a_sloppy_quorum_no_write_fails_while_two_nodes_are_down(cluster: C
     assert set(load.outcomes()) == {"acknowledged"}, load.outcomes()
     cluster.wait_settled()
     load.check_replicas(cluster)
-    # Stand-ins drop their copies after the owners have received them.
+    # Fallbacks drop their copies after the owners have received them.
     keys = living[0].ask("KEYS", "*")
     for node in cluster.nodes:
         own = sum(node in cluster.preference_list(key)[:3] for key in keys)

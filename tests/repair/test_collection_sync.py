@@ -38,7 +38,7 @@ def _run_to_end(steps: Generator[Any, Any, bytes], on_done: Callable[[bytes], No
 
 
 class Replica:
-    """A node with one key, and the parts that an alignment uses."""
+    """A node with one key, and the parts that a sync uses."""
 
     def __init__(self, record: bytes) -> None:
         store = Store(ring_size=16)
@@ -69,7 +69,7 @@ class Replica:
         return contents(self.store.get_whole(KEY))
 
     def sync_with(self, other: Replica) -> bool:
-        """Run an alignment. The other node answers at once."""
+        """Run a sync. The other node answers at once."""
         steps: Generator[Any, Any, bool] = sync_collection(self.local, "b", KEY)
         found: Any = None
         while True:

@@ -74,7 +74,7 @@ def test_a_new_write_may_still_be_on_its_way() -> None:
     assert not found.is_young((900 + YOUNG_MS) << 16)
 
 
-def test_an_expired_value_equals_its_remains() -> None:
+def test_an_expired_value_equals_its_reapable_record() -> None:
     record = records.string(b"v", stamp=5, actor=ACTOR, expire_at_ms=10)
     assert differences(rows(k=record), listing_of(rows(k=records.without_expired_value(record, 11)))) == []
 

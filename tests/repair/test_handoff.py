@@ -30,7 +30,7 @@ def pause(holder: Holder) -> float:
 
 
 @pytest.mark.parametrize("is_replica", [False, True])
-def test_an_acknowledgement_drops_the_hint_and_the_copy_of_a_stand_in(*, is_replica: bool) -> None:
+def test_an_acknowledgement_drops_the_hint_and_the_copy_of_a_fallback(*, is_replica: bool) -> None:
     holder = Holder(is_replica=is_replica)
     holder.hold(B, k=b"v")
     ((owner, sequence, found),) = holder.tick()
@@ -123,7 +123,7 @@ def test_a_hint_whose_write_waits_for_the_disk_is_not_settled_by_an_older_record
     assert holder.hints.count() == 1
 
 
-def test_a_stand_in_keeps_its_copy_until_an_owner_has_exactly_this_version() -> None:
+def test_a_fallback_keeps_its_copy_until_an_owner_has_exactly_this_version() -> None:
     holder = Holder()
     holder.hold(B, k=b"v")
     holder.hold(C, k=b"v")

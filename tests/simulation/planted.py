@@ -51,7 +51,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "absent newcomer counts": rare_rings.test_writes_stop_counting_on_a_newcomer_that_is_away,
     "absent node merged": test_absences.test_node_that_was_away_for_too_long_is_rebuilt_and_brings_nothing_back,
     "accepted ring ignored": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
-    "actor kept after a loss": test_rare_orders.test_a_stand_in_does_not_replace_a_sibling_that_it_has_handed_on,
+    "actor kept after a loss": test_rare_orders.test_a_fallback_does_not_replace_a_sibling_that_it_has_handed_on,
     "actor reused": test_rare_orders.test_a_leader_that_has_lost_its_last_write_does_not_remove_it_elsewhere,
     "both of two vote": test_ring_changes.test_of_two_nodes_a_dead_one_leaves,
     "copied directory votes": rare_rings.test_the_votes_of_a_copied_directory_do_not_count,
@@ -68,7 +68,7 @@ SCENES: dict[str, Callable[[], None]] = {
         test_returns.test_incr_append_and_del_see_writes_that_two_returned_replicas_lack, are_cut_off=False
     ),
     "id kept without disk": test_lost_disks.test_a_majority_without_disks_changes_nothing_before_an_operator_says_so,
-    "leftovers lost": test_rare_orders.test_a_former_replica_hands_on_what_only_it_has,
+    "old copies lost in cleanup": test_rare_orders.test_a_former_replica_hands_on_what_only_it_has,
     "listing believes one replica": test_listings.test_equal_counts_do_not_hide_that_replicas_lack_different_keys,
     "log tail not owed": test_rare_orders.test_a_node_that_starts_sends_what_only_its_log_has,
     "lone node founds": partial(
@@ -88,7 +88,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "one context for all ranges": test_rare_orders.test_a_large_collection_is_repaired_in_several_deltas,
     "one N for all sets": rare_rings.test_fewer_replicas_do_not_mean_smaller_quorums_before_the_data_has_moved,
     "only newcomers compare": rare_rings.test_the_replica_that_remains_is_compared_anew_before_it_is_read_alone,
-    "question shared too late": test_rare_orders.test_a_command_does_not_use_answers_that_are_older_than_itself,
+    "version check shared too late": test_rare_orders.test_a_command_does_not_use_answers_that_are_older_than_itself,
     "read repair left to hints": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
     "reaped stamp not copied": partial(
         test_reaper.test_write_that_arrives_after_its_tombstone_was_deleted_is_ignored, is_rebuilt=True
@@ -107,14 +107,12 @@ SCENES: dict[str, Callable[[], None]] = {
     ),
     "ring announced unsaved": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "stale read counted": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
-    "stand-in leads": test_rare_orders.test_stand_ins_do_not_show_their_part_of_a_collection_as_the_whole,
+    "fallback leads": test_rare_orders.test_fallbacks_do_not_show_their_part_of_a_collection_as_the_whole,
     "stopping leader overlaps": test_handover.test_the_new_leader_waits_for_a_command_that_the_stopping_one_has_begun,
     "sync lies": test_rare_orders.test_with_appendfsync_always_a_write_survives_a_power_cut_right_after_its_reply,
-    "stranger is a witness": test_rare_orders.test_a_node_without_a_copy_is_no_witness,
-    (
-        "witness not compared"
-    ): test_rare_orders.test_a_replica_that_passes_a_command_on_saves_the_question_if_it_holds_the_same,
-    "witness never too old": test_rare_orders.test_what_a_replica_has_told_grows_old_on_a_slow_link,
+    "stranger confirms a version": test_rare_orders.test_a_node_without_a_copy_confirms_no_version,
+    ("forwarded version not compared"): test_rare_orders.test_an_equal_forwarded_version_saves_the_version_check,
+    "forwarded version never too old": test_rare_orders.test_a_forwarded_version_grows_old_on_a_slow_link,
     "votes forgotten": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "write answered early": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
 }

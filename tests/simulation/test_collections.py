@@ -33,7 +33,7 @@ LATER = (
     "INCR counter{%s}",
     "DEL gone{%s}",
 )
-QUESTIONS = (
+READS = (
     "HGETALL hash{%s}",
     "SMEMBERS set{%s}",
     "ZRANGE sorted{%s} 0 -1 WITHSCORES",
@@ -63,7 +63,7 @@ def check(scene: Scene) -> None:
     check_equal(scene)
     for index in range(len(scene.world.processes)):
         for tag in TAGS:
-            replies: list[Any] = scene.ask(index, *(question % tag for question in QUESTIONS))
+            replies: list[Any] = scene.ask(index, *(read % tag for read in READS))
             fields, members, *others = replies
             pairs = sorted(zip(fields[::2], fields[1::2], strict=True))
             assert [[word for pair in pairs for word in pair], sorted(members), *others] == FOUND
@@ -249,10 +249,10 @@ def test_reads_repair_collections_that_leave_memory_meanwhile() -> None:
     check_equal(scene)
 
 
-def test_a_stand_in_without_the_collection_is_not_aligned_with() -> None:
+def test_a_fallback_without_the_collection_is_not_synced_with() -> None:
     """Two of three replicas are down.
 
-    Comparing their stand-ins with the last one, element by element, made each command time out.
+    Comparing their fallbacks with the last one, element by element, made each command time out.
     """
     scene = Scene(
         nodes=5,

@@ -35,7 +35,7 @@ def push_jobs(scene: Scene, index: int, key: str) -> None:
 @pytest.mark.parametrize(
     ("nodes", "directives"),
     [(3, QUIET), (5, QUIET), (3, {"anti-entropy-interval": "1", "max-hints-size": "1"})],
-    ids=["hint of a replica", "hint of a stand-in", "anti-entropy"],
+    ids=["hint of a replica", "hint of a fallback", "anti-entropy"],
 )
 def test_few_long_elements_reach_a_replica_that_was_away(nodes: int, directives: dict[str, str]) -> None:
     scene = Scene(nodes=nodes, directives=directives)

@@ -14,7 +14,7 @@ SHOWN_BY = {
     "acknowledgement forgotten": 2,
     "clock not absorbed": 1,
     "delta taken for the whole": 1,
-    "guest copy stays": 1,
+    "fallback copy stays": 1,
     "hint lost": 2,
     "late entries skipped": 1,
     "refused yet done": 3,

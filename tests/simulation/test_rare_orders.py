@@ -32,7 +32,7 @@ def test_a_command_does_not_use_answers_that_are_older_than_itself() -> None:
     assert later.replies == [b"v"]
 
 
-def test_a_replica_that_passes_a_command_on_saves_the_question_if_it_holds_the_same() -> None:
+def test_an_equal_forwarded_version_saves_the_version_check() -> None:
     scene = Scene(directives={**STRICT, "request-timeout": "5000"})
     key, statistics = scene.key_of(primary=0), scene.node(0).coordinator.statistics
     for count in (1, 2, 3):
@@ -47,7 +47,7 @@ def test_a_replica_that_passes_a_command_on_saves_the_question_if_it_holds_the_s
     assert scene.ask(1, "RESPKV QUORUM R quorum W quorum", f"INCR {key}") == [b"OK", 11]
 
 
-def test_a_node_without_a_copy_is_no_witness() -> None:
+def test_a_node_without_a_copy_confirms_no_version() -> None:
     scene = Scene(nodes=4, directives={**STRICT, "request-timeout": "5000"})
     key = scene.key_of(primary=0, without=3)
     scene.cut((2, 0))
@@ -55,7 +55,7 @@ def test_a_node_without_a_copy_is_no_witness() -> None:
     assert scene.ask(3, f"INCR {key}") == [11]
 
 
-def test_what_a_replica_has_told_grows_old_on_a_slow_link() -> None:
+def test_a_forwarded_version_grows_old_on_a_slow_link() -> None:
     """The checks of the simulator missed this, because they allow one of two concurrent writes to win."""
     world = World(3, sloppy_quorum="no")
     key = next(f"k{number}" for number in range(99) if world.leader_of(b"k%d" % number) == 0)
@@ -70,7 +70,7 @@ def test_what_a_replica_has_told_grows_old_on_a_slow_link() -> None:
 
 
 def test_a_leader_that_no_replica_hears_changes_nothing() -> None:
-    """The same checks allow a command that has timed out to take effect."""
+    """The checks allow a command that has timed out to take effect."""
     scene = Scene(directives=STRICT)
     key = scene.key_of(primary=0)
     assert scene.ask(1, f"RPUSH {key} x y z") == [3]
@@ -93,7 +93,7 @@ def test_a_reply_tells_of_no_element_that_lacks_its_quorum() -> None:
     assert str(scene.ask(0, f"RPUSH {key} stored")[0]).startswith("TIMEOUT")
 
 
-def test_stand_ins_do_not_show_their_part_of_a_collection_as_the_whole() -> None:
+def test_fallbacks_do_not_show_their_part_of_a_collection_as_the_whole() -> None:
     scene = Scene(nodes=5)
     leader, *others = scene.world.primaries(b"k")
     assert scene.ask(0, f"SADD k {MANY}") == [3000]
@@ -142,7 +142,7 @@ def test_a_leader_that_has_lost_its_last_write_does_not_remove_it_elsewhere() ->
     assert scene.ask(0, f"SADD {key} last", "RESPKV QUORUM R all", f"SCARD {key}") == [1, b"OK", 3]
 
 
-def test_a_stand_in_does_not_replace_a_sibling_that_it_has_handed_on() -> None:
+def test_a_fallback_does_not_replace_a_sibling_that_it_has_handed_on() -> None:
     scene = Scene(directives={"replication-factor": "1", "conflict-resolution": "siblings"})
     key, owner = scene.key_of(primary=0), scene.process(0)
     for value in ("one", "other"):

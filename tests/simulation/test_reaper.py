@@ -23,7 +23,7 @@ REAPED_S = 25.0
 
 
 def reapable(scene: Scene) -> int:
-    """Return how many remains all nodes have."""
+    """Return how many reapable records all nodes have."""
     return sum(
         sum(map(len, node.store.key_counts.reapable)) + sum(node.store.key_counts.reapable_dropped)
         for _, node in scene.world.nodes()
@@ -133,7 +133,7 @@ def test_tombstones_stay_while_a_node_is_away() -> None:
 
 
 @pytest.mark.parametrize("is_hint", [True, False])
-def test_tombstone_stays_while_a_stand_in_has_a_hint_or_a_copy(*, is_hint: bool) -> None:
+def test_tombstone_stays_while_a_fallback_has_a_hint_or_a_copy(*, is_hint: bool) -> None:
     scene = Scene(nodes=4, directives=GRACE)
     key = scene.key_of(primary=0, without=3)
     name, owner = key.encode(), scene.process(0).me
@@ -223,7 +223,7 @@ def test_stamp_of_reaped_tombstones_survives_restarts() -> None:
     assert is_gone(scene, "k")
 
 
-def test_remains_that_are_only_in_the_tables_are_found() -> None:
+def test_reapable_records_that_are_only_in_the_tables_are_found() -> None:
     scene = Scene(nodes=3, directives={**GRACE, "maxmemory": "2000"}, memtable_bytes=1 << 12)
     for number in range(100):
         scene.ask(0, f"SET k{number} {'v' * 40}")

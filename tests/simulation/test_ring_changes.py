@@ -167,7 +167,7 @@ def test_clients_go_on_while_two_dead_nodes_of_five_leave() -> None:
 
 @pytest.mark.parametrize("stage", [COPY, BOTH])
 def test_clients_go_on_if_two_of_five_nodes_die_while_all_become_replicas(stage: int) -> None:
-    """New replicas neither counted nor stood in. Seeds allow any request to be refused while nodes are away."""
+    """New replicas neither counted nor were fallbacks. Seeds allow any request to be refused while nodes are away."""
     scene = Scene(nodes=5)
     fill(scene)
     assert scene.ask(0, *(f"SADD {{{key}}} a" for key in KEYS)) == [1] * 60

@@ -22,8 +22,8 @@ def test_commands_of_one_packet_take_effect_in_order_whatever_clocks_say() -> No
     assert scene.ask(2, "GET k") == [b"second"]
 
 
-def test_read_repair_leaves_no_copy_on_a_stand_in() -> None:
-    # The stand-in answered for a primary that was down. Read repair then gave it a copy, which it kept for ever.
+def test_read_repair_leaves_no_copy_on_a_fallback() -> None:
+    # The fallback answered for a primary that was down. Read repair then gave it a copy, which it kept for ever.
     scene = Scene(nodes=4)
     key = scene.key_of(primary=0, without=3)
     assert scene.ask(3, f"SET {key} v") == [b"OK"]
@@ -113,7 +113,7 @@ def test_mget_finds_a_key_that_leaves_memory_meanwhile() -> None:
         assert set(others.replies) == {b"x" * 100}
 
 
-def test_the_copy_of_a_stand_in_does_not_outlive_its_hint_in_a_power_cut() -> None:
+def test_the_copy_of_a_fallback_does_not_outlive_its_hint_in_a_power_cut() -> None:
     # The log recorded the end of the hint before the end of the copy. A power cut lost the second record.
     scene = Scene(nodes=4)
     key = scene.key_of(primary=0, without=3)
@@ -128,8 +128,8 @@ def test_the_copy_of_a_stand_in_does_not_outlive_its_hint_in_a_power_cut() -> No
         assert scene.strays() == []
 
 
-def test_a_lone_stand_in_keeps_hints_for_all_primaries() -> None:
-    # The stand-in kept a hint for only one of the primaries.
+def test_a_lone_fallback_keeps_hints_for_all_primaries() -> None:
+    # The fallback kept a hint for only one of the primaries.
     scene = Scene(nodes=5, directives={"write-quorum": "one", "read-quorum": "one"})
     key = scene.key_of(primary=1, without=4)
     for index in range(4):
@@ -163,7 +163,7 @@ def test_a_node_that_missed_flushall_counts_its_new_keys() -> None:
     assert scene.ask(2, "DBSIZE") == [50]
 
 
-def test_the_copy_of_a_stand_in_survives_a_freeze_before_it_was_merged() -> None:
+def test_the_copy_of_a_fallback_survives_a_freeze_before_it_was_merged() -> None:
     # The record was in the log but not yet merged. The freeze dropped the log and did not find the record in memory.
     scene = Scene(nodes=4, directives={"maxmemory": "100mb", "anti-entropy-interval": "0"}, read_s=(0.02, 0.02))
     key = next(

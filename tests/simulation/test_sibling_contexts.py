@@ -29,8 +29,8 @@ def test_a_single_writer_creates_no_siblings_when_the_coordinator_changes() -> N
     assert values(scene, 3, key) == values(scene, 3, f"{{{key}}}2") == [b"b"]
 
 
-def test_a_set_replaces_what_its_connection_read_even_on_stand_ins() -> None:
-    # Without the GET, the stand-in would not know of "a", and "a" would be back after the cut.
+def test_a_set_replaces_what_its_connection_read_even_on_fallbacks() -> None:
+    # Without the GET, the fallback would not know of "a", and "a" would be back after the cut.
     scene = Scene(nodes=5, directives=SIBLINGS)
     key = next(
         f"k{number}"

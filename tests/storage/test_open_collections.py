@@ -98,7 +98,7 @@ def test_elements_before_flushall_do_not_return() -> None:
     assert list(open_record(store.get_whole(b"k")).parts[SET].cells) == [b"after"]
 
 
-def test_a_stand_in_does_not_pack_everything_that_it_has_seen_removed_after_each_removal() -> None:
+def test_a_fallback_does_not_pack_everything_that_it_has_seen_removed_after_each_removal() -> None:
     leader, store = Collection(CausalContext()), Store(ring_size=16)
     names = [b"%d" % number for number in range(100)]
     for name in names:

@@ -52,7 +52,7 @@ def test_other_users_cannot_read_the_files(tables: Tables, tmp_path: Path) -> No
     assert (tmp_path / "tables").stat().st_mode & 0o777 == 0o700
 
 
-def test_records_are_read_in_the_order_of_the_question_and_never_unpickled(tables: Tables, tmp_path: Path) -> None:
+def test_records_are_read_in_the_order_of_the_request_and_never_unpickled(tables: Tables, tmp_path: Path) -> None:
     pickled = pickle.dumps({"a": 1})
     assert tables.write(
         [(1, b"a", b"A"), (2, b"a", b"AA"), (1, b"empty", b""), (1, b"gone", b"x"), (3, b"pickled", pickled)]

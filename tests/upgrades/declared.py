@@ -40,10 +40,12 @@ def fields_of(kind, prefix):
 
 
 def reports_and_routes():
-    reports, web = (
-        importlib.import_module("respkv.commands.cluster.reports"),
-        importlib.import_module("respkv.cli.console.web"),
-    )
+    try:
+        reports = importlib.import_module("respkv.commands.cluster.reports")
+    except ModuleNotFoundError:
+        # Its place in earlier releases.
+        reports = importlib.import_module("respkv.commands.reports")
+    web = importlib.import_module("respkv.cli.console.web")
     for name, title in REPORTS.items():
         yield from fields_of(msgspec.inspect.type_info(getattr(reports, name)), f"json {title} ")
     for route in web.Console(None, "").app().routes:

@@ -108,9 +108,9 @@ def expiry_from_arrival() -> list[Patch]:
     return [(Replica, "_merge", from_arrival)]
 
 
-@bug("guest copy stays", faults=("cut", "kill", "stop"), directives=SLOPPY, nodes=5)
+@bug("fallback copy stays", faults=("cut", "kill", "stop"), directives=SLOPPY, nodes=5)
 def fallback_copy_stays() -> list[Patch]:
-    """A stand-in keeps its copy after the owner has received it."""
+    """A fallback keeps its copy after the owner has received it."""
     forget = Store.forget
 
     def keep(self: Store, partition: int, key: bytes, *, by_all: bool = False, **options: Any) -> None:

@@ -72,9 +72,9 @@ def newer_version_ignored() -> list[Patch]:
     return [(Writes, "on_newer", plain)]
 
 
-@bug("stand-ins count (strict)", faults=("cut", "kill"), directives=STRICT, nodes=5)
+@bug("fallbacks count (strict)", faults=("cut", "kill"), directives=STRICT, nodes=5)
 def fallbacks_count() -> list[Patch]:
-    """Stand-ins count although the quorum is strict."""
+    """Fallbacks count although the quorum is strict."""
     return [(topology, "effective_sloppy", lambda value: True)]
 
 

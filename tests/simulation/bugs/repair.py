@@ -23,7 +23,7 @@ ANTI_ENTROPY_ALONE = {**ANTI_ENTROPY, "max-hints-size": "1", "read-repair": "off
 
 @bug("tree misses repairs", faults=("cut", "stop"), directives=ANTI_ENTROPY)
 def tree_misses_repairs() -> list[Patch]:
-    """Hash trees ignore records that come from repairs, hints and stand-ins."""
+    """Hash trees ignore records that come from repairs, hints and fallbacks."""
     merge_pairs = Store.merge_pairs
 
     def unseen(self: Store, pairs: Any) -> list[int]:

@@ -55,7 +55,7 @@ def former_replicas_unaware() -> list[Patch]:
     return [(RingChanges, "_know_enough", lambda self, ring, knowing: True)]
 
 
-@bug("leftovers lost", rare="moves", faults=("kill", "stop"), directives=SLOPPY, **CALM)
+@bug("old copies lost in cleanup", rare="moves", faults=("kill", "stop"), directives=SLOPPY, **CALM)
 def cleanup_loses_copies() -> list[Patch]:
     """A node deletes the copies of partitions that it has left, without asking whether anybody lacks them."""
 
@@ -81,14 +81,14 @@ def reused_names_get_old_data() -> list[Patch]:
 
 @bug("forgotten node is read", rare="forgetting", faults=(), directives={"anti-entropy-interval": "3"})
 def forgotten_node_is_read() -> list[Patch]:
-    """A forgotten node is asked for hinted writes, and stands in for others, as soon as it has joined again."""
+    """A forgotten node is asked for hinted writes, and is a fallback for others, as soon as it has joined again."""
     plan_recompute = Topology.plan_recompute
 
     def trusting(self: Topology) -> None:
         self._cluster.has_old_copies = False
         plan_recompute(self)
 
-    return [(LiveNodes, "may_have_old_copies", lambda self, node: False), (Topology, "plan_redraw", trusting)]
+    return [(LiveNodes, "may_have_old_copies", lambda self, node: False), (Topology, "plan_recompute", trusting)]
 
 
 @bug(

@@ -60,7 +60,7 @@ def removal_without_versions() -> list[Patch]:
 
 @bug("early removal forgotten", faults=("cut", "stop"), directives=SLOPPY, nodes=5, **BUSY)
 def early_removal_forgotten() -> list[Patch]:
-    """A node that stands in for a replica forgets which elements were removed, because it has never had them."""
+    """A fallback forgets which elements were removed, because it has never had them."""
     remove = Collection._remove
 
     def forget(self: Collection, place: tuple[int, bytes], versions: list[bytes]) -> None:
@@ -76,9 +76,9 @@ def one_context_for_all_ranges() -> list[Patch]:
     return [(CausalContext, "between", lambda self, after, last: self)]
 
 
-@bug("question shared too late", faults=("cut", "stop", "slow-link"), directives=STRICT, **BUSY)
+@bug("version check shared too late", faults=("cut", "stop", "slow-link"), directives=STRICT, **BUSY)
 def version_check_shared_too_late() -> list[Patch]:
-    """A command joins a question that the replicas may have answered before it arrived."""
+    """A command joins a version check that the replicas may have answered before it arrived."""
     submit = Executor.submit
 
     def join(self: Executor, job: Job) -> None:
@@ -91,7 +91,7 @@ def version_check_shared_too_late() -> list[Patch]:
     return [(Executor, "submit", join)]
 
 
-@bug("witness not compared", faults=("cut", "slow-link"), directives=STRICT, **BUSY)
+@bug("forwarded version not compared", faults=("cut", "slow-link"), directives=STRICT, **BUSY)
 def forwarded_version_not_compared() -> list[Patch]:
     """A leader asks nobody about the commands that a replica has passed on, whatever that replica holds."""
     is_confirmed = Executor._is_confirmed_by_sender
@@ -100,23 +100,23 @@ def forwarded_version_not_compared() -> list[Patch]:
         job.sender_version = self.version_to_forward(job) or b""
         return is_confirmed(self, job, route)
 
-    return [(Executor, "_is_witnessed", believe)]
+    return [(Executor, "_is_confirmed_by_sender", believe)]
 
 
-@bug("witness never too old", faults=("cut", "slow-link"), directives=STRICT, **BUSY)
+@bug("forwarded version never too old", faults=("cut", "slow-link"), directives=STRICT, **BUSY)
 def forwarded_version_never_too_old() -> list[Patch]:
-    """What a replica has told counts however long it was on its way."""
-    return [(executor, "TESTIMONY_S", math.inf)]
+    """A forwarded version counts however long it was on its way."""
+    return [(executor, "FORWARDED_VERSION_S", math.inf)]
 
 
-@bug("stranger is a witness", faults=("cut", "slow-link"), directives=STRICT, nodes=5, **BUSY)
+@bug("stranger confirms a version", faults=("cut", "slow-link"), directives=STRICT, nodes=5, **BUSY)
 def stranger_confirms_version() -> list[Patch]:
     """A node that is no replica says that a key does not exist, and the leader counts that as an answer."""
     return [
-        (Executor, "testimony", lambda self, job: identity(self._store.get(job.keys[0]))),
+        (Executor, "version_to_forward", lambda self, job: identity(self._store.get(job.keys[0]))),
         (
             Executor,
-            "_is_witnessed",
+            "_is_confirmed_by_sender",
             lambda self, job, route: job.sender is not None and job.sender_version == self.version_to_forward(job),
         ),
     ]
@@ -135,7 +135,7 @@ def reply_before_what_it_saw() -> list[Patch]:
     ]
 
 
-@bug("stand-in leads", faults=("cut", "kill"), directives=SLOPPY, nodes=5, **BUSY)
+@bug("fallback leads", faults=("cut", "kill"), directives=SLOPPY, nodes=5, **BUSY)
 def fallback_leads() -> list[Patch]:
     """A node leads a key although it is none of its replicas, and holds fragments only."""
     run_job = Executor._run_job
