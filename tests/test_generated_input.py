@@ -56,7 +56,7 @@ def test_seeds_are_valid(name: str) -> None:
     assert all(map(TARGETS[name].accepts, TARGETS[name].seeds()))
 
 
-def test_conversations_have_each_kind_of_section_and_each_call() -> None:
+def test_conversations_have_each_kind_of_message_and_each_rpc() -> None:
     """For a new one, add a scene to `tools.fuzzing.cluster.frame_seeds`."""
     conversations = [msgspec.msgpack.decode(seed, type=cluster.Conversation) for seed in cluster.frame_seeds()]
     found = {each for conversation in conversations for each in cluster.sections_in(conversation)}

@@ -71,7 +71,7 @@ def test_monitoring_ends_with_reset_or_the_connection() -> None:
 
 
 def test_a_script_with_many_calls_is_not_shown_completely() -> None:
-    """Its lines wait until it has ended. They once took 25 MB for each second of a script that ran beside the node."""
+    """Its lines wait until it has ended. They once took 25 MB for each second of a script that ran in a thread."""
     world = World(1)
     monitor, other = world.connect(), world.connect()
     monitor("MONITOR")

@@ -201,7 +201,7 @@ def test_the_longest_prefixes_fit_into_the_value() -> None:
 
 
 def test_a_former_quorum_above_the_default_replication_factor_can_be_read():
-    """Peers refused the value, and so did the next start of the node that had saved it."""
+    """Peers refused the shared config, and so did the next start of the node that had saved it."""
     settings = Settings()
     settings.update({"replication-factor": "5", "write-quorum": "4"})
     value = successor(founding_config(settings, {}), {"write-quorum": "3"}, stamp=1 << 60, actor=b"an actor")

@@ -12,7 +12,7 @@ these turns:
     c1 set k v ; c1 get k         plain commands of client c1
     op read k,m r=1               an operation reads
     op write k=v,m=~ w=3          an operation writes (v!99: with an expiry; v@5!99: version 5 gets an expiry)
-    b ack 1 | b refuse 1 | b records 1 v@5 -      answers to section #1
+    b ack 1 | b refuse 1 | b records 1 v@5 -      answers to message #1
     b newer 1 0+50                b held a newer version of the first record, with a stamp 50 ms ahead
     b late 1 0                    b did not store the first record, because it may be older than a dropped deletion
     b closes                      the link to b breaks

@@ -156,7 +156,7 @@ def test_an_operation_can_have_its_own_quorum() -> None:
     assert bench.replies == [b"+OK"]
 
 
-def test_a_call_ends_with_an_answer_a_broken_link_or_a_timeout() -> None:
+def test_an_rpc_ends_with_an_answer_a_broken_link_or_a_timeout() -> None:
     bench = Bench()
     nodes = [node_id(letter) for letter in "abcd"]
 
@@ -194,7 +194,7 @@ def test_each_node_can_get_its_own_argument() -> None:
     assert bench.operations.next_due() == bench.lab.coordinator.request_timeout_s
 
 
-def test_a_call_to_nobody_ends_at_once() -> None:
+def test_an_rpc_to_nobody_ends_at_once() -> None:
     bench = Bench()
 
     def ask() -> Steps:
@@ -275,7 +275,7 @@ def test_calls_of_other_nodes_are_served() -> None:
 @pytest.mark.parametrize(
     "body", [b"", b"\xc1", b"\x92\xa1x", msgspec.msgpack.encode([b"one"]), msgspec.msgpack.encode([1, 2])]
 )
-def test_a_malformed_call_breaks_the_protocol(body: bytes) -> None:
+def test_a_malformed_rpc_breaks_the_protocol(body: bytes) -> None:
     bench = Bench()
     with pytest.raises(PeerProtocolError):
         bench.operations.rpc.on_request(node_id("c"), 9, body)

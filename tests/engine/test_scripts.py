@@ -219,7 +219,7 @@ def test_a_script_that_lacks_undeclared_keys_in_a_transaction_does_nothing() -> 
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_long_script_runs_beside_the_node(nodes: int) -> None:
+def test_a_long_script_runs_in_a_thread(nodes: int) -> None:
     world = with_slow_scripts(nodes)
     client, other, listener = world.connect(), world.connect(nodes - 1), world.connect()
     listener.ask("SUBSCRIBE news")

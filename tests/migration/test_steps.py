@@ -208,7 +208,7 @@ def test_the_configuration_competes_with_a_value_that_no_command_has_made(folder
     assert ring_after(folder, "--replication-factor", str(configured)).replica_count == in_force
 
 
-def test_the_value_keeps_its_floor_its_marks_and_a_transition(folder):
+def test_the_shared_config_keeps_its_floor_its_marks_and_a_transition(folder):
     rule = {"replication-factor": "4", "write-quorum": "4"}
     change(folder, "cluster-value", OldValue, flush_floor=99, transition=(rule,), rebuilds={IDS[1]: (8, 3)})
     value = shared_config.decode(migrated(folder)[0]["cluster-value"])

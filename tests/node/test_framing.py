@@ -32,7 +32,7 @@ class Sender:
         return [frame[len(HEADER) :] for _, frame in out.frames], self.framing.held_until
 
     def reads(self) -> bytes:
-        """Add a read to the next frame, and return its section."""
+        """Add a read to the next frame, and return its message."""
         section = frames.pack_message(frames.READ, 1, b"key")
         self.turn.messages[PEER].append(section)
         return section
@@ -62,7 +62,7 @@ def test_only_reads_and_writes_delay_later_frames(kind: int) -> None:
     assert sender.sends(1.0001) == ([read], math.inf)
 
 
-def test_urgent_section_is_sent_with_those_that_were_held() -> None:
+def test_urgent_message_is_sent_with_those_that_were_held() -> None:
     sender = Sender()
     sender.reads()
     sender.sends(1.0)

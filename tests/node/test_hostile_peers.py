@@ -225,14 +225,14 @@ MALFORMED_RECORDS = {
 
 
 def frame_of(world: World, kind: int, body: bytes, *, sequence: int) -> turns.Arrival:
-    """Return the arrival at the first node of one section of the second."""
+    """Return the arrival at the first node of one message of the second."""
     node = world.nodes[0]
     header = frames.pack_header(node.clock.last, node.cluster.ring.epoch, node.cluster.config_hash)
     return turns.PEER_FRAME, world.addresses[1].node, header + frames.pack_message(kind, sequence, body)
 
 
 def feed(world: World, kind: int, body: bytes, *, sequence: int = 1) -> bool:
-    """Send the first node one section of the second. Returns whether the link was closed for it."""
+    """Send the first node one message of the second. Returns whether the link was closed for it."""
     process, peer = world.processes[0], world.processes[1].address.node
     before = len(process.turned_away)
     world.arrive(0, frame_of(world, kind, body, sequence=sequence))
@@ -320,7 +320,7 @@ CALLS = {
 
 
 @pytest.mark.parametrize(("name", "argument"), CALLS.values(), ids=CALLS)
-def test_a_malformed_call_is_answered_with_an_error(name: str, argument: object) -> None:
+def test_a_malformed_rpc_is_answered_with_an_error(name: str, argument: object) -> None:
     world = ListeningWorld(3)
     process = world.processes[0]
     # After a silence, this node would ask whether the call is still wanted. So let the peer send something first.

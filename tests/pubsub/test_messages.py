@@ -41,7 +41,7 @@ def test_subscribers_of_all_nodes_get_each_message_once_and_in_order() -> None:
     expected = [["message", "news", str(number)] for number in range(50)]
     assert messages_in(here.take()) == messages_in(other.take()) == expected
     assert [words for words in messages_in(both.take()) if words[0] == "message"] == expected
-    # One section for each turn, and none for nodes without subscribers.
+    # One message for each turn, and none for nodes without subscribers.
     first, second, *others = [world.sections_to[node.me] for node in world.nodes]
     assert first == second < 10
     assert others == [0, 0]

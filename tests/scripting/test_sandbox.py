@@ -26,7 +26,7 @@ MISSING = [
 SHARED = ["_G", "redis", "cjson", "cmsgpack", "struct", "bit", "string", "table", "math", "coroutine"]
 
 # Each of these gave scripts a Python object, damaged memory, or overflowed the stack of the process in some version of
-# Redis, lupa or this room. The replies begin with these bytes.
+# Redis, lupa or this package. The replies begin with these bytes.
 ATTACKS = {
     "bytecode": ("return tostring(loadstring(string.dump(function() end)))", b"$3\r\nnil"),
     "bytecode in pieces": (

@@ -65,7 +65,7 @@ def test_keys_are_listed_that_each_replica_lacks_and_deleted_ones_are_not(more: 
     assert_listed(scene, let_all_replicas_differ(scene))
 
 
-def test_nodes_of_an_earlier_release_are_asked_by_the_calls_that_they_know(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_nodes_of_an_earlier_release_are_asked_by_the_rpcs_that_they_know(monkeypatch: pytest.MonkeyPatch) -> None:
     publish, table = Membership.publish, Scans.table
     monkeypatch.setattr(Membership, "publish", lambda self, key, value: key == FORMAT or publish(self, key, value))
     monkeypatch.setattr(

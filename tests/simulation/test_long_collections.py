@@ -17,7 +17,7 @@ QUIET = {"anti-entropy-interval": "0"}
 
 @pytest.fixture(params=[50_000, 10_000], ids=["undivided", "divided"])
 def _short_frames(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Twelve jobs do not fit into a frame. They are one section, or too long for one."""
+    """Twelve jobs do not fit into a frame. They are one message, or too long for one."""
     monkeypatch.setattr(bounds, "frame_bytes_max", lambda _: 1 << 20)
     monkeypatch.setattr(sections, "BYTES_MAX", request.param)
 

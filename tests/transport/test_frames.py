@@ -1,4 +1,4 @@
-"""Frames: a header and sections, read back exactly or refused."""
+"""Frames: a header and messages, read back exactly or refused."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_a_frame_that_was_cut_is_refused(messages: list[tuple[int, int, bytes]],
 
 
 @given(st.binary(max_size=200))
-def test_any_bytes_are_sections_or_refused(data: bytes) -> None:
+def test_any_bytes_are_messages_or_refused(data: bytes) -> None:
     try:
         found = read(data)
     except PeerProtocolError:
@@ -47,7 +47,7 @@ def test_any_bytes_are_sections_or_refused(data: bytes) -> None:
     assert frames.HEADER_BYTES + sum(9 + len(body) for _, _, body in found) == len(data)
 
 
-def test_a_section_of_four_gigabytes_that_is_not_there_is_refused() -> None:
+def test_a_message_of_four_gigabytes_that_is_not_there_is_refused() -> None:
     with pytest.raises(PeerProtocolError, match="truncated section"):
         list(frames.messages(frames.pack_header(1, 1, 1) + struct.pack(">BII", frames.WRITE, 2**32 - 1, 1)))
 
