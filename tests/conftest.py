@@ -1,6 +1,6 @@
 """Settings for all tests, and the cluster that most tests with real processes share.
 
-Tests that need a missing program are skipped.
+Tests that need a missing program are skipped. With `--require-programs`, which CI gives, they fail.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, settings
 
 from tests.support.stock import stock_server
 from tools.cluster.harness import Cluster, running_cluster, wait_until
-from tools.programs import PACKAGES, SERVERS, find, redis_version
+from tools.programs import advice, find
 
 # Nodes run their sources here, so tracebacks are complete. `RESPKV_COMPILED=yes ./tools/test` tests compiled nodes.
 os.environ.setdefault("RESPKV_COMPILED", "no")
@@ -32,42 +32,46 @@ settings.register_profile("seeded", settings.get_profile("explore"), derandomize
 settings.load_profile("seeded")
 
 NICENESS = 10
+STOCK_DIRECTIVES = ("--proto-max-bulk-len", "64mb")
+"""The limit decides about errors, so it is that of respkv."""
 SHARES_CLUSTER = pytest.StashKey[bool]()
 """Whether any test of the same file uses the shared cluster."""
 SHARED_CLUSTER = pytest.StashKey[Cluster]()
 
 
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--require-programs", action="store_true", help="fail the tests that need a missing program")
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Skip tests that need a missing program, and say what to install. Keep tests with real nodes on one worker."""
+    """Keep tests with real nodes on one worker. Those with the shared cluster come first."""
     sharing = {item.path for item in items if "shared_cluster" in getattr(item, "fixturenames", ())}
     items.sort(key=lambda item: item.path not in sharing)
     for item in items:
         item.stash[SHARES_CLUSTER] = item.path in sharing
         if item.get_closest_marker("cluster"):
             item.add_marker(pytest.mark.xdist_group("cluster"))
-        needed = [program for marker in item.iter_markers("stock") for program in marker.args]
-        missing = [program for program in needed if find(program) is None]
-        if servers := [program for program in missing if program in SERVERS]:
-            item.add_marker(
-                pytest.mark.skip(
-                    reason=f"{', '.join(servers)} missing: run `python -m tools.programs`, which needs micromamba"
-                )
-            )
-        elif missing:
-            # Chromium is not among them: installing it would take too long for every run.
-            packages = sorted({PACKAGES.get(program, program) for program in missing})
-            item.add_marker(
-                pytest.mark.skip(reason=f"{', '.join(missing)} missing: install Debian's {', '.join(packages)}")
-            )
-        elif any(redis_version() < marker.kwargs.get("since", "") for marker in item.iter_markers("stock")):
-            item.add_marker(pytest.mark.skip(reason="redis-server 7.2 missing: install conda-forge's redis-server"))
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Let real nodes have the processor first, because they have timeouts.
+    check_programs(item)
+    share_processor(item)
 
-    Stop the shared cluster after its tests, which come first.
-    """
+
+def check_programs(item: pytest.Item) -> None:
+    """Skip or fail a test that needs a missing program, and say what to install."""
+    needed = {program for marker in item.iter_markers("stock") for program in marker.args}
+    if missing := sorted(program for program in needed if find(program) is None):
+        if item.config.getoption("require_programs"):
+            pytest.fail(advice(missing), pytrace=False)
+        pytest.skip(advice(missing))
+
+
+def share_processor(item: pytest.Item) -> None:
+    """Let real nodes have the processor first, because they have timeouts. Stop the shared cluster after its tests."""
+    if "shared_cluster" in getattr(item, "fixturenames", ()):
+        assert item.get_closest_marker("cluster"), "a test with real nodes needs the marker `cluster`"
     if "PYTEST_XDIST_WORKER" in os.environ and not item.get_closest_marker("cluster"):
         # This cannot be undone. The group with real nodes is the largest, so it is the first that its worker gets.
         os.setpriority(os.PRIO_PROCESS, 0, max(NICENESS, os.getpriority(os.PRIO_PROCESS, 0)))
@@ -97,6 +101,13 @@ def cluster(shared_cluster: Cluster) -> Cluster:
 
 @pytest.fixture(scope="module")
 def stock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    # The limit decides about errors, so it is that of respkv.
-    with stock_server(tmp_path_factory.mktemp("redis"), "--proto-max-bulk-len", "64mb") as path:
+    """The socket of the redis-server on PATH."""
+    with stock_server(tmp_path_factory.mktemp("redis"), *STOCK_DIRECTIVES) as path:
+        yield path
+
+
+@pytest.fixture(scope="module")
+def stock_7_2(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """The socket of redis-server 7.2, for replies that have changed since Debian's 7.0."""
+    with stock_server(tmp_path_factory.mktemp("redis"), *STOCK_DIRECTIVES, program="redis-7.2") as path:
         yield path

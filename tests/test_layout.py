@@ -13,6 +13,8 @@ import pytest
 ROOT = Path(__file__).parent.parent
 PACKAGE = ROOT / "respkv"
 PACKAGES = sorted(path for path in PACKAGE.iterdir() if path.is_dir() and any(path.glob("*.py")))
+FOLDERS = sorted({path.parent for path in PACKAGE.rglob("*.py")} - {PACKAGE})
+"""The packages and their subfolders."""
 # Tests with real processes, which belong to no single package.
 WHOLE_CLUSTER_TESTS = {"processes", "libraries", "upgrades"}
 TOP = {
@@ -31,7 +33,7 @@ TOP = {
 
 
 def package_name(package: Path) -> str:
-    return package.name
+    return package.relative_to(PACKAGE).as_posix()
 
 
 @pytest.fixture(scope="module")
@@ -39,7 +41,7 @@ def project() -> dict[str, Any]:
     return tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 
-@pytest.mark.parametrize("package", PACKAGES, ids=package_name)
+@pytest.mark.parametrize("package", FOLDERS, ids=package_name)
 def test_init_file_holds_the_map_and_nothing_else(package: Path) -> None:
     module = ast.parse((package / "__init__.py").read_text())
     assert ast.get_docstring(module), f"{package.name}/__init__.py has no docstring"
@@ -49,11 +51,12 @@ def test_init_file_holds_the_map_and_nothing_else(package: Path) -> None:
     assert not beyond, f"{package.name}/__init__.py holds more than its docstring"
 
 
-@pytest.mark.parametrize("package", PACKAGES, ids=package_name)
-def test_map_names_each_file_of_the_package(package: Path) -> None:
+@pytest.mark.parametrize("package", FOLDERS, ids=package_name)
+def test_map_names_each_file_and_subfolder_of_the_package(package: Path) -> None:
     docstring = ast.get_docstring(ast.parse((package / "__init__.py").read_text())) or ""
-    named = set(re.findall(r"`([a-z0-9_/]+)`", docstring))
+    named = set(re.findall(r"`([a-z0-9_]+)(?:/\w*)?`", docstring))
     files = {path.stem for path in package.glob("*.py") if path.stem != "__init__"}
+    files |= {folder.name for folder in FOLDERS if folder.parent == package}
     assert files <= named, f"the map of {package.name} lacks {sorted(files - named)}"
 
 
@@ -80,6 +83,36 @@ def test_package_has_tests(package: Path) -> None:
 def test_folders_of_tests_are_named_after_packages() -> None:
     folders = {path.parent.relative_to(ROOT / "tests").parts[0] for path in (ROOT / "tests").glob("*/**/test_*.py")}
     assert folders - WHOLE_CLUSTER_TESTS <= {package.name for package in PACKAGES}
+
+
+def imported_by(path: Path) -> set[str]:
+    """Return the full names of what a file imports."""
+    names = set()
+    for node in ast.walk(ast.parse(path.read_text())):
+        if isinstance(node, ast.Import):
+            names |= {alias.name for alias in node.names}
+        elif isinstance(node, ast.ImportFrom):
+            names |= {f"{node.module}.{alias.name}" for alias in node.names}
+    return names
+
+
+def importers(pattern: str, *folders: str) -> set[str]:
+    """Return the files of these folders that import a name that matches."""
+    return {
+        path.relative_to(ROOT).as_posix()
+        for folder in folders
+        for path in (ROOT / folder).rglob("*.py")
+        if "tests" in path.read_text() and any(re.match(pattern, name) for name in imported_by(path))
+    }
+
+
+def test_only_the_planted_bugs_import_test_files() -> None:
+    """What several test files need belongs in `tests/support`."""
+    assert importers(r"tests\.(\w+\.)*test_", "tests") == {"tests/simulation/planted.py"}
+
+
+def test_only_the_tool_for_planted_bugs_imports_tests() -> None:
+    assert importers(r"tests\b", "respkv", "tools") == {"tools/simulate.py"}
 
 
 def test_each_package_has_a_layer(project: dict[str, Any]) -> None:

@@ -1,4 +1,7 @@
-"""Run every check of the project, for `tools/test`. A failed check does not stop the others."""
+"""Run the checks of the project, for `tools/test`. A failed check does not stop the others.
+
+Tests with the marker `slow` run only with `--all`. All other arguments go to pytest.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +10,6 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-
-from tools.programs import provide
 
 BIN = Path(sys.executable).parent
 STATIC_STEPS = {
@@ -19,6 +20,7 @@ STATIC_STEPS = {
 ON_WORKERS = ["-n", "3", "--dist", "loadgroup"]
 """Options of pytest-xdist. `tests/conftest.py` puts all tests with real nodes into one group, which stays on one worker
 and mostly waits. The other two workers use what it leaves of two cores."""
+ALL = "--all"
 EXIT_INTERRUPTED = 130
 
 
@@ -35,26 +37,24 @@ def has_passed(name: str, check: subprocess.Popen[str]) -> bool:
 
 def run_tests(arguments: list[str]) -> int:
     """Run pytest and return its exit code."""
-    print("tests", flush=True)
+    print("tests" if ALL in arguments else f"tests, without the slow ones ({ALL} adds them)", flush=True)
+    selection = [] if ALL in arguments else ["-m", "not slow"]
+    options = [*ON_WORKERS, *selection, *(argument for argument in arguments if argument != ALL)]
     started = time.monotonic()
     # The tests start many nodes. From cached bytecode, each starts in less than half of the time.
     environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
-    code = subprocess.run(
-        [sys.executable, "-m", "pytest", *ON_WORKERS, *arguments], check=False, env=environment
-    ).returncode
+    code = subprocess.run([sys.executable, "-m", "pytest", *options], check=False, env=environment).returncode
     print(f"{'tests':<18}{'ok' if code == 0 else f'FAILED (exit code {code})'}  {time.monotonic() - started:.1f} s")
     return code
 
 
 def main(arguments: list[str]) -> int:
     """Run all checks. Return the exit code of pytest, or 1 if only another check failed."""
-    # Without its cache, mypy takes most of a minute. So it runs beside everything else, while tests wait for their
-    # nodes.
+    # Without its cache, mypy takes most of a minute. So it runs while the tests wait for their nodes.
     with start_check("nice", "-n", "19", BIN / "mypy") as types:
         failed = [
             name for name, step in STATIC_STEPS.items() if not has_passed(name, start_check(BIN / step[0], *step[1:]))
         ]
-        provide()
         code = run_tests(arguments)
         if not has_passed("types", types):
             failed.append("types")

@@ -1,11 +1,12 @@
-"""Install the programs that tests need: Redis to compare with, iptables and ip for networks, and openssl to make certificates.
+"""Find and install the programs that tests need.
 
-`python -m tools.programs` also installs Redis 8 and Valkey 9 with micromamba, and exits with 1 if any program stays
-missing.
+`python -m tools.programs` installs `SERVERS` from conda-forge into `.programs`, with micromamba. With `--debian`, which
+is for CI, it first installs `PACKAGES` into the system. It exits with 1 if one of these programs stays missing.
 """
 
 from __future__ import annotations
 
+import argparse
 import functools
 import os
 import shutil
@@ -21,15 +22,15 @@ PACKAGES = {
     "redis-server": "redis",
     "iptables": "iptables",
     "ip": "iproute2",
+    "unshare": "util-linux",
     "openssl": "openssl",
+    "chromium": "chromium",
 }
 """The Debian package of each program."""
-SERVERS = {"redis-8": ("redis-server", 8), "valkey-9": ("valkey-server", 9)}
-"""Servers that are newer than Debian's: the name of the program and of its package in conda-forge, and the major
-version."""
+SERVERS = {"redis-7.2": ("redis-server", "7.2"), "redis-8": ("redis-server", "8"), "valkey-9": ("valkey-server", "9")}
+"""Servers that are newer than Debian's: the name of the program and of its package in conda-forge, and the version."""
 SERVERS_FOLDER = Path(__file__).resolve().parents[1] / ".programs"
-"""It is not on PATH, because replies are compared with Debian's redis-server. Each server has a folder, as both have a
-redis-server."""
+"""It is not on PATH, where Debian's redis-server is. Each server has its own folder, as all have a redis-server."""
 POLICY = Path("/usr/sbin/policy-rc.d")
 
 
@@ -41,6 +42,16 @@ def missing() -> list[str]:
 def find(program: str) -> str | None:
     """Return the path of one of `SERVERS`, or of a program on PATH."""
     return shutil.which(SERVERS_FOLDER / program / "bin" / SERVERS[program][0] if program in SERVERS else program)
+
+
+def advice(programs: list[str]) -> str:
+    """Say how to get these missing programs."""
+    steps = []
+    if packages := sorted({PACKAGES.get(program, program) for program in programs if program not in SERVERS}):
+        steps.append(f"install Debian's {', '.join(packages)}")
+    if any(program in SERVERS for program in programs):
+        steps.append("run `.venv/bin/python -m tools.programs`, which needs micromamba")
+    return f"{', '.join(programs)} missing: {' and '.join(steps)}"
 
 
 @functools.cache
@@ -85,23 +96,16 @@ def apt_get(*arguments: str) -> None:
         print(done.stdout[-2000:], done.stderr[-2000:], sep="\n")
 
 
-def provide() -> None:
-    """Install missing programs if possible, or print which packages to install."""
-    absent = missing()
-    if not absent:
-        return
-    if can_install():
+def provide_packages() -> None:
+    """Install the missing ones of `PACKAGES`, if this process may."""
+    if (absent := missing()) and can_install():
         packages = sorted({PACKAGES[program] for program in absent})
-        print(f"{', '.join(absent)} missing: installing Debian's {' and '.join(packages)}", flush=True)
+        print(f"{', '.join(absent)} missing: installing Debian's {', '.join(packages)}", flush=True)
         apt_get("update")
         with services_kept_down():
             apt_get("install", "-y", "--no-install-recommends", *packages)
-        absent = missing()
-    if absent:
-        packages = sorted({PACKAGES[program] for program in absent})
-        print(
-            f"{', '.join(absent)} missing: the tests that need them are skipped. On Debian: apt-get install {' '.join(packages)}."
-        )
+    if absent := missing():
+        print(advice(absent))
 
 
 def provide_servers() -> None:
@@ -129,7 +133,16 @@ def provide_servers() -> None:
         )
 
 
-if __name__ == "__main__":
-    provide()
+def main() -> int:
+    parser = argparse.ArgumentParser(description="Install the programs that tests need.")
+    parser.add_argument("--debian", action="store_true", help="also install Debian packages, which needs root")
+    wanted = list(SERVERS)
+    if parser.parse_args().debian:
+        provide_packages()
+        wanted += PACKAGES
     provide_servers()
-    sys.exit(0 if all(map(find, [*PACKAGES, *SERVERS])) else 1)
+    return 0 if all(map(find, wanted)) else 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -26,8 +26,11 @@ if "--planted" not in sys.argv:
 
 from respkv.simulation.scenario import RARE, draw
 from respkv.simulation.verdict import Verdict, play
-from tests.simulation.bug import BUGS
-from tests.simulation.planted import SCENES, expose, fails_its_scene
+
+if "--planted" in sys.argv:
+    # The only import of tests outside that folder. It needs pytest, which seeds do not.
+    from tests.simulation.bug import BUGS
+    from tests.simulation.planted import SCENES, expose, fails_its_scene
 
 VIOLATION_CHARACTERS_MAX = 2000
 TRACE_LINES = 150
@@ -124,7 +127,7 @@ def hunt(name: str) -> tuple[str, float, str]:
 
 def main(arguments: list[str]) -> int:
     """Parse the arguments and play."""
-    parser = argparse.ArgumentParser(description="Play seeds of the simulator.")
+    parser = argparse.ArgumentParser(description="Play seeds of the simulator.", allow_abbrev=False)
     parser.add_argument(
         "--seeds", type=seed_range, default=range(1, 41), metavar="A:B", help="play seeds A to B - 1 (default: 1:41)"
     )

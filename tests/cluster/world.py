@@ -113,7 +113,7 @@ class World:
         process.mail.clear()
         for other in self.processes:
             if other is not process and index in other.links:
-                self._deliver(other, RESET_DELAY_S, lambda other=other: self._lose_link(other, index))  # type: ignore[misc]
+                self._deliver(other, RESET_DELAY_S, lambda other=other: self._lose_link(other, index))
 
     def restart(self, index: int, *, wall_offset_ms: int = 0) -> None:
         process = self.processes[index] = self._process(index, wall_offset_ms=wall_offset_ms)
@@ -168,7 +168,7 @@ class World:
         self._at(self.now + delay_s, lambda: self._serve(process))
         for other in range(len(self.addresses)):
             if other != process.index:
-                self._at(self.now + delay_s, lambda other=other: self._dial(process, other))  # type: ignore[misc]
+                self._at(self.now + delay_s, lambda other=other: self._dial(process, other))
 
     def _at(self, at: float, event: Callable[[], None]) -> None:
         heapq.heappush(self._events, (at, next(self._order), event))
@@ -207,7 +207,7 @@ class World:
                 continue
             receiver = self.processes[target]
             delay = self.rng.uniform(*self.delay_s)
-            self._deliver(receiver, delay, lambda p=payload, r=receiver: self._receive(r, process, p))  # type: ignore[misc]
+            self._deliver(receiver, delay, lambda p=payload, r=receiver: self._receive(r, process, p))
 
     def _receive(self, receiver: Process, sender: Process, payload: bytes) -> None:
         receiver.machine.heard(sender.address.node, self.now)

@@ -77,9 +77,9 @@ def test_replies_that_redis_has_changed(section: str) -> None:
     play(World(3), section)
 
 
-@pytest.mark.stock("redis-server", since="7.2")
-def test_transcript_of_newer_replies_is_true(stock: Path) -> None:
-    with StockConnection(stock) as client:
+@pytest.mark.stock("redis-7.2")
+def test_transcript_of_newer_replies_is_true(stock_7_2: Path) -> None:
+    with StockConnection(stock_7_2) as client:
         client.ask("FLUSHALL")
         for line in itertools.chain(*map(str.splitlines, NEWER_REPLIES)):
             if not line.startswith("#"):

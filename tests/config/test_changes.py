@@ -91,7 +91,7 @@ def stock_redis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[redis.Redi
 )
 def test_errors_are_those_of_redis(stock_redis: redis.Redis, words: list[str]) -> None:
     with pytest.raises(redis.ResponseError) as caught:
-        stock_redis.execute_command("CONFIG", "SET", *words)  # type: ignore[no-untyped-call]
+        stock_redis.execute_command("CONFIG", "SET", *words)
     assert refused(*words) == str(caught.value)
 
 

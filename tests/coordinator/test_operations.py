@@ -252,7 +252,7 @@ def test_an_operation_resumes_as_soon_as_a_callback_sets_its_result() -> None:
 
     results[0].set(b"early")
     for result in results:
-        bench.start(lambda result=result: wait(result))  # type: ignore[misc]
+        bench.start(lambda result=result: wait(result))
     assert bench.replies == [b"early"]
     results[1].set(b"in time")
     assert bench.replies == [b"early", b"in time"]
@@ -311,7 +311,7 @@ def test_each_idle_turn_ends_one_rest() -> None:
         return b""
 
     for number, until in enumerate((2.0, 0.0, 0.0)):
-        bench.start(lambda number=number, until=until: worker(number, until))  # type: ignore[misc]
+        bench.start(lambda number=number, until=until: worker(number, until))
     assert bench.operations.next_due() == 0.0
     bench.run("wait 0", is_idle=False)
     assert ended == []

@@ -23,16 +23,16 @@ def world() -> World:
     return World(3)
 
 
-@pytest.mark.stock("redis-server", since="7.2")
+@pytest.mark.stock("redis-7.2")
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_replies_are_those_of_redis(stock: Path, nodes: int, protocol: int) -> None:
+def test_replies_are_those_of_redis(stock_7_2: Path, nodes: int, protocol: int) -> None:
     world = World(nodes)
-    with StockConnection(stock) as cleaner:
+    with StockConnection(stock_7_2) as cleaner:
         cleaner.ask("FLUSHALL")
     for number, section in enumerate(sections_of("acl")):
         ours = world.connect(number % nodes)
-        with StockConnection(stock) as theirs:
+        with StockConnection(stock_7_2) as theirs:
             ours.ask(f"HELLO {protocol}")
             theirs.ask(f"HELLO {protocol}")
             for command in section:

@@ -30,9 +30,9 @@ def hanging_disk(process: Process) -> Iterator[list[turns.Arrival]]:
         out.loads = []
         disk(out)
 
-    process._disk = obey  # type: ignore[method-assign]
+    process._disk = obey
     yield held
-    process._disk = disk  # type: ignore[method-assign]
+    process._disk = disk
 
 
 def test_writes_are_refused_when_memory_is_far_beyond_its_limit() -> None:

@@ -60,7 +60,7 @@ def test_settings_survive_restarts_and_reach_nodes_that_were_down(tmp_path: Path
                 f"{each.name} has the settings",
                 lambda each=each: (
                     values_of(each, "read-quorum", "write-quorum", "request-timeout") == ["one", "all", "750"]
-                ),  # type: ignore[misc]
+                ),
             )
         assert values_of(node, "timeout") == ["77"]
         assert "write-quorum is all, as CONFIG SET made it, not 2 as the file says" in node.log()

@@ -127,7 +127,7 @@ def test_a_client_with_too_many_unread_replies_is_closed(cluster: Cluster) -> No
                 "it is closed",
                 lambda node=node, closed=closed: (
                     node.info("respkv")["respkv_clients_closed_for_unread_replies"] > closed
-                ),  # type: ignore[misc]
+                ),
             )
         assert node.ask("STRLEN", "h:big") == MB
 

@@ -77,7 +77,7 @@ def test_a_lone_node_is_added_and_removed(cluster: Cluster, lone: NodeProcess) -
 
     manage("del-node", existing, lone.id)
     for node in cluster.nodes:
-        wait_until(f"{node.name} has forgotten it", lambda node=node: len(node.status()["nodes"]) == 3)  # type: ignore[misc]
+        wait_until(f"{node.name} has forgotten it", lambda node=node: len(node.status()["nodes"]) == 3)
     # The state may be "fail" before the node has started again, which closes its connections.
     wait_until("it knows nobody", lambda: b"cluster_known_nodes:1\r\n" in lone.ask("CLUSTER", "INFO"))
     assert b"cluster_state:fail" in lone.ask("CLUSTER", "INFO")

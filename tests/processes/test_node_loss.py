@@ -55,7 +55,7 @@ def test_with_a_sloppy_quorum_no_write_fails_while_two_nodes_are_down(cluster: C
     keys = living[0].ask("KEYS", "*")
     for node in cluster.nodes:
         own = sum(node in cluster.preference_list(key)[:3] for key in keys)
-        wait_until(f"{node.name} holds only its own keys", lambda node=node, own=own: copies_count(node) == own)  # type: ignore[misc]
+        wait_until(f"{node.name} holds only its own keys", lambda node=node, own=own: copies_count(node) == own)
 
 
 def copies_count(node: NodeProcess) -> int:

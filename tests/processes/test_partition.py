@@ -60,7 +60,7 @@ def wait_parted(left: list[NodeProcess], right: list[NodeProcess]) -> None:
             wait_until(
                 f"{node.name} sees {down} down",
                 lambda node=node, down=down: node.info("respkv")["respkv_nodes_down"] == down,
-            )  # type: ignore[misc]
+            )
 
 
 def words_of(node: NodeProcess, key: bytes) -> set[bytes]:
@@ -76,7 +76,7 @@ def wait_in_step(cluster: Cluster, keys: list[bytes]) -> None:
     for key in keys:
         wait_until(
             f"the replicas of {key!r} are in step",
-            lambda key=key: {replica["state"] for replica in cluster[0].whereabouts(key)["replicas"]} <= {"in step"},  # type: ignore[misc]
+            lambda key=key: {replica["state"] for replica in cluster[0].whereabouts(key)["replicas"]} <= {"in step"},
         )
 
 
@@ -259,4 +259,4 @@ def resolve_all(cluster: Cluster) -> None:
             assert wire.ask("GET", key) == merged
     wait_in_step(cluster, KEYS)
     for node in cluster.nodes:
-        wait_until("no key has siblings", lambda node=node: node.info("respkv")["respkv_keys_with_siblings"] == "0")  # type: ignore[misc]
+        wait_until("no key has siblings", lambda node=node: node.info("respkv")["respkv_keys_with_siblings"] == "0")

@@ -119,7 +119,7 @@ def test_a_node_with_a_damaged_log_counts_only_after_it_was_repaired(three: Clus
     other.start()
     wait_until("it answers", lambda: damaged.ask("PING") == b"PONG")
     for node in (damaged, other):
-        wait_until("they see each other", lambda node=node: node.info("respkv")["respkv_nodes_up"] == "2")  # type: ignore[misc]
+        wait_until("they see each other", lambda node=node: node.info("respkv")["respkv_nodes_up"] == "2")
     wait_until("it is known not to count", lambda: other.info("respkv")["respkv_nodes_counting"] == "1")
     assert "durable data is missing or damaged" in damaged.log()
     assert damaged.info("respkv")["respkv_damages"] == "1"

@@ -27,7 +27,7 @@ def _empty(cluster: Cluster) -> None:
 
 
 def client_of(cluster: Cluster) -> redis.RedisCluster:
-    nodes: list[Any] = [ClusterNode(HOST, node.port) for node in cluster.running]  # type: ignore[no-untyped-call]
+    nodes: list[Any] = [ClusterNode(HOST, node.port) for node in cluster.running]
     return redis.RedisCluster(startup_nodes=nodes, protocol=3, retry=Retry(ConstantBackoff(0.2), 20))
 
 
@@ -121,7 +121,7 @@ def test_a_dead_node_stops_no_client(cluster: Cluster, client: Any) -> None:
     for scope in ("cluster", "primary"):
         set_scope(cluster, scope)
         with client_of(cluster) as fresh:
-            wait_until("the slots are shown under those who live", lambda fresh=fresh: knows_none_of(fresh, dead.port))  # type: ignore[misc]
+            wait_until("the slots are shown under those who live", lambda fresh=fresh: knows_none_of(fresh, dead.port))
             write_all(fresh, "after")
             assert {fresh.get(key) for key in KEYS} == {b"after"}
             wait_until(

@@ -24,7 +24,7 @@ def wait_resized(cluster: Cluster, n: int) -> None:
             f"{node.name} counts {n} replicas",
             lambda node=node: (
                 (info := node.info("quorum", "ring"))["respkv_ring_change"] == "" and info["respkv_n"] == str(n)
-            ),  # type: ignore[misc]
+            ),
         )
 
 
@@ -42,7 +42,7 @@ def check_copies(cluster: Cluster, load: Load, n: int) -> None:
             f"{node.name} holds only its {own} keys",
             lambda node=node, own=own: (
                 [each["keys"] for each in node.status()["nodes"] if each["id"] == node.id] == [own]
-            ),  # type: ignore[misc]
+            ),
         )
 
 
@@ -115,7 +115,7 @@ def test_a_node_that_was_down_for_too_long_is_rebuilt_without_its_old_data(tmp_p
         for node in others:
             wait_until(
                 f"{node.name} knows the mark", lambda node=node: node.info("respkv")["respkv_nodes_to_rebuild"] == "1"
-            )  # type: ignore[misc]
+            )
         with Load(others, writers_count=2) as load:
             load.wait_more(300)
             victim.start()
@@ -126,7 +126,7 @@ def test_a_node_that_was_down_for_too_long_is_rebuilt_without_its_old_data(tmp_p
         for node in cluster.nodes:
             wait_until(
                 f"{node.name} knows the end", lambda node=node: node.info("respkv")["respkv_nodes_to_rebuild"] == "0"
-            )  # type: ignore[misc]
+            )
         assert (victim.folder / "tables.set-aside").exists()
         assert victim.log().count("serves clients on port") == 3
         check_copies(cluster, load, 3)

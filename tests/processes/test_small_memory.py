@@ -53,7 +53,7 @@ def test_memory_is_bounded_and_every_key_is_readable(cluster: Cluster) -> None:
         return int(node.info()["respkv_records_dropped_from_memory"]) > KEYS_COUNT // 4
 
     for node in cluster.nodes:
-        wait_until(f"{node.name} needs less memory", lambda node=node: most_have_left(node))  # type: ignore[misc]
+        wait_until(f"{node.name} needs less memory", lambda node=node: most_have_left(node))
     rng = random.Random(1)
     for number in range(3):
         indices = [rng.randrange(KEYS_COUNT) for _ in range(5000)]

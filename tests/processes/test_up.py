@@ -120,7 +120,7 @@ def test_a_cluster_is_started_again_with_its_data_and_one_more_node(tmp_path: Pa
     with supervised(folder, "--nodes", "4") as up:
         assert "4 nodes are up" in up.read_until("Ctrl-C stops all nodes.")
         assert "New: n4." in up.said
-        wait_until("n4 holds keys", lambda: b'"keys":0' not in ask(first, "RESPKV", "STATUS"))  # type: ignore[operator]
+        wait_until("n4 holds keys", lambda: b'"keys":0' not in ask(first, "RESPKV", "STATUS"))
         with wire_to(first + 3) as wire:
             assert set(wire.ask_all([("GET", f"k{index}") for index in range(200)])) == {b"kept"}
             assert wire.ask("CONFIG", "GET", "read-quorum") == [b"read-quorum", b"1"]

@@ -102,7 +102,7 @@ def test_long_arguments_and_replies_need_memory(machine: Machine) -> None:
             machine.compile(b"return #redis.call('get', 'k')"),
             [],
             [],
-            Answers(lambda _, __, text=text: b"$%d\r\n%b\r\n" % (len(text), text)),  # type: ignore[misc]
+            Answers(lambda _, __, text=text: b"$%d\r\n%b\r\n" % (len(text), text)),
             resp=2,
         )
         assert reply.startswith(expected)

@@ -94,9 +94,9 @@ def test_nobody_copies_from_a_node_that_has_to_set_aside_its_data(max_downtime_s
     if is_marked_by_operator:
         # The other node asks for data before this one hears of its mark.
         cluster = scene.node(4).cluster
-        adopt, cluster.adopt = cluster.adopt, lambda value: False  # type: ignore[method-assign]
+        adopt, cluster.adopt = cluster.adopt, lambda value: False
         scene.run(1.0)
-        cluster.adopt = adopt  # type: ignore[method-assign]
+        cluster.adopt = adopt
     settle(scene)
     assert ask_all(scene, f"GET {key}") == [[None]]
     assert scene.process(4).incarnation == 3

@@ -153,7 +153,7 @@ def test_fallbacks_answer_for_replicas_that_are_down() -> None:
     scene.run(3.0)
     assert scene.ask(fallbacks[0], "SET k v") == [b"OK"]
     for index in fallbacks:
-        scene.node(index).handoff._owners = list  # type: ignore[method-assign]
+        scene.node(index).handoff._owners = list
     first.start()
     scene.run(3.0)
     assert scene.ask(first.index, "GET k") == [b"v"]

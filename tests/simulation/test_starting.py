@@ -41,8 +41,8 @@ def test_a_lone_node_refuses_commands_after_request_timeout() -> None:
     ping, cluster, info = observer.ask([b"PING"], [b"CLUSTER", b"INFO"], [b"INFO", b"respkv"])
     assert schedule.now < 0.1
     assert ping == b"PONG"
-    assert b"cluster_state:fail\r\ncluster_slots_assigned:0\r\n" in cluster  # type: ignore[operator]
-    assert b"respkv_nodes_up:1\r\n" in info  # type: ignore[operator]
+    assert b"cluster_state:fail\r\ncluster_slots_assigned:0\r\n" in cluster
+    assert b"respkv_nodes_up:1\r\n" in info
     schedule.run_until(0.65)
     assert len(early.waiting) == 3
     schedule.run_until(0.85)

@@ -86,7 +86,7 @@ def test_requests_on_a_key_run_in_their_order(wanted: list[list[bytes]], rng: ob
     pending = list(range(len(wanted)))
     loads: list[tuple[int, list[tuple[int, bytes]]]] = []
     while pending or loads:
-        if pending and (not loads or rng.random() < 0.6):  # type: ignore[attr-defined]
+        if pending and (not loads or rng.random() < 0.6):
             number = pending.pop(0)
 
             def act(number: int = number) -> None:
@@ -97,10 +97,10 @@ def test_requests_on_a_key_run_in_their_order(wanted: list[list[bytes]], rng: ob
             loads += load_queue.requests
             load_queue.requests = []
         else:
-            token, cold = loads.pop(rng.randrange(len(loads)))  # type: ignore[attr-defined]
+            token, cold = loads.pop(rng.randrange(len(loads)))
             load_queue.loaded(token, [None] * len(cold))
         # Eviction can happen at any time, but it spares keys that requests wait for.
-        if rng.random() < 0.3:  # type: ignore[attr-defined]
+        if rng.random() < 0.3:
             store.evict(0, keep=load_queue.keys, partitions_max=16)
     assert sorted(ran) == list(range(len(wanted)))
     for key in KEYS:

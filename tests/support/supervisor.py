@@ -83,7 +83,7 @@ def supervised(folder: Path, *arguments: str, command: Sequence[str] = RESPKV) -
         # This also ends its nodes.
         supervisor.process.kill()
         supervisor.process.wait()
-        supervisor.process.stdout.close()  # type: ignore[union-attr]
+        supervisor.process.stdout.close()
 
 
 def ask(port: int, *words: str) -> object:

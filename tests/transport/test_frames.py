@@ -78,7 +78,7 @@ def test_what_waits_for_the_log_runs_in_order_and_only_up_to_what_is_durable() -
     turn.sync_each_turn = True
     for number, name in ((1, "a"), (1, "b"), (2, "c"), (4, "d")):
         turn.number = number
-        turn.when_logged(lambda name=name: done.append(name))  # type: ignore[misc]
+        turn.when_logged(lambda name=name: done.append(name))
     turn.durable(1)
     assert done[1:] == ["a", "b"]
     turn.durable(3)

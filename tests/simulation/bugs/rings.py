@@ -147,11 +147,11 @@ def ring_announced_unsaved() -> list[Patch]:
 
     def hasty(self: RingPaxos, call: Any) -> None:
         file = self._cluster.votes_file
-        when_saved, file.when_saved = file.when_saved, lambda action: action()  # type: ignore[method-assign]
+        when_saved, file.when_saved = file.when_saved, lambda action: action()
         try:
             serve(self, call)
         finally:
-            file.when_saved = when_saved  # type: ignore[method-assign]
+            file.when_saved = when_saved
 
     return [(RingPaxos, "serve", hasty)]
 
