@@ -225,7 +225,7 @@ class Executor:
                 return None  # Commands like SETRANGE have written enough for one turn.
             if route is not self._route:
                 self._route, self._routes_count = route, self._routes_count + 1
-        keyspace.asked, keyspace.resp, keyspace.seen = None, resp, None
+        keyspace.begin(None, resp=resp)
         if self._store.elements.is_full:
             self.check_room(run, [key])
         try:
@@ -503,8 +503,7 @@ class Executor:
     def execute(self, job: Job) -> None:
         """Call the function of a command."""
         keyspace = self.keyspace
-        keyspace.asked, keyspace.usable = job.keys, None
-        keyspace.resp, keyspace.seen, keyspace.has_replaced = job.resp, job.seen, False
+        keyspace.begin(job.keys, resp=job.resp, seen=job.seen)
         keyspace.located, keyspace.located_in = job.keys[0], job.partition
         try:
             if self._store.elements.is_full:

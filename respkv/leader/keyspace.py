@@ -55,7 +55,7 @@ Run = Callable[["Keyspace", list[bytes]], bytes]
 class Keyspace:
     """The keys.
 
-    The owner sets `scripts`. The caller of a command sets `asked`, `resp`, `seen` and `has_replaced` before it.
+    The owner sets `scripts`. The caller of a command calls `begin` before it, and `end` after it.
     """
 
     def __init__(
@@ -120,6 +120,17 @@ class Keyspace:
     @property
     def nil(self) -> bytes:
         return null(self.resp)
+
+    def begin(
+        self, asked: list[bytes] | None, *, resp: int, seen: bytes | None = None, missing: set[bytes] | None = None
+    ) -> None:
+        """Begin a command. Those inside a script or a transaction share its state, and only set `resp`."""
+        self.asked = asked
+        self.usable = None
+        self.resp = resp
+        self.seen = seen
+        self.has_replaced = False
+        self.missing = missing
 
     def call(self, run: Run, words: list[bytes], names: list[bytes]) -> bytes:
         """Run a command, and let the observer watch, if there is one. `names` are the command's keys."""

@@ -78,7 +78,8 @@ def _run_on_copies(
     while True:
         yield from _fetch(request, records, {key: _fetching(command, key) for key in wanted if key not in records})
         keyspace = new_keyspace(request, Store(ring_size=1))
-        missing = keyspace.missing = set()
+        missing: set[bytes] = set()
+        keyspace.begin(None, resp=request.resp, missing=missing)
         for key, record in records.items():
             if record:
                 keyspace.load(key, record)

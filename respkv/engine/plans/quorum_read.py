@@ -75,7 +75,7 @@ def _reader(request: Request) -> tuple[Store, Keyspace]:
         return store, new_keyspace(request, store)
 
     reader: tuple[Store, Keyspace] = request.context.cached("records", None, create)
-    reader[1].resp = request.resp
+    reader[1].begin(None, resp=request.resp)
     return reader
 
 

@@ -28,7 +28,6 @@ def new_keyspace(
         statistics=coordinator.statistics,
         rng=rng,
     )
-    keyspace.resp = request.resp
     keyspace.limits = request.context.limits
     keyspace.observer = request.context.executor.keyspace.observer
     return keyspace
@@ -37,4 +36,6 @@ def new_keyspace(
 def check_words(request: Request, command: Command) -> None:
     """Raise the ClientError that a command raises without any keys, because its arguments are wrong."""
     assert command.run is not None
-    command.run(new_keyspace(request, Store(ring_size=1)), request.words)
+    keyspace = new_keyspace(request, Store(ring_size=1))
+    keyspace.begin(None, resp=request.resp)
+    command.run(keyspace, request.words)

@@ -174,7 +174,7 @@ class ScriptRun(Caller):
             asked = declared[:1]
         self._ready = asked
         """The keys that the script may use."""
-        if db.asked is None or db.usable is None:
+        if db.usable is None:
             db.usable = set(asked)
         self._known = db.usable
         for key in declared:
@@ -335,7 +335,7 @@ def run_without_leader(request: Request, command: Command) -> Steps:
     assert command.run is not None
     db = request.context.executor.keyspace
     while True:
-        db.asked, db.usable, db.resp = [], None, request.resp
+        db.begin([], resp=request.resp)
         try:
             reply = command.run(db, words)
             events, db.events = db.events, []

@@ -211,8 +211,9 @@ class _Run(ScriptThread):
         clock = HybridClock(request.context.coordinator.clock.last)
         self.keyspace = new_keyspace(request, Store(ring_size=1), clock=clock, turn=self.turn)
         self.keyspace.scripts = scripts_of(request).in_thread(self.turn, self.clock)
-        self.used = self.keyspace.asked = list(records)
+        self.used = list(records)
         """The keys that the script has used so far."""
+        self.keyspace.begin(self.used, resp=request.resp)
         for key, record in records.items():
             if record:
                 self.keyspace.load(key, record)
