@@ -17,14 +17,12 @@ from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from respkv.coordinator.rpc import TIMED_OUT
-from respkv.engine.plans.scratch import check_words, new_keyspace
+from respkv.engine.plans.scratch import Scratch, check_words
 from respkv.errors import ClientError, QuorumTimeoutError, error_from
 from respkv.leader.internal_names import FETCH, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE
-from respkv.leader.keyspace import Keyspace
 from respkv.resp.budget import Budget
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import ZERO, bulk
-from respkv.storage.store import Store
 from respkv.transport.steps import Lead, Pause, Step, Steps
 from respkv.versions.records import is_visible
 
@@ -55,10 +53,10 @@ def run_across(request: Request, command: Command) -> Steps:
         fetching[first] = [*reserving(request, first, token), FETCH, first]
         yield from _fetch(request, records, fetching)
         while True:
-            reply, keyspace = yield from _run_on_copies(request, command, records)
-            created = yield from _write_back(keyspace, records)
+            reply, scratch = yield from _run_on_copies(request, command, records)
+            created = yield from _write_back(scratch, records)
             if created is None:
-                request.context.notifications.publish(keyspace.events)
+                request.context.notifications.publish(scratch.db.events)
                 return reply
             del records[created]
     finally:
@@ -67,7 +65,7 @@ def run_across(request: Request, command: Command) -> Steps:
 
 def _run_on_copies(
     request: Request, command: Command, records: dict[bytes, bytes]
-) -> Generator[Step, Any, tuple[bytes, Keyspace]]:
+) -> Generator[Step, Any, tuple[bytes, Scratch]]:
     """Fetch the keys that `records` lacks, and run the command.
 
     SORT names further keys only while it runs, so then it is run again.
@@ -77,21 +75,18 @@ def _run_on_copies(
     wanted: Iterable[bytes] = keys
     while True:
         yield from _fetch(request, records, {key: _fetching(command, key) for key in wanted if key not in records})
-        keyspace = new_keyspace(request, Store(ring_size=1))
+        scratch = Scratch(request, records)
         missing: set[bytes] = set()
-        keyspace.begin(None, resp=request.resp, missing=missing)
-        for key, record in records.items():
-            if record:
-                keyspace.load(key, record)
+        scratch.db.begin(None, resp=request.resp, missing=missing)
         try:
-            reply = keyspace.call(command.run, request.words, keys)
+            reply = scratch.db.call(command.run, request.words, keys)
         except ClientError:
             if missing <= records.keys():
                 raise
         else:
             if missing <= records.keys():
-                keyspace.end()
-                return reply, keyspace
+                scratch.db.end()
+                return reply, scratch
         # The order of a set differs between processes, and a simulation must not.
         wanted = sorted(missing)
 
@@ -117,20 +112,18 @@ def _fetch(
         (records[key],) = blobs_in(reply)
 
 
-def _write_back(keyspace: Keyspace, records: dict[bytes, bytes]) -> Generator[Step, Any, bytes | None]:
+def _write_back(scratch: Scratch, records: dict[bytes, bytes]) -> Generator[Step, Any, bytes | None]:
     """Write what a command has changed.
 
     If another client has created one of these keys meanwhile, stop and return that key.
     """
-    changed = list(dict.fromkeys(keyspace.take()[::2]))
-    written = [key for key in changed if keyspace.exists(key)]
-    existed = {key: is_visible(records.get(key, b""), keyspace.now_ms) for key in written}
-    replies = yield from lead_or_raise(
-        [[INSIDE, key, PUT, key, keyspace.whole(key), b"%d" % existed[key]] for key in written]
-    )
+    changes, now_ms = scratch.take_changes(), scratch.db.now_ms
+    written = {key: record for key, record in changes.items() if record is not None}
+    existed = {key: is_visible(records.get(key, b""), now_ms) for key in written}
+    replies = yield from lead_or_raise([[INSIDE, key, PUT, key, written[key], b"%d" % existed[key]] for key in written])
     if ZERO in replies:
-        return written[replies.index(ZERO)]
-    yield from lead_or_raise([[INSIDE, key, REMOVE, key, records[key]] for key in changed if key not in written])
+        return list(written)[replies.index(ZERO)]
+    yield from lead_or_raise([[INSIDE, key, REMOVE, key, records[key]] for key in changes if key not in written])
     return None
 
 

@@ -6,11 +6,9 @@ from typing import Final
 
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise
-from respkv.engine.plans.scratch import new_keyspace
+from respkv.engine.plans.scratch import read_records
 from respkv.engine.spec import Command
-from respkv.leader.keyspace import Keyspace
 from respkv.resp.replies import blobs_in
-from respkv.storage.store import Store
 from respkv.transport.steps import Read, Steps
 from respkv.versions.records import ABSENT, EXPIRED_BYTES, STRING, is_collection_of, is_plain, is_visible, string
 
@@ -55,30 +53,11 @@ def run_on_records(request: Request, command: Command) -> Steps:
         for key, reply in zip(counters, replies, strict=True):
             values = blobs_in(reply)
             records[key] = string(values[0], stamp=0, actor=bytes(8)) if values else ABSENT
-    store, keyspace = _reader(request)
-    store.hold(records)
-    try:
-        assert command.run is not None
-        reply = command.run(keyspace, request.words)
-    finally:
-        store.hold({})
+    reply = read_records(request, command, records)
     if command.name in SHOWING_VALUES:
         request.note_read(found)
     return reply
 
 
-def _reader(request: Request) -> tuple[Store, Keyspace]:
-    """Return a keyspace for records that were read. It is empty until then."""
-
-    def create() -> tuple[Store, Keyspace]:
-        store = Store(ring_size=1)
-        return store, new_keyspace(request, store)
-
-    reader: tuple[Store, Keyspace] = request.context.cached("records", None, create)
-    reader[1].begin(None, resp=request.resp)
-    return reader
-
-
 def run_without_keys(request: Request, command: Command) -> bytes:
-    assert command.run is not None
-    return command.run(_reader(request)[1], request.words)
+    return read_records(request, command, {})

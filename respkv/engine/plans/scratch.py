@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Mapping
 
 from respkv.coordinator.actor import LocalActor
 from respkv.engine.context import Request
@@ -13,29 +14,57 @@ from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 
 
-def new_keyspace(
-    request: Request, store: Store, *, clock: HybridClock | None = None, turn: Turn | None = None
-) -> Keyspace:
-    """Return a keyspace that holds copies. A thread needs a clock and a turn of its own."""
-    coordinator = request.context.coordinator
-    rng = coordinator.local_actor.rng if turn is None else random.Random(coordinator.local_actor.rng.random())
-    clock, turn = clock or coordinator.clock, turn or coordinator.turn
-    keyspace = Keyspace(
-        store=store,
-        clock=clock,
-        turn=turn,
-        local_actor=LocalActor(actor=coordinator.actor, store=store, clock=clock, turn=turn),
-        statistics=coordinator.statistics,
-        rng=rng,
-    )
-    keyspace.limits = request.context.limits
-    keyspace.observer = request.context.executor.keyspace.observer
-    return keyspace
+class Scratch:
+    """Copies of some keys. What a command changes here reaches no replica unless the caller writes it back."""
+
+    def __init__(self, request: Request, records: Mapping[bytes, bytes], *, thread_turn: Turn | None = None) -> None:
+        """`records` are complete, or empty for keys that do not exist.
+
+        With `thread_turn`, it shares neither the clock nor random numbers with the node, so a thread may use it.
+        """
+        context, coordinator = request.context, request.context.coordinator
+        turn, clock, rng = coordinator.turn, coordinator.clock, coordinator.local_actor.rng
+        if thread_turn is not None:
+            turn, clock, rng = thread_turn, HybridClock(clock.last), random.Random(rng.random())
+        store = self._store = Store(ring_size=1)
+        db = self.db = Keyspace(
+            store=store,
+            clock=clock,
+            turn=turn,
+            local_actor=LocalActor(actor=coordinator.actor, store=store, clock=clock, turn=turn),
+            statistics=coordinator.statistics,
+            rng=rng,
+        )
+        db.limits, db.observer = context.limits, context.executor.keyspace.observer
+        for key, record in records.items():
+            if record:
+                db.load(key, record)
+
+    def take_changes(self) -> dict[bytes, bytes | None]:
+        """Return the complete record of each key that has changed since the last call, or None if it is gone."""
+        db = self.db
+        return {key: db.whole(key) if db.exists(key) else None for key in dict.fromkeys(db.take()[::2])}
+
+    def read(self, request: Request, command: Command, records: dict[bytes, bytes]) -> bytes:
+        """Run a command that changes nothing on these records only. They are neither copied nor kept."""
+        assert command.run is not None
+        self.db.begin(None, resp=request.resp)
+        self._store.hold(records)
+        try:
+            return command.run(self.db, request.words)
+        finally:
+            self._store.hold({})
+
+
+def read_records(request: Request, command: Command, records: dict[bytes, bytes]) -> bytes:
+    """Run a command that changes nothing on records that replicas have returned. All such commands share a keyspace."""
+    scratch: Scratch = request.context.cached("records", None, lambda: Scratch(request, {}))
+    return scratch.read(request, command, records)
 
 
 def check_words(request: Request, command: Command) -> None:
-    """Raise the ClientError that a command raises without any keys, because its arguments are wrong."""
+    """Raise the ClientError that a command raises without any keys, because its words are wrong."""
     assert command.run is not None
-    keyspace = new_keyspace(request, Store(ring_size=1))
-    keyspace.begin(None, resp=request.resp)
-    command.run(keyspace, request.words)
+    db = Scratch(request, {}).db
+    db.begin(None, resp=request.resp)
+    command.run(db, request.words)

@@ -23,7 +23,7 @@ import msgspec
 
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise, raise_error, release
-from respkv.engine.plans.scratch import new_keyspace
+from respkv.engine.plans.scratch import Scratch
 from respkv.engine.plans.script import RESERVED_S, scripts_of, with_rights
 from respkv.engine.spec import Command
 from respkv.errors import BusyScriptError, ClientError, NotReadyError, as_text
@@ -33,10 +33,8 @@ from respkv.leader.script_cache import ABANDONED_S, ScriptThread, shown_name
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2
 from respkv.scripting.machine import sha1_of
-from respkv.storage.store import Store
 from respkv.transport.steps import Lead, Step, Steps
 from respkv.transport.turn import Turn
-from respkv.versions.clock import HybridClock
 from respkv.versions.records import ABSENT, identity, is_visible
 
 THREADS_MAX: Final = 4
@@ -172,18 +170,17 @@ class _LongScript:
     def write_back(self, run: _Run) -> Generator[Step, Any, bool]:
         """Write what the script has changed, unless others have changed its keys. Returns whether that is done."""
         self._last = None  # Its changes can be taken once only.
-        keyspace, keys = run.keyspace, self.keys
-        changed = dict.fromkeys(keyspace.take()[::2])
-        if not changed:
+        changes, keys = run.scratch.take_changes(), self.keys
+        if not changes:
             return True
         # The script cannot tell why a key is missing. So FLUSHALL or a new tombstone does not make it start again.
         watched = [
-            (key, identity(record), True) if is_visible(record, keyspace.now_ms) else (key, _ANY_VERSION, False)
+            (key, identity(record), True) if is_visible(record, run.turn.wall_ms) else (key, _ANY_VERSION, False)
             for key, record in run.records.items()
         ]
         lines = [
-            [PUT, key, keyspace.whole(key), b"1"] if keyspace.exists(key) else [REMOVE, key, run.records[key]]
-            for key in changed
+            [REMOVE, key, run.records[key]] if record is None else [PUT, key, record, b"1"]
+            for key, record in changes.items()
         ]
         payload = msgspec.msgpack.encode((watched, lines))
         (reply,) = yield from lead_or_raise([[INSIDE, keys[0], EXECUTE, b"%d" % len(keys), *keys, payload]])
@@ -208,15 +205,12 @@ class _Run(ScriptThread):
         self.records = records
         self.turn = Turn()
         self.turn.now, self.turn.wall_ms = request.context.turn.now, request.context.turn.wall_ms
-        clock = HybridClock(request.context.coordinator.clock.last)
-        self.keyspace = new_keyspace(request, Store(ring_size=1), clock=clock, turn=self.turn)
+        self.scratch = Scratch(request, records, thread_turn=self.turn)
+        self.keyspace = self.scratch.db
         self.keyspace.scripts = scripts_of(request).in_thread(self.turn, self.clock)
         self.used = list(records)
         """The keys that the script has used so far."""
         self.keyspace.begin(self.used, resp=request.resp)
-        for key, record in records.items():
-            if record:
-                self.keyspace.load(key, record)
         self._command, self._words = with_rights(request.client, command, request.words)
         self.reply = b""
         self.needed: NotReadyError | None = None
