@@ -23,7 +23,6 @@ from respkv.engine.plans.transaction import TOO_LONG, has_changed
 from respkv.engine.spec import Command, KeyPositions, Where
 from respkv.engine.table import INTERNAL, find, find_with_subcommand
 from respkv.errors import ClientError, WrongTypeError
-from respkv.leader.blocked import decode_wait
 from respkv.leader.internal_names import (
     AS_READER,
     AS_WRITER,
@@ -53,6 +52,7 @@ from respkv.leader.internal_names import (
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.limits import WRITTEN_BYTES_MAX
 from respkv.leader.script_cache import ABANDONED_S
+from respkv.leader.wait_list import decode_wait
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2, OK, ONE, ZERO, bulk, bulks
 from respkv.transport import codec

@@ -20,10 +20,10 @@ from respkv.engine.forwarding import Forwarding
 from respkv.errors import QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.batching import CommandBatch
-from respkv.leader.blocked import decode_wait
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
+from respkv.leader.wait_list import decode_wait
 from respkv.repair.collection_sync import CollectionSyncs
 from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Pause, Steps

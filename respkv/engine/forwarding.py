@@ -26,10 +26,11 @@ from respkv.engine.spec import Command
 from respkv.engine.table import INTERNAL, TABLE, find_with_subcommand
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
-from respkv.leader.blocked import WAIT_MAX_S, decode_wait
+from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import RELEASE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, Sender
+from respkv.leader.wait_list import decode_wait
 from respkv.resp.replies import are_replies
 from respkv.transport import codec
 from respkv.transport.steps import Result, Rpc, RpcRequest

@@ -6,6 +6,7 @@
 `keyspace`        is what a command sees and changes; `limits` bounds its values and replies.
 `undo`            measures what a script or a transaction has changed, and can take it back.
 `blocked`         has the commands that wait until their key holds something, or is released.
+`wait_list`       keeps those that wait for a key, by age and by deadline.
 `takeovers`       keeps blocked clients in order while the leader of their keys changes.
 `script_cache`    has the texts of Lua scripts and libraries, and gets those of other nodes.
 `events`          defines what commands publish; `notifications` finds and publishes keyspace events.

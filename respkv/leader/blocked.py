@@ -1,7 +1,8 @@
 """Commands that wait at the leader of their keys. Pure.
 
-Some wait until a key holds something: BLPOP and the like. Others wait because a command with keys of several partitions
-has reserved their key for a moment.
+Some wait until a key holds something: BLPOP and the like. They are in the `WaitList`. Others have not run yet, because
+a command with keys of several partitions has reserved their key for a moment. They are held in the order of their
+arrival, and that may include a BLPOP that has not looked at its keys.
 
 Rule 1: Waiting commands are served in the order in which they began to wait. Repeated waits (rule 3) arrive in any
 order. So a new leader collects them before it serves any: until all nodes see it as the leader, and a moment longer. A
@@ -17,9 +18,7 @@ as long as no other command waits for the key.
 
 from __future__ import annotations
 
-import heapq
 import math
-from bisect import insort
 from collections.abc import Callable
 from typing import Final
 
@@ -40,8 +39,8 @@ from respkv.leader.internal_names import (
 )
 from respkv.leader.jobs import Job
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.wait_list import Waiting, WaitList, decode_wait
 from respkv.resp.writer import NULL_2
-from respkv.transport import codec
 from respkv.transport.turn import Turn
 from respkv.versions.records import STREAM
 
@@ -56,51 +55,6 @@ _TAKING: Final = frozenset((b"XREADGROUP", b"XACK"))
 again."""
 
 
-class Wait(msgspec.Struct, array_like=True, frozen=True):
-    """A command that waits until one of its keys holds something."""
-
-    commands: dict[bytes, list[bytes]]
-    """What to run for each key, in the order in which they are tried. XREAD has one command for all, at the first
-    key."""
-    kind: int
-    """The type that the keys must have."""
-    token: bytes
-    since: int
-    """When the client began to wait: a stamp of the clock that all nodes share."""
-    milliseconds: int
-    """How long it waits at most before its node repeats it."""
-    needs_keys: bool = False
-    """Whether it fails if a key is gone or has another type. All others go on to wait."""
-    has_lost_leader: bool = False
-    """Whether its last leader did not answer, or does not lead any more."""
-    is_renewed: bool = False
-    """Whether its node will repeat it after `milliseconds`, because the client waits longer."""
-
-    def words(self) -> list[bytes]:
-        """Return the command that brings it to the leader."""
-        return [WAIT, msgspec.msgpack.encode(self)]
-
-
-decode_wait: Final = codec.decoder(Wait)
-
-
-class _Waiting:
-    """A command that has found nothing yet."""
-
-    __slots__ = ("due", "is_away", "job", "wait")
-
-    def __init__(self, job: Job, wait: Wait) -> None:
-        self.job = job
-        self.wait = wait
-        self.due = math.inf
-        self.is_away = False
-        """Whether this only keeps the place for a job that runs again, or for the repetition of one that has ended with
-        AGAIN."""
-
-    def __lt__(self, other: _Waiting) -> bool:
-        return self.wait.since < other.wait.since
-
-
 class BlockedCommands:
     """The commands that wait at this node."""
 
@@ -112,11 +66,7 @@ class BlockedCommands:
         self._keyspace = keyspace
         self._execute = execute
         self._resume = resume
-        self._by_token: dict[bytes, _Waiting] = {}
-        self._by_key: dict[bytes, list[_Waiting]] = {}
-        """In the order in which they began to wait."""
-        self._dues: list[tuple[float, bytes]] = []
-        """A heap of (time, token). Some of these waits may be over."""
+        self._waits = WaitList()
         self._look_at = math.inf
         """When to look for the keys of those that need them."""
         self._collecting: dict[bytes, float] = {}
@@ -134,11 +84,11 @@ class BlockedCommands:
 
     def __len__(self) -> int:
         """Return the number of clients that wait for an element."""
-        return len(self._by_token)
+        return len(self._waits)
 
     def concern(self, key: bytes) -> bool:
         """Return whether commands wait for this key, or it is reserved."""
-        return key in self._by_key or key in self._keyspace.reserved or key in self._held_keys
+        return bool(self._waits.on(key)) or key in self._keyspace.reserved or key in self._held_keys
 
     def dispute(self, partitions: frozenset[int]) -> None:
         """Collect the waits for these partitions, and no longer those for others (rule 1)."""
@@ -198,9 +148,8 @@ class BlockedCommands:
         """
         self._keyspace.is_followed = True
         wait = decode_wait(job.words[1])
-        if wait.token in self._by_token:
-            # It was renewed, or the link was broken.
-            self._forget(self._by_token[wait.token])
+        # It may be listed already, if it was renewed or the link was broken.
+        self._waits.discard(wait.token)
         is_disputed = job.partition in self._disputed
         if wait.has_lost_leader or is_disputed:
             wait = msgspec.structs.replace(wait, has_lost_leader=False)
@@ -211,7 +160,7 @@ class BlockedCommands:
         if not self._collecting.keys().isdisjoint(wait.commands):
             self._begin(job)
             return True
-        firsts = [self._by_key.get(key) for key in wait.commands if self._keyspace.kind(key)]
+        firsts = [self._waits.on(key) for key in wait.commands if self._keyspace.kind(key)]
         if firsts and all(others and others[0].is_away and others[0].wait.since < wait.since for others in firsts):
             self._begin(job)
             return True
@@ -246,14 +195,14 @@ class BlockedCommands:
         if job.words[0] == RELEASE:
             token = job.words[2]
             changed = changed + self._release(lambda owner, _: owner == token)
-            if token in self._by_token:
-                served += self._end(self._by_token[token], AGAIN)
+            if (released := self._waits.get(token)) is not None:
+                served += self._end(released, AGAIN)
         if job.words[0] == ISOLATE and job.words[-1] in {BUSY, BUSY_FUNCTION}:
             # Those that wait already get the error, too.
             self._is_released = True
-        ready = [key for key in changed if key in self._by_key]
+        ready = [key for key in changed if self._waits.on(key)]
         for key in ready:
-            for waiting in [] if key in self._collecting else list(self._by_key.get(key, ())):
+            for waiting in [] if key in self._collecting else list(self._waits.on(key)):
                 kind, wait = self._keyspace.kind(key), waiting.wait
                 is_reserved = key in self._keyspace.reserved
                 if (
@@ -264,7 +213,7 @@ class BlockedCommands:
                     break
                 if (kind == wait.kind or wait.needs_keys) and self._serve(waiting, key):
                     served.append(waiting.job)
-                    ready += [other for other in waiting.job.keys if other in self._by_key]
+                    ready += [other for other in waiting.job.keys if self._waits.on(other)]
                 elif is_reserved:
                     # All elements are being moved.
                     break
@@ -313,25 +262,15 @@ class BlockedCommands:
         wait = decode_wait(job.words[1])
         job.reply = b""
         job.write_by = math.inf
-        if wait.token in self._by_token:
-            # Both were held, or are in one batch.
-            self._forget(self._by_token[wait.token])
-        waiting = self._by_token[wait.token] = _Waiting(job, wait)
-        self._set_due(waiting, wait.milliseconds / 1000)
+        self._waits.add(Waiting(job, wait), due=self._turn.now + wait.milliseconds / 1000)
         if wait.needs_keys:
             self._look_at = min(self._look_at, self._turn.now + LOOK_S)
-        for key in wait.commands:
-            insort(self._by_key.setdefault(key, []), waiting)
 
-    def _set_due(self, waiting: _Waiting, seconds: float) -> None:
-        waiting.due = self._turn.now + seconds
-        heapq.heappush(self._dues, (waiting.due, waiting.wait.token))
-
-    def _serve(self, waiting: _Waiting, key: bytes) -> bool:
+    def _serve(self, waiting: Waiting, key: bytes) -> bool:
         """Run a waiting command on a key that holds something now. Returns whether that has ended the wait."""
         job, wait = waiting.job, waiting.wait
         if not job.is_wanted():
-            self._forget(waiting)
+            self._waits.discard(waiting.wait.token)
             return False
         if not self._keyspace.has_loaded(job.keys):
             # BLMOVE writes another list, too.
@@ -346,24 +285,16 @@ class BlockedCommands:
         if job.reply in NOTHING:
             job.reply = b""
             return False
-        self._forget(waiting)
+        self._waits.discard(waiting.wait.token)
         return True
 
-    def _end(self, waiting: _Waiting, reply: bytes) -> list[Job]:
+    def _end(self, waiting: Waiting, reply: bytes) -> list[Job]:
         """End a wait. Returns its job, unless that has been answered."""
-        self._forget(waiting)
+        self._waits.discard(waiting.wait.token)
         if waiting.is_away:
             return []
         waiting.job.reply = reply
         return [waiting.job]
-
-    def _forget(self, waiting: _Waiting) -> None:
-        del self._by_token[waiting.wait.token]
-        for key in waiting.wait.commands:
-            others = self._by_key[key]
-            others.remove(waiting)
-            if not others:
-                del self._by_key[key]
 
     def end_run(self) -> None:
         """Let the held commands go on after a reservation has ended."""
@@ -371,63 +302,59 @@ class BlockedCommands:
             self._is_released = False
             held, self._held = self._held, []
             self._held_keys.clear()
-            # After a takeover, waits arrive in any order. Sort them by age, and leave the other commands in their
-            # places.
+            # Waits arrive in any order (rule 1). Sort them by age, and leave the other commands in their places.
             waits = iter(
                 sorted([job for job in held if job.words[0] == WAIT], key=lambda job: decode_wait(job.words[1]).since)
             )
             self._resume([next(waits) if job.words[0] == WAIT else job for job in held])
         keyspace = self._keyspace
-        keyspace.is_followed = bool(self._by_token or self._held or self._collecting or keyspace.reserved)
+        keyspace.is_followed = bool(self._waits or self._held or self._collecting or keyspace.reserved)
 
     # --- time
 
     def next_due(self) -> float:
         """Return when `expire` has to be called again."""
         ends = [until for owners in self._keyspace.reserved.values() for until, _ in owners.values()]
-        return min([self._look_at, *ends, *self._collecting.values(), *(due for due, _ in self._dues[:1])])
+        return min([self._look_at, *ends, *self._collecting.values(), self._waits.next_due()])
 
     def expire(self) -> None:
-        now, dues = self._turn.now, self._dues
+        now = self._turn.now
         freed = {key for key, until in self._collecting.items() if until <= now}
         for key in freed:
             del self._collecting[key]
         freed.update(self._release(lambda _, until: until <= now))
         self._run_again_on(freed)
-        while dues and dues[0][0] <= now:
-            due, token = heapq.heappop(dues)
-            waiting = self._by_token.get(token)
-            if waiting is not None and waiting.due == due:
-                self._time_out(waiting)
+        for waiting in self._waits.overdue(now):
+            self._time_out(waiting)
         if self._look_at <= now:
             self._look()
         self.end_run()
 
-    def _time_out(self, waiting: _Waiting) -> None:
+    def _time_out(self, waiting: Waiting) -> None:
         if waiting.is_away:
-            self._forget(waiting)
+            self._waits.discard(waiting.wait.token)
             self._run_again_on({key for key in waiting.wait.commands if self._keyspace.kind(key)})
             return
-        unserved = [key for key in waiting.wait.commands if key in self._collecting or self._by_key[key][0].is_away]
+        unserved = [key for key in waiting.wait.commands if key in self._collecting or self._waits.on(key)[0].is_away]
         if unserved and (not self._keyspace.has_loaded(unserved) or any(map(self._keyspace.kind, unserved))):
             # Do not time out while the key has elements and this wait has not had its turn.
-            self._set_due(waiting, LOOK_S)
+            self._waits.set_due(waiting, self._turn.now + LOOK_S)
             return
         self._let_go(waiting, comes_back=waiting.wait.is_renewed)
         waiting.job.reply = AGAIN
         waiting.job.finish()
 
-    def _let_go(self, waiting: _Waiting, *, comes_back: bool) -> None:
+    def _let_go(self, waiting: Waiting, *, comes_back: bool) -> None:
         # All readers of a stream get its entries, so none has to wait for another.
         if comes_back and waiting.wait.kind != STREAM:
             waiting.is_away = True
-            self._set_due(waiting, COLLECT_S)
+            self._waits.set_due(waiting, self._turn.now + COLLECT_S)
         else:
-            self._forget(waiting)
+            self._waits.discard(waiting.wait.token)
 
     def _look(self) -> None:
         """Run the commands again whose streams are gone."""
-        keyspace, waiting = self._keyspace, [each for each in self._by_token.values() if each.wait.needs_keys]
+        keyspace, waiting = self._keyspace, [each for each in self._waits if each.wait.needs_keys]
         self._look_at = self._turn.now + LOOK_S if waiting else math.inf
         # Thousands may wait for the same stream.
         keys = {key for each in waiting for key in each.wait.commands}
@@ -436,11 +363,9 @@ class BlockedCommands:
             self._run_again([each for each in waiting if not gone.isdisjoint(each.wait.commands)])
 
     def _run_again_on(self, keys: set[bytes]) -> None:
-        self._run_again(
-            list({each: None for key in sorted(keys) for each in self._by_key.get(key, ()) if not each.is_away})
-        )
+        self._run_again(list({each: None for key in sorted(keys) for each in self._waits.on(key) if not each.is_away}))
 
-    def _run_again(self, waiting: list[_Waiting]) -> None:
+    def _run_again(self, waiting: list[Waiting]) -> None:
         """Run commands as if they had just arrived, the one that has waited longest first."""
         for each in waiting:
             milliseconds = max(math.ceil((each.due - self._turn.now) * 1000), 0)
@@ -453,9 +378,7 @@ class BlockedCommands:
 
         Also end those whose link has broken: it may be open again when they are served.
         """
-        for waiting in [
-            each for each in self._by_token.values() if not (leads(each.job.keys[0]) and each.job.is_wanted())
-        ]:
+        for waiting in [each for each in self._waits if not (leads(each.job.keys[0]) and each.job.is_wanted())]:
             for job in self._end(waiting, ELSEWHERE):
                 job.finish()
         # Run the held commands again, so that waits among them move, too. The release that they wait for goes to the

@@ -17,8 +17,8 @@ from respkv.config import shared_config
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection
 from respkv.engine.forwarding import NOT_KNOWN
-from respkv.leader.blocked import Wait
 from respkv.leader.internal_names import WAIT
+from respkv.leader.wait_list import Wait
 from respkv.node import turns
 from respkv.node.clients.dispatch import joined
 from respkv.transport import frames

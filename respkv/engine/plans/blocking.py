@@ -22,8 +22,9 @@ from respkv.engine.plans.cross_partition import finish_move, new_token, release,
 from respkv.engine.plans.scratch import check_words
 from respkv.engine.spec import Command
 from respkv.errors import ClientError, SyntaxProblemError
-from respkv.leader.blocked import WAIT_MAX_S, Wait
+from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.internal_names import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE
+from respkv.leader.wait_list import Wait
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least, parse_double
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import null_array

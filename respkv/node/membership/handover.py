@@ -30,11 +30,11 @@ from respkv.coordinator.rpc import is_error
 from respkv.engine.forwarding import Forwarding
 from respkv.errors import ClientError
 from respkv.ids import NodeId
-from respkv.leader.blocked import decode_wait
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import AGAIN, COPY, ELSEWHERE, INSIDE, ISOLATE, MOVE, RELEASE, RESERVE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.takeovers import DISPUTE_MAX_S
+from respkv.leader.wait_list import decode_wait
 from respkv.node.membership.topology import Topology
 from respkv.transport import codec
 from respkv.transport.steps import Pause, Rpc, RpcRequest, Step, Steps, Until
