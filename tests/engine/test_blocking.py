@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from string import ascii_lowercase
 
 import pytest
 
@@ -331,6 +332,78 @@ def test_the_next_client_is_served_when_a_reservation_times_out() -> None:
     world.crash((index + 1) % 3)
     world.run(WAIT_MAX_S - 1)
     assert second.take() == bulks("q", "1")
+
+
+class Reserved:
+    """The list q has the elements 0 and 1. The nodes `mover` and `far` are not among its replicas."""
+
+    def __init__(self) -> None:
+        world = self.world = World(5, request_timeout="3000")
+        node = world.nodes[0]
+        replicas = node.coordinator.replicas(node.store.partition(b"q"))
+        self.leader, self.successor, _ = (world.processes.index(world.by_node[each]) for each in replicas)
+        self.mover, self.far = (index for index, each in enumerate(world.nodes) if each.me not in replicas)
+        world.connect(self.far).ask("RPUSH q 0 1")
+
+    def reserve_at(self, leader: int, *, seconds: float) -> None:
+        """Let a COPY reserve q, and stall for this long while it writes to a key that `far` leads."""
+        world = self.world
+        leader_of = world.nodes[leader].executor.leader_of
+        target = next(key for key in ascii_lowercase if leader_of(key.encode()) == world.nodes[self.far].me)
+        world.connect(self.mover).post(f"COPY q {target}")
+        assert world.run_until(lambda: bool(world.nodes[leader].executor.keyspace.reserved))
+        world.slow_s[self.mover, self.far] = seconds
+
+
+def test_waits_that_were_held_by_a_reservation_are_served_by_age() -> None:
+    scene = Reserved()
+    world = scene.world
+    scene.reserve_at(scene.leader, seconds=0.3)
+    world.slow_s[scene.far, scene.leader] = 0.15
+    (older,) = blocked(world, "BLPOP q 0", node=scene.far)
+    (younger,) = blocked(world, "BLPOP q 0", node=scene.leader)
+    assert [older.replies(1), younger.replies(1)] == [bulks("q", "0"), bulks("q", "1")]
+
+
+def test_a_wait_that_is_held_by_a_reservation_keeps_its_place_when_another_node_leads() -> None:
+    """The release goes to the new leader, so the former one must not hold the wait until its reservation ends."""
+    scene = Reserved()
+    world, returning = scene.world, scene.world.processes[scene.leader]
+    world.crash(scene.leader)
+    world.run(3)
+    scene.reserve_at(scene.successor, seconds=1.0)
+    (older,) = blocked(world, "BLPOP q 0", node=scene.far)
+    returning.is_alive = True
+    for process in world.processes:
+        if process is not returning:
+            process.arrivals.append((turns.PEER_OPENED, returning.address.node))
+    assert world.run_until(lambda: {node.executor.leader_of(b"q") for node in world.nodes} == {returning.address.node})
+    (younger,) = blocked(world, "BLPOP q 0", node=scene.far)
+    assert [older.replies(1), younger.replies(1)] == [bulks("q", "0"), bulks("q", "1")]
+
+
+def test_a_wait_for_several_leaders_leaves_no_wait_or_reservation_at_the_others() -> None:
+    world = World(3)
+    (client,) = blocked(world, "BLPOP p q 0")
+    assert sum(len(node.executor.waits) for node in world.nodes) == 2
+    world.connect(0).ask("RPUSH q 1")
+    assert client.replies(1) == bulks("q", "1")
+    world.run(0.1)
+    assert not any(len(node.executor.waits) or node.executor.keyspace.reserved for node in world.nodes)
+
+
+def test_a_wait_for_several_leaders_releases_a_reservation_whose_reply_was_lost() -> None:
+    """Otherwise the repeated wait is held by its own reservation, like all other commands, until that times out."""
+    world = World(3)
+    index = world.leader_of(b"q")
+    leader = world.nodes[index]
+    (client,) = blocked(world, "BLPOP p q 0", node=(index + 1) % 3)
+    world.slow_s[index, client.index] = 0.1
+    world.connect(index).post("RPUSH q 1")
+    assert world.run_until(lambda: bool(leader.executor.keyspace.reserved))
+    world.arrive(client.index, (turns.PEER_CLOSED, leader.me, "reset"), (turns.PEER_OPENED, leader.me))
+    world.run(1.5)
+    assert client.take() == bulks("q", "1")
 
 
 def test_consumers_of_several_lists_get_each_element_once() -> None:
