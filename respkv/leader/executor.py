@@ -4,8 +4,8 @@ The leader of a key is its first live replica. Commands that arrive while others
 other replicas once whether they know more of its keys, runs all its commands in order, and sends what they have changed
 in one write.
 
-Rule 1: A command waits for the next version check, never for one that was sent before it arrived. In
-between, another node may have led the key and changed it.
+Rule 1: A command waits for the next version check, never for one that was sent before it arrived. In between, another
+node may have led the key and changed it.
 Rule 2: A reply leaves when every change that the command has made or seen has its quorum. So a write waits for the one
 before it.
 Rule 3: The next batch does not wait for the acknowledgements of this one.

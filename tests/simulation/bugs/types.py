@@ -84,9 +84,9 @@ def version_check_shared_too_late() -> list[Patch]:
     def join(self: Executor, job: Job) -> None:
         submit(self, job)
         queue = self._queues[self._store.partition(job.keys[0])]
-        if queue.group is not None and set(job.keys) <= set(queue.group.keys):
+        if queue.batch is not None and set(job.keys) <= set(queue.batch.keys):
             queue.waiting.remove(job)
-            queue.group.jobs.append(job)
+            queue.batch.jobs.append(job)
 
     return [(Executor, "submit", join)]
 
