@@ -31,7 +31,7 @@ _HOT_BY_PACKAGE: Final = {
     "placement": "slots",
     "versions": "clock policy records",
     "resp": "numbers budget replies pipeline writer reader",
-    "transport": "codec bounds frames packets steps turn",
+    "transport": "codec bounds frames packets steps rpc_methods turn",
     "datatypes": "causal_context cells sections ranking names parts collection folding packed validity",
     "scripting": "machine",
     "storage": "log_format log timetables key_counts freeze hash_trees section_rows garbage open_collections "

@@ -190,6 +190,15 @@ class PeerProtocolError(RespkvError):
     """A node sent a malformed message. Its link is closed."""
 
 
+class RpcFailedError(Exception):
+    """A node has answered an RPC with an error, or not in time."""
+
+    def __init__(self, text: str, *, answer: bytes | None = None) -> None:
+        """`answer` is the error as the node has sent it, if it has."""
+        super().__init__(text)
+        self.answer = answer
+
+
 class StorageError(RespkvError):
     """The disk failed. The node stops without a retry."""
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 import contextlib
 import random
 from collections.abc import Callable, Generator, Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -29,10 +29,9 @@ from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumT
 from respkv.ids import NodeId
 from respkv.placement.ring import RECOVERY_LEAP, Ring, decode_ring
 from respkv.resp.writer import OK
-from respkv.transport import codec
+from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, Rpc, RpcRequest, Steps
 
-CALL = "ring-vote"
 ATTEMPTS_MAX = 10
 CHANGES_MAX = 5
 PAUSE_S = 0.05
@@ -68,9 +67,8 @@ class Proposal(msgspec.Struct, array_like=True):
     ring: bytes = b""
 
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode_proposal = codec.decoder(Proposal)
-_decode_votes = codec.decoder(Votes)
+_VOTES: Final = packed(Votes)
+VOTE: Final = RpcMethod("ring-vote", argument=packed(Proposal), answer=_VOTES)
 
 
 class RingChangedError(ClientError):
@@ -94,15 +92,17 @@ class RingPaxos:
     def restore(self, content: bytes) -> None:
         """Load the small file of the last process. Without one, this directory is new."""
         if content:
-            self.votes = _decode_votes(content)
+            self.votes = _VOTES.decode(content)
         else:
-            self._cluster.votes_file.write(_encode(self.votes))
+            self._cluster.votes_file.write(_VOTES.encode(self.votes))
 
     # --- Voting.
 
-    def serve(self, request: RpcRequest) -> None:
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [VOTE.served_by(self._vote)]
+
+    def _vote(self, request: RpcRequest, proposal: Proposal) -> None:
         """Answer with the votes of this node, after it has followed the proposal if it can."""
-        proposal = _decode_proposal(request.argument)
         votes, cluster = self.votes, self._cluster
         if proposal.epoch != cluster.ring.epoch + 1 or not cluster.is_founded:
             request.answer(b"-ERR this node knows another ring, or none\r\n")
@@ -117,8 +117,8 @@ class RingPaxos:
             self._voted_at = cluster.turn.now
         if votes != self.votes:
             self.votes = votes
-            cluster.votes_file.write(_encode(votes))
-        cluster.votes_file.when_saved(lambda: request.answer(_encode(votes)))
+            cluster.votes_file.write(_VOTES.encode(votes))
+        cluster.votes_file.when_saved(lambda: request.answer(VOTE.encode_answer(votes)))
 
     # --- Proposing.
 
@@ -183,7 +183,7 @@ class RingPaxos:
         # commands.
         turn, usual_s = self._cluster.turn, self._cluster.settings.request_timeout / 2000
         asked_at = turn.now
-        answers = yield Rpc(voters, CALL, _encode(proposal), min(usual_s * self._patience, ANSWER_S_MAX), _decode_votes)
+        answers = yield VOTE.to(voters, proposal, timeout_s=min(usual_s * self._patience, ANSWER_S_MAX))
         if None in answers.values():
             self._patience = min(2 * self._patience, PATIENCE_MAX)
         elif turn.now - asked_at < usual_s / 2:

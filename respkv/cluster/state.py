@@ -14,6 +14,7 @@ Rule 6: a node uses no ring of a newer format before its directory is marked. Th
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from typing import Final
 
 import msgspec
 
@@ -28,7 +29,8 @@ from respkv.placement.ring import Member, Ring, decode_ring
 from respkv.resp.writer import OK
 from respkv.storage.small_files import FORMAT_NAME, encode_format
 from respkv.transport import frames
-from respkv.transport.steps import Result, Rpc, RpcRequest, Steps, Until
+from respkv.transport.rpc_methods import RAW, Codec, RpcHandler, RpcMethod
+from respkv.transport.steps import Result, RpcRequest, Steps, Until
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock, highest_credible
 
@@ -44,6 +46,9 @@ RING_PEERS_MAX = 32
 FLUSH_LEAD_MS = 20
 """How far ahead of the clock FLUSHALL sets its floor. Most nodes learn of it in time, so that all drop their data
 together."""
+SPREAD_CONFIG: Final = RpcMethod(
+    "value", argument=Codec(encode=shared_config.encode, decode=shared_config.decode), answer=RAW
+)
 
 
 class ClusterState:
@@ -159,19 +164,21 @@ class ClusterState:
 
     def on_config(self, peer: NodeId, sequence: int, body: bytes) -> None:
         before = self.config
-        if self.adopt(self._read(body)) and before.settings:
+        if self.adopt(self._checked(shared_config.decode(body))) and before.settings:
             for name, _, text in shared_config.differences(before, self.config):
                 self.turn.events.append(
                     ("notice", f"{name} is now {text}, as set by the cluster (learnt from {peer[:8]})")
                 )
 
-    def serve_config(self, request: RpcRequest) -> None:
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [SPREAD_CONFIG.served_by(self._serve_config)]
+
+    def _serve_config(self, request: RpcRequest, config: SharedConfig) -> None:
         """Merge a shared config, and answer once it is saved."""
-        self.adopt(self._read(request.argument))
+        self.adopt(self._checked(config))
         self._config_file.when_saved(lambda: request.answer(OK))
 
-    def _read(self, body: bytes) -> SharedConfig:
-        config = shared_config.decode(body)
+    def _checked(self, config: SharedConfig) -> SharedConfig:
         marks = [stamp for stamps in config.rebuilds.values() for stamp in stamps]
         marks += [stamp for versions in (config.libraries, config.users) for stamp, _ in versions.values()]
         if max(config.stamp, config.flush_floor, *marks) > highest_credible(self.turn.wall_ms):
@@ -192,7 +199,7 @@ class ClusterState:
         saved: Result[None] = Result(timeout_s=SAVE_S)
         self._config_file.when_saved(lambda: saved.set(None))
         peers = self.live_others()
-        answers = (yield Rpc(peers, "value", shared_config.encode(self.config))) if peers else {}
+        answers = (yield SPREAD_CONFIG.to(peers, self.config)) if peers else {}
         if not (yield saved):
             return b"-TIMEOUT the change is in force, but not yet saved on this node's disk\r\n"
         missing = sorted(node[:8] for node, answer in answers.items() if answer != OK and node in self.live_peers())

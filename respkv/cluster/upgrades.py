@@ -17,9 +17,7 @@ from __future__ import annotations
 import contextlib
 import math
 from collections.abc import Callable
-from typing import NamedTuple
-
-import msgspec
+from typing import Final, NamedTuple
 
 from respkv import __version__, formats
 from respkv.cluster import published
@@ -31,11 +29,12 @@ from respkv.config.founders import host_and_port
 from respkv.errors import ClientError, OverloadedError
 from respkv.placement.ring import Ring
 from respkv.resp.writer import OK
-from respkv.transport import codec
 from respkv.transport.backoff import Backoff
-from respkv.transport.steps import Pause, Rpc, RpcRequest, Steps, Until
+from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import Pause, RpcRequest, Steps, Until
 
-CALL = "format"
+MARK_FORMAT: Final = RpcMethod("format", argument=packed(tuple[int, int]), answer=RAW)
+"""The argument is the epoch of the present ring, and the format of the next one."""
 ATTEMPTS_MAX = 4
 PAUSE_S = 0.15
 """The pause before another attempt, in which members learn the present ring."""
@@ -47,8 +46,6 @@ NAMED_MAX = 10
 """How many nodes an error names."""
 
 _OTHER_RING = b"-ERR this node knows another ring\r\n"
-_encode = msgspec.msgpack.Encoder().encode
-_decode = codec.decoder(tuple[int, int])
 
 
 class Release(NamedTuple):
@@ -187,7 +184,7 @@ class Upgrades:
             return OK
         if obstacle := self.obstacle(number):
             raise ClientError(obstacle)
-        answers = yield Rpc(list(ring.places), CALL, _encode((ring.epoch, number)), SAVE_S)
+        answers = yield MARK_FORMAT.to(list(ring.places), (ring.epoch, number), timeout_s=SAVE_S)
         failed = {node: answer for node, answer in answers.items() if answer != OK}
         if not failed:
             return (yield from self._ring_paxos.choose(ring.with_format(number)))
@@ -197,9 +194,12 @@ class Upgrades:
         problem = f"these nodes did not confirm that they read it: {_some(sorted(map(_name, members)))}"
         raise (RingChangedError if set(failed.values()) == {_OTHER_RING} else ClientError)(problem)
 
-    def serve(self, request: RpcRequest) -> None:
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [MARK_FORMAT.served_by(self._serve_mark)]
+
+    def _serve_mark(self, request: RpcRequest, argument: tuple[int, int]) -> None:
         """Mark the directory for the ring after the present one, and answer once that is saved."""
-        (epoch, number), cluster = _decode(request.argument), self._cluster
+        (epoch, number), cluster = argument, self._cluster
         if number > self.newest:
             raise ClientError(f"this node reads formats up to {self.newest}")
         if epoch != cluster.ring.epoch or not cluster.is_founded or cluster.is_leaving:

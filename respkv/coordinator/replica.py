@@ -26,6 +26,7 @@ from respkv.storage.log_format import LOG_HINTS, LOG_WRITES
 from respkv.storage.store import Store
 from respkv.transport import codec, frames
 from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES, bytes_in
+from respkv.transport.rpc_methods import RAW, RpcMethod, packed
 from respkv.transport.turn import Turn
 from respkv.versions.clock import highest_credible
 from respkv.versions.records import are_well_formed, identity, newest_stamp_of
@@ -35,6 +36,8 @@ NOT_HELD: Final = "not a replica of this partition"
 decode_keys: Final = codec.decoder(list[bytes])
 """Decode [key, ...]. Like all decoders here, it raises PeerProtocolError for anything else."""
 _encode: Final = msgspec.msgpack.Encoder().encode
+KEEP_RECORDS: Final = RpcMethod("keep", argument=packed(list[bytes]), answer=RAW)
+"""Gives a replica [key, record, ...]. It answers OK once they are in its log."""
 
 
 def check_pairs(pairs: list[bytes], *, wall_ms: int) -> None:

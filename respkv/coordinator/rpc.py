@@ -6,7 +6,7 @@ An RPC is sent once. It is answered by its node, or by None if the node does not
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -14,7 +14,7 @@ import msgspec
 
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.request_stats import RequestStats
-from respkv.errors import OverloadedError, PeerProtocolError
+from respkv.errors import OverloadedError, PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.transport import codec, frames
 from respkv.transport.steps import Rpc, RpcRequest
@@ -174,6 +174,17 @@ class RpcClient:
 
 def is_error(answer: Any) -> bool:
     return isinstance(answer, bytes) and answer.startswith(b"-")
+
+
+def ask_one(step: Rpc) -> Generator[Rpc, Any, Any]:
+    """Send an RPC to a single node, and return its answer. Raises RpcFailedError for an error or no answer."""
+    answers = yield step
+    answer = answers[step.nodes[0]]
+    if answer is None:
+        raise RpcFailedError("no answer")
+    if is_error(answer):
+        raise RpcFailedError(answer[1:].decode("utf-8", "replace").strip(), answer=answer)
+    return answer
 
 
 def _read(decode: Callable[[bytes], Any], answer: bytes) -> Any:

@@ -32,11 +32,10 @@ from respkv.leader.internal_names import RELEASE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, Sender
 from respkv.leader.wait_list import decode_wait
 from respkv.resp.replies import are_replies
-from respkv.transport import codec
+from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Result, Rpc, RpcRequest
 from respkv.versions.records import is_well_formed
 
-CALL: Final = "commands"
 # In units of `request-timeout`:
 PASSED_ON_TIMEOUTS: Final = 2
 """How long to wait for the answer to a command that was passed on."""
@@ -51,10 +50,11 @@ Passed = tuple[list[bytes], list[list[bytes]], int, Quorums | None, bytes | None
 """A command on its way to the leader of its keys: words, joined calls (see `Job.joined`), version of the protocol,
 quorum, what the client has read of a key that keeps siblings, how many nodes have passed it on, and the
 `Executor.version_to_forward` of the last one."""
-_decode_commands: Final = codec.decoder(tuple[int, list[Passed]])
-"""The epoch of the sender's ring, and commands."""
-_decode_answers: Final = codec.decoder(list[tuple[int, bool, bytes]])
-_encode: Final = msgspec.msgpack.Encoder().encode
+COMMANDS: Final = RpcMethod(
+    "commands", argument=packed(tuple[int, list[Passed]]), answer=packed(list[tuple[int, bool, bytes]])
+)
+"""The argument is the epoch of the sender's ring, and commands. Each of the answers has some replies: the place of the
+command, whether it has replaced siblings, and the reply."""
 
 
 class Forwarding:
@@ -192,13 +192,14 @@ class Forwarding:
             )
             for job in jobs
         ]
-        body = _encode((table.ring.epoch, passed))
+        body = COMMANDS.encode_argument((table.ring.epoch, passed))
         # Commands that have waited for a leader do not get their whole time once more.
         now, unit_s = self._turn.now, self._coordinator.request_timeout_s
         held_since = min([job.held_since for job in jobs if job.held_since], default=now)
         timeout_s = min(PASSED_ON_TIMEOUTS * unit_s, held_since + ANSWER_TIMEOUTS * unit_s - now)
         waiting: list[Job | None] = [*jobs]
-        step = Rpc([leader], CALL, body, timeout_s, _decode_answers)
+        # This is `COMMANDS.to` without its calls, because every forwarded INCR comes this way.
+        step = Rpc([leader], COMMANDS.name, body, timeout_s, COMMANDS.decode_answer)
         self._operations.rpc.make(step, partial(self._answered, waiting), replies_count=len(jobs), wait_s=wait_s)
 
     def _answered(self, waiting: list[Job | None], leader: NodeId, answer: Any) -> None:
@@ -265,10 +266,13 @@ class Forwarding:
 
     # --- commands of other nodes
 
-    def serve(self, request: RpcRequest) -> None:
-        """The call "commands": run them for the clients of another node, which keeps the statistics."""
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [COMMANDS.served_by(self._serve)]
+
+    def _serve(self, request: RpcRequest, argument: tuple[int, list[Passed]]) -> None:
+        """Run commands for the clients of another node, which keeps the statistics."""
         write_by = request.came_at + PASSED_ON_TIMEOUTS * self._coordinator.request_timeout_s
-        epoch, commands = _decode_commands(request.argument)
+        epoch, commands = argument
         sender = Sender(request.source, epoch=epoch, told_after=request.sent_after)
         for place, passed in enumerate(commands):
             words, joined, _, _, seen, _, version_to_forward = passed
@@ -299,7 +303,7 @@ class Forwarding:
         if self._answers:
             answers, self._answers = self._answers, defaultdict(list)
             for call, replies in answers.items():
-                call.answer(_encode(replies))
+                call.answer(COMMANDS.encode_answer(replies))
 
 
 class CommandJob(Job):

@@ -17,8 +17,6 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
-import msgspec
-
 from respkv.config.settings import Settings
 from respkv.errors import ClientError, NoScriptError, NotReadyError, PeerProtocolError, as_text
 from respkv.ids import NodeId
@@ -27,14 +25,22 @@ from respkv.resp.writer import OK, ONE, ZERO
 from respkv.scripting.machine import Caller, Library, Machine, Script, sha1_of
 from respkv.storage.garbage import Garbage
 from respkv.storage.open_collections import OpenCollections
-from respkv.transport import codec, frames
+from respkv.transport import frames
 from respkv.transport.bounds import MESSAGE_BYTES_MAX
-from respkv.transport.steps import Result, Rpc, RpcRequest, Steps
+from respkv.transport.rpc_methods import NOTHING, RAW, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import Result, RpcRequest, Steps
 from respkv.transport.turn import Turn
 
 SCRIPTS_FILE: Final = "scripts"
-FETCH, SHARE, FORGET, KILL, RUNNING = "scripts", "share-scripts", "forget-scripts", "kill-scripts", "running-functions"
-"""The names of the RPCs."""
+_SOURCES: Final = packed(list[bytes])
+"""Texts of scripts, in RPCs and in the file."""
+FETCH: Final = RpcMethod("scripts", argument=packed(list[bytes]), answer=_SOURCES)
+"""Asks for the texts with some SHA1s."""
+SHARE: Final = RpcMethod("share-scripts", argument=_SOURCES, answer=RAW)
+FORGET: Final = RpcMethod("forget-scripts", argument=NOTHING, answer=RAW)
+RUNNING: Final = RpcMethod("running-functions", argument=NOTHING, answer=packed(list[tuple[int, list[bytes]]]))
+KILL: Final = RpcMethod("kill-scripts", argument=RAW, answer=RAW)
+"""The argument is ONE for functions, and ZERO for scripts."""
 OTHERS: Final = b":2\r\n"
 """The answer to KILL if there are only functions instead of scripts, or the other way round."""
 LUA_BYTES_MAX: Final = 128 << 20
@@ -61,8 +67,6 @@ LOG_LINE_BYTES_MAX: Final = 4096
 """What scripts log waits in memory until the turn ends, or for a second if they run in a thread. The rest is
 dropped."""
 LEVELS: Final = ("debug", "verbose", "notice", "warning")
-_encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = codec.decoder(list[bytes])
 
 
 class _Text:
@@ -197,7 +201,7 @@ class Texts:
     def fetch(self, wanted: list[bytes]) -> Steps:
         """Ask the other nodes for the texts with these SHA1s, if this one lacks them."""
         lacking = [sha1 for sha1 in dict.fromkeys(wanted) if not self.knows(sha1)]
-        answers = (yield Rpc(self._peers(), FETCH, _encode(lacking), decode=_decode)) if lacking else {}
+        answers = (yield FETCH.to(self._peers(), lacking)) if lacking else {}
         for texts in answers.values():
             if isinstance(texts, list):
                 self._take_in(texts)
@@ -217,7 +221,7 @@ class Texts:
         """
         self._take_in(sources)
         self._write()
-        yield Rpc(self._peers(), SHARE, _encode(sources))
+        yield SHARE.to(self._peers(), sources)
         return OK
 
     def hand_on(self) -> Steps:
@@ -225,29 +229,32 @@ class Texts:
         sources = [text.source for text in (self._older | self._recent).values()]
         for part in frames.parts([len(source) for source in sources], bytes_max=MESSAGE_BYTES_MAX):
             if part:
-                yield Rpc(self._peers(), SHARE, _encode(sources[part.start : part.stop]))
+                yield SHARE.to(self._peers(), sources[part.start : part.stop])
         return OK
 
     def forget_everywhere(self) -> Steps:
         """Forget all scripts here and on all live nodes."""
         self._forget()
-        yield Rpc(self._peers(), FORGET)
+        yield FORGET.to(self._peers(), None)
         return OK
 
-    def calls(self) -> dict[str, Callable[[RpcRequest], None]]:
-        return {FETCH: self._serve_fetch, SHARE: self._serve_share, FORGET: self._serve_forget}
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [
+            FETCH.served_by(self._serve_fetch),
+            SHARE.served_by(self._serve_share),
+            FORGET.served_by(self._serve_forget),
+        ]
 
-    def _serve_fetch(self, request: RpcRequest) -> None:
-        request.answer(
-            _encode([text.source for sha1 in dict.fromkeys(_decode(request.argument)) if (text := self._get(sha1))])
-        )
+    def _serve_fetch(self, request: RpcRequest, wanted: list[bytes]) -> None:
+        texts = [text.source for sha1 in dict.fromkeys(wanted) if (text := self._get(sha1))]
+        request.answer(FETCH.encode_answer(texts))
 
-    def _serve_share(self, request: RpcRequest) -> None:
-        self._take_in(_decode(request.argument))
+    def _serve_share(self, request: RpcRequest, sources: list[bytes]) -> None:
+        self._take_in(sources)
         self._write()
         request.answer(OK)
 
-    def _serve_forget(self, request: RpcRequest) -> None:
+    def _serve_forget(self, request: RpcRequest, _: None) -> None:
         self._forget()
         request.answer(OK)
 
@@ -259,7 +266,7 @@ class Texts:
         A damaged file counts as empty, because other nodes have them, too.
         """
         try:
-            self._take_in(_decode(data) if data else [])
+            self._take_in(_SOURCES.decode(data) if data else [])
         except PeerProtocolError as error:
             self._turn.events.append(("warning", f"ignoring the file {SCRIPTS_FILE}: {error}"))
         self._is_saved = True
@@ -273,7 +280,7 @@ class Texts:
         if not self._is_saved:
             self._is_saved = True
             self._save_at = self._turn.now + SAVE_INTERVAL_S
-            self._save(SCRIPTS_FILE, _encode([text.source for text in (self._older | self._recent).values()]))
+            self._save(SCRIPTS_FILE, _SOURCES.encode([text.source for text in (self._older | self._recent).values()]))
 
     def next_due(self) -> float:
         """Return when `tick` has to be called."""
@@ -387,21 +394,21 @@ class Scripts:
         if self._machine is not None:
             self._machine.close()
 
-    def calls(self) -> dict[str, Callable[[RpcRequest], None]]:
-        """Return the handlers of its RPCs."""
-        return {**self.texts.calls(), KILL: self._serve_kill, RUNNING: self._serve_running}
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [KILL.served_by(self._serve_kill), RUNNING.served_by(self._serve_running)]
 
-    def _serve_kill(self, request: RpcRequest) -> None:
+    def _serve_kill(self, request: RpcRequest, argument: bytes) -> None:
         running = [run for run in self.running if not run.is_killed]
-        found = [run for run in running if run.is_function == (request.argument == ONE)]
+        found = [run for run in running if run.is_function == (argument == ONE)]
         for run in found:
             run.kill()
         request.answer(ONE if found else OTHERS if running else ZERO)
 
-    def _serve_running(self, request: RpcRequest) -> None:
+    def _serve_running(self, request: RpcRequest, _: None) -> None:
         """Tell for each running function for how many milliseconds it has run, and its command."""
         found = [run for run in self.running if run.is_function and not run.is_killed]
-        request.answer(_encode([(int(1000 * (self._turn.now - run.started)), run.shown_words()) for run in found]))
+        shown = [(int(1000 * (self._turn.now - run.started)), run.shown_words()) for run in found]
+        request.answer(RUNNING.encode_answer(shown))
 
     # --- functions
 

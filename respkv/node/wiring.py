@@ -8,21 +8,20 @@ from functools import partial
 from typing import Any, Protocol
 
 from respkv import formats
-from respkv.cluster import published, ring_paxos, upgrades
+from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
 from respkv.commands.legacy.fields import publish_ring_hash
-from respkv.commands.server.basic import SYNCED
+from respkv.commands.server.basic import SYNC, SYNCED
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig, libraries_in
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
-from respkv.engine import forwarding
 from respkv.engine.acl import follow_users
 from respkv.engine.catching_up import CatchingUp
 from respkv.engine.context import Context
@@ -41,7 +40,6 @@ from respkv.node.clients.dispatch import Dispatcher
 from respkv.node.clients.schedule import Schedule
 from respkv.node.clients.session import Session
 from respkv.node.clients.transaction import run_transaction
-from respkv.node.membership import handover, joining
 from respkv.node.membership.addresses import Addresses
 from respkv.node.membership.clock_watch import ClockWatch
 from respkv.node.membership.founding import Founding
@@ -58,10 +56,8 @@ from respkv.node.upkeep.flush import Flush
 from respkv.node.upkeep.persistence import Persistence, Pressure
 from respkv.placement.ring import Ring
 from respkv.pubsub.messages import Messages
-from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL
 from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking
-from respkv.repair import hint_survey
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.background import Background, Foreground
 from respkv.repair.cleanup import Cleanup
@@ -81,7 +77,8 @@ from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.small_files import COMPLETE_NAME
 from respkv.storage.store import Store
-from respkv.transport.steps import RpcRequest, Steps
+from respkv.transport.rpc_methods import RpcHandler
+from respkv.transport.steps import Steps
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock
 
@@ -401,7 +398,7 @@ class Wiring:
             handoff=self.handoff,
         )
         self.rpc_server = RpcServer(
-            self.operations, self.command_stats, statistics=self.statistics, handlers=self._calls()
+            self.operations, self.command_stats, statistics=self.statistics, handlers=self._rpc_handlers()
         )
         self.peers = FrameHandlers(
             cluster=self.cluster,
@@ -488,7 +485,7 @@ class Wiring:
         self._look_at = 0.0
         """When to look at them next. Before that, turns only handle what arrives."""
 
-    def _calls(self) -> dict[str, Callable[[RpcRequest], None]]:
+    def _rpc_handlers(self) -> list[RpcHandler]:
         """Return the handlers of the RPCs that nodes send to each other."""
         local, anti_entropy = self.local, self.anti_entropy
         exchange_server = ExchangeServer(
@@ -497,29 +494,29 @@ class Wiring:
             on_complete=anti_entropy.completed_with,
             figures=anti_entropy.figures,
         )
-        return {
-            forwarding.CALL: self.forwarding.serve,
-            handover.CALL: self.handover.serve,
-            "value": self.cluster.serve_config,
-            SUBSCRIPTIONS_CALL: self.subscriptions.serve,
-            hint_survey.CALL: self.topology.survey.answer,
-            "sync": lambda request: self._turn.when_durable(lambda: request.answer(SYNCED)),
-            "mark": self.downtime.serve_mark,
-            "repair": anti_entropy.repair,
-            "repair-progress": anti_entropy.tell_progress,
-            **Scans(local, rng=self.context.rng).table(),
-            **exchange_server.table(),
-            **self.collection_sync_server.table(),
-            **self.collection_syncs.table(),
-            joining.CALL: self.joining.serve,
-            ring_paxos.CALL: self.ring_paxos.serve,
-            upgrades.CALL: self.upgrades.serve,
-            "rows": TransferServer(local, may_set_aside=lambda: self.rebuild.may_set_aside).serve,
-            **self.cleanup.table(),
-            **self.reaper.table(),
-            **self.shortening.table(),
-            **self.scripts.calls(),
-        }
+        return [
+            *self.forwarding.rpc_handlers(),
+            *self.handover.rpc_handlers(),
+            *self.cluster.rpc_handlers(),
+            *self.subscriptions.rpc_handlers(),
+            *self.topology.survey.rpc_handlers(),
+            *self.downtime.rpc_handlers(),
+            *anti_entropy.rpc_handlers(),
+            *Scans(local, rng=self.context.rng).rpc_handlers(),
+            *exchange_server.rpc_handlers(),
+            *self.collection_sync_server.rpc_handlers(),
+            *self.collection_syncs.rpc_handlers(),
+            *self.joining.rpc_handlers(),
+            *self.ring_paxos.rpc_handlers(),
+            *self.upgrades.rpc_handlers(),
+            *TransferServer(local, may_set_aside=lambda: self.rebuild.may_set_aside).rpc_handlers(),
+            *self.cleanup.rpc_handlers(),
+            *self.reaper.rpc_handlers(),
+            *self.shortening.rpc_handlers(),
+            *self.scripts.rpc_handlers(),
+            *self.scripts.texts.rpc_handlers(),
+            SYNC.served_by(lambda request, _: self._turn.when_durable(lambda: request.answer(SYNCED))),
+        ]
 
     # --- What parts ask of the node.
 

@@ -13,16 +13,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, Literal, Protocol
-
-import msgspec
+from typing import Any, Final, Literal, Protocol, cast
 
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.coordinator.rpc import RpcClient
 from respkv.ids import NodeId
 from respkv.resp.glob import matches
-from respkv.transport import codec, frames
-from respkv.transport.steps import Rpc, RpcRequest
+from respkv.transport import frames
+from respkv.transport.rpc_methods import RAW, Codec, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import RpcRequest
 
 CHANNEL: Final = 0
 PATTERN: Final = 1
@@ -30,7 +29,6 @@ SHARD_CHANNEL: Final = 2
 TRACKING: Final = 3
 """Not a channel: the clients that use CLIENT TRACKING, all under an empty name. See `tracking`."""
 KINDS: Final = (CHANNEL, PATTERN, SHARD_CHANNEL, TRACKING)
-CALL: Final = "subscriptions"
 _RPC_BYTES: Final = 128 * 1024
 """About how many bytes of names one RPC has."""
 
@@ -38,7 +36,11 @@ Topic = tuple[int, bytes]
 """The kind, and the name of the channel or the pattern."""
 Count = tuple[int, bytes, int]
 """A topic, and how many subscribers it has."""
-_decode: Final = codec.decoder(tuple[bool, list[tuple[Literal[0, 1, 2, 3], bytes, int]]])
+_TOLD: Final = cast(
+    "Codec[tuple[bool, list[Count]]]", packed(tuple[bool, list[tuple[Literal[0, 1, 2, 3], bytes, int]]])
+)
+SUBSCRIPTIONS: Final = RpcMethod("subscriptions", argument=_TOLD, answer=RAW)
+"""The argument tells whether the counts replace all earlier ones, and has the counts."""
 
 
 class Subscriber(Protocol):
@@ -230,12 +232,15 @@ class Subscriptions:
         parts = frames.parts([len(name) + 8 for _, name, _ in counts], bytes_max=_RPC_BYTES)
         announcement.sent(len(parts) * len(peers))
         for part in parts:
-            body = msgspec.msgpack.encode((is_all and not part.start, counts[part.start : part.stop]))
-            self._rpc.make(Rpc(peers, CALL, body), announcement.answered)
+            told = (is_all and not part.start, counts[part.start : part.stop])
+            self._rpc.make(SUBSCRIPTIONS.to(peers, told), announcement.answered)
 
-    def serve(self, request: RpcRequest) -> None:
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [SUBSCRIPTIONS.served_by(self._serve)]
+
+    def _serve(self, request: RpcRequest, argument: tuple[bool, list[Count]]) -> None:
         """Note which subscriptions another node has told."""
-        is_all, counts = _decode(request.argument)
+        is_all, counts = argument
         if is_all or request.source not in self.elsewhere:
             self.elsewhere[request.source] = ({}, {}, {}, {})
             self._on_new_link()

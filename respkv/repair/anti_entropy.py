@@ -29,7 +29,7 @@ from respkv.placement.ring import BOTH
 from respkv.repair.background import PeerBackoffs
 from respkv.repair.exchange import Exchange, ExchangeStats
 from respkv.repair.local_node import LocalNode
-from respkv.transport import codec
+from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Steps
 
 LOOK_S = 0.2
@@ -55,7 +55,6 @@ EXCESS_SHARE = 32
 ROWS_PER_STEP = 500
 READINGS_MAX = 10
 """How many times to read leaves that change meanwhile."""
-_encode = msgspec.msgpack.Encoder().encode
 
 
 class Progress(msgspec.Struct):
@@ -80,7 +79,8 @@ class RepairRequest(msgspec.Struct, array_like=True):
     node: str | None = None
 
 
-_decode_request = codec.decoder(RepairRequest)
+REPAIR: Final = RpcMethod("repair", argument=packed(RepairRequest), answer=packed(Progress))
+REPAIR_PROGRESS: Final = RpcMethod("repair-progress", argument=NOTHING, answer=packed(Progress))
 
 
 @dataclass(slots=True)
@@ -383,26 +383,29 @@ class AntiEntropy:
 
     # --- requests of operators
 
-    def repair(self, call: RpcRequest) -> None:
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [REPAIR.served_by(self._serve_repair), REPAIR_PROGRESS.served_by(self._serve_progress)]
+
+    def _serve_repair(self, request: RpcRequest, wanted: RepairRequest) -> None:
         """Queue exchanges with the other replicas, and return the progress."""
-        request = _decode_request(call.argument)
         if self._progress.pairs_done >= self._progress.pairs:
             self._progress = Progress()
         for peer in self._pairs:
-            is_wanted = request.node in {None, self._local.me, peer} and self._local.shared_with(
-                peer, request.partition
-            )
-            if self._local.me < peer and is_wanted and (peer, request.partition) not in self._requests:
-                self._requests.append((peer, request.partition))
+            is_wanted = wanted.node in {None, self._local.me, peer} and self._local.shared_with(peer, wanted.partition)
+            if self._local.me < peer and is_wanted and (peer, wanted.partition) not in self._requests:
+                self._requests.append((peer, wanted.partition))
                 self._progress.pairs += 1
         self._look_at = self._local.turn.now
-        self.tell_progress(call)
+        request.answer(REPAIR.encode_answer(self._present_progress()))
 
-    def tell_progress(self, request: RpcRequest) -> None:
+    def _serve_progress(self, request: RpcRequest, _: None) -> None:
+        request.answer(REPAIR_PROGRESS.encode_answer(self._present_progress()))
+
+    def _present_progress(self) -> Progress:
         progress = msgspec.structs.replace(self._progress)
         if self._exchange is not None and self._is_requested:
             _add_up(progress, self._exchange.figures)
-        request.answer(_encode(progress))
+        return progress
 
     def _end_request(self, peer: NodeId, failure: str) -> None:
         self._progress.pairs_done += 1

@@ -16,7 +16,7 @@ on.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from respkv.cluster import published
@@ -24,7 +24,8 @@ from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.config.settings import Settings
 from respkv.coordinator.operations import REST_PATIENCE_S
-from respkv.ids import NodeId
+from respkv.coordinator.rpc import ask_one
+from respkv.errors import RpcFailedError
 from respkv.metrics import LatencyHistogram
 from respkv.transport.backoff import Backoff
 from respkv.transport.steps import Rest, Rpc
@@ -269,15 +270,16 @@ class PeerBackoffs(Backoff):
         """How much longer than at first it is now."""
         return self.next_s / self.first_s
 
-    def ask(
-        self, nodes: Sequence[NodeId], name: str, argument: bytes, decode: Callable[[bytes], Any] = bytes
-    ) -> Generator[Rpc, Any, Mapping[NodeId, Any]]:
-        """Make an RPC with the present timeout, and double it if a node did not answer in time.
+    def ask(self, step: Rpc) -> Generator[Rpc, Any, Any]:
+        """Ask one node with the present timeout, and double that if it does not answer in time. Raises RpcFailedError.
 
-        A link that breaks earlier also leaves a node without an answer (None), but does not show that the node is slow.
+        A link that breaks earlier also leaves the RPC without an answer, but does not show that the node is slow.
         """
+        step.timeout_s = self.next_s
         deadline = self._turn.now + self.next_s
-        answers: Mapping[NodeId, Any] = yield Rpc(nodes, name, argument, self.next_s, decode)
-        if None in answers.values() and self._turn.now >= deadline:
-            self.failed()
-        return answers
+        try:
+            return (yield from ask_one(step))
+        except RpcFailedError as error:
+            if error.answer is None and self._turn.now >= deadline:
+                self.failed()
+            raise

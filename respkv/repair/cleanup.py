@@ -17,25 +17,23 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterator
-from typing import Any
-
-import msgspec
+from typing import Any, Final
 
 from respkv.cluster.published import CLEANUP
-from respkv.coordinator.replica import decode_pairs
-from respkv.coordinator.rpc import is_error
+from respkv.coordinator.replica import KEEP_RECORDS, check_pairs
 from respkv.datatypes.causal_context import context_of
 from respkv.datatypes.cells import entries_of, is_sum
 from respkv.datatypes.collection import open_record
-from respkv.errors import PeerProtocolError
+from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
-from respkv.repair.collection_sync import SyncFailedError, sync_collection
+from respkv.repair.collection_sync import sync_collection
 from respkv.repair.differences import Listing, differences, listing_of
 from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.partition_transfer import keep
 from respkv.repair.rows import Rows
-from respkv.transport import codec
+from respkv.resp.writer import OK
+from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, RpcRequest, Step, Steps
 from respkv.versions.records import (
     NO_EXPIRY,
@@ -54,10 +52,8 @@ ROWS_PER_READ = 1000
 """After a deletion, the keys of a partition have to be sorted again."""
 ROWS_PER_CALL = 50
 """Reading, comparing and deleting them takes about half a millisecond each."""
-KEPT = b"+OK\r\n"
-_encode = msgspec.msgpack.Encoder().encode
-_decode_listing = codec.decoder(Listing)
-_decode_indices = codec.decoder(list[int])
+LACKING: Final = RpcMethod("lacking", argument=packed(Listing), answer=packed(list[int]))
+"""The answer has the indices of the listed versions that the node should be sent."""
 
 
 def may_be_reaped(record: bytes, *, held: bytes, below: bytes) -> bool:
@@ -207,27 +203,28 @@ class Cleanup:
 
     def _hand_over(self, holder: NodeId, rows: Rows) -> Generator[Step, Any, bool]:
         """Send another node the rows that it lacks. Returns whether it has all of them now."""
+        try:
+            return (yield from self._send_lacking(holder, rows))
+        except (RpcFailedError, PeerProtocolError):
+            return False
+
+    def _send_lacking(self, holder: NodeId, rows: Rows) -> Generator[Step, Any, bool]:
         local = self._local
-        answers = yield from self._backoff.ask([holder], "lacking", _encode(listing_of(rows)), _decode_indices)
-        lacking = answers[holder]
-        if lacking is None or is_error(lacking) or not all(0 <= index < len(rows) for index in lacking):
+        lacking: list[int] = yield from self._backoff.ask(LACKING.to([holder], listing_of(rows)))
+        if not all(0 <= index < len(rows) for index in lacking):
             return False
         pairs: list[bytes] = []
         size = 0
         wanted = yield from local.whole([rows[index] for index in lacking])
         for number, (key, record) in enumerate(wanted, 1):
             if is_identity(record):
-                try:
-                    if not (yield from sync_collection(local, holder, key)):
-                        return False
-                except (SyncFailedError, PeerProtocolError):
+                if not (yield from sync_collection(local, holder, key)):
                     return False
             else:
                 pairs += (key, record)
                 size += len(key) + len(record)
             if pairs and (size >= PIECE_BYTES or number == len(wanted)):
-                answers = yield from self._backoff.ask([holder], "keep", _encode(pairs))
-                if answers[holder] != KEPT:
+                if (yield from self._backoff.ask(KEEP_RECORDS.to([holder], pairs))) != OK:
                     return False
                 pairs, size = [], 0
         return True
@@ -246,16 +243,17 @@ class Cleanup:
 
     # --- The part of the other node.
 
-    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
-        return {"lacking": self._serve_lacking, "keep": self._serve_keep}
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [LACKING.served_by(self._serve_lacking), KEEP_RECORDS.served_by(self._serve_keep)]
 
-    def _serve_lacking(self, request: RpcRequest) -> None:
-        """Return the indices of the listed versions that this node should be sent."""
-        listing, local = _decode_listing(request.argument), self._local
+    def _serve_lacking(self, request: RpcRequest, listing: Listing) -> None:
+        local = self._local
         if not all(local.replica.holds[local.store.partition(key)] for key in listing.keys):
             request.answer(b"-ERR this node does not hold these keys\r\n")
         else:
-            local.load_queue.when_loaded(listing.keys, lambda: request.answer(_encode(self._lacking(listing))))
+            local.load_queue.when_loaded(
+                listing.keys, lambda: request.answer(LACKING.encode_answer(self._lacking(listing)))
+            )
 
     def _lacking(self, listing: Listing) -> list[int]:
         store = self._local.store
@@ -273,10 +271,10 @@ class Cleanup:
                 found.append(places[each.key])
         return found
 
-    def _serve_keep(self, request: RpcRequest) -> None:
+    def _serve_keep(self, request: RpcRequest, pairs: list[bytes]) -> None:
         """Take records of partitions that this node holds."""
         local = self._local
-        pairs = decode_pairs(request.argument, wall_ms=local.turn.wall_ms)
+        check_pairs(pairs, wall_ms=local.turn.wall_ms)
         replica, partition = local.replica, local.store.partition
         if (
             request.source in replica.distrusted
@@ -287,7 +285,7 @@ class Cleanup:
         elif local.cluster.ring.is_outsider(request.source):
             local.load_queue.when_loaded(pairs[::2], lambda: self._keep_unreaped(request, pairs))
         else:
-            keep(local.coordinator, pairs, lambda: request.answer(KEPT))
+            keep(local.coordinator, pairs, lambda: request.answer(OK))
 
     def _keep_unreaped(self, request: RpcRequest, pairs: list[bytes]) -> None:
         store = self._local.store
@@ -299,6 +297,6 @@ class Cleanup:
             for word in row
         ]
         if kept:
-            keep(self._local.coordinator, kept, lambda: request.answer(KEPT))
+            keep(self._local.coordinator, kept, lambda: request.answer(OK))
         else:
-            request.answer(KEPT)
+            request.answer(OK)

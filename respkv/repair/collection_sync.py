@@ -22,23 +22,24 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator
+from dataclasses import dataclass
 from functools import partial
 from typing import Annotated, Any, Final
 
 import msgspec
 
-from respkv.coordinator.replica import check_pairs, check_records
-from respkv.coordinator.rpc import is_error
+from respkv.coordinator.replica import KEEP_RECORDS, check_pairs, check_records
+from respkv.coordinator.rpc import ask_one
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.comparison import Comparison, Snapshot
 from respkv.datatypes.parts import ORDER
 from respkv.datatypes.sections import bytes_in
-from respkv.errors import PeerProtocolError
+from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
-from respkv.transport import codec
 from respkv.transport.bounds import transfer_s
+from respkv.transport.rpc_methods import RAW, Answer, Argument, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Rest, Rpc, RpcRequest, Steps
 from respkv.versions.records import VERSION_BYTES, is_identity
 
@@ -51,7 +52,6 @@ CELLS_LISTED: Final = 16
 """Ranges with so few cells are sent as they are ..."""
 CELLS_LISTED_TO_EMPTY: Final = 256
 """... or with so many, if A has none."""
-TAKE: Final = "large-take"
 UNKNOWN_CALL: Final = b"-ERR unknown call\r\n"
 """What nodes of an earlier release answer."""
 TAKE_S: Final = 600.0
@@ -91,15 +91,10 @@ class Division(msgspec.Struct, array_like=True):
     cells: dict[bytes, bytes | list[list[bytes]]]
 
 
-_decode_begin = codec.decoder(tuple[bytes, bool])
-_decode_seen = codec.decoder(Seen)
-_decode_divisions = codec.decoder(list[Division])
-_decode_ranges = codec.decoder(tuple[bytes, list[Range]])
-_decode_end = codec.decoder(tuple[bytes, bytes])
-
-
-class SyncFailedError(Exception):
-    """The other node does not answer, or cannot take part."""
+BEGIN: Final = RpcMethod("large", argument=packed(tuple[bytes, bool]), answer=packed(Seen))
+DIVIDE: Final = RpcMethod("large-ranges", argument=packed(tuple[bytes, list[Range]]), answer=packed(list[Division]))
+END: Final = RpcMethod("large-equal", argument=packed(tuple[bytes, bytes]), answer=RAW)
+TAKE: Final = RpcMethod("large-take", argument=RAW, answer=RAW)
 
 
 def sync_collection(
@@ -114,11 +109,11 @@ def sync_collection(
     """Take over what a peer has of a large collection, and give it what it lacks.
 
     Returns whether both have the same now. Without `gives`, this node only takes. A peer that is being rebuilt refuses,
-    unless it `may_lack_data`. Raises SyncFailedError if this node could not even take everything by the time
+    unless it `may_lack_data`. Raises RpcFailedError if this node could not even take everything by the time
     `until`. It takes nothing before it has compared all.
     """
-    ask = partial(_ask, local, peer, until)
-    theirs: Seen = yield from ask("large", _encode((key, may_lack_data)), _decode_seen)
+    ask = _Peer(local, peer, until).ask
+    theirs = yield from ask(BEGIN, (key, may_lack_data))
     _check_identity(theirs.identity, wall_ms=local.turn.wall_ms)
     other = open_record(theirs.identity + _encode(({}, theirs.gone)))
     mine = yield from local.when_loaded([key], partial(_snapshot, local, key))
@@ -129,7 +124,7 @@ def sync_collection(
     ranges = [_range(mine, kind, b"", b"") for kind in kinds]
     while ranges:
         asked = ranges[:RANGES_PER_CALL]
-        divisions: list[Division] = yield from ask("large-ranges", _encode((key, asked)), _decode_divisions)
+        divisions = yield from ask(DIVIDE, (key, asked))
         if not 0 < len(divisions) <= len(asked):
             raise PeerProtocolError("other ranges than it was asked for")
         ranges = ranges[len(divisions) :]
@@ -152,28 +147,31 @@ def sync_collection(
     if gives:
         try:
             for delta in comparison.outgoing():
-                yield from ask("keep", _encode([key, delta]))
+                yield from ask(KEEP_RECORDS, [key, delta])
             # The peer may drop some deltas of a node that does not count (rule 4 of `cleanup`). Then it must not adopt
             # this floor.
             if not local.replica.rebuilding:
-                yield from ask("large-equal", _encode((key, mine.identity)))
-        except SyncFailedError:
+                yield from ask(END, (key, mine.identity))
+        except RpcFailedError:
             return False
     return gives
 
 
-def _ask(  # noqa: PLR0917
-    local: LocalNode, peer: NodeId, until: float, name: str, argument: bytes, decode: Callable[[bytes], Any] = bytes
-) -> Generator[Rpc, Any, Any]:
-    # A single element may be as long as a record.
-    timeout_s = min(ANSWER_S + transfer_s(local.turn.record_bytes_max), until - local.turn.now)
-    if timeout_s <= 0:
-        raise SyncFailedError("it takes too long")
-    answers = yield Rpc([peer], name, argument, timeout_s, decode)
-    answer = answers[peer]
-    if answer is None or is_error(answer):
-        raise SyncFailedError("no answer" if answer is None else answer[1:].decode("utf-8", "replace").strip())
-    return answer
+@dataclass(frozen=True, slots=True)
+class _Peer:
+    """The other node of a sync that has to end by some time."""
+
+    local: LocalNode
+    node: NodeId
+    until: float
+
+    def ask(self, method: RpcMethod[Argument, Answer], argument: Argument) -> Generator[Rpc, Any, Answer]:
+        turn = self.local.turn
+        # A single element may be as long as a record.
+        timeout_s = min(ANSWER_S + transfer_s(turn.record_bytes_max), self.until - turn.now)
+        if timeout_s <= 0:
+            raise RpcFailedError("it takes too long")
+        return ask_one(method.to([self.node], argument, timeout_s=timeout_s))
 
 
 def _check_identity(identity: bytes, *, wall_ms: int) -> None:
@@ -257,7 +255,7 @@ class CollectionSyncs:
         """
         try:
             return (yield from sync_collection(self._local, peer, key, gives=gives, until=until)) or not gives
-        except (SyncFailedError, PeerProtocolError):
+        except (RpcFailedError, PeerProtocolError):
             return False
 
     def repair(self, peer: NodeId, key: bytes, then: Callable[[bool], None] = lambda _: None) -> None:
@@ -282,21 +280,20 @@ class CollectionSyncs:
         is_replica = local.replica.holds[partition]
         if is_replica and (yield from self.sync_collection(peer, key, gives=True)):
             return OK
-        answer = (yield Rpc([peer], TAKE, key, TAKE_S))[peer] if peer in local.live.links else None
+        answer = (yield TAKE.to([peer], key, timeout_s=TAKE_S))[peer] if peer in local.live.links else None
         if answer == UNKNOWN_CALL and not is_replica and (yield from self.sync_collection(peer, key, gives=True)):
             return OK
         return answer or b""
 
-    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
-        return {TAKE: self._serve_take}
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [TAKE.served_by(self._serve_take)]
 
-    def _serve_take(self, request: RpcRequest) -> None:
-        key = request.argument
+    def _serve_take(self, request: RpcRequest, key: bytes) -> None:
         if key in self._taking or not self._may_take(request.source, key):
             request.answer(b"-ERR this node cannot take this collection now\r\n")
         else:
             self._taking.add(key)
-            self._local.operations.start(self._take(request.source, key), on_done=partial(self._taken, request))
+            self._local.operations.start(self._take(request.source, key), on_done=partial(self._taken, request, key))
 
     def _may_take(self, source: NodeId, key: bytes) -> bool:
         local, replica = self._local, self._local.replica
@@ -307,8 +304,8 @@ class CollectionSyncs:
         is_taken = yield from self.sync_collection(source, key, gives=False)
         return OK if is_taken and self._may_take(source, key) else b"-ERR this node could not take everything\r\n"
 
-    def _taken(self, request: RpcRequest, answer: bytes) -> None:
-        self._taking.discard(request.argument)
+    def _taken(self, request: RpcRequest, key: bytes, answer: bytes) -> None:
+        self._taking.discard(key)
         self._local.turn.when_logged(partial(request.answer, answer))
 
 
@@ -326,8 +323,8 @@ class CollectionSyncServer:
         them."""
         self._look_at = 0.0
 
-    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
-        return {"large": self._begin, "large-ranges": self._divide, "large-equal": self._end}
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [BEGIN.served_by(self._begin), DIVIDE.served_by(self._divide), END.served_by(self._end)]
 
     def next_due(self) -> float:
         return self._look_at if self._snapshots else math.inf
@@ -339,9 +336,9 @@ class CollectionSyncServer:
         self._snapshots = {place: kept for place, kept in self._snapshots.items() if kept[1] + KEPT_S > now}
         self._shared.intersection_update(self._snapshots)
 
-    def _begin(self, request: RpcRequest) -> None:
+    def _begin(self, request: RpcRequest, argument: tuple[bytes, bool]) -> None:
         local = self._local
-        key, may_lack_data = _decode_begin(request.argument)
+        key, may_lack_data = argument
         if (
             self._may_set_aside()
             or request.source in local.replica.distrusted
@@ -362,10 +359,10 @@ class CollectionSyncServer:
     def _prepare(self, snapshot: Snapshot) -> Steps:
         for _ in snapshot.prepare():
             yield Rest(self._local.turn.now)
-        return _encode(Seen(snapshot.identity, snapshot.gone, snapshot.kinds()))
+        return BEGIN.encode_answer(Seen(snapshot.identity, snapshot.gone, snapshot.kinds()))
 
-    def _divide(self, request: RpcRequest) -> None:
-        key, ranges = _decode_ranges(request.argument)
+    def _divide(self, request: RpcRequest, argument: tuple[bytes, list[Range]]) -> None:
+        key, ranges = argument
         kept = self._snapshots.get((request.source, key))
         if kept is None:
             request.answer(b"-ERR it has forgotten what was compared\r\n")
@@ -385,10 +382,10 @@ class CollectionSyncServer:
             if size >= ANSWER_BYTES:
                 break
             yield Rest(self._local.turn.now)
-        return _encode(divisions)
+        return DIVIDE.encode_answer(divisions)
 
-    def _end(self, request: RpcRequest) -> None:
-        key, identity = _decode_end(request.argument)
+    def _end(self, request: RpcRequest, argument: tuple[bytes, bytes]) -> None:
+        key, identity = argument
         _check_identity(identity, wall_ms=self._local.turn.wall_ms)
         if (request.source, key) not in self._snapshots:
             request.answer(b"-ERR it has forgotten what was compared\r\n")

@@ -7,6 +7,7 @@ Replica A starts an exchange, and replica B answers its RPCs:
     tree-keys     leaves that differ         ->  their keys, with the stamp and the hash of each version
     tree-meet     keys that differ, with A's records unless B's are newer
                                              ->  the records that A lacks
+    tree-done     whether A has compared everything, and given B what it lacked
 
 Rule 1: a write that is still on its way is no difference. A version younger than a second is compared again later, and
 a key that has a new plain record by then is left alone. Otherwise a busy cluster would send its hot keys back and
@@ -20,12 +21,14 @@ from __future__ import annotations
 import struct
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 import msgspec
 from xxhash import xxh64_intdigest
 
 from respkv.errors import PeerProtocolError
 from respkv.storage.hash_trees import item_hash
+from respkv.transport.rpc_methods import RAW, RpcMethod, packed
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import ABSENT, is_plain, newest_stamp_of
 
@@ -70,6 +73,13 @@ class OfferReply(msgspec.Struct, array_like=True):
     """How many of A's records were new to B."""
     large: list[bytes]
     """Large collections, which `collection_sync` has to compare."""
+
+
+ROOTS: Final = RpcMethod("tree-roots", argument=packed(RootsRequest), answer=packed(bytes))
+LEAVES: Final = RpcMethod("tree-leaves", argument=packed(list[int]), answer=packed(list[bytes]))
+KEYS: Final = RpcMethod("tree-keys", argument=packed(list[tuple[int, int]]), answer=packed(list[Listing]))
+MEET: Final = RpcMethod("tree-meet", argument=packed(list[Offer]), answer=packed(OfferReply))
+DONE: Final = RpcMethod("tree-done", argument=packed(bool), answer=RAW)
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ time first asks whether it was marked (see `rebuild`).
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 import msgspec
 
@@ -24,7 +25,8 @@ from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode
 from respkv.repair.rebuild import Rebuild
 from respkv.transport import codec
-from respkv.transport.steps import Rpc, RpcRequest, Steps
+from respkv.transport.rpc_methods import RAW, Codec, RpcHandler, RpcMethod
+from respkv.transport.steps import RpcRequest, Steps
 
 SEEN_FILE = "seen"
 LOOK_S = 1.0
@@ -55,6 +57,10 @@ def _decode_ok(answer: bytes) -> bytes:
         msg = 'an unknown answer to the call "mark"'
         raise PeerProtocolError(msg)
     return answer
+
+
+MARK: Final = RpcMethod("mark", argument=RAW, answer=Codec(encode=bytes, decode=_decode_ok))
+"""The argument is the id of a member."""
 
 
 class Downtime:
@@ -132,15 +138,18 @@ class Downtime:
             raise ClientError(f"{msg}; nothing was done")
         decider = min(self._local.live.usable())
         timeout_s = 2 * self._local.operations.coordinator.request_timeout_s
-        answers = yield Rpc([decider], "mark", member.encode(), timeout_s, _decode_ok)
+        answers = yield MARK.to([decider], member.encode(), timeout_s=timeout_s)
         return (
             answers[decider]
             or b"-TIMEOUT node %b did not answer in time, and may still mark the node\r\n" % decider[:8].encode()
         )
 
-    def serve_mark(self, request: RpcRequest) -> None:
-        """The RPC "mark". Raises ClientError if acknowledged writes could be lost."""
-        member = request.argument.decode("ascii", "replace")
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [MARK.served_by(self._serve_mark)]
+
+    def _serve_mark(self, request: RpcRequest, argument: bytes) -> None:
+        """Mark a member. Raises ClientError if acknowledged writes could be lost."""
+        member = argument.decode("ascii", "replace")
         if member not in self._local.cluster.members:
             msg = "a mark for a node that is no member"
             raise PeerProtocolError(msg)

@@ -18,12 +18,16 @@ import msgspec
 from respkv.cluster.published import REFUSES
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_pairs
-from respkv.coordinator.rpc import is_error
-from respkv.errors import PeerProtocolError
+from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.repair.background import PeerBackoffs
-from respkv.repair.collection_sync import SyncFailedError, sync_collection
+from respkv.repair.collection_sync import sync_collection
 from respkv.repair.differences import (
+    DONE,
+    KEYS,
+    LEAVES,
+    MEET,
+    ROOTS,
     YOUNG_MS,
     Difference,
     Listing,
@@ -41,8 +45,8 @@ from respkv.repair.differences import (
     unpack_hashes,
 )
 from respkv.repair.local_node import Leaf, LocalNode, is_sendable
-from respkv.transport import codec
-from respkv.transport.steps import Rest, RpcRequest, Steps
+from respkv.transport.rpc_methods import Answer, Argument, RpcHandler, RpcMethod
+from respkv.transport.steps import Rest, Rpc, RpcRequest, Steps
 from respkv.versions.records import is_plain
 
 BUSY = b"-BUSY it compares itself with another node\r\n"
@@ -64,28 +68,10 @@ FOLLOW_S = 1.0
 KEYS_PER_LISTING_MAX = 1000
 LISTING_S = 2.0
 """Leaves that take longer to read are sent in several answers."""
-_encode = msgspec.msgpack.Encoder().encode
-_decode_roots = codec.decoder(bytes)
-_decode_leaf_hashes = codec.decoder(list[bytes])
-_decode_listings = codec.decoder(list[Listing])
-_decode_reply = codec.decoder(OfferReply)
-_decode_roots_request = codec.decoder(RootsRequest)
-_decode_partitions = codec.decoder(list[int])
-_decode_leaves = codec.decoder(list[tuple[int, int]])
-_decode_offers = codec.decoder(list[Offer])
-_decode_is_whole = codec.decoder(bool)
 
 
 class ExchangeFailedError(Exception):
     """The exchange cannot go on."""
-
-
-class PeerBusyError(ExchangeFailedError):
-    """The other node takes part in another exchange."""
-
-
-class NotYetError(ExchangeFailedError):
-    """The other node's hash trees are not up to date yet."""
 
 
 class ExchangeStats(msgspec.Struct):
@@ -141,8 +127,8 @@ class Exchange:
         """Run the whole exchange. Afterwards `is_refused` and `failure` tell how it ended."""
         try:
             yield from self._run()
-        except PeerBusyError:
-            self.is_refused = True
+        except RpcFailedError as error:
+            self.is_refused, self.failure = error.answer == BUSY, str(error)
         except (ExchangeFailedError, PeerProtocolError) as error:
             self.failure = str(error)
         else:
@@ -156,7 +142,7 @@ class Exchange:
         self.figures.partitions_compared = len(partitions)
         mine, theirs = yield from self._compare_roots(partitions)
         if theirs and local.replica.writes_disabled:
-            yield from self._call("tree-done", False, bytes)
+            yield from self._ask(DONE, False)
             raise ExchangeFailedError("this node may lack something, and stores no writes")
         if theirs:
             found = [partitions[number] for number in differing(unpack_hashes(mine), unpack_hashes(theirs))]
@@ -165,28 +151,24 @@ class Exchange:
                 yield from self._compare(found[start : start + PARTITIONS_PER_CALL])
             yield from self._repair()
             yield from self._repair_young()
-        yield from self._call("tree-done", self.only is None and self.gives, bytes)
+        yield from self._ask(DONE, self.only is None and self.gives)
 
-    def _call(self, name: str, argument: object, decode: Callable[[bytes], object]) -> Generator[Any, Any, Any]:
+    def _ask(self, method: RpcMethod[Argument, Answer], argument: Argument) -> Generator[Rpc, Any, Answer]:
+        """Ask the other node, and count the bytes. Raises RpcFailedError."""
         if self.peer not in self._local.live.links:
             raise ExchangeFailedError("the link broke")
-        packed = _encode(argument)
         self._asked_at = self._local.turn.now
         self._answer_bytes = 0
 
-        def decode_and_measure(answer: bytes) -> tuple[object]:
+        def decode_and_measure(body: bytes) -> tuple[Answer]:
             # The tuple keeps hashes that begin like an error apart from errors.
-            self._answer_bytes = len(answer)
-            return (decode(answer),)
+            self._answer_bytes = len(body)
+            return (method.decode_answer(body),)
 
-        answers = yield from self._backoff.ask([self.peer], name, packed, decode_and_measure)
-        answer = answers[self.peer]
-        if answer is None:
-            raise ExchangeFailedError("no answer")
-        if is_error(answer):
-            failure = {BUSY: PeerBusyError, NOT_YET: NotYetError}.get(answer, ExchangeFailedError)
-            raise failure(answer[1:].decode("utf-8", "replace").strip())
-        self.figures.exchange_bytes += len(packed) + self._answer_bytes
+        step = method.to([self.peer], argument)
+        step.decode = decode_and_measure
+        answer: tuple[Answer] = yield from self._backoff.ask(step)
+        self.figures.exchange_bytes += len(step.argument) + self._answer_bytes
         return answer[0]
 
     def _rest(self, size: int, *, is_prompt: bool = True) -> Generator[Rest, None, None]:
@@ -199,11 +181,9 @@ class Exchange:
         while True:
             mine, self.epoch = local.packed_roots(partitions), local.table.ring.epoch
             try:
-                theirs = yield from self._call(
-                    "tree-roots", RootsRequest(local.table.ring.epoch, digest(mine), self.only), _decode_roots
-                )
-            except NotYetError:
-                if self._local.turn.now >= give_up_at:
+                theirs = yield from self._ask(ROOTS, RootsRequest(local.table.ring.epoch, digest(mine), self.only))
+            except RpcFailedError as error:
+                if error.answer != NOT_YET or self._local.turn.now >= give_up_at:
                     raise
             else:
                 self.has_begun = True
@@ -211,7 +191,7 @@ class Exchange:
 
     def _compare(self, partitions: Sequence[int]) -> Generator[Any, Any, None]:
         """Compare the leaves of some partitions, then the keys of the leaves that differ."""
-        answer: list[bytes] = yield from self._call("tree-leaves", list(partitions), _decode_leaf_hashes)
+        answer = yield from self._ask(LEAVES, list(partitions))
         if len(answer) != len(partitions):
             raise ExchangeFailedError("it has sent the leaves of other partitions")
         yield from self._rest(self._answer_bytes)
@@ -229,7 +209,7 @@ class Exchange:
     def _compare_keys(self, leaves: list[Leaf]) -> Generator[Any, Any, list[Leaf]]:
         """Compare the keys of some leaves. Returns the leaves that the answer did not cover."""
         local = self._local
-        listings: list[Listing] = yield from self._call("tree-keys", leaves[:LEAVES_PER_CALL], _decode_listings)
+        listings = yield from self._ask(KEYS, leaves[:LEAVES_PER_CALL])
         if not 0 < len(listings) <= len(leaves):
             raise ExchangeFailedError("it has sent the keys of other leaves")
         compared, clock = 0, local.coordinator.clock.last
@@ -269,10 +249,7 @@ class Exchange:
                 offers = yield from self._send(offers)
         while self._large:
             key, _ = self._large.popitem()
-            try:
-                yield from sync_collection(self._local, self.peer, key, gives=self.gives)
-            except SyncFailedError as error:
-                raise ExchangeFailedError(str(error)) from None
+            yield from sync_collection(self._local, self.peer, key, gives=self.gives)
             self.figures.keys_repaired += 1
 
     def _offers(self, found: list[Difference]) -> tuple[int, list[Offer]]:
@@ -294,7 +271,7 @@ class Exchange:
 
     def _send(self, offers: list[Offer]) -> Generator[Any, Any, list[Offer]]:
         """Send offers and merge the records that come back. Returns the offers that the answer did not cover."""
-        reply: OfferReply = yield from self._call("tree-meet", offers, _decode_reply)
+        reply = yield from self._ask(MEET, offers)
         check_pairs(reply.pairs, wall_ms=self._local.turn.wall_ms)
         if not 0 < reply.done <= len(offers):
             raise ExchangeFailedError("it has answered offers that it was not sent")
@@ -356,14 +333,14 @@ class ExchangeServer:
         """The trees have to take in all changes up to this look before the roots are sent. Later ones would never
         end."""
 
-    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
-        return {
-            "tree-roots": self._roots,
-            "tree-leaves": self._leaves,
-            "tree-keys": self._keys,
-            "tree-meet": self._offers,
-            "tree-done": self._done,
-        }
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [
+            ROOTS.served_by(self._roots),
+            LEAVES.served_by(self._leaves),
+            KEYS.served_by(self._keys),
+            MEET.served_by(self._offers),
+            DONE.served_by(self._done),
+        ]
 
     def _is_busy(self, source: NodeId) -> bool:
         now = self._local.turn.now
@@ -380,18 +357,18 @@ class ExchangeServer:
         local = self._local
         return local.replica.rebuilding or source in local.replica.distrusted or local.cluster.ring.is_outsider(source)
 
-    def _roots(self, call: RpcRequest) -> None:
-        request, local = _decode_roots_request(call.argument), self._local
-        if self._is_unable(call.source) or local.store.trees.spoilt:
-            call.answer(b"-ERR it lacks data, or its hash trees are being rebuilt\r\n")
-        elif request.epoch != local.table.ring.epoch:
-            call.answer(b"-ERR it has another ring\r\n")
-        elif self._is_busy(call.source):
-            call.answer(BUSY)
+    def _roots(self, request: RpcRequest, wanted: RootsRequest) -> None:
+        local = self._local
+        if self._is_unable(request.source) or local.store.trees.spoilt:
+            request.answer(b"-ERR it lacks data, or its hash trees are being rebuilt\r\n")
+        elif wanted.epoch != local.table.ring.epoch:
+            request.answer(b"-ERR it has another ring\r\n")
+        elif self._is_busy(request.source):
+            request.answer(BUSY)
         else:
-            self._local.operations.start(self._current_roots(call.source, request), on_done=call.answer)
+            self._local.operations.start(self._current_roots(request.source, wanted), on_done=request.answer)
 
-    def _current_roots(self, source: NodeId, request: RootsRequest) -> Steps:
+    def _current_roots(self, source: NodeId, wanted: RootsRequest) -> Steps:
         local = self._local
         if self._look is None:
             self._look = local.store.changes.rounds
@@ -400,24 +377,24 @@ class ExchangeServer:
         if not is_current:
             return NOT_YET
         self._look = None
-        self._epoch = request.epoch if request.epoch == local.table.ring.epoch else 0
-        roots = local.packed_roots(local.shared_with(source, request.partition))
-        return _encode(b"" if digest(roots) == request.digest else roots)
+        self._epoch = wanted.epoch if wanted.epoch == local.table.ring.epoch else 0
+        roots = local.packed_roots(local.shared_with(source, wanted.partition))
+        return ROOTS.encode_answer(b"" if digest(roots) == wanted.digest else roots)
 
-    def _leaves(self, request: RpcRequest) -> None:
+    def _leaves(self, request: RpcRequest, partitions: list[int]) -> None:
         local = self._local
         self._asked_at = local.turn.now
-        partitions = _decode_partitions(request.argument)
         count = local.store.ring_size
         if len(partitions) > PARTITIONS_PER_CALL or not all(0 <= partition < count for partition in partitions):
             request.answer(b"-ERR there are no such partitions\r\n")
             return
-        request.answer(_encode([pack_hashes(local.store.trees.leaves(partition)) for partition in partitions]))
+        request.answer(
+            LEAVES.encode_answer([pack_hashes(local.store.trees.leaves(partition)) for partition in partitions])
+        )
 
-    def _keys(self, request: RpcRequest) -> None:
+    def _keys(self, request: RpcRequest, leaves: list[Leaf]) -> None:
         store = self._local.store
         self._asked_at = self._local.turn.now
-        leaves = _decode_leaves(request.argument)
         partitions, count = store.ring_size, 1 << store.trees.leaf_bits
         if not leaves or not all(0 <= partition < partitions and 0 <= leaf < count for partition, leaf in leaves):
             request.answer(b"-ERR there are no such leaves\r\n")
@@ -439,12 +416,11 @@ class ExchangeServer:
                 size += len(listing.versions) + sum(map(len, listing.keys))
             if size >= REPLY_BYTES_MAX or keys_count >= KEYS_PER_LISTING_MAX or local.turn.now >= enough_at:
                 break
-        return _encode(listings)
+        return KEYS.encode_answer(listings)
 
-    def _offers(self, request: RpcRequest) -> None:
+    def _offers(self, request: RpcRequest, offers: list[Offer]) -> None:
         local = self._local
         self._asked_at = local.turn.now
-        offers = _decode_offers(request.argument)
         check_pairs(
             [word for offer in offers if offer.record for word in (offer.key, offer.record)], wall_ms=local.turn.wall_ms
         )
@@ -490,11 +466,10 @@ class ExchangeServer:
         local.log_writes(taken)
         figures.keys_repaired += len(taken) >> 1
         figures.keys_given += len(lacking) >> 1
-        answer = _encode(OfferReply(lacking, done, len(taken) >> 1, large))
+        answer = MEET.encode_answer(OfferReply(lacking, done, len(taken) >> 1, large))
         local.turn.when_logged(lambda: request.answer(answer))
 
-    def _done(self, request: RpcRequest) -> None:
-        is_whole = _decode_is_whole(request.argument)
+    def _done(self, request: RpcRequest, is_whole: bool) -> None:  # noqa: FBT001
         # If another node has begun an exchange meanwhile, `_epoch` is that of the other one.
         if self._peer == request.source:
             self._peer = None

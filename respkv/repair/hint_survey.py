@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
+from typing import Final
 
 import msgspec
 
@@ -20,12 +21,11 @@ from respkv.coordinator.operations import Operations
 from respkv.coordinator.rpc import is_error
 from respkv.ids import NodeId
 from respkv.storage.hints import HintBook
-from respkv.transport import codec
-from respkv.transport.steps import Rpc, RpcRequest, Steps
+from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import RpcRequest, Steps
 from respkv.transport.turn import Turn
 
 ROUND_INTERVAL_S = 0.5
-CALL = "hints-held"
 
 
 class HintsHeld(msgspec.Struct, array_like=True):
@@ -37,7 +37,7 @@ class HintsHeld(msgspec.Struct, array_like=True):
     """The members that it cannot reach."""
 
 
-_decode = codec.decoder(HintsHeld)
+HINTS_HELD: Final = RpcMethod("hints-held", argument=NOTHING, answer=packed(HintsHeld))
 
 
 class HintSurvey:
@@ -80,7 +80,7 @@ class HintSurvey:
 
     def _ask(self) -> Steps:
         others = self._usable - {self._me}
-        answers = yield Rpc(sorted(others), CALL, decode=_decode)
+        answers = yield HINTS_HELD.to(sorted(others), None)
         self._is_asking = False
         if self._due < math.inf:
             # A node has returned since this round began.
@@ -99,5 +99,10 @@ class HintSurvey:
         self._on_change()
         return b""
 
-    def answer(self, request: RpcRequest) -> None:
-        request.answer(msgspec.msgpack.encode(HintsHeld(list(self._hints.rows), sorted(self._members - self._usable))))
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [HINTS_HELD.served_by(self._serve)]
+
+    def _serve(self, request: RpcRequest, _: None) -> None:
+        request.answer(
+            HINTS_HELD.encode_answer(HintsHeld(list(self._hints.rows), sorted(self._members - self._usable)))
+        )

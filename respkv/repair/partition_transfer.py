@@ -13,7 +13,7 @@ import math
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from xxhash import xxh64_intdigest
@@ -22,16 +22,15 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import check_pairs
 from respkv.coordinator.routes import RouteTable
-from respkv.coordinator.rpc import is_error
-from respkv.errors import PeerProtocolError
+from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
-from respkv.repair.collection_sync import SyncFailedError, sync_collection
+from respkv.repair.collection_sync import sync_collection
 from respkv.repair.local_node import LocalNode, is_sendable
 from respkv.repair.tombstones import check_reaped_stamp, raise_reaped_stamp
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.storage.log_format import LOG_WRITES
-from respkv.transport import codec
+from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, Result, RpcRequest, Steps, Until
 from respkv.versions.records import is_identity
 
@@ -73,8 +72,7 @@ class Piece(msgspec.Struct, array_like=True):
     """Large collections, which `collection_sync` copies."""
 
 
-_decode_wanted = codec.decoder(Wanted)
-_decode_piece = codec.decoder(Piece)
+ROWS: Final = RpcMethod("rows", argument=packed(Wanted), answer=packed(Piece))
 
 
 def sources_needed(quorum: Quorums) -> int:
@@ -167,10 +165,12 @@ class PartitionTransfer:
                 return b""
             ring, asked_at = local.cluster.ring, turn.now
             wanted = Wanted(ring.epoch, ring.cluster, partitions[:PARTITIONS_PER_CALL], next_hash)
-            answers = yield from backoff.ask([source], "rows", _encode(wanted), partial(self._decode, wanted))
-            piece = answers[source]
+            try:
+                piece = yield from backoff.ask(ROWS.to([source], wanted, check=partial(self._check, wanted)))
+            except RpcFailedError:
+                piece = None
             # A node that has to be rebuilt may not know it yet.
-            if piece is None or is_error(piece) or self.is_over or source in local.replica.distrusted:
+            if piece is None or self.is_over or source in local.replica.distrusted:
                 yield Pause(turn.now + RETRY_S * backoff.factor)
                 backoff.failed()
                 return b""
@@ -180,7 +180,7 @@ class PartitionTransfer:
             for key in piece.large:
                 try:
                     yield from sync_collection(local, source, key, gives=False, may_lack_data=True)
-                except (SyncFailedError, PeerProtocolError):
+                except (RpcFailedError, PeerProtocolError):
                     return b""
             self.keys_total += len(piece.large)
             is_whole = is_whole and piece.is_whole
@@ -194,15 +194,13 @@ class PartitionTransfer:
             yield from local.background.rest(size, since=asked_at, sharers=len(self._running))
         return b""
 
-    def _decode(self, wanted: Wanted, answer: bytes) -> Piece:
+    def _check(self, wanted: Wanted, piece: Piece) -> None:
         """Check an answer. Each one has to make progress, or copying would never end."""
-        piece = _decode_piece(answer)
         check_pairs(piece.pairs, wall_ms=self._local.turn.wall_ms)
         check_reaped_stamp(piece.reaped_below, clock=self._local.coordinator.clock)
         has_progress = piece.done > 0 or piece.next_hash > wanted.first_hash
         if not has_progress or not 0 <= piece.done <= len(wanted.partitions) or not 0 <= piece.next_hash <= HASH_MAX:
             raise PeerProtocolError("an impossible position to copy from")
-        return piece
 
     def _merge(self, pairs: list[bytes]) -> Generator[Result[None], Any, None]:
         """Merge the records, and wait until they are merged.
@@ -225,9 +223,12 @@ class TransferServer:
         self._local = local
         self._may_set_aside = may_set_aside
 
-    def serve(self, request: RpcRequest) -> None:
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [ROWS.served_by(self._serve)]
+
+    def _serve(self, request: RpcRequest, wanted: Wanted) -> None:
         """Return rows of the partitions that the caller wants."""
-        wanted, local = _decode_wanted(request.argument), self._local
+        local = self._local
         ring, table = local.cluster.ring, local.table
         if (
             not all(0 <= partition < ring.size for partition in wanted.partitions)
@@ -276,6 +277,6 @@ class TransferServer:
             first_hash = next_hash or 0
         if self._may_set_aside():
             return b"-ERR this node may have to set aside its data\r\n"
-        return _encode(
+        return ROWS.encode_answer(
             Piece(pairs, done, first_hash, is_whole and not local.replica.rebuilding, local.store.reaped_below, large)
         )

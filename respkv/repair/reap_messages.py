@@ -6,6 +6,8 @@ from typing import Annotated, Final
 
 import msgspec
 
+from respkv.transport.rpc_methods import RAW, RpcMethod, packed
+
 KEYS_PER_BATCH: Final = 200
 
 
@@ -38,3 +40,8 @@ class Reap(msgspec.Struct, array_like=True):
     batch: Batch
     living: list[bytes]
     """The present actors of all members."""
+
+
+LOOK_RPC: Final = RpcMethod("reap-look", argument=packed(Look), answer=RAW)
+"""The answer has one byte for each key, 1 if it may be deleted, and then the member's actor."""
+REAP_RPC: Final = RpcMethod("reap", argument=packed(Reap), answer=RAW)

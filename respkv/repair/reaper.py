@@ -26,10 +26,10 @@ from respkv.repair.background import Arrears
 from respkv.repair.calm import LOOK_S, Calm
 from respkv.repair.differences import record_hash
 from respkv.repair.local_node import LocalNode, delete_copies
-from respkv.repair.reap_messages import KEYS_PER_BATCH, Candidate, Look, Reap
+from respkv.repair.reap_messages import KEYS_PER_BATCH, LOOK_RPC, REAP_RPC, Candidate, Look, Reap
 from respkv.repair.tombstones import KEEP, REAP, SETTLE
-from respkv.transport import codec
-from respkv.transport.steps import Pause, Rest, Rpc, RpcRequest, Step, Steps, Until
+from respkv.transport.rpc_methods import RpcHandler
+from respkv.transport.steps import Pause, Rest, RpcRequest, Step, Steps, Until
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import is_collection, is_reapable
 from respkv.versions.vectors import settled
@@ -57,9 +57,6 @@ SCAN_PAUSE_S: Final = 0.05
 RESTS: Final = b"rests"
 """The result of a look after which the batch goes on."""
 HINTS_ARE_HELD: Final = "hints are held"
-_encode: Final = msgspec.msgpack.Encoder().encode
-_decode_look: Final = codec.decoder(Look)
-_decode_reap: Final = codec.decoder(Reap)
 
 
 @dataclass(slots=True)
@@ -361,7 +358,7 @@ class Reaper:
     def _find_agreement(self, batch: _Batch) -> Generator[Step, Any, bool]:
         """Ask all members, and keep the candidates on which they agree. Returns whether any are left."""
         candidates = batch.candidates
-        answers = yield Rpc(batch.members, "reap-look", _encode(Look(batch.epoch, candidates)), timeout_s=ANSWER_S)
+        answers = yield LOOK_RPC.to(batch.members, Look(batch.epoch, candidates), timeout_s=ANSWER_S)
         agreements = list(answers.values())
         for node, answer in answers.items():
             if answer is None or is_error(answer) or len(answer) != len(candidates) + ACTOR_BYTES:
@@ -391,22 +388,19 @@ class Reaper:
         agreed = [each for each in batch.candidates if record_hash(each.key, records[each.key]) == each.hash]
         if agreed:
             below = max(tombstones.stamp_above(records[each.key]) for each in agreed)
-            yield Rpc(
-                batch.members, "reap", _encode(Reap(batch.epoch, below, agreed, batch.living or [])), timeout_s=ANSWER_S
-            )
+            yield REAP_RPC.to(batch.members, Reap(batch.epoch, below, agreed, batch.living or []), timeout_s=ANSWER_S)
         return b""
 
     # --- the part of all members
 
-    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
-        return {"reap-look": self._serve_look, "reap": self._serve_reap}
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [LOOK_RPC.served_by(self._serve_look), REAP_RPC.served_by(self._serve_reap)]
 
-    def _serve_look(self, request: RpcRequest) -> None:
+    def _serve_look(self, request: RpcRequest, look: Look) -> None:
         """Return one byte for each key, 1 if it may be deleted, and this node's actor.
 
         It answers when its log is durable.
         """
-        look = _decode_look(request.argument)
         if (
             look.epoch != self._local.cluster.ring.epoch
             or self._local.replica.rebuilding
@@ -433,9 +427,8 @@ class Reaper:
             and tombstones.plan(record, wall_ms=local.turn.wall_ms) == candidate.plan
         )
 
-    def _serve_reap(self, request: RpcRequest) -> None:
+    def _serve_reap(self, request: RpcRequest, reap: Reap) -> None:
         """Delete or shorten the records that have not changed."""
-        reap = _decode_reap(request.argument)
         tombstones.check_reaped_stamp(reap.below, clock=self._local.coordinator.clock)
         if reap.epoch != self._local.cluster.ring.epoch:
             request.answer(b"-ERR this node has another ring\r\n")

@@ -27,7 +27,7 @@ from typing import Annotated, Any, Final
 import msgspec
 
 from respkv.coordinator.comparisons import travels_in_pieces
-from respkv.coordinator.replica import check_records, decode_keys
+from respkv.coordinator.replica import check_records
 from respkv.coordinator.routes import RouteTable
 from respkv.coordinator.rpc import is_error
 from respkv.datatypes.causal_context import FOLDER, context_of
@@ -38,8 +38,8 @@ from respkv.errors import PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
-from respkv.transport import codec
-from respkv.transport.steps import Rpc, RpcRequest, Step, Steps, Write
+from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import RpcRequest, Step, Steps, Write
 from respkv.versions.clock import LOGIC_BITS
 from respkv.versions.records import ABSENT, NO_EXPIRY, is_collection, is_visible, stamp_at
 
@@ -49,7 +49,6 @@ CELLS_PER_STEP: Final = 100
 FORMAT: Final = 3
 TOTALS_BEFORE_SWITCH_MAX: Final = 6
 """An upgrade of one node after the other adds two or three totals to a number."""
-_encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class Seen(msgspec.Struct, array_like=True):
@@ -60,8 +59,10 @@ class Seen(msgspec.Struct, array_like=True):
     """For each key an identity with what it has seen, or None if it holds a hint or is about to fold the key."""
 
 
-_decode_seen = codec.decoder(Seen)
-_decode_floors = codec.decoder(list[tuple[bytes, bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]])
+Floor = tuple[bytes, bytes, Annotated[bytes, msgspec.Meta(min_length=16, max_length=16)]]
+"""A key, an identity with what the leader has seen up to the new floor, and that floor."""
+LOOK: Final = RpcMethod("shorten-look", argument=packed(list[bytes]), answer=packed(Seen))
+RAISE_FLOORS: Final = RpcMethod("shorten-floor", argument=packed(list[Floor]), answer=RAW)
 
 
 class Shortening:
@@ -136,7 +137,7 @@ class Shortening:
         """Ask the members about some keys, and shorten them. Returns whether the cluster is still calm."""
         local, keys = self._local, list(places)
         stamp = local.coordinator.clock.next()
-        answers = yield Rpc(self._members(), "shorten-look", _encode(keys), ANSWER_S, partial(self._decode, len(keys)))
+        answers = yield LOOK.to(self._members(), keys, timeout_s=ANSWER_S, check=partial(self._check, len(keys)))
         if any(answer is None or is_error(answer) for answer in answers.values()):
             return False
         yield from local.when_loaded(keys, lambda: None)
@@ -160,12 +161,10 @@ class Shortening:
             yield Write(pairs)
         return True
 
-    def _decode(self, count: int, answer: bytes) -> Seen:
-        seen: Seen = _decode_seen(answer)
+    def _check(self, count: int, seen: Seen) -> None:
         if len(seen.contexts) != count:
             raise PeerProtocolError("answers for other keys than were asked")
         check_records([context for context in seen.contexts if context], wall_ms=self._local.turn.wall_ms)
-        return seen
 
     def _has_seen(self, key: bytes, others: list[bytes | None]) -> bool:
         """Return whether a key holds a collection, and this node has seen all that the members have."""
@@ -199,7 +198,7 @@ class Shortening:
 
     def _raise_floors(self, keys: list[bytes], stamp: int) -> None:
         local, store = self._local, self._local.store
-        floors: list[tuple[bytes, bytes, bytes]] = []
+        floors: list[Floor] = []
         for key in keys:
             collection = store.open(store.partition(key), key)
             if floor := floor_for(collection, stamp):
@@ -207,15 +206,15 @@ class Shortening:
                 seen.floor = collection.context.floor
                 floors.append((key, identity_of(seen, NO_EXPIRY, 0), floor))
         if floors:
-            local.operations.rpc.make(Rpc(self._members(), "shorten-floor", _encode(floors), ANSWER_S), lambda *_: None)
+            local.operations.rpc.make(RAISE_FLOORS.to(self._members(), floors, timeout_s=ANSWER_S), lambda *_: None)
 
     # --- the part of all members
 
-    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
-        return {"shorten-look": self._serve_look, "shorten-floor": self._serve_floor}
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [LOOK.served_by(self._serve_look), RAISE_FLOORS.served_by(self._serve_floor)]
 
-    def _serve_look(self, request: RpcRequest) -> None:
-        local, keys = self._local, decode_keys(request.argument)
+    def _serve_look(self, request: RpcRequest, keys: list[bytes]) -> None:
+        local = self._local
 
         def answer() -> None:
             taken = frozenset() if request.source == local.me else self._surveyed
@@ -223,20 +222,20 @@ class Shortening:
                 None if key in taken or local.hints.is_held(key) else _context_only(local.store.get(key))
                 for key in keys
             ]
-            request.answer(_encode(Seen(local.coordinator.actor, contexts)))
+            request.answer(LOOK.encode_answer(Seen(local.coordinator.actor, contexts)))
 
         if local.replica.rebuilding:
             request.answer(b"-ERR this node lacks data\r\n")
         else:
             local.load_queue.when_loaded(keys, answer)
 
-    def _serve_floor(self, request: RpcRequest) -> None:
-        local, floors = self._local, _decode_floors(request.argument)
+    def _serve_floor(self, request: RpcRequest, floors: list[Floor]) -> None:
+        local = self._local
         check_records([seen for _, seen, _ in floors], wall_ms=local.turn.wall_ms)
         local.load_queue.when_loaded([key for key, _, _ in floors], partial(self._take_floors, floors))
         request.answer(OK)
 
-    def _take_floors(self, floors: list[tuple[bytes, bytes, bytes]]) -> None:
+    def _take_floors(self, floors: list[Floor]) -> None:
         local, store = self._local, self._local.store
         for key, seen, floor in floors:
             partition, record = store.partition(key), store.get(key)

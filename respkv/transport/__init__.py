@@ -8,5 +8,6 @@
 `duplicate_ids`  notices that two running processes have the same node id.
 `codec`          decodes messages of other nodes, and rejects malformed ones.
 `steps`          defines what an operation of several rounds can wait for, and RPCs between nodes.
+`rpc_methods`    declares an RPC with its name and both types, for the caller and the server.
 `backoff`        doubles the pause after each failure.
 """

@@ -4,7 +4,7 @@ An operation is a generator that yields steps. `coordinator.operations` carries 
 
     record, = yield Read([key])
     yield Write([(key, record)])
-    answers = yield Rpc(nodes, "key", b"k")        # {node: answer, or None if it did not answer in time}
+    answers = yield KEY.to(nodes, b"k")            # An Rpc: {node: answer, or None if it did not answer in time}
     reply, = yield Lead([[b"INCR", key]])
     yield Until(condition, deadline)               # True, or False if the deadline came first
     yield result                                   # A Result: True once a callback has set it, False on a timeout
@@ -43,7 +43,10 @@ class Write:
 
 @dataclass(slots=True)
 class Rpc:
-    """Call other nodes, or this one. Result: {node: answer}. The answer is None if it did not come in time."""
+    """Call other nodes, or this one. Result: {node: answer}. The answer is None if it did not come in time.
+
+    `RpcMethod.to` makes this step.
+    """
 
     nodes: Sequence[NodeId]
     name: str

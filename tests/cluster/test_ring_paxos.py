@@ -51,7 +51,8 @@ class Voter:
 
     def answer(self, proposal: bytes) -> bytes:
         answers: list[bytes] = []
-        self.ring_paxos.serve(RpcRequest(A, "ring-vote", proposal, answers.append, came_at=0.0))
+        (handler,) = self.ring_paxos.rpc_handlers()
+        handler.serve(RpcRequest(A, "ring-vote", proposal, answers.append, came_at=0.0), handler.decode(proposal))
         while not self.cluster.votes_file.is_saved:
             self.cluster.votes_file.saved()
         return answers[0]

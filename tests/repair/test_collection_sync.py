@@ -11,12 +11,13 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from respkv.coordinator.replica import KEEP_RECORDS
 from respkv.datatypes import sections
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.parts import List
-from respkv.errors import PeerProtocolError
-from respkv.repair.collection_sync import KEPT_S, CollectionSyncServer, SyncFailedError, sync_collection
+from respkv.errors import PeerProtocolError, RpcFailedError
+from respkv.repair.collection_sync import BEGIN, KEPT_S, CollectionSyncServer, sync_collection
 from respkv.repair.local_node import LocalNode
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
@@ -57,10 +58,14 @@ class Replica:
             when_loaded=lambda keys, action: LocalNode.when_loaded(self.local, keys, action),
         )
         self.answers = CollectionSyncServer(cast("Any", self.local), may_set_aside=lambda: False)
-        self.calls = self.answers.table() | {"keep": self.keep}
+        handlers = [*self.answers.rpc_handlers(), KEEP_RECORDS.served_by(self.keep)]
+        self.handlers = {handler.name: handler for handler in handlers}
 
-    def keep(self, request: RpcRequest) -> None:
-        pairs = msgspec.msgpack.decode(request.argument, type=list[bytes])
+    def serve(self, request: RpcRequest) -> None:
+        handler = self.handlers[request.name]
+        handler.serve(request, handler.decode(request.argument))
+
+    def keep(self, request: RpcRequest, pairs: list[bytes]) -> None:
         self.store.merge_pairs(pairs)
         self.log += pairs
         request.answer(b"+OK\r\n")
@@ -81,7 +86,7 @@ class Replica:
             if isinstance(step, Rpc):
                 answers: list[bytes] = []
                 assert isinstance(step.argument, bytes)
-                other.calls[step.name](RpcRequest("a", step.name, step.argument, answers.append, came_at=0.0))
+                other.serve(RpcRequest("a", step.name, step.argument, answers.append, came_at=0.0))
                 (answer,) = answers
                 other.bytes_answered += len(answer) + len(step.argument)
                 other.longest_answer_bytes = max(other.longest_answer_bytes, len(answer))
@@ -185,7 +190,7 @@ def test_a_node_that_has_given_its_copy_away_keeps_nothing() -> None:
 def test_a_node_that_lacks_data_takes_no_part() -> None:
     first, second = Replica(b""), Replica(large(count=1000).pack())
     second.local.replica.rebuilding = True
-    with pytest.raises(SyncFailedError):
+    with pytest.raises(RpcFailedError):
         first.sync_with(second)
 
 
@@ -195,22 +200,20 @@ def test_a_malformed_list_of_removals_is_refused(kind: int, length: int) -> None
     record = large(count=3).pack()
     first, second = Replica(record), Replica(record)
     seen = msgspec.msgpack.encode((records.identity(record), [(kind, b"name", bytes(length))], [HASH]))
-    second.calls["large"] = lambda call: call.answer(seen)
+    second.handlers["large"] = BEGIN.served_by(lambda request, _: request.answer(seen))
     with pytest.raises(PeerProtocolError):
         first.sync_with(second)
 
 
 def test_a_copy_is_released_when_nobody_asks_for_it_any_more() -> None:
     replica, found = Replica(large(count=1000).pack()), list[bytes]()
-    replica.calls["large"](RpcRequest("a", "large", msgspec.msgpack.encode((KEY, False)), found.append, came_at=0.0))
+    replica.serve(RpcRequest("a", "large", msgspec.msgpack.encode((KEY, False)), found.append, came_at=0.0))
     for now in (1.0, KEPT_S + 1.0):
         assert replica.answers.next_due() < math.inf
         replica.local.turn.now = now
         replica.answers.tick()
     assert replica.answers.next_due() == math.inf
-    replica.calls["large-ranges"](
-        RpcRequest("a", "large-ranges", msgspec.msgpack.encode((KEY, [])), found.append, came_at=0.0)
-    )
+    replica.serve(RpcRequest("a", "large-ranges", msgspec.msgpack.encode((KEY, [])), found.append, came_at=0.0))
     assert found[1].startswith(b"-ERR it has forgotten")
 
 

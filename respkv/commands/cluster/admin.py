@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import reduce
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -38,12 +38,12 @@ from respkv.errors import ClientError, PeerProtocolError, SyntaxProblemError
 from respkv.ids import NodeId
 from respkv.leader.keyspace import Keyspace
 from respkv.placement.slots import key_slot
-from respkv.repair.anti_entropy import Progress, RepairRequest
+from respkv.repair.anti_entropy import REPAIR, REPAIR_PROGRESS, Progress, RepairRequest
 from respkv.resp.numbers import parse_integer
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, bulk, encode
-from respkv.transport import codec
-from respkv.transport.steps import Read, Rpc, Steps
+from respkv.transport.rpc_methods import RAW, RpcMethod, packed
+from respkv.transport.steps import Read, Steps
 from respkv.versions import records
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import NO_FLOOR
@@ -69,7 +69,12 @@ class KeyState(msgspec.Struct, array_like=True):
     """How many elements a collection has, or how long its string is."""
 
 
-_decode_key_state = codec.decoder(KeyState)
+KEY_STATE: Final = RpcMethod("key", argument=RAW, answer=packed(KeyState))
+
+
+def _check_state(state: KeyState) -> None:
+    if state.record and not records.is_well_formed(state.record):
+        raise PeerProtocolError("returns a malformed record")
 
 
 @command("RESPKV|KEY key", flags="readonly")
@@ -82,16 +87,10 @@ def respkv_key(request: Request) -> Steps:
     preference = table.ring.preference_list(partition)
     up = context.membership.up()
     reachable = [node for node in preference if node in up]
-
-    def read(answer: bytes) -> KeyState:
-        state = _decode_key_state(answer)
-        if state.record and not records.is_well_formed(state.record):
-            raise PeerProtocolError("returns a malformed record")
-        state.record = records.without_expired_value(state.record, now_ms)
-        return state
-
-    answers: dict[NodeId, Any] = yield Rpc(reachable, "key", key, decode=read)
+    answers: dict[NodeId, Any] = yield KEY_STATE.to(reachable, key, check=_check_state)
     held = {node: answer for node, answer in answers.items() if isinstance(answer, KeyState)}
+    for state in held.values():
+        state.record = records.without_expired_value(state.record, now_ms)
     newest = reduce(merge, (state.record for state in held.values()), b"")
     seen = Seen()
     for state in held.values():
@@ -360,9 +359,6 @@ def respkv_latency(request: Request) -> bytes:
 # --- repair
 
 
-_decode_progress = codec.decoder(Progress)
-
-
 @command("RESPKV|REPAIR [STATUS | [PARTITION partition:integer] [NODE id]]", flags=_ADMIN)
 def respkv_repair(request: Request) -> Steps:
     """Starts to compare and repair the replicas of all partitions, of one partition or of one node.
@@ -373,11 +369,11 @@ def respkv_repair(request: Request) -> Steps:
     usable = context.live.usable() & context.cluster.members
     unreached: set[NodeId] = set()
     if [word.upper() for word in words] == [b"STATUS"]:
-        answers = yield Rpc(sorted(usable), "repair-progress", decode=_decode_progress)
+        answers = yield REPAIR_PROGRESS.to(sorted(usable), None)
     else:
         wanted = _parse_repair(context, words)
         unreached = _replicas_to_compare(context, wanted) - usable
-        answers = yield Rpc(sorted(usable), "repair", msgspec.msgpack.encode(wanted), decode=_decode_progress)
+        answers = yield REPAIR.to(sorted(usable), wanted)
     total = Progress()
     for node, progress in answers.items():
         if isinstance(progress, Progress):

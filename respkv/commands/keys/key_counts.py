@@ -13,22 +13,15 @@ from collections.abc import Generator, Iterable, Sequence
 from itertools import chain, islice
 from typing import Any, NamedTuple
 
-import msgspec
-
-from respkv.commands.keys.listings import CountRequest, PartitionCount
+from respkv.commands.keys.listings import COUNT, SUM, CountRequest, PartitionCount
 from respkv.commands.keys.partition_walk import Groups, Readers, Walk, shares_of
-from respkv.errors import ClientError, PeerProtocolError
+from respkv.errors import ClientError
 from respkv.ids import NodeId
-from respkv.transport import codec
 from respkv.transport.steps import Step
 
 QUICK_ROUNDS = 2
 """Later rounds wait for the hash trees."""
 ROUNDS_MAX = 10
-COUNT_DIGITS_MAX = 18
-
-_encode = msgspec.msgpack.Encoder().encode
-_decode_counts = codec.decoder(PartitionCount)
 
 
 class Counted(NamedTuple):
@@ -110,10 +103,8 @@ def ask_counts(walk: Walk, partitions: Iterable[int], *, is_thorough: bool = Fal
 def _ask_counts(walk: Walk, groups: Groups, *, is_thorough: bool) -> Generator[Step, Any, Counts]:
     """Partitions are missing in the result if one of their readers has failed."""
     shares = shares_of(groups)
-    arguments = {
-        node: _encode(CountRequest(walk.role_of(node, share), share, is_thorough)) for node, share in shares.items()
-    }
-    answers: dict[NodeId, PartitionCount] = yield from walk.call("census", arguments, _decode_counts)
+    arguments = {node: CountRequest(walk.role_of(node, share), share, is_thorough) for node, share in shares.items()}
+    answers: dict[NodeId, PartitionCount] = yield from walk.ask(COUNT.to_each(arguments))
     for node, answer in answers.items():
         if not len(answer.counts) == len(answer.roots) == len(shares[node]):
             raise ClientError(f"node {node[:8]} has counted other partitions than it was asked for")
@@ -133,14 +124,8 @@ def _ask_sums(walk: Walk, groups: Groups) -> Generator[Step, Any, Counts]:
     """Ask for one sum of all partitions with the same readers, until a reader fails."""
     found: Counts = {}
     for nodes, group in groups.items():
-        answers = yield from walk.call("count", dict.fromkeys(nodes, _encode(group)), _read_sum)
+        answers = yield from walk.ask(SUM.to(nodes, group))
         if len(answers) < len(nodes):
             break
         found[tuple(group)] = Counted(nodes, tuple(answers[node] for node in nodes), (None,) * len(nodes))
     return found
-
-
-def _read_sum(answer: bytes) -> int:
-    if not answer.isdigit() or len(answer) > COUNT_DIGITS_MAX:
-        raise PeerProtocolError("answers with something other than a count")
-    return int(answer)

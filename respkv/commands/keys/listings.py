@@ -8,7 +8,7 @@ is disputed, and has to be read like any other.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Annotated
+from typing import Annotated, Final
 
 import msgspec
 from xxhash import xxh64_intdigest
@@ -16,7 +16,7 @@ from xxhash import xxh64_intdigest
 from respkv.datatypes.causal_context import context_of
 from respkv.errors import PeerProtocolError
 from respkv.storage.hash_trees import HASH_MAX
-from respkv.transport import codec
+from respkv.transport.rpc_methods import Codec, RpcMethod, packed
 from respkv.versions.records import is_collection, is_plain, is_well_formed, newest_stamp_of
 
 PIECE_ROWS_MAX = 500
@@ -25,6 +25,7 @@ PIECE_BYTES_MAX = 256 * 1024
 """After this many bytes of keys a node ends its part of a round."""
 RANDOM_ROWS = 16
 """Among so many rows a random key is chosen."""
+COUNT_DIGITS_MAX = 18
 
 
 class ScanRequest(msgspec.Struct, array_like=True):
@@ -95,30 +96,35 @@ class Listing(Piece, array_like=True):
     """The type that clients see of each key, or 0 if they see none."""
 
 
-_decode_pieces = codec.decoder(list[Piece])
-_decode_listings = codec.decoder(list[Listing])
+def _encode_sum(count: int) -> bytes:
+    return b"%d" % count
 
 
-def read_pieces(positions: Mapping[int, int], answer: bytes) -> list[Piece]:
-    """Decode the answer to "scan". Raises PeerProtocolError."""
-    pieces = _decode_pieces(answer)
-    _check_positions(pieces, positions)
-    return pieces
+def _decode_sum(answer: bytes) -> int:
+    if not answer.isdigit() or len(answer) > COUNT_DIGITS_MAX:
+        raise PeerProtocolError("answers with something other than a count")
+    return int(answer)
 
 
-def read_listings(positions: Mapping[int, int], answer: bytes) -> list[Listing]:
-    """Decode the answer to "list". Raises PeerProtocolError."""
-    listings = _decode_listings(answer)
-    _check_positions(listings, positions)
+LIST: Final = RpcMethod("list", argument=packed(ListRequest), answer=packed(list[Listing]))
+COUNT: Final = RpcMethod("census", argument=packed(CountRequest), answer=packed(PartitionCount))
+# Nodes of release 0.1.0 know only these:
+SCAN: Final = RpcMethod("scan", argument=packed(ScanRequest), answer=packed(list[Piece]))
+SUM: Final = RpcMethod("count", argument=packed(list[int]), answer=Codec(encode=_encode_sum, decode=_decode_sum))
+RANDOM: Final = RpcMethod("random", argument=packed(list[int]), answer=packed(list[bytes]))
+
+
+def check_listings(positions: Mapping[int, int], listings: Sequence[Listing]) -> None:
+    """Raise PeerProtocolError for an impossible answer to LIST."""
+    check_pieces(positions, listings)
     for each in listings:
         if not len(each.keys) == len(each.identities) == len(each.kinds) or not all(
             map(is_well_formed, each.identities)
         ):
             raise PeerProtocolError("lists malformed records")
-    return listings
 
 
-def _check_positions(pieces: Sequence[Piece], positions: Mapping[int, int]) -> None:
+def check_pieces(positions: Mapping[int, int], pieces: Sequence[Piece]) -> None:
     """Refuse pieces that were not asked for, or that do not go forward: the walk would not end."""
     if len({piece.partition for piece in pieces}) < len(pieces):
         raise PeerProtocolError("returns two pieces of the same partition")

@@ -9,12 +9,10 @@ Rule 3: a position (a partition and a hash in it) means the same on every node, 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from collections.abc import Generator, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from typing import Any
-
-import msgspec
 
 from respkv.cluster.published import FORMAT
 from respkv.commands.keys import listings
@@ -40,7 +38,6 @@ Groups = dict[Readers, list[int]]
 
 _KINDS = {b"+%b\r\n" % name.encode(): kind for kind, name in TYPE_NAMES.items()}
 """Types by the reply to TYPE."""
-_encode = msgspec.msgpack.Encoder().encode
 
 
 def partitions_in_scope(context: Context) -> Sequence[int]:
@@ -137,19 +134,19 @@ class Walk:
         rows = max(1, min(limit, PIECE_ROWS_MAX))
         groups, is_mixed = self.groups(positions)
         readers = {partition: nodes for nodes, partitions in groups.items() for partition in partitions}
-        arguments = {}
-        for node, share in shares_of(groups).items():
-            # All nodes go through the partitions in the same order, so the first one always makes progress.
-            places = [
-                (partition, first_hash) for partition, first_hash in positions.items() if node in readers[partition]
-            ]
-            arguments[node] = _encode(
-                ScanRequest(places, rows, self._pattern, self._kind)
-                if is_mixed
-                else ListRequest(self.role_of(node, share), places, rows, self._pattern)
-            )
-        name, read = ("scan", listings.read_pieces) if is_mixed else ("list", listings.read_listings)
-        answers = yield from self.call(name, arguments, partial(read, positions))
+        shares = shares_of(groups)
+        # All nodes go through the partitions in the same order, so the first one always makes progress.
+        places = {node: [place for place in positions.items() if node in readers[place[0]]] for node in shares}
+        if is_mixed:
+            scans = {node: ScanRequest(places[node], rows, self._pattern, self._kind) for node in shares}
+            step = listings.SCAN.to_each(scans, check=partial(listings.check_pieces, positions))
+        else:
+            lists = {
+                node: ListRequest(self.role_of(node, share), places[node], rows, self._pattern)
+                for node, share in shares.items()
+            }
+            step = listings.LIST.to_each(lists, check=partial(listings.check_listings, positions))
+        answers = yield from self.ask(step)
         found = {(node, piece.partition): piece for node, answer in answers.items() for piece in answer}
         results = []
         for partition in sorted({partition for _, partition in found}):
@@ -178,11 +175,9 @@ class Walk:
             if reply in _KINDS and self._kind in {0, _KINDS[reply]}:
                 piece.keys.append(key)
 
-    def call(
-        self, name: str, arguments: Mapping[NodeId, bytes], decode: Callable[[bytes], Any]
-    ) -> Generator[Step, Any, dict[NodeId, Any]]:
+    def ask(self, step: Rpc) -> Generator[Step, Any, dict[NodeId, Any]]:
         """Ask nodes. Nodes that fail are missing in the result, and the next calls avoid them."""
-        answers: dict[NodeId, Any] = yield Rpc(list(arguments), name, arguments, decode=decode)
+        answers: dict[NodeId, Any] = yield step
         good = {node: answer for node, answer in answers.items() if answer is not None and not is_error(answer)}
         failed = answers.keys() - good.keys()
         self._failures = self._failures + 1 if failed else 0

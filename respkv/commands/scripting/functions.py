@@ -25,13 +25,11 @@ from respkv.resp.glob import matches
 from respkv.resp.writer import OK, bulk, encode, status_set
 from respkv.scripting.machine import Function, Library, sha1_of
 from respkv.scripting.shebang import FLAGS, library_name
-from respkv.transport import codec
-from respkv.transport.steps import Rpc, Step, Steps
+from respkv.transport.steps import Step, Steps
 
 _FLAGS: Final = "noscript write denyoom"
 LIBRARY: Final = b"\xf5"
 """The byte before each library in what FUNCTION DUMP returns."""
-_decode_running: Final = codec.decoder(list[tuple[int, list[bytes]]])
 
 
 @script_command("FCALL_RO function numkeys:integer [key ...] [arg ...]", since="7.0.0")
@@ -157,7 +155,7 @@ def function_stats(request: Request) -> Steps:
         "libraries_count": len(libraries),
         "functions_count": sum(len(library.functions) for library in libraries),
     }
-    answers = yield Rpc(sorted({request.context.me, *request.context.live.usable()}), RUNNING, decode=_decode_running)
+    answers = yield RUNNING.to(sorted({request.context.me, *request.context.live.usable()}), None)
     found = [run for answer in answers.values() if isinstance(answer, list) for run in answer]
     running: dict[str, object] | None = None
     if found:

@@ -18,7 +18,7 @@ from respkv.leader.script_cache import KILL, OTHERS
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer
 from respkv.scripting.machine import Script, sha1_of
-from respkv.transport.steps import Rpc, Steps
+from respkv.transport.steps import Steps
 
 SHA1_DIGITS: Final = 40
 
@@ -101,7 +101,7 @@ def script_kill(request: Request) -> Steps:
 
 def kill_everywhere(request: Request, *, functions: bool) -> Steps:
     """Kill the scripts or the functions that run beside any live node."""
-    answers = yield Rpc(sorted({request.context.me, *request.context.live.usable()}), KILL, ONE if functions else ZERO)
+    answers = yield KILL.to(sorted({request.context.me, *request.context.live.usable()}), ONE if functions else ZERO)
     if ONE in answers.values():
         return OK
     raise BusyScriptError(is_function=not functions) if OTHERS in answers.values() else NotBusyError

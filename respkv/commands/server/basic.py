@@ -12,8 +12,11 @@ from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_milliseconds
 from respkv.resp.writer import EMPTY_ARRAY, OK, array, bulk, bulks, integer
-from respkv.transport.steps import Rpc, Step, Steps, Until
+from respkv.transport.rpc_methods import NOTHING, RAW, RpcMethod
+from respkv.transport.steps import Step, Steps, Until
 
+SYNC: Final = RpcMethod("sync", argument=NOTHING, answer=RAW)
+"""A node answers SYNCED once its log is on the disk."""
 SYNCED: Final = b"synced"
 """The answer to the call `sync`, once everything that a node has logged is on its disk."""
 
@@ -81,7 +84,7 @@ def wait_aof(request: Request) -> Steps:
     copies = 1 + (yield from _wait_for_copies(request, replicas, _parse_deadline(request, request.words[3])))
     # A node that has the write in its log has it on the disk after a sync. Which nodes have it is not known here, so
     # all of them sync.
-    answers = yield Rpc(sorted(request.context.live.usable()), "sync")
+    answers = yield SYNC.to(sorted(request.context.live.usable()), None)
     synced = max(copies - sum(answer != SYNCED for answer in answers.values()), 0)
     return array([integer(min(synced, 1)), integer(max(synced - 1, 0))])
 

@@ -36,17 +36,16 @@ from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.takeovers import DISPUTE_MAX_S
 from respkv.leader.wait_list import decode_wait
 from respkv.node.membership.topology import Topology
-from respkv.transport import codec
-from respkv.transport.steps import Pause, Rpc, RpcRequest, Step, Steps, Until
+from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import Pause, RpcRequest, Step, Steps, Until
 
-CALL: Final = "unfinished"
 STEP_S: Final = 0.002
 """How often a node looks whether the former leader has finished."""
 GOSSIP_S: Final = 0.01
 """How often it asks the nodes that do not agree on the leaders yet. Regular gossip would take several times as long."""
 QUIET_S: Final = 0.2
-"""A node of format 2 does not answer `CALL`. It counts as finished after this time, or this long after the last use of
-a reservation."""
+"""A node of format 2 does not answer `UNFINISHED`. It counts as finished after this time, or this long after the
+last use of a reservation."""
 
 
 class Unfinished(msgspec.Struct, array_like=True):
@@ -58,7 +57,7 @@ class Unfinished(msgspec.Struct, array_like=True):
     """Whether it is stopping, and has not answered all its clients yet."""
 
 
-_decode: Final = codec.decoder(Unfinished)
+UNFINISHED: Final = RpcMethod("unfinished", argument=NOTHING, answer=packed(Unfinished))
 
 
 class Handover:
@@ -266,11 +265,14 @@ class Handover:
         this node sent.
         """
         timeout_s = min(until - self._turn.now, self._coordinator.request_timeout_s / 2)
-        answers = yield Rpc(self._peers(), CALL, timeout_s=timeout_s, decode=_decode)
+        answers = yield UNFINISHED.to(self._peers(), None, timeout_s=timeout_s)
         return [None if is_error(answer) else answer for answer in answers.values()]
 
-    def serve(self, request: RpcRequest) -> None:
-        request.answer(msgspec.msgpack.encode(self._unfinished(request.source)))
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [UNFINISHED.served_by(self._serve)]
+
+    def _serve(self, request: RpcRequest, _: None) -> None:
+        request.answer(UNFINISHED.encode_answer(self._unfinished(request.source)))
 
     def _led_by(self, node: NodeId) -> set[int]:
         return {partition for partition, leader in enumerate(self._coordinator.table.first_live) if leader == node}

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Mapping
+from typing import Final
 
 import msgspec
 
@@ -29,10 +30,9 @@ from respkv.node.membership.founding import Application, Founding, NotYetError
 from respkv.node.membership.newcomers import Newcomers
 from respkv.placement.ring import Member
 from respkv.resp.writer import OK
-from respkv.transport import codec
-from respkv.transport.steps import Rpc, RpcRequest, Steps
+from respkv.transport.rpc_methods import Codec, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import RpcRequest, Steps
 
-CALL = "join"
 ASK_S = 0.5
 ANSWER_S = 2.5
 """Long enough for far nodes. Requests overlap, so one that is lost delays nothing."""
@@ -42,13 +42,19 @@ DISMISSAL_S = 2.0
 """How long a node keeps its clients after it was removed from the ring. `redis-cli --cluster del-node` still has to
 reset it."""
 
-_encode = msgspec.msgpack.Encoder().encode
-_decode = codec.decoder(Application)
+_APPLICATION: Final = packed(Application)
+
+
+def _encode_answer(application: Application | None) -> bytes:
+    return OK if application is None else _APPLICATION.encode(application)
 
 
 def _decode_answer(answer: bytes) -> Application | None:
     """Return what a node without a cluster says about itself, or None if it has one."""
-    return None if answer == OK else _decode(answer)
+    return None if answer == OK else _APPLICATION.decode(answer)
+
+
+JOIN: Final = RpcMethod("join", argument=_APPLICATION, answer=Codec(encode=_encode_answer, decode=_decode_answer))
 
 
 class Joining:
@@ -110,10 +116,8 @@ class Joining:
         own, cluster = self._application(), self._cluster
         # Strangers only have to hear of the cluster.
         strangers = set(nodes) - cluster.members if cluster.is_founded and not cluster.was_removed else set()
-        wish, news = _encode(own), _encode(msgspec.structs.replace(own, is_member=False))
-        answers = yield Rpc(
-            nodes, CALL, {node: news if node in strangers else wish for node in nodes}, ANSWER_S, _decode_answer
-        )
+        news = msgspec.structs.replace(own, is_member=False)
+        answers = yield JOIN.to_each({node: news if node in strangers else own for node in nodes}, timeout_s=ANSWER_S)
         self._try_to_found({node: answer for node, answer in answers.items() if isinstance(answer, Application)})
         return b""
 
@@ -135,8 +139,11 @@ class Joining:
 
     # --- Answering.
 
-    def serve(self, request: RpcRequest) -> None:
-        wanted, cluster = _decode(request.argument), self._cluster
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [JOIN.served_by(self._serve)]
+
+    def _serve(self, request: RpcRequest, wanted: Application) -> None:
+        cluster = self._cluster
         if is_wildcard(self._me.host):
             # The members that join later could not connect to this node.
             problem = f"others cannot join {self._me.host}: set cluster-announce-ip"
@@ -154,13 +161,13 @@ class Joining:
         if not cluster.is_founded:
             if wanted.has_cluster:
                 self._founding.hear_of_cluster()
-            request.answer(_encode(self._application()))
+            request.answer(JOIN.encode_answer(self._application()))
             return
         if wanted.is_member:
             self._newcomers.apply(Member(request.source, wanted.zone), newest_format=wanted.newest_format)
         # Send the ring whatever epoch the caller has: -1 is older than all.
         cluster.on_other_epoch(request.source, -1)
-        request.answer(OK)
+        request.answer(JOIN.encode_answer(None))
 
     # --- Leaving.
 

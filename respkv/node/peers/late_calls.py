@@ -13,21 +13,21 @@ Rule 4: RPCs can also grow old while they wait here, so none is carried out afte
 from __future__ import annotations
 
 from collections.abc import Callable
-
-import msgspec
+from typing import Final
 
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.rpc import TOO_LATE
-from respkv.engine.forwarding import CALL as COMMANDS
+from respkv.engine.forwarding import COMMANDS
 from respkv.ids import NodeId
 from respkv.metrics import NodeStatistics
-from respkv.transport import codec
-from respkv.transport.steps import Rpc, RpcRequest, Steps
+from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import RpcRequest, Steps
 
 ANSWER_S = 0.1
 """How long to wait for the answer to the first "waits", before the caller is asked again. Then twice as long each
 time."""
-_decode_sequences = codec.decoder(set[int])
+WAITS: Final = RpcMethod("waits", argument=NOTHING, answer=packed(list[int]))
+"""The answer has the sequences of the RPCs to the caller for which a node still waits."""
 
 
 class _Doubt:
@@ -63,7 +63,7 @@ class LateCalls:
     def keeps(self, request: RpcRequest) -> bool:
         """Return whether an RPC has to wait here, because it or an earlier one may be late."""
         doubt = self._doubts.get(request.source)
-        if doubt is None or request.name != COMMANDS:
+        if doubt is None or request.name != COMMANDS.name:
             return False
         doubt.requests.append(request)
         if len(doubt.requests) == 1:
@@ -77,10 +77,10 @@ class LateCalls:
             asked_at = turn.now
             # Just after its start, a node may receive RPCs before it can send to their caller. A request that is sent
             # then is lost.
-            answers = yield Rpc([peer], "waits", timeout_s=answer_s, decode=_decode_sequences)
+            answers = yield WAITS.to([peer], None, timeout_s=answer_s)
             answer_s *= 2
             answer = answers[peer]
-            awaited: set[int] | None = answer if isinstance(answer, set) and doubt.since <= asked_at else None
+            awaited = set(answer) if isinstance(answer, list) and doubt.since <= asked_at else None
             if awaited is not None:
                 del self._doubts[peer]
             requests, doubt.requests = doubt.requests, []
@@ -94,6 +94,8 @@ class LateCalls:
                     self._carry_out(request)
         return b""
 
-    def answer_waits(self, request: RpcRequest) -> None:
-        """Serve the RPC "waits": tell a peer for which of its answers this node still waits."""
-        request.answer(msgspec.msgpack.encode(self._operations.rpc.awaited(request.source)))
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [WAITS.served_by(self._serve_waits)]
+
+    def _serve_waits(self, request: RpcRequest, _: None) -> None:
+        request.answer(WAITS.encode_answer(self._operations.rpc.awaited(request.source)))

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
 
+from respkv.cluster.state import SPREAD_CONFIG
 from respkv.coordinator.operations import Operations
-from respkv.engine.forwarding import CALL as COMMANDS
+from respkv.engine.forwarding import COMMANDS
 from respkv.errors import ClientError, OverloadedError, PeerProtocolError
 from respkv.metrics import NodeStatistics
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.dispatch import DISK_OVERLOADED
-from respkv.node.peers.late_calls import LateCalls
-from respkv.pubsub.subscriptions import CALL as SUBSCRIPTIONS_CALL
+from respkv.node.peers.late_calls import WAITS, LateCalls
+from respkv.pubsub.subscriptions import SUBSCRIPTIONS
+from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import RpcRequest
 
-AT_ONCE = frozenset(("value", "waits", SUBSCRIPTIONS_CALL))
+AT_ONCE = frozenset((SPREAD_CONFIG.name, WAITS.name, SUBSCRIPTIONS.name))
 """RPCs that do not wait for earlier requests, even if those need the disk."""
 
 
@@ -30,17 +31,17 @@ class RpcServer:
         command_stats: CommandStats,
         *,
         statistics: NodeStatistics,
-        handlers: dict[str, Callable[[RpcRequest], None]],
+        handlers: list[RpcHandler],
     ) -> None:
-        """`handlers` serve the RPCs, by name."""
         self._coordinator = operations.coordinator
         self._command_stats = command_stats
         self._is_starting = True
         self._delayed: deque[RpcRequest] = deque()
         """Commands that wait because this node is starting."""
         self.late_calls = LateCalls(operations, statistics, carry_out=self._carry_out)
-        self._handlers = handlers
-        self._handlers["waits"] = self.late_calls.answer_waits
+        handlers = [*handlers, *self.late_calls.rpc_handlers()]
+        self._handlers = {handler.name: handler for handler in handlers}
+        assert len(self._handlers) == len(handlers), "two RPCs have the same name"
 
     def serve(self, request: RpcRequest) -> None:
         if request.name not in self._handlers:
@@ -58,7 +59,7 @@ class RpcServer:
             self._begin(self._delayed.popleft())
 
     def _carry_out(self, request: RpcRequest) -> None:
-        if self._is_starting and request.name == COMMANDS:
+        if self._is_starting and request.name == COMMANDS.name:
             self._delayed.append(request)
         else:
             self._begin(request)
@@ -72,7 +73,8 @@ class RpcServer:
 
     def _handle(self, request: RpcRequest) -> None:
         try:
-            self._handlers[request.name](request)
+            handler = self._handlers[request.name]
+            handler.serve(request, handler.decode(request.argument))
         except ClientError as error:
             request.answer(error.reply())
         except PeerProtocolError as error:

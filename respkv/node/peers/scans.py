@@ -6,16 +6,21 @@ A node answers for the partitions that it holds as a replica or a fallback, and 
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Generator, Sequence
 from typing import Any
 
 import msgspec
 
-from respkv.commands.cluster.admin import KeyState
+from respkv.commands.cluster.admin import KEY_STATE, KeyState
 from respkv.commands.keys.listings import (
+    COUNT,
+    LIST,
     PIECE_BYTES_MAX,
     PIECE_ROWS_MAX,
+    RANDOM,
     RANDOM_ROWS,
+    SCAN,
+    SUM,
     CountRequest,
     Listing,
     ListRequest,
@@ -29,25 +34,20 @@ from respkv.repair.local_node import CHANGES_PER_CHECK, LocalNode
 from respkv.repair.rows import Rows
 from respkv.resp.glob import matches
 from respkv.storage.hash_trees import HASH_MAX
-from respkv.transport import codec
+from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import Pause, RpcRequest, Step, Steps
 from respkv.versions.records import STRING, identity, is_collection, is_visible, kind_of
 
 CHANGES_PER_COUNT = 1000
 """How many changes the hash trees take in for a count that is not thorough. It takes about a millisecond."""
-_decode_count_request = codec.decoder(CountRequest)
-_decode_list_request = codec.decoder(ListRequest)
-_decode_request = codec.decoder(ScanRequest)
-_decode_partitions = codec.decoder(list[int])
-_encode = msgspec.msgpack.Encoder().encode
 
 
-def _check_search(request: ListRequest | ScanRequest) -> None:
-    if not all(0 <= first_hash <= HASH_MAX for _, first_hash in request.positions):
+def _check_search(wanted: ListRequest | ScanRequest) -> None:
+    if not all(0 <= first_hash <= HASH_MAX for _, first_hash in wanted.positions):
         raise PeerProtocolError("a hash of more than 64 bits")
-    if request.pattern is not None:
+    if wanted.pattern is not None:
         # Raise the error for an invalid pattern here, and not later, when rows arrive from the tables.
-        matches(request.pattern, b"-")
+        matches(wanted.pattern, b"-")
 
 
 class Scans:
@@ -57,92 +57,87 @@ class Scans:
         self._local = local
         self._rng = rng
 
-    def table(self) -> dict[str, Callable[[RpcRequest], None]]:
-        return {
-            "census": self._key_counts,
-            "list": self._list,
-            "key": self._key,
-            "count": self._count,
-            "scan": self._scan,
-            "random": self._random,
-        }
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [
+            COUNT.served_by(self._key_counts),
+            LIST.served_by(self._list),
+            KEY_STATE.served_by(self._key),
+            SUM.served_by(self._count),
+            SCAN.served_by(self._scan),
+            RANDOM.served_by(self._random),
+        ]
 
-    def _key_counts(self, rpc: RpcRequest) -> None:
+    def _key_counts(self, request: RpcRequest, wanted: CountRequest) -> None:
         """Return the numbers of keys and the roots of some partitions, for `commands.keys.key_counts`."""
-        request = _decode_count_request(rpc.argument)
-        self._check_role(request.role, request.partitions)
-        self._local.operations.start(self._count_partitions(request), on_done=rpc.answer)
+        self._check_role(wanted.role, wanted.partitions)
+        self._local.operations.start(self._count_partitions(wanted), on_done=request.answer)
 
-    def _count_partitions(self, request: CountRequest) -> Steps:
+    def _count_partitions(self, wanted: CountRequest) -> Steps:
         store, turn = self._local.store, self._local.turn
         look, give_up_at = store.changes.rounds, turn.now + self._local.coordinator.request_timeout_s / 2
         is_current = store.update_trees(CHANGES_PER_COUNT)
-        while request.is_thorough and not is_current and turn.now < give_up_at:
+        while wanted.is_thorough and not is_current and turn.now < give_up_at:
             yield Pause(turn.now)
             is_current = store.update_trees(CHANGES_PER_CHECK) or store.changes.are_up_to_date(look)
-        self._check_role(request.role, request.partitions)
+        self._check_role(wanted.role, wanted.partitions)
         live, trees = store.key_counts.live, store.trees
         roots = [
-            trees.roots[number] if is_current and number not in trees.spoilt else None for number in request.partitions
+            trees.roots[number] if is_current and number not in trees.spoilt else None for number in wanted.partitions
         ]
-        return _encode(PartitionCount([live[number] for number in request.partitions], roots))
+        return COUNT.encode_answer(PartitionCount([live[number] for number in wanted.partitions], roots))
 
-    def _list(self, rpc: RpcRequest) -> None:
+    def _list(self, request: RpcRequest, wanted: ListRequest) -> None:
         """Return the keys of some partitions with their identities, for `commands.keys.partition_walk`."""
-        request = _decode_list_request(rpc.argument)
-        _check_search(request)
-        self._check_role(request.role, [partition for partition, _ in request.positions])
-        self._local.operations.start(self._find_listings(request), on_done=rpc.answer)
+        _check_search(wanted)
+        self._check_role(wanted.role, [partition for partition, _ in wanted.positions])
+        self._local.operations.start(self._find_listings(wanted), on_done=request.answer)
 
-    def _find_listings(self, request: ListRequest) -> Steps:
+    def _find_listings(self, wanted: ListRequest) -> Steps:
         listings = []
-        for piece, rows in (yield from self._find_rows(request)):
+        for piece, rows in (yield from self._find_rows(wanted)):
             wall_ms = self._local.turn.wall_ms
             kinds = bytes([kind_of(record) if is_visible(record, wall_ms) else 0 for _, record in rows])
             identities = [identity(record) for _, record in rows]
             listings.append(Listing(piece.partition, piece.next_hash, piece.looked_at, piece.keys, identities, kinds))
         # The ring may have changed while the tables were read.
-        self._check_role(request.role, [listing.partition for listing in listings])
-        return _encode(listings)
+        self._check_role(wanted.role, [listing.partition for listing in listings])
+        return LIST.encode_answer(listings)
 
-    def _find_rows(self, request: ListRequest | ScanRequest) -> Generator[Step, Any, list[tuple[Piece, Rows]]]:
+    def _find_rows(self, wanted: ListRequest | ScanRequest) -> Generator[Step, Any, list[tuple[Piece, Rows]]]:
         """Return pieces with all matching keys that have a record, and their rows."""
         found = []
-        rows_left, bytes_left = min(request.limit, PIECE_ROWS_MAX), PIECE_BYTES_MAX
-        for partition, first_hash in request.positions:
+        rows_left, bytes_left = min(wanted.limit, PIECE_ROWS_MAX), PIECE_BYTES_MAX
+        for partition, first_hash in wanted.positions:
             if rows_left <= 0 or bytes_left <= 0:
                 break
             rows, next_hash = yield from self._local.rows.fetch(partition, first_hash, rows_left)
-            matching = rows if request.pattern is None else [row for row in rows if matches(request.pattern, row[0])]
+            matching = rows if wanted.pattern is None else [row for row in rows if matches(wanted.pattern, row[0])]
             keys = [key for key, _ in matching]
             found.append((Piece(partition, next_hash, len(rows), keys), matching))
             rows_left -= len(rows)
             bytes_left -= sum(map(len, keys))
         return found
 
-    def _count(self, request: RpcRequest) -> None:
+    def _count(self, request: RpcRequest, partitions: list[int]) -> None:
         """Return the number of live keys in some partitions."""
-        partitions = _decode_partitions(request.argument)
         self._check_held(partitions)
         live = self._local.store.key_counts.live
-        request.answer(b"%d" % sum(live[partition] for partition in partitions))
+        request.answer(SUM.encode_answer(sum(live[partition] for partition in partitions)))
 
-    def _scan(self, rpc: RpcRequest) -> None:
+    def _scan(self, request: RpcRequest, wanted: ScanRequest) -> None:
         """Return the keys of some partitions that exist here."""
-        request = _decode_request(rpc.argument)
-        _check_search(request)
-        self._check_held([partition for partition, _ in request.positions])
-        self._local.operations.start(self._find_keys(request), on_done=rpc.answer)
+        _check_search(wanted)
+        self._check_held([partition for partition, _ in wanted.positions])
+        self._local.operations.start(self._find_keys(wanted), on_done=request.answer)
 
-    def _find_keys(self, request: ScanRequest) -> Steps:
-        found = yield from self._find_rows(request)
-        return _encode(
-            [msgspec.structs.replace(piece, keys=self._visible(rows, request.kind)) for piece, rows in found]
+    def _find_keys(self, wanted: ScanRequest) -> Steps:
+        found = yield from self._find_rows(wanted)
+        return SCAN.encode_answer(
+            [msgspec.structs.replace(piece, keys=self._visible(rows, wanted.kind)) for piece, rows in found]
         )
 
-    def _random(self, request: RpcRequest) -> None:
+    def _random(self, request: RpcRequest, partitions: list[int]) -> None:
         """Return a list with a random key of some partitions. It is empty if none was found."""
-        partitions = _decode_partitions(request.argument)
         self._check_held(partitions)
         self._local.operations.start(self._find_random_key(partitions), on_done=request.answer)
 
@@ -155,16 +150,15 @@ class Scans:
             for first_hash in (rng.getrandbits(64), 0):
                 rows, _ = yield from self._local.rows.fetch(partition, first_hash, RANDOM_ROWS)
                 if keys := self._visible(rows):
-                    return _encode([rng.choice(keys)])
-        return _encode([])
+                    return RANDOM.encode_answer([rng.choice(keys)])
+        return RANDOM.encode_answer([])
 
     def _visible(self, rows: Rows, kind: int = 0) -> list[bytes]:
         wall_ms = self._local.turn.wall_ms
         return [key for key, record in rows if is_visible(record, wall_ms) and (not kind or kind_of(record) == kind)]
 
-    def _key(self, request: RpcRequest) -> None:
+    def _key(self, request: RpcRequest, key: bytes) -> None:
         """Return the record and the hints of a key, for RESPKV KEY."""
-        key = request.argument
 
         def answer() -> None:
             owners = [owner for owner, rows in self._local.hints.rows.items() if key in rows]
@@ -174,7 +168,7 @@ class Scans:
             if is_collection(record):
                 collection = store.open(store.partition(key), key)
                 size = collection.count() if kind_of(record) != STRING else len(collection.string() or b"")
-            request.answer(_encode(KeyState(record, owners, size)))
+            request.answer(KEY_STATE.encode_answer(KeyState(record, owners, size)))
 
         self._local.load_queue.when_loaded([key], answer)
 

@@ -143,17 +143,17 @@ def id_kept_without_disk() -> list[Patch]:
 @bug("ring announced unsaved", rare="moves", faults=("power",), directives=STRICT, **CALM)
 def ring_announced_unsaved() -> list[Patch]:
     """A vote is answered before it is on the disk."""
-    serve = RingPaxos.serve
+    vote = RingPaxos._vote
 
-    def hasty(self: RingPaxos, call: Any) -> None:
+    def hasty(self: RingPaxos, *arguments: Any) -> None:
         file = self._cluster.votes_file
         when_saved, file.when_saved = file.when_saved, lambda action: action()
         try:
-            serve(self, call)
+            vote(self, *arguments)
         finally:
             file.when_saved = when_saved
 
-    return [(RingPaxos, "serve", hasty)]
+    return [(RingPaxos, "_vote", hasty)]
 
 
 @bug("lone node founds")

@@ -1,0 +1,112 @@
+r"""Declares RPCs: the name of each, and how its argument and its answer become bytes. Pure.
+
+    COUNT: Final = RpcMethod("count", argument=packed(list[int]), answer=packed(int))
+
+    answers = yield COUNT.to(nodes, [1, 2])         # the caller
+
+    def rpc_handlers(self) -> list[RpcHandler]:     # the part that serves it, which `node.wiring` lists
+        return [COUNT.served_by(self._count)]
+
+    def _count(self, request: RpcRequest, partitions: list[int]) -> None:
+        request.answer(COUNT.encode_answer(42))
+
+Rule 1: Nodes of other releases use the same names and bytes, so a declaration never changes. Add another one instead.
+Rule 2: Any RPC can be answered with an error (b"-...\r\n"), which is not decoded. No other answer may begin with "-".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, Generic, TypeVar
+
+import msgspec
+
+from respkv.ids import NodeId
+from respkv.transport.codec import decoder
+from respkv.transport.steps import Rpc, RpcRequest
+
+T = TypeVar("T")
+Argument = TypeVar("Argument")
+Answer = TypeVar("Answer")
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class Codec(Generic[T]):
+    """How values of one type are sent."""
+
+    def __init__(self, *, encode: Callable[[T], bytes], decode: Callable[[bytes], T]) -> None:
+        """`decode` raises PeerProtocolError for malformed bytes."""
+        self.encode = encode
+        self.decode = decode
+
+
+def packed(shape: type[T]) -> Codec[T]:
+    """Return the codec for a type in msgpack."""
+    return Codec(encode=_encode, decode=decoder(shape))
+
+
+RAW: Final[Codec[bytes]] = Codec(encode=bytes, decode=bytes)
+"""Plain bytes, such as a key or a reply in RESP."""
+NOTHING: Final[Codec[None]] = Codec(encode=lambda _: b"", decode=lambda _: None)
+"""No argument. Whatever arrives is ignored."""
+
+
+class RpcHandler:
+    """An RPC and the function that serves it."""
+
+    def __init__(self, name: str, *, decode: Callable[[bytes], Any], serve: Callable[[RpcRequest, Any], None]) -> None:
+        """`serve` gets the request and its decoded argument."""
+        self.name = name
+        self.decode = decode
+        self.serve = serve
+
+
+class RpcMethod(Generic[Argument, Answer]):
+    """The declaration of an RPC."""
+
+    def __init__(self, name: str, *, argument: Codec[Argument], answer: Codec[Answer]) -> None:
+        self.name = name
+        self.encode_argument = argument.encode
+        self.decode_argument = argument.decode
+        self.encode_answer = answer.encode
+        self.decode_answer = answer.decode
+
+    def to(
+        self,
+        nodes: Sequence[NodeId],
+        argument: Argument,
+        *,
+        timeout_s: float | None = None,
+        check: Callable[[Answer], None] | None = None,
+    ) -> Rpc:
+        """Return the step that sends the same argument to some nodes. The default timeout is `request-timeout`.
+
+        `check` gets each decoded answer. If it raises PeerProtocolError, the answer counts as malformed.
+        """
+        return Rpc(nodes, self.name, self.encode_argument(argument), timeout_s, self._checking(check))
+
+    def to_each(
+        self,
+        arguments: Mapping[NodeId, Argument],
+        *,
+        timeout_s: float | None = None,
+        check: Callable[[Answer], None] | None = None,
+    ) -> Rpc:
+        """Return the step that sends each node an argument of its own."""
+        bodies = {node: self.encode_argument(argument) for node, argument in arguments.items()}
+        return Rpc(list(bodies), self.name, bodies, timeout_s, self._checking(check))
+
+    def served_by(self, serve: Callable[[RpcRequest, Argument], None]) -> RpcHandler:
+        """Return the handler for the RPC server. `serve` has to answer the request, at once or later, or raise."""
+        return RpcHandler(self.name, decode=self.decode_argument, serve=serve)
+
+    def _checking(self, check: Callable[[Answer], None] | None) -> Callable[[bytes], Answer]:
+        if check is None:
+            return self.decode_answer
+
+        def decode(body: bytes) -> Answer:
+            answer = self.decode_answer(body)
+            check(answer)
+            return answer
+
+        return decode
