@@ -12,7 +12,8 @@
 `restamping`     judges records that lost to a newer version on a replica, and have to be sent again.
 `comparisons`    reads answers that only have what this node lacks.
 `routes`         follow from the ring and from what this node believes about the others.
-`replica`        is the other side: it carries out what the coordinators of other nodes ask.
+`replica`        is the other side: it carries out what other coordinators ask, and takes records of other replicas.
+`old_copies`     judges the copies of a node that was removed from the ring.
 `operations`     run commands of several rounds: generators that yield reads and writes.
 `rpc`            sends RPCs: what nodes ask of each other apart from reads and writes.
 """

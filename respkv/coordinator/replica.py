@@ -1,4 +1,4 @@
-"""Carry out what other nodes' coordinators ask of this replica. Pure.
+"""Carry out what other nodes' coordinators ask of this replica, and take the records of other replicas. Pure.
 
 Rule 1: an acknowledgement is sent only once the records are in the log, at the level of `appendfsync`.
 Rule 2: there is one answer for each frame and kind, not one for each record.
@@ -8,25 +8,29 @@ Rule 3: a node refuses keys that it does not hold, unless the request names the 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import Final
 
 import msgspec
 
 from respkv.coordinator.comparisons import travels_in_pieces
+from respkv.coordinator.old_copies import may_be_reaped
+from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.coordinator.routes import RouteTable
 from respkv.datatypes.validity import is_answer, is_well_formed
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.placement.slots import key_slot
+from respkv.resp.writer import OK
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.log_format import LOG_HINTS, LOG_WRITES
 from respkv.storage.store import Store
 from respkv.transport import codec, frames
 from respkv.transport.bounds import ANSWER_BYTES_MAX, LONG_BYTES, bytes_in
-from respkv.transport.rpc_methods import RAW, RpcMethod, packed
+from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import RpcRequest
 from respkv.transport.turn import Turn
 from respkv.versions.clock import highest_credible
 from respkv.versions.records import are_well_formed, identity, newest_stamp_of
@@ -64,7 +68,19 @@ def check_records(records: list[bytes], *, wall_ms: int) -> None:
 class Replica:
     """This node's copies, as other nodes use them."""
 
-    def __init__(self, *, store: Store, turn: Turn, hints: HintBook, load_queue: LoadQueue) -> None:
+    def __init__(
+        self,
+        *,
+        store: Store,
+        turn: Turn,
+        hints: HintBook,
+        load_queue: LoadQueue,
+        statistics: CoordinatorStatistics,
+        is_outsider: Callable[[NodeId], bool],
+    ) -> None:
+        """`is_outsider` asks the present ring, because the routes may follow it a little later."""
+        self._statistics = statistics
+        self._is_outsider = is_outsider
         self._store = store
         self._turn = turn
         self._hints = hints
@@ -205,17 +221,71 @@ class Replica:
             log.append((LOG_WRITES, _encode(pairs)))
         self._acknowledge(peer, sequence, sent, newer, late=late)
 
-    # --- Repairs.
+    # --- Records of other replicas. Their stamps may be old.
+
+    def refusal(self, source: NodeId, keys: Sequence[bytes]) -> str:
+        """Return why this node must not take records of these keys from another replica, or "" if it may."""
+        if source in self.distrusted:
+            return "this node was away for too long: its copies must not be merged"
+        # A copy without a hint would stay here for ever.
+        return self.writes_disabled if all(self.holds[self._store.partition(key)] for key in keys) else NOT_HELD
+
+    def take(self, pairs: list[bytes], body: bytes = b"") -> None:
+        """Merge [key, record, ...], whose keys are in memory, and log it. `body` is the list, if it is encoded already.
+
+        Both happen in one turn: a freeze between the two could lose the records from both the tables and the log.
+        """
+        if pairs:
+            self._store.merge_pairs(pairs)
+            self._turn.log.append((LOG_WRITES, body or _encode(pairs)))
+
+    def take_held(self, pairs: list[bytes]) -> list[bytes]:
+        """Take the records of those partitions that this node still holds, and return them as [key, record, ...]."""
+        held: list[bytes] = []
+        for place in range(0, len(pairs), 2):
+            if self.holds[self._store.partition(pairs[place])]:
+                held += pairs[place : place + 2]
+        self.take(held)
+        return held
+
+    def keep(self, pairs: list[bytes], then: Callable[[], None]) -> None:
+        """Load the keys of records that move to this node, and take them. `then` is called once they are in the log."""
+        body = _encode(pairs)
+        self._statistics.copied_bytes_total += sum(map(len, pairs))
+
+        def take() -> None:
+            self.take(pairs, body)
+            self._turn.when_logged(then)
+
+        self._load_queue.when_loaded(pairs[::2], take, len(body))
+
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [KEEP_RECORDS.served_by(self._serve_keep)]
+
+    def _serve_keep(self, request: RpcRequest, pairs: list[bytes]) -> None:
+        check_pairs(pairs, wall_ms=self._turn.wall_ms)
+        if self.refusal(request.source, pairs[::2]):
+            request.answer(b"-ERR this node cannot keep these records\r\n")
+        elif self._is_outsider(request.source):
+            self._load_queue.when_loaded(pairs[::2], lambda: self._keep_unreaped(request, pairs))
+        else:
+            self.keep(pairs, lambda: request.answer(OK))
+
+    def _keep_unreaped(self, request: RpcRequest, pairs: list[bytes]) -> None:
+        store = self._store
+        kept: list[bytes] = []
+        for place in range(0, len(pairs), 2):
+            if not may_be_reaped(pairs[place + 1], held=store.get(pairs[place]), below=store.reaped_below):
+                kept += pairs[place : place + 2]
+        if kept:
+            self.keep(kept, lambda: request.answer(OK))
+        else:
+            request.answer(OK)
 
     def repair(self, peer: NodeId, sequence: int, body: bytes) -> None:
-        """Store records that this node lacks, from a read repair or a hint. Their stamps may be old."""
+        """Store records that this node lacks, from a read repair or a hint."""
         pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
-        reason = self.writes_disabled
-        if not all(self.holds[self._store.partition(key)] for key in pairs[::2]):
-            # A copy without a hint would stay here for ever.
-            reason = NOT_HELD
-        if peer in self.distrusted:
-            reason = "this node was away for too long: its copies must not be merged"
+        reason = self.refusal(peer, pairs[::2])
         if not self._load_queue.has_room_for(pairs[::2]):
             reason = reason or QUEUE_FULL
         if not reason:
@@ -224,8 +294,7 @@ class Replica:
             self._refuse(peer, sequence, reason)
 
     def _merge_repair(self, peer: NodeId, sequence: int, pairs: list[bytes], body: bytes) -> None:
-        self._store.merge_pairs(pairs)
-        self._turn.log.append((LOG_WRITES, body))
+        self.take(pairs, body)
         if sequence:
             self._turn.when_logged(lambda: self._acks[peer].append(sequence))
 

@@ -25,13 +25,12 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, Final
 
-import msgspec
-
 from respkv.config.quorums import Quorums, strictest
 from respkv.config.settings import Settings
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.comparisons import Inequality
 from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import NO_REPLICA
 from respkv.datatypes.folding import Crowded
@@ -53,7 +52,6 @@ from respkv.leader.jobs import HOPS_MAX, Job
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.pubsub.messages import Message
 from respkv.resp.writer import INTERNAL_ERROR
-from respkv.storage.log_format import LOG_WRITES
 from respkv.transport.bounds import bytes_in
 from respkv.versions.records import identity, is_collection
 
@@ -65,7 +63,6 @@ node."""
 WRITTEN_RATIO: Final = 32
 """This many bytes of written values count as one byte of replies: what a batch writes has to fit into the queues to the
 replicas."""
-_encode: Final = msgspec.msgpack.Encoder().encode
 FORWARDED_VERSION_S: Final = 0.02
 """The maximum age of a forwarded version (rule 6). A command may miss what other nodes wrote in this time."""
 SYNCS_MAX: Final = 5
@@ -79,6 +76,7 @@ class Executor:
     def __init__(
         self,
         coordinator: Coordinator,
+        replica: Replica,
         *,
         publish: Callable[[list[Event | Message]], None],
         fetch: Callable[[list[bytes], Callable[[], None]], None],
@@ -91,6 +89,7 @@ class Executor:
         """
         store, turn = coordinator.store, coordinator.turn
         self._coordinator = coordinator
+        self._replica = replica
         self._me = coordinator.me
         self._store = store
         self._load_queue = coordinator.load_queue
@@ -481,8 +480,7 @@ class Executor:
                 news += (key, record)
         if news:
             self.caught_up_total += len(news) // 2
-            store.merge_pairs(news)
-            self._turn.log.append((LOG_WRITES, _encode(news)))
+            self._replica.take(news)
             if self.keyspace.has_fragments:
                 # Nobody would remove what this node has taken in for the replicas, unless it is written for them, with
                 # hints.

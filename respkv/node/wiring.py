@@ -205,7 +205,14 @@ class Wiring:
             serve=lambda request: self.rpc_server.serve(request),  # noqa: PLW0108 - it is built later
             internal_error=partial(report_bug, self.statistics, turn),
         )
-        self.replica = Replica(store=store, turn=turn, hints=hints, load_queue=self.load_queue)
+        self.replica = Replica(
+            store=store,
+            turn=turn,
+            hints=hints,
+            load_queue=self.load_queue,
+            statistics=self.coordinator.statistics,
+            is_outsider=lambda node: self.cluster.ring.is_outsider(node),  # noqa: PLW0108 - the ring changes
+        )
         self.persistence = Persistence(
             coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics
         )
@@ -255,6 +262,7 @@ class Wiring:
         self._texts = Texts(turn=self._turn, save=self._save, peers=lambda: sorted(self.live.usable() - {self.me}))
         self.executor = Executor(
             self.coordinator,
+            self.replica,
             publish=self.notifications.publish,
             fetch=self._fetch_scripts,
             growing=frozenset(
@@ -510,6 +518,7 @@ class Wiring:
             *self.ring_paxos.rpc_handlers(),
             *self.upgrades.rpc_handlers(),
             *TransferServer(local, may_set_aside=lambda: self.rebuild.may_set_aside).rpc_handlers(),
+            *self.replica.rpc_handlers(),
             *self.cleanup.rpc_handlers(),
             *self.reaper.rpc_handlers(),
             *self.shortening.rpc_handlers(),

@@ -7,44 +7,35 @@ that node lacks, it is sent first.
 Rule 2: a copy with a hint stays until the hint was delivered.
 Rule 3: a deleted value must not return. So a version that the other node may have deleted and forgotten counts as
 replaced.
-Rule 4: tombstones are reaped without a node that was removed from the ring, and their keys may be used again. So a copy
-from such a node is dropped if it has any write below the reaped stamp that the other node has not seen, whether the key
-exists there or not.
+Rule 4: a replica drops the copies of a node that was removed from the ring if they may have been deleted meanwhile (see
+`coordinator.old_copies`).
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator
 from typing import Any, Final
 
 from respkv.cluster.published import CLEANUP
-from respkv.coordinator.replica import KEEP_RECORDS, check_pairs
-from respkv.datatypes.causal_context import context_of
-from respkv.datatypes.cells import entries_of, is_sum
-from respkv.datatypes.collection import open_record
+from respkv.coordinator.replica import KEEP_RECORDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
 from respkv.repair.differences import Listing, differences, listing_of
 from respkv.repair.local_node import LocalNode, delete_copies
-from respkv.repair.partition_transfer import keep
 from respkv.repair.rows import Rows
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, RpcRequest, Step, Steps
 from respkv.versions.records import (
-    NO_EXPIRY,
-    VERSION_BYTES,
     identity,
-    is_collection,
     is_identity,
     is_plain,
     newest_stamp_of,
 )
-from respkv.versions.vectors import take_apart
 
 LOOK_S = 0.5
 ANSWER_S = 5.0
@@ -54,37 +45,6 @@ ROWS_PER_CALL = 50
 """Reading, comparing and deleting them takes about half a millisecond each."""
 LACKING: Final = RpcMethod("lacking", argument=packed(Listing), answer=packed(list[int]))
 """The answer has the indices of the listed versions that the node should be sent."""
-
-
-def may_be_reaped(record: bytes, *, held: bytes, below: bytes) -> bool:
-    """Return whether a record has a write that may have been deleted.
-
-    `held` is the record that a replica holds, and `below` is its reaped stamp.
-    """
-    if held and is_plain(held) and is_plain(record):
-        # Only a later version replaces the one that is held, and a deletion of that version would have replaced it as
-        # well.
-        return False
-    seen = context_of(held) if is_collection(held) or is_collection(record) else take_apart(held)
-    return any(version < below and not seen.has_seen(version) for version in _writes_in(record))
-
-
-def _writes_in(record: bytes) -> Iterator[bytes]:
-    """Yield the versions of the values and the expiry in a record.
-
-    A total stands for the first increment that it includes.
-    """
-    if not is_collection(record):
-        yield from take_apart(record).siblings
-        return
-    collection = open_record(record, is_divisible=False)
-    if collection.expiry != NO_EXPIRY:
-        yield collection.expiry[:VERSION_BYTES]
-    for part in collection.parts.values():
-        for name in part.cells:
-            values, totals = entries_of(part.cells[name])
-            yield from [value[:VERSION_BYTES] for value in values]
-            yield from [total[16:24] + total[8:16] for total in totals if not is_sum(total)]
 
 
 class Cleanup:
@@ -244,7 +204,7 @@ class Cleanup:
     # --- The part of the other node.
 
     def rpc_handlers(self) -> list[RpcHandler]:
-        return [LACKING.served_by(self._serve_lacking), KEEP_RECORDS.served_by(self._serve_keep)]
+        return [LACKING.served_by(self._serve_lacking)]
 
     def _serve_lacking(self, request: RpcRequest, listing: Listing) -> None:
         local = self._local
@@ -270,33 +230,3 @@ class Cleanup:
             if not is_replaced:
                 found.append(places[each.key])
         return found
-
-    def _serve_keep(self, request: RpcRequest, pairs: list[bytes]) -> None:
-        """Take records of partitions that this node holds."""
-        local = self._local
-        check_pairs(pairs, wall_ms=local.turn.wall_ms)
-        replica, partition = local.replica, local.store.partition
-        if (
-            request.source in replica.distrusted
-            or replica.writes_disabled
-            or not all(replica.holds[partition(key)] for key in pairs[::2])
-        ):
-            request.answer(b"-ERR this node cannot keep these records\r\n")
-        elif local.cluster.ring.is_outsider(request.source):
-            local.load_queue.when_loaded(pairs[::2], lambda: self._keep_unreaped(request, pairs))
-        else:
-            keep(local.coordinator, pairs, lambda: request.answer(OK))
-
-    def _keep_unreaped(self, request: RpcRequest, pairs: list[bytes]) -> None:
-        store = self._local.store
-        rows = zip(pairs[::2], pairs[1::2], strict=True)
-        kept = [
-            word
-            for row in rows
-            if not may_be_reaped(row[1], held=store.get(row[0]), below=store.reaped_below)
-            for word in row
-        ]
-        if kept:
-            keep(self._local.coordinator, kept, lambda: request.answer(OK))
-        else:
-            request.answer(OK)

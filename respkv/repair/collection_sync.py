@@ -140,7 +140,7 @@ def sync_collection(
     for delta in comparison.incoming():
         check_pairs([key, delta], wall_ms=local.turn.wall_ms)
         # A copy that is still small may leave memory meanwhile.
-        if not (yield from local.when_loaded([key], partial(_take_in, local, key, delta))):
+        if not (yield from local.when_loaded([key], partial(local.replica.take_held, [key, delta]))):
             break
         yield Rest(local.turn.now)
     yield from local.when_loaded([key], partial(_raise_floor, local, key, other))
@@ -148,8 +148,8 @@ def sync_collection(
         try:
             for delta in comparison.outgoing():
                 yield from ask(KEEP_RECORDS, [key, delta])
-            # The peer may drop some deltas of a node that does not count (rule 4 of `cleanup`). Then it must not adopt
-            # this floor.
+            # The peer may drop some deltas of a node that does not count (`coordinator.old_copies`). Then it must not
+            # adopt this floor.
             if not local.replica.rebuilding:
                 yield from ask(END, (key, mine.identity))
         except RpcFailedError:
@@ -202,16 +202,6 @@ def _unequal_parts(mine: Snapshot, asked: Range, division: Division) -> list[Ran
 
 def _snapshot(local: LocalNode, key: bytes) -> Snapshot:
     return Snapshot(local.store.open(local.store.partition(key), key))
-
-
-def _take_in(local: LocalNode, key: bytes, delta: bytes) -> bool:
-    """Merge and log a delta, unless this node gives its copy away."""
-    partition = local.store.partition(key)
-    if not local.replica.holds[partition]:
-        return False
-    local.store.merge(partition, key, delta)
-    local.log_writes([key, delta])
-    return True
 
 
 def _raise_floor(local: LocalNode, key: bytes, other: Collection) -> None:
@@ -296,9 +286,7 @@ class CollectionSyncs:
             self._local.operations.start(self._take(request.source, key), on_done=partial(self._taken, request, key))
 
     def _may_take(self, source: NodeId, key: bytes) -> bool:
-        local, replica = self._local, self._local.replica
-        is_trusted = source not in replica.distrusted and not local.cluster.ring.is_outsider(source)
-        return is_trusted and replica.holds[local.store.partition(key)] and not replica.writes_disabled
+        return not self._local.replica.refusal(source, [key]) and not self._local.cluster.ring.is_outsider(source)
 
     def _take(self, source: NodeId, key: bytes) -> Steps:
         is_taken = yield from self.sync_collection(source, key, gives=False)

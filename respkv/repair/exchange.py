@@ -288,21 +288,10 @@ class Exchange:
 
     def _take(self, pairs: list[bytes]) -> list[Difference]:
         """Merge records of the other node. Returns the keys that still differ."""
-        store, holds = self._local.store, self._local.replica.holds
-        left = []
-        taken: list[bytes] = []
-        for key, record in zip(pairs[::2], pairs[1::2], strict=True):
-            partition = store.partition(key)
-            if not holds[partition]:
-                # The number of replicas has changed since the comparison.
-                continue
-            taken += (key, record)
-            store.merge(partition, key, record)
-            difference = still_differs(key, store.get(key), record)
-            if difference is not None and self.gives:
-                left.append(difference)
-        self._local.log_writes(taken)
-        return left
+        # The number of replicas may have changed since the comparison.
+        taken, get = self._local.replica.take_held(pairs), self._local.store.get
+        left = [still_differs(key, get(key), record) for key, record in zip(taken[::2], taken[1::2], strict=True)]
+        return [each for each in left if each is not None] if self.gives else []
 
 
 class ExchangeServer:

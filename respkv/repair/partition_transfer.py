@@ -19,7 +19,6 @@ import msgspec
 from xxhash import xxh64_intdigest
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import check_pairs
 from respkv.coordinator.routes import RouteTable
 from respkv.errors import PeerProtocolError, RpcFailedError
@@ -29,7 +28,6 @@ from respkv.repair.collection_sync import sync_collection
 from respkv.repair.local_node import LocalNode, is_sendable
 from respkv.repair.tombstones import check_reaped_stamp, raise_reaped_stamp
 from respkv.storage.hash_trees import HASH_MAX
-from respkv.storage.log_format import LOG_WRITES
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, Result, RpcRequest, Steps, Until
 from respkv.versions.records import is_identity
@@ -43,7 +41,6 @@ ANSWER_S = 5.0
 RETRY_S = 0.1
 PIECE_S = 2.0
 """An answer is sent after this time even if it is not full."""
-_encode = msgspec.msgpack.Encoder().encode
 
 
 class Wanted(msgspec.Struct, array_like=True):
@@ -78,12 +75,6 @@ ROWS: Final = RpcMethod("rows", argument=packed(Wanted), answer=packed(Piece))
 def sources_needed(quorum: Quorums) -> int:
     """Return how many replicas together have every acknowledged write, and every value that a read has returned."""
     return max(quorum.n - quorum.w + 1, quorum.r)
-
-
-def keep(coordinator: Coordinator, pairs: list[bytes], then: Callable[[], None]) -> None:
-    """Merge records into this node's copies. `then` is called once they are in its log."""
-    coordinator.statistics.copied_bytes_total += sum(map(len, pairs))
-    coordinator.take_in(pairs, (LOG_WRITES, _encode(pairs)), then)
 
 
 class PartitionTransfer:
@@ -209,7 +200,7 @@ class PartitionTransfer:
         """
         if pairs:
             self.keys_total += len(pairs) >> 1
-            keep(self._local.coordinator, pairs, lambda: None)
+            self._local.replica.keep(pairs, lambda: None)
         merged: Result[None] = Result()
         self._local.load_queue.behind_all(lambda: merged.set(None))
         yield merged

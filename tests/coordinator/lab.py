@@ -190,14 +190,22 @@ class Bench:
             far_peers={},
             on_late=lambda _: None,
         )
+        self.replica = Replica(
+            store=self.store,
+            turn=self.turn,
+            hints=self.hints,
+            load_queue=self.load_queue,
+            statistics=self.coordinator.statistics,
+            is_outsider=lambda _: False,
+        )
         self.executor = Executor(
             self.coordinator,
+            self.replica,
             publish=lambda _: None,
             fetch=lambda _, then: then(),
             growing=frozenset(),
             internal_error=lambda _: None,
         )
-        self.replica = Replica(store=self.store, turn=self.turn, hints=self.hints, load_queue=self.load_queue)
 
     def use_routes(self, table: RouteTable) -> None:
         self.seal()

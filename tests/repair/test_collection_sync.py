@@ -11,7 +11,8 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from respkv.coordinator.replica import KEEP_RECORDS
+from respkv.coordinator import replica
+from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes import sections
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
@@ -22,6 +23,7 @@ from respkv.repair.local_node import LocalNode
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.transport.steps import Rpc, RpcRequest
+from respkv.transport.turn import Turn
 from respkv.versions import records
 from respkv.versions.records import HASH, LIST, pack_stamp
 from tests.support.histories import History, contents
@@ -46,29 +48,37 @@ class Replica:
         if record:
             store.merge_pairs([KEY, record])
         self.store = store
-        self.log: list[bytes] = []
+        turn, load_queue = Turn(), LoadQueue(store)
+        turn.wall_ms, turn.record_bytes_max = NOW_MS, 1 << 20
+        copies = replica.Replica(
+            store=store,
+            turn=turn,
+            hints=cast("Any", None),
+            load_queue=load_queue,
+            statistics=CoordinatorStatistics(),
+            is_outsider=lambda _: False,
+        )
+        copies.holds = [True] * 16
         self.bytes_answered = self.longest_answer_bytes = 0
         self.local: Any = SimpleNamespace(
             store=store,
-            load_queue=LoadQueue(store),
-            turn=SimpleNamespace(now=0.0, wall_ms=NOW_MS, record_bytes_max=1 << 20),
-            replica=SimpleNamespace(holds=[True] * 16, rebuilding=False, distrusted=()),
+            load_queue=load_queue,
+            turn=turn,
+            replica=copies,
             operations=SimpleNamespace(start=_run_to_end),
-            log_writes=self.log.extend,
             when_loaded=lambda keys, action: LocalNode.when_loaded(self.local, keys, action),
         )
         self.answers = CollectionSyncServer(cast("Any", self.local), may_set_aside=lambda: False)
-        handlers = [*self.answers.rpc_handlers(), KEEP_RECORDS.served_by(self.keep)]
+        handlers = [*self.answers.rpc_handlers(), *copies.rpc_handlers()]
         self.handlers = {handler.name: handler for handler in handlers}
 
     def serve(self, request: RpcRequest) -> None:
         handler = self.handlers[request.name]
         handler.serve(request, handler.decode(request.argument))
 
-    def keep(self, request: RpcRequest, pairs: list[bytes]) -> None:
-        self.store.merge_pairs(pairs)
-        self.log += pairs
-        request.answer(b"+OK\r\n")
+    @property
+    def log(self) -> list[bytes]:
+        return [word for _, body in self.local.turn.log for word in msgspec.msgpack.decode(body)]
 
     def contents(self) -> object:
         return contents(self.store.get_whole(KEY))

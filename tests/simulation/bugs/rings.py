@@ -14,11 +14,12 @@ import msgspec
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.ring_paxos import RingPaxos, Votes
 from respkv.config.shared_config import quorums_among
+from respkv.coordinator import replica
 from respkv.node.membership import founding, topology
 from respkv.node.membership.topology import Topology
 from respkv.node.peers import frame_handlers
 from respkv.placement.ring import Placement, Ring
-from respkv.repair import cleanup, downtime, partition_transfer
+from respkv.repair import downtime, partition_transfer
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.cleanup import Cleanup
 from respkv.repair.moving import Moving
@@ -69,10 +70,10 @@ def cleanup_loses_copies() -> list[Patch]:
 @bug("reused names get old data", rare="forgetting", faults=(), directives={"anti-entropy-interval": "3"})
 def reused_names_get_old_data() -> list[Patch]:
     """A replica checks the copies of a forgotten node against its reaped stamp only if it has no record of the key."""
-    may_be_reaped = cleanup.may_be_reaped
+    may_be_reaped = replica.may_be_reaped
     return [
         (
-            cleanup,
+            replica,
             "may_be_reaped",
             lambda record, *, held, below: not held and may_be_reaped(record, held=held, below=below),
         )
