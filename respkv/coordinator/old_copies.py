@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from respkv.datatypes.causal_context import context_of
-from respkv.datatypes.cells import entries_of, is_sum
+from respkv.datatypes.cells import TOTAL_BASE_AT, TOTAL_BEGAN_AT, entries_of, is_sum
 from respkv.datatypes.collection import open_record
-from respkv.versions.records import NO_EXPIRY, VERSION_BYTES, is_collection, is_plain
+from respkv.versions.records import ACTOR_AT, NO_EXPIRY, VERSION_BYTES, is_collection, is_plain
 from respkv.versions.vectors import take_apart
 
 
@@ -43,4 +43,8 @@ def _writes_in(record: bytes) -> Iterator[bytes]:
         for name in part.cells:
             values, totals = entries_of(part.cells[name])
             yield from [value[:VERSION_BYTES] for value in values]
-            yield from [total[16:24] + total[8:16] for total in totals if not is_sum(total)]
+            yield from [
+                total[TOTAL_BEGAN_AT:TOTAL_BASE_AT] + total[ACTOR_AT:VERSION_BYTES]
+                for total in totals
+                if not is_sum(total)
+            ]

@@ -37,8 +37,10 @@ from respkv.transport.turn import Turn
 from respkv.versions.records import (
     ABSENT,
     COLLECTION,
+    FORM_AT,
     HEADER_BYTES,
     STRING,
+    TYPE_AT,
     VALUE,
     context_end,
     is_visible,
@@ -102,18 +104,18 @@ class Reads:
             if route.instant_read:
                 if len(record) > LONG_VALUE_BYTES:
                     self._tell_long(record)
-                if record and record[16] == VALUE:
+                if record and record[FORM_AT] == VALUE:
                     return bulk(record[HEADER_BYTES:])
                 if (
                     record
-                    and record[16] == COLLECTION
-                    and record[17] == STRING
+                    and record[FORM_AT] == COLLECTION
+                    and record[TYPE_AT] == STRING
                     and is_visible(record, self._turn.wall_ms)
                 ):
                     elements = store.packed(record)
                     return bulk(store.open(partition, key).string() if elements is None else value_in(elements))
                 return self._request_stats.reply(record, conn)
-            if record and record[16] == COLLECTION:
+            if record and record[FORM_AT] == COLLECTION:
                 record = record[: context_end(record)]
         else:
             record = ABSENT
@@ -416,7 +418,7 @@ class Reads:
             if isinstance(reply_slot, int):
                 conn.receive(reply_slot, record)
                 continue
-            if record and record[16] == VALUE:
+            if record and record[FORM_AT] == VALUE:
                 reply_slot[0] = bulk(record[HEADER_BYTES:])
             elif conn is not NOBODY:
                 # For a counter, this asks its leader. Done for nobody, that request would begin another repair, and so

@@ -33,7 +33,7 @@ from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest
 from respkv.transport.turn import Turn
 from respkv.versions.clock import highest_credible
-from respkv.versions.records import are_well_formed, identity, newest_stamp_of
+from respkv.versions.records import ACTOR_AT, VERSION_BYTES, are_well_formed, identity, newest_stamp_of
 
 QUEUE_FULL: Final = "too many requests wait for the disk"
 NOT_HELD: Final = "not a replica of this partition"
@@ -162,7 +162,7 @@ class Replica:
         for index in newer:
             winner = self._store.get(pairs[2 * index])
             # What the same process wrote later has to win. If the process sent the record again, it would not.
-            if winner[8:16] != pairs[2 * index + 1][8:16]:
+            if winner[ACTOR_AT:VERSION_BYTES] != pairs[2 * index + 1][ACTOR_AT:VERSION_BYTES]:
                 stamps[index] = newest_stamp_of(winner)
         if stamps or late:
             stamps |= dict.fromkeys(late, frames.NOT_STORED)

@@ -14,10 +14,15 @@ import struct
 from typing import Final
 
 from respkv.versions.records import (
+    ACTOR_AT,
     COLLECTION,
     COLLECTION_HEADER_BYTES,
+    FLOOR_AT,
+    FLOOR_END,
+    FORM_AT,
     INTERVAL_BYTES,
     NO_FLOOR,
+    STAMP_BYTES,
     VERSION_BYTES,
     context_end,
     pack_stamp,
@@ -45,7 +50,7 @@ class CausalContext:
     def has_seen(self, version: bytes) -> bool:
         if version <= self.floor:
             return True
-        intervals = self.intervals.get(version[8:16])
+        intervals = self.intervals.get(version[ACTOR_AT:VERSION_BYTES])
         if intervals is None:
             return False
         stamp = stamp_at(version, 0)
@@ -61,8 +66,8 @@ class CausalContext:
         return max([self.floor, *(pack_stamp(intervals[-1]) + actor for actor, intervals in self.intervals.items())])
 
     def covered_stamp(self, actor: bytes) -> int:
-        stamp = int.from_bytes(self.floor[:8], "big")
-        return stamp if actor <= self.floor[8:] else max(stamp - 1, 0)
+        stamp = int.from_bytes(self.floor[:STAMP_BYTES], "big")
+        return stamp if actor <= self.floor[ACTOR_AT:] else max(stamp - 1, 0)
 
     def extend(self, actor: bytes, stamp: int) -> int:
         """Add the next write of an actor whose earlier writes have all been seen.
@@ -211,9 +216,9 @@ def context_of(record: bytes) -> CausalContext:
     """Return what a copy has seen, given its record, with or without elements."""
     if not record:
         return CausalContext()
-    if record[16] != COLLECTION:
+    if record[FORM_AT] != COLLECTION:
         return CausalContext(record[:VERSION_BYTES])
-    return unpack_context(record[18:34], record[COLLECTION_HEADER_BYTES : context_end(record)])
+    return unpack_context(record[FLOOR_AT:FLOOR_END], record[COLLECTION_HEADER_BYTES : context_end(record)])
 
 
 def _without(intervals: list[int], taken: list[int]) -> list[int]:

@@ -24,7 +24,15 @@ from typing import Any, Final
 import msgspec
 
 from respkv.datatypes.causal_context import FOLDER
-from respkv.versions.records import ABSENT, SORTED_SET, VERSION_BYTES, context_end, stamp_at
+from respkv.versions.records import (
+    ABSENT,
+    ACTOR_AT,
+    SORTED_SET,
+    STAMP_BYTES,
+    VERSION_BYTES,
+    context_end,
+    stamp_at,
+)
 
 Cell = Any
 """One entry (bytes), or [values, totals]."""
@@ -41,6 +49,9 @@ _NOTHING_READ: Final[tuple[bytes, Any]] = (ABSENT, None)
 _last_read: Final[list[tuple[bytes, Any]]] = [_NOTHING_READ]
 """The last record that `read_body` has decoded, with its body. They are replaced in one step, because scripts run in
 threads."""
+TOTAL_BEGAN_AT: Final = 16
+TOTAL_BASE_AT: Final = 24
+"""Where a total has the version of the value that it was added to."""
 TOTAL_HEADER_BYTES: Final = 40
 SCORE_TOTAL_BYTES: Final = TOTAL_HEADER_BYTES + 16
 """The numbers in a total of a sorted set are two doubles."""
@@ -84,12 +95,12 @@ def versions_in(cell: Cell) -> list[bytes]:
 
 
 def is_sum(total: bytes) -> bool:
-    return total[8:16] == FOLDER
+    return total[ACTOR_AT:VERSION_BYTES] == FOLDER
 
 
 def anchor_of(total: bytes) -> bytes:
     """Return the version of the entry with which a total is removed: its own, unless it is a sum."""
-    return total[24:TOTAL_HEADER_BYTES] if is_sum(total) else total[:VERSION_BYTES]
+    return total[TOTAL_BASE_AT:TOTAL_HEADER_BYTES] if is_sum(total) else total[:VERSION_BYTES]
 
 
 def anchors_in(cell: Cell) -> list[bytes]:
@@ -141,11 +152,11 @@ def counting(cell: Cell) -> tuple[bytes | None, list[bytes]]:
     values, totals = entries_of(cell)
     if len(totals) > 1:
         # A copy that lacks a change may hold an older total of an actor next to its newest one, which includes it.
-        totals = list({total[8:24]: total for total in sorted(totals)}.values())
+        totals = list({total[ACTOR_AT:TOTAL_BASE_AT]: total for total in sorted(totals)}.values())
     if not values:
         return None, totals
     latest = max(values)
-    return latest, [total for total in totals if total[16:24] > latest[:8]]
+    return latest, [total for total in totals if total[TOTAL_BEGAN_AT:TOTAL_BASE_AT] > latest[:STAMP_BYTES]]
 
 
 def is_result_current(latest: bytes | None, totals: list[bytes]) -> bool:
@@ -153,7 +164,9 @@ def is_result_current(latest: bytes | None, totals: list[bytes]) -> bool:
 
     That result is what the leader has told its clients. A sum may differ from it in the last digit.
     """
-    return len(totals) == 1 and totals[0][24:40] == (latest[:VERSION_BYTES] if latest is not None else NO_VERSION)
+    return len(totals) == 1 and totals[0][TOTAL_BASE_AT:TOTAL_HEADER_BYTES] == (
+        latest[:VERSION_BYTES] if latest is not None else NO_VERSION
+    )
 
 
 def value_of(cell: Cell) -> bytes:
@@ -192,10 +205,12 @@ def with_increment(cell: Cell, version: bytes, amount: bytes, result: bytes) -> 
     """Return the cell after one more increment by the actor of `version`."""
     if isinstance(cell, list) and len(cell[0]) <= 1 and len(cell[1]) == 1:
         total = cell[1][0]
-        if total[8:16] == version[8:] and (not cell[0] or total[16:24] > cell[0][0][:8]):
+        if total[ACTOR_AT:VERSION_BYTES] == version[ACTOR_AT:] and (
+            not cell[0] or total[TOTAL_BEGAN_AT:TOTAL_BASE_AT] > cell[0][0][:STAMP_BYTES]
+        ):
             # The usual case: one leader goes on counting.
             amount = sum_of([total[TOTAL_HEADER_BYTES : total.index(b" ", TOTAL_HEADER_BYTES)], amount])
-            return [cell[0], [b"%b%b%b %b" % (version, total[16:TOTAL_HEADER_BYTES], amount, result)]]
+            return [cell[0], [b"%b%b%b %b" % (version, total[TOTAL_BEGAN_AT:TOTAL_HEADER_BYTES], amount, result)]]
     values, others, header, before = next_total(cell, version)
     if before:
         amount = sum_of([before[: before.index(b" ")], amount])
@@ -210,10 +225,10 @@ def next_total(cell: Cell, version: bytes) -> tuple[list[bytes], list[bytes], by
     """
     latest, totals = counting(cell)
     others: list[bytes] = []
-    began, before = version[:8], b""
+    began, before = version[:STAMP_BYTES], b""
     for total in totals:
-        if total[8:16] == version[8:]:
-            began, before = total[16:24], total[TOTAL_HEADER_BYTES:]
+        if total[ACTOR_AT:VERSION_BYTES] == version[ACTOR_AT:]:
+            began, before = total[TOTAL_BEGAN_AT:TOTAL_BASE_AT], total[TOTAL_HEADER_BYTES:]
         else:
             others.append(total)
     if latest is None:

@@ -36,17 +36,28 @@ from respkv.datatypes.sections import Cells
 from respkv.versions import vectors
 from respkv.versions.records import (
     ABSENT,
+    ACTOR_AT,
     COLLECTION,
     EXPIRED_BYTES,
+    EXPIRY_AT,
+    FLOOR_AT,
     FOREVER,
+    FORM_AT,
     HEADER_BYTES,
+    INTERVAL_AFTER_AT,
     INTERVAL_BYTES,
+    INTERVAL_LAST_AT,
+    INTERVALS_AT,
+    INTERVALS_COUNT_AT,
     NEVER,
     NO_EXPIRY,
     NO_FLOOR,
     ORDERED,
     SIBLINGS,
+    STAMP_BYTES,
+    STAMP_IN_EXPIRY_AT,
     STRING,
+    TIME_IN_EXPIRY_AT,
     TOMBSTONE,
     VALUE,
     VALUE_EXPIRING,
@@ -127,7 +138,7 @@ class Collection:
 
     def expire_at_ms(self) -> int:
         """Return when it expires, or FOREVER."""
-        return int.from_bytes(self.expiry[24:], "big") if self.expiry != NO_EXPIRY else FOREVER
+        return int.from_bytes(self.expiry[TIME_IN_EXPIRY_AT:], "big") if self.expiry != NO_EXPIRY else FOREVER
 
     def string(self) -> bytes | None:
         """Return the value of a string that was incremented, or None if there is none."""
@@ -138,7 +149,7 @@ class Collection:
 
     def begin(self, version: bytes) -> None:
         """Begin a change. Its version has to be later than all that this copy has seen."""
-        actor, stamp = version[8:], stamp_at(version, 0)
+        actor, stamp = version[ACTOR_AT:], stamp_at(version, 0)
         if self._changing == actor:
             self.context.intervals[actor][-1] = stamp
             return
@@ -163,7 +174,7 @@ class Collection:
         part = self.parts.get(kind)
         if part is None or actor != self._changing or len(self.parts) > 1 or not len(part.cells):
             return None
-        if self.expiry != NO_EXPIRY and self.expiry[24:] not in NEVER:
+        if self.expiry != NO_EXPIRY and self.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
             return None
         self.context.intervals[actor][-1] = stamp
         part.version, part.context = stamped(stamp, actor), self.context
@@ -181,7 +192,7 @@ class Collection:
     def set_expiry(self, version: bytes, at_ms: int) -> None:
         """Change the expiry. FOREVER removes it."""
         self.begin(version)
-        self.expiry = version + version[:8] + at_ms.to_bytes(8, "big")
+        self.expiry = version + version[:STAMP_BYTES] + at_ms.to_bytes(8, "big")
 
     def take_deltas(self) -> list[bytes]:
         """Return what was changed since the last call, as records for the other copies."""
@@ -284,9 +295,13 @@ class Collection:
         Usually it is the next delta of the leader, which needs no collection of its own.
         """
         self._end_change()
-        is_delta = record[16] == COLLECTION and record[18:68] == NO_FLOOR + self.expiry + ONE_INTERVAL
-        seen = self.context.intervals.get(record[68:76]) if is_delta and not self.gone else None
-        if seen is None or seen[-1] != stamp_at(record, 76):
+        is_delta = (
+            record[FORM_AT] == COLLECTION and record[FLOOR_AT:INTERVALS_AT] == NO_FLOOR + self.expiry + ONE_INTERVAL
+        )
+        seen = (
+            self.context.intervals.get(record[INTERVALS_AT:INTERVAL_AFTER_AT]) if is_delta and not self.gone else None
+        )
+        if seen is None or seen[-1] != stamp_at(record, INTERVAL_AFTER_AT):
             self.merge(open_record(record, is_divisible=False))
             return
         changed, gone = take_short_body(record)
@@ -300,7 +315,7 @@ class Collection:
             for name, cell in cells.items():
                 if (mine := part.replace(name, cell)) is not None or self.gone:
                     part.replace(name, self._with(mine, cell, (kind, name)))
-        seen[-1] = stamp_at(record, 84)
+        seen[-1] = stamp_at(record, INTERVAL_LAST_AT)
         self._drop_empty()
 
     def _overwrite(self, kind: int, cells: dict[bytes, Cell], versions: bytes) -> dict[bytes, Cell]:
@@ -324,11 +339,15 @@ class Collection:
 
         Then only that copy counts.
         """
-        if self.expiry <= other.expiry or self.expiry[24:] in NEVER or other.context.is_within(self.context):
+        if (
+            self.expiry <= other.expiry
+            or self.expiry[TIME_IN_EXPIRY_AT:] in NEVER
+            or other.context.is_within(self.context)
+        ):
             return False
         # If clocks differ, even the stamp of the expiry may be later than its time.
-        end = max(self.expire_at_ms() << 16, int.from_bytes(self.expiry[16:24], "big"))
-        return int.from_bytes(other.context.newest()[:8], "big") > end
+        end = max(self.expire_at_ms() << 16, int.from_bytes(self.expiry[STAMP_IN_EXPIRY_AT:TIME_IN_EXPIRY_AT], "big"))
+        return int.from_bytes(other.context.newest()[:STAMP_BYTES], "big") > end
 
     def _drop_old_expiry(self) -> None:
         if self.expiry[:VERSION_BYTES] < self.context.floor:
@@ -410,7 +429,7 @@ class Collection:
         settled takes over the new values when it is merged.
         """
         self._end_change()
-        floor = self.context.newest()[:8] + b"\xff" * 8
+        floor = self.context.newest()[:STAMP_BYTES] + b"\xff" * 8
         # In a large collection some entries stay divided, because looking for them would take too long.
         for part in self.parts.values() if self.count() <= sections.CELLS_MAX else ():
             part.settle(floor, living)
@@ -494,14 +513,14 @@ def open_record(record: bytes, *, is_divisible: bool = True) -> Collection:
     """
     if not record:
         return Collection(CausalContext())
-    form = record[16]
+    form = record[FORM_AT]
     if form == COLLECTION:
         return _unpack(record, is_divisible=is_divisible)
     if form == SIBLINGS:
         newest = record[:VERSION_BYTES]
         kept = [sibling for sibling in siblings_in(record) if sibling[:VERSION_BYTES] == newest]
         record = kept[0] if kept else newest + bytes((TOMBSTONE, 0))
-        form = record[16]
+        form = record[FORM_AT]
     collection = Collection(CausalContext(record[:VERSION_BYTES]))
     value = record[HEADER_BYTES:]
     if form == VALUE_EXPIRING:
@@ -515,7 +534,7 @@ def open_record(record: bytes, *, is_divisible: bool = True) -> Collection:
 
 def _unpack(record: bytes, *, is_divisible: bool) -> Collection:
     collection = Collection(context_of(record))
-    collection.expiry = record[34:66]
+    collection.expiry = record[EXPIRY_AT:INTERVALS_COUNT_AT]
     parts, gone = take_body(record)
     for kind, cells in parts.items():
         collection.parts[kind] = new_part(kind, Cells(cells, is_ordered=kind in ORDERED, is_divisible=is_divisible))
@@ -531,7 +550,7 @@ def merge(left: bytes, right: bytes) -> bytes:
     """
     if left == right or not left or not right:
         return left or right
-    if left[16] != COLLECTION and right[16] != COLLECTION:
+    if left[FORM_AT] != COLLECTION and right[FORM_AT] != COLLECTION:
         return vectors.merge(left, right)
     if is_identity(left) or is_identity(right):
         # Answers to a read. A string that was written over the collection is later.
@@ -545,7 +564,7 @@ def without_flushed(record: bytes, floor: bytes) -> bytes:
     """Return what FLUSHALL leaves of a record: nothing that was written below the stamp `floor` (8 bytes, or none)."""
     if record < floor:
         return ABSENT
-    if not floor or record[16] != COLLECTION:
+    if not floor or record[FORM_AT] != COLLECTION:
         return vectors.without_flushed(record, floor)
     if record[HEADER_BYTES:EXPIRED_BYTES] >= flushed_floor(floor):
         return record

@@ -23,7 +23,7 @@ from respkv.datatypes.cells import Cell, entries_of, is_sum, joined, replaced_by
 from respkv.datatypes.collection import Collection, identity_of
 from respkv.datatypes.parts import first_kind
 from respkv.datatypes.sections import Section, bytes_in, hash_of
-from respkv.versions.records import NO_EXPIRY, ORDERED, STRING, VERSION_BYTES
+from respkv.versions.records import ACTOR_AT, NO_EXPIRY, ORDERED, STAMP_BYTES, STRING, VERSION_BYTES
 
 RANGES_MAX: Final = 32
 """A range of several sections is divided into so many."""
@@ -175,7 +175,7 @@ class Comparison:
         for found, entries in ((self._incoming, incoming), (self._outgoing, outgoing)):
             if entries:
                 entries.sort()
-                self._writers |= {entry[0][8:] for entry in entries if entry[3] != REMOVED}
+                self._writers |= {entry[0][ACTOR_AT:] for entry in entries if entry[3] != REMOVED}
                 found.append(entries)
 
     def incoming(self) -> Iterator[bytes]:
@@ -250,7 +250,7 @@ def _deltas(  # noqa: PLR0917
     after = size = count = 0
     last = b""
     for version, kind, name, what, entry in merge(*found):
-        if (count >= ENTRIES_PER_DELTA or size >= BYTES_PER_DELTA) and last and version[:8] != last:
+        if (count >= ENTRIES_PER_DELTA or size >= BYTES_PER_DELTA) and last and version[:STAMP_BYTES] != last:
             stamp = int.from_bytes(last, "big")
             yield _pack(news.between(after, stamp), expiry, cells, gone)
             cells, gone, after, size, count = {}, set(), stamp, 0, 0
@@ -260,7 +260,7 @@ def _deltas(  # noqa: PLR0917
             last = b""
         else:
             cells.setdefault(kind, {}).setdefault(name, ([], []))[what == TOTAL].append(entry)
-            last = version[:8]
+            last = version[:STAMP_BYTES]
         size += len(name) + len(entry)
         count += 1
     yield _pack(news.between(after, STAMP_MAX), expiry, cells, gone)

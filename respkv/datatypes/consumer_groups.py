@@ -25,7 +25,7 @@ from respkv.datatypes.causal_context import CausalContext, unpack_context
 from respkv.datatypes.cells import entries_of, versions_in
 from respkv.datatypes.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID
 from respkv.datatypes.parts import GROUP, SEEN_AT, STATE, Part, Stream
-from respkv.versions.records import INTERVAL_BYTES, VERSION_BYTES
+from respkv.versions.records import ACTOR_AT, INTERVAL_BYTES, VERSION_BYTES
 
 CONSUMER, PENDING, LATE = b"c", b"p", b"l"
 UNKNOWN: Final = -1
@@ -137,7 +137,7 @@ class Group:
         seen, cell = self._positions()[-1].seen, self.stream.cells[GROUP + self.name]
         if isinstance(cell, bytes) and seen.floor == known.floor:
             # What the writer of the position has added since then comes after it.
-            writer = cell[8:VERSION_BYTES]
+            writer = cell[ACTOR_AT:VERSION_BYTES]
             return _without(seen, writer) != _without(known, writer)
         return True
 

@@ -26,6 +26,8 @@ from typing import Final, NamedTuple
 
 from respkv.datatypes.causal_context import FOLDER, CausalContext
 from respkv.datatypes.cells import (
+    TOTAL_BASE_AT,
+    TOTAL_BEGAN_AT,
     TOTAL_HEADER_BYTES,
     Cell,
     anchor_of,
@@ -38,7 +40,17 @@ from respkv.datatypes.cells import (
 )
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.parts import new_part, score_of
-from respkv.versions.records import HASH, NEVER, SORTED_SET, STRING, VERSION_BYTES, stamp_at, stamped
+from respkv.versions.records import (
+    ACTOR_AT,
+    HASH,
+    NEVER,
+    SORTED_SET,
+    STRING,
+    TIME_IN_EXPIRY_AT,
+    VERSION_BYTES,
+    stamp_at,
+    stamped,
+)
 
 TOTALS_MAX: Final = 3
 """An anchor, its sum, and the total of the present leader."""
@@ -142,7 +154,7 @@ def fold(collection: Collection, places: list[Place], survey: Survey, *, after: 
         delta.parts[kind].replace(name, joined([], [total]))
         delta.gone[kind, name] = [entry[:VERSION_BYTES] for entry in dead[1:]]
         # `CausalContext.precedes_fold_in` relies on the interval of the anchor's actor.
-        for actor in {entry[8:16] for entry in dead} - {FOLDER}:
+        for actor in {entry[ACTOR_AT:VERSION_BYTES] for entry in dead} - {FOLDER}:
             seen = context.intervals.get(actor)
             delta.context.intervals[actor] = [seen[-1] if seen else context.covered_stamp(actor), stamp]
     if not delta.parts:
@@ -164,7 +176,11 @@ def _foldable(kind: int, cell: Cell, survey: Survey) -> list[bytes]:
         return []
     sums = [total for total in totals if is_sum(total)]
     others = sorted([total for total in totals if not is_sum(total)])
-    dead = [total for total in others if total[8:16] not in survey.living and stamp_at(total, 0) <= survey.ripe]
+    dead = [
+        total
+        for total in others
+        if total[ACTOR_AT:VERSION_BYTES] not in survey.living and stamp_at(total, 0) <= survey.ripe
+    ]
     anchors = [total for total in others if total[:VERSION_BYTES] == anchor_of(sums[0])] if sums else dead[:1]
     replaced = sorted([total for total in dead + sums if total not in anchors])
     if not anchors or not replaced or (len(replaced) == 1 and not replaced_by(kind, replaced[0])):
@@ -178,7 +194,7 @@ def _foldable(kind: int, cell: Cell, survey: Survey) -> list[bytes]:
 def _sum(kind: int, cell: Cell, dead: list[bytes], *, version: bytes) -> bytes:
     """Return the sum for what `_foldable` has returned, or nothing if there is none that leaves the number as it is."""
     anchor, replaced = dead[0], dead[1:]
-    header = version + anchor[16:24] + anchor[:VERSION_BYTES]
+    header = version + anchor[TOTAL_BEGAN_AT:TOTAL_BASE_AT] + anchor[:VERSION_BYTES]
     # An earlier sum needs no name, because it has the same anchor.
     names = b"".join([total[:VERSION_BYTES] for total in replaced if not is_sum(total)])
     kept = [total for total in cell[1] if total not in replaced]
@@ -204,7 +220,7 @@ def _sum(kind: int, cell: Cell, dead: list[bytes], *, version: bytes) -> bytes:
 def floor_for(collection: Collection, stamp: int) -> bytes:
     """Return a floor of at most this stamp that shortens a long context, or nothing."""
     context = collection.context
-    if collection.expiry[24:] not in NEVER:
+    if collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
         # An expiry below the floor is dropped.
         stamp = min(stamp, stamp_at(collection.expiry, 0) - 1)
     ends = [last for intervals in context.intervals.values() for last in intervals[1::2]]

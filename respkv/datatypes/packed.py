@@ -16,6 +16,8 @@ from respkv.datatypes import sections
 from respkv.datatypes.causal_context import ONE_INTERVAL
 from respkv.datatypes.cells import (
     NO_VERSION,
+    TOTAL_BASE_AT,
+    TOTAL_BEGAN_AT,
     TOTAL_HEADER_BYTES,
     decode,
     entries_of,
@@ -28,12 +30,25 @@ from respkv.datatypes.cells import (
 from respkv.datatypes.parts import COLLECTION_FORMS, first_kind
 from respkv.resp.numbers import digits, end_of_number, read_integer
 from respkv.versions.records import (
+    ACTOR_AT,
     COLLECTION,
     COLLECTION_FORM,
+    EXPIRY_AT,
+    EXPIRY_STAMP_AT,
+    FIRST_INTERVAL_END,
+    FLOOR_AT,
+    FLOOR_END,
+    FORM_AT,
     HEADER_BYTES,
+    INTERVAL_AFTER_AT,
+    INTERVAL_LAST_AT,
+    INTERVALS_AT,
+    INTERVALS_COUNT_AT,
     NO_EXPIRY,
     NO_FLOOR,
+    STAMP_BYTES,
     STRING,
+    TYPE_AT,
     VALUE,
     VERSION_BYTES,
     have_same,
@@ -51,13 +66,13 @@ ALIKE: Final = 2
 _NONE: Final = b"\x90"
 _END: Final = 0x90
 """`_NONE` as a number."""
-_ELEMENTS_AT: Final = 92
-"""Where the elements of a collection with one interval begin."""
 _NOTHING: Final = b"\x92\x80\x90"
 """The elements of a delta that only changes the expiry."""
 _NOTHING_FORM: Final = COLLECTION_FORMS[0] + NO_FLOOR
 _ONE_ENTRY: Final = b"\x91\xc4"
 """A list of one entry. Its length (1 byte) follows."""
+_VALUE_AT: Final = 10
+"""Where the value begins in the elements of a string, if there is one."""
 _TOTAL_AT: Final = 11
 """Where the total begins if there is no value."""
 _BLANK: Final = ord(" ")
@@ -75,16 +90,16 @@ def value_in(elements: bytes) -> bytes:
     """Return the value of a string, given the elements of its collection."""
     at = _find_total(elements)
     if at and (
-        _have_version(elements, at + 24, elements, 10)
+        _have_version(elements, at + TOTAL_BASE_AT, elements, _VALUE_AT)
         if at > _TOTAL_AT
-        else _have_version(elements, at + 24, NO_VERSION, 0)
+        else _have_version(elements, at + TOTAL_BASE_AT, NO_VERSION, 0)
     ):
         return elements[end_of_number(elements, at + TOTAL_HEADER_BYTES, _BLANK) + 1 : -1]
     return value_of(decode(elements)[0][STRING][b""])
 
 
 def _have_version(one: bytes, place: int, other: bytes, other_place: int) -> bool:
-    return have_same(one, place, other, other_place) and have_same(one, place + 8, other, other_place + 8)
+    return have_same(one, place, other, other_place) and have_same(one, place + ACTOR_AT, other, other_place + ACTOR_AT)
 
 
 def _find_total(packed: bytes, start: int = 0) -> int:
@@ -113,13 +128,13 @@ def incremented(
 
     `elements` are those of the record, which has not expired. `floor` is that of a key that does not exist.
     """
-    if record and record[16] == COLLECTION:
+    if record and record[FORM_AT] == COLLECTION:
         return _incremented_again(record, elements, version, amount=amount, result=result)
-    actor, stamp = version[8:], version[:8]
+    actor, stamp = version[ACTOR_AT:], version[:STAMP_BYTES]
     began = pack_stamp(stamp_at(version, 0) - 1)
     values, added_to = _NONE, stamp + NO_VERSION
     if record:
-        if record[16] != VALUE or len(record) > VALUE_BYTES_MAX:
+        if record[FORM_AT] != VALUE or len(record) > VALUE_BYTES_MAX:
             return None
         floor = record[:VERSION_BYTES]
         values = b"%b%b%b%b" % (_ONE_ENTRY, _BYTES[len(record) - 2], floor, record[HEADER_BYTES:])
@@ -132,15 +147,15 @@ def incremented(
 
 def _incremented_again(record: bytes, elements: bytes, version: bytes, *, amount: int, result: int) -> bytes | None:
     """Add to a string that was incremented before. Returns None if `Collection` has to do it."""
-    stamp, at = version[:8], _find_total(elements)
+    stamp, at = version[:STAMP_BYTES], _find_total(elements)
     if (
         not at
         or intervals_count(record) != 1
-        or not have_same(record, 68, version, 8)
-        or not have_same(elements, at + 8, version, 8)
+        or not have_same(record, INTERVALS_AT, version, ACTOR_AT)
+        or not have_same(elements, at + ACTOR_AT, version, ACTOR_AT)
     ):
         return None
-    if at > _TOTAL_AT and stamp_at(elements, at + 16) <= stamp_at(elements, 10):
+    if at > _TOTAL_AT and stamp_at(elements, at + TOTAL_BEGAN_AT) <= stamp_at(elements, _VALUE_AT):
         return None
     first = at + TOTAL_HEADER_BYTES
     try:
@@ -153,7 +168,7 @@ def _incremented_again(record: bytes, elements: bytes, version: bytes, *, amount
     size, added_to = _BYTES[TOTAL_HEADER_BYTES + len(total) + 1 + len(text)], elements[at + VERSION_BYTES : first]
     return b"%b%b%b%b%b%b%b%b %b%b" % (
         version,
-        record[16:84],
+        record[FORM_AT:INTERVAL_LAST_AT],
         stamp,
         elements[: at - 1],
         size,
@@ -170,18 +185,30 @@ def is_counter(record: bytes) -> bool:
 
     Replicas check so many that decoding them would take too long.
     """
-    if len(record) < _ELEMENTS_AT or record[16] != COLLECTION or record[17] != STRING or record[66] or record[67] != 1:
+    if (
+        len(record) < FIRST_INTERVAL_END
+        or record[FORM_AT] != COLLECTION
+        or record[TYPE_AT] != STRING
+        or record[INTERVALS_COUNT_AT]
+        or record[INTERVALS_COUNT_AT + 1] != 1
+    ):
         return False
-    at = _find_total(record, _ELEMENTS_AT)
+    at = _find_total(record, FIRST_INTERVAL_END)
     first = at + TOTAL_HEADER_BYTES
     if not at or first >= len(record) or record[-1] != _END:
         return False
     if (
         not _have_version(record, at, record, 0)
-        or not (have_same(record, 84, record, 0) and have_same(record, 68, record, 8))
-        or not stamp_at(record, 18) <= stamp_at(record, 76) < stamp_at(record, 84)
-        or (stamp_at(record, 34) >= stamp_at(record, 0) and record[34:50] > record[:VERSION_BYTES])
-        or (at > _ELEMENTS_AT + _TOTAL_AT and not _have_version(record, 102, record, 18))
+        or not (have_same(record, INTERVAL_LAST_AT, record, 0) and have_same(record, INTERVALS_AT, record, ACTOR_AT))
+        or not stamp_at(record, FLOOR_AT) <= stamp_at(record, INTERVAL_AFTER_AT) < stamp_at(record, INTERVAL_LAST_AT)
+        or (
+            stamp_at(record, EXPIRY_AT) >= stamp_at(record, 0)
+            and record[EXPIRY_AT:EXPIRY_STAMP_AT] > record[:VERSION_BYTES]
+        )
+        or (
+            at > FIRST_INTERVAL_END + _TOTAL_AT
+            and not _have_version(record, FIRST_INTERVAL_END + _VALUE_AT, record, FLOOR_AT)
+        )
     ):
         return False
     first += record[first] == _MINUS
@@ -193,30 +220,30 @@ def is_counter(record: bytes) -> bool:
 
 def expiring(record: bytes, version: bytes, at_ms: int) -> bytes | None:
     """Change when a packed collection expires. Returns its new record, or None if `Collection` has to do it."""
-    if intervals_count(record) != 1 or not have_same(record, 68, version, 8):
+    if intervals_count(record) != 1 or not have_same(record, INTERVALS_AT, version, ACTOR_AT):
         return None
-    stamp = version[:8]
+    stamp = version[:STAMP_BYTES]
     return b"%b%b%b%b%b%b%b%b" % (
         version,
-        record[16:34],
+        record[FORM_AT:FLOOR_END],
         version,
         stamp,
         pack_stamp(at_ms),
-        record[66:84],
+        record[INTERVALS_COUNT_AT:INTERVAL_LAST_AT],
         stamp,
-        record[92:],
+        record[FIRST_INTERVAL_END:],
     )
 
 
 def delta_of_expiry(before: bytes, after: bytes) -> bytes:
     """Return the delta for what `expiring` has changed."""
     return b"%b%b%b%b%b%b%b" % (
-        after[:16],
+        after[:VERSION_BYTES],
         _NOTHING_FORM,
-        after[34:66],
-        before[66:76],
-        before[84:92],
-        after[84:92],
+        after[EXPIRY_AT:INTERVALS_COUNT_AT],
+        before[INTERVALS_COUNT_AT:INTERVAL_AFTER_AT],
+        before[INTERVAL_LAST_AT:FIRST_INTERVAL_END],
+        after[INTERVAL_LAST_AT:FIRST_INTERVAL_END],
         _NOTHING,
     )
 
@@ -227,15 +254,25 @@ def replaces(record: bytes, newer: bytes, *, floor: bytes = NO_FLOOR) -> int:
     It has seen all that the present record has seen, so what it lacks was removed. `ALIKE` says that type and expiry
     stay the same.
     """
-    if newer[16] != COLLECTION or newer[67] != 1 or newer[66] or newer[-1] != _END or len(newer) > COPIED_BYTES_MAX:
+    if (
+        newer[FORM_AT] != COLLECTION
+        or newer[INTERVALS_COUNT_AT + 1] != 1
+        or newer[INTERVALS_COUNT_AT]
+        or newer[-1] != _END
+        or len(newer) > COPIED_BYTES_MAX
+    ):
         return 0
     if not record:
-        return newer[18:34] == floor
-    if len(record) < _ELEMENTS_AT or stamp_at(record, 84) >= stamp_at(newer, 84):
+        return newer[FLOOR_AT:FLOOR_END] == floor
+    if len(record) < FIRST_INTERVAL_END or stamp_at(record, INTERVAL_LAST_AT) >= stamp_at(newer, INTERVAL_LAST_AT):
         return 0
-    if record[16:84] == newer[16:84]:
+    if record[FORM_AT:INTERVAL_LAST_AT] == newer[FORM_AT:INTERVAL_LAST_AT]:
         return ALIKE
-    return record[16:34] == newer[16:34] and record[66:84] == newer[66:84] and record[34:66] < newer[34:66]
+    return (
+        record[FORM_AT:FLOOR_END] == newer[FORM_AT:FLOOR_END]
+        and record[INTERVALS_COUNT_AT:INTERVAL_LAST_AT] == newer[INTERVALS_COUNT_AT:INTERVAL_LAST_AT]
+        and record[EXPIRY_AT:INTERVALS_COUNT_AT] < newer[EXPIRY_AT:INTERVALS_COUNT_AT]
+    )
 
 
 def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FLOOR) -> bytes | None:
@@ -246,28 +283,32 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
     """
     if replaces(record, delta, floor=floor):
         return delta
-    if delta[16:17] != COLLECTION_FORM or delta[66:68] != ONE_INTERVAL or delta[18:34] != NO_FLOOR:
+    if (
+        delta[FORM_AT:TYPE_AT] != COLLECTION_FORM
+        or delta[INTERVALS_COUNT_AT:INTERVALS_AT] != ONE_INTERVAL
+        or delta[FLOOR_AT:FLOOR_END] != NO_FLOOR
+    ):
         return None
     if len(elements) + len(delta) > sections.BYTES_MAX:
         return None
     changed, gone = take_body(delta)
-    expiry = delta[34:66]
+    expiry = delta[EXPIRY_AT:INTERVALS_COUNT_AT]
     if not record:
-        if gone or delta[76:84] <= floor[:8] or not _are_small(changed):
+        if gone or delta[INTERVAL_AFTER_AT:INTERVAL_LAST_AT] <= floor[:STAMP_BYTES] or not _are_small(changed):
             return None
-        parts, began = changed, delta[76:84]
+        parts, began = changed, delta[INTERVAL_AFTER_AT:INTERVAL_LAST_AT]
     else:
         if (
-            record[16:17] != COLLECTION_FORM
-            or record[66:76] != delta[66:76]
-            or record[84:92] != delta[76:84]
-            or record[34:66] > expiry
+            record[FORM_AT:TYPE_AT] != COLLECTION_FORM
+            or record[INTERVALS_COUNT_AT:INTERVAL_AFTER_AT] != delta[INTERVALS_COUNT_AT:INTERVAL_AFTER_AT]
+            or record[INTERVAL_LAST_AT:FIRST_INTERVAL_END] != delta[INTERVAL_AFTER_AT:INTERVAL_LAST_AT]
+            or record[EXPIRY_AT:INTERVALS_COUNT_AT] > expiry
         ):
             return None
         parts, unseen = decode(elements)
         if unseen or not _are_small(parts) or not _are_small(changed) or not _change(parts, changed, gone):
             return None
-        floor, began = record[18:34], record[76:84]
+        floor, began = record[FLOOR_AT:FLOOR_END], record[INTERVAL_AFTER_AT:INTERVAL_LAST_AT]
     if expiry[:VERSION_BYTES] < floor:
         expiry = NO_EXPIRY
     if not all(parts.values()):
@@ -278,9 +319,9 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
         form,
         floor,
         expiry,
-        delta[66:76],
+        delta[INTERVALS_COUNT_AT:INTERVAL_AFTER_AT],
         began,
-        delta[84:92],
+        delta[INTERVAL_LAST_AT:FIRST_INTERVAL_END],
         _encode((parts, [])),
     )
 

@@ -36,6 +36,7 @@ from respkv.datatypes.entry_ids import FIRST_ID, NO_ID
 from respkv.datatypes.ranking import Ranking, ranked_as
 from respkv.datatypes.sections import Cells
 from respkv.versions.records import (
+    ACTOR_AT,
     COLLECTION,
     HASH,
     LIST,
@@ -120,7 +121,11 @@ class Part:
         It nearly always is, so this looks only once.
         """
         old = self.replace(name, cell)
-        if isinstance(old, bytes) and have_same(old, 0, versions, at) and have_same(old, 8, versions, at + 8):
+        if (
+            isinstance(old, bytes)
+            and have_same(old, 0, versions, at)
+            and have_same(old, ACTOR_AT, versions, at + ACTOR_AT)
+        ):
             return True
         self.replace(name, old)
         return False
@@ -128,7 +133,7 @@ class Part:
     def settle(self, version: bytes, living: frozenset[bytes]) -> None:
         """Make a single value of each cell that has several entries, unless a living actor may add to them."""
         for name, cell in [(name, cell) for name, cell in self.cells.items() if not isinstance(cell, bytes)]:
-            if living.isdisjoint([total[8:16] for total in cell[1]]):
+            if living.isdisjoint([total[ACTOR_AT:VERSION_BYTES] for total in cell[1]]):
                 self.cells.put(name, version + (self.get(name) or b""))
 
     def memory_bytes(self) -> int:
@@ -301,7 +306,7 @@ class List(Part):
         """Add elements at one end, one after the other."""
         version, cells = self.version, self.cells
         stamp = stamp_at(version, 0)
-        start = (_MIDDLE - stamp if left else _MIDDLE + stamp).to_bytes(8, "big") + version[8:]
+        start = (_MIDDLE - stamp if left else _MIDDLE + stamp).to_bytes(8, "big") + version[ACTOR_AT:]
         if len(cells):
             end = cells.first() if left else cells.last()
             if start >= end if left else start <= end:

@@ -27,16 +27,29 @@ from respkv.resp.replies import are_replies, blobs_in
 from respkv.resp.writer import bulks
 from respkv.versions import records
 from respkv.versions.records import (
+    ACTOR_AT,
+    AFTER_IN_INTERVAL_AT,
     COLLECTION,
     COLLECTION_HEADER_BYTES,
+    EXPIRY_AT,
+    FLOOR_AT,
+    FLOOR_END,
+    FORM_AT,
     HASH,
+    INTERVAL_AFTER_AT,
     INTERVAL_BYTES,
+    INTERVAL_LAST_AT,
+    INTERVALS_AT,
+    INTERVALS_COUNT_AT,
+    LAST_IN_INTERVAL_AT,
     NO_EXPIRY,
     NO_FLOOR,
     SET,
     SORTED_SET,
+    STAMP_BYTES,
     STREAM,
     STRING,
+    TYPE_AT,
     VERSION_BYTES,
     context_end,
     have_same,
@@ -56,7 +69,7 @@ def is_well_formed(record: bytes) -> bool:
         return True
     if not records.is_well_formed(record):
         return False
-    return record[16] != COLLECTION or _is_collection(record)
+    return record[FORM_AT] != COLLECTION or _is_collection(record)
 
 
 def is_answer(record: bytes) -> bool:
@@ -69,15 +82,20 @@ def is_answer(record: bytes) -> bool:
 def _context_of(record: bytes) -> CausalContext | None:
     """Return what the copy has seen, or None if the header is malformed."""
     packed = record[COLLECTION_HEADER_BYTES : context_end(record)]
-    context = unpack_context(record[18:34], packed)
-    if record[34:68] == _PLAIN_DELTA and context.floor == NO_FLOOR:
+    context = unpack_context(record[FLOOR_AT:FLOOR_END], packed)
+    if record[EXPIRY_AT:INTERVALS_AT] == _PLAIN_DELTA and context.floor == NO_FLOOR:
         # One actor's writes, as leaders send them all the time.
-        return context if packed[8:16] < packed[16:] and record[:VERSION_BYTES] == packed[16:] + packed[:8] else None
+        return (
+            context
+            if packed[AFTER_IN_INTERVAL_AT:LAST_IN_INTERVAL_AT] < packed[LAST_IN_INTERVAL_AT:]
+            and record[:VERSION_BYTES] == packed[LAST_IN_INTERVAL_AT:] + packed[:AFTER_IN_INTERVAL_AT]
+            else None
+        )
     for actor, intervals in context.intervals.items():
         # They are sorted, none touches the next one, and none lies below the floor.
         if intervals[0] < context.covered_stamp(actor) or sorted(set(intervals)) != intervals:
             return None
-    version, expiry = record[:VERSION_BYTES], record[34:66]
+    version, expiry = record[:VERSION_BYTES], record[EXPIRY_AT:INTERVALS_COUNT_AT]
     if context.newest() != version or (expiry != NO_EXPIRY and expiry[:VERSION_BYTES] > version):
         return None
     return context if len(packed) == INTERVAL_BYTES or context.pack() == packed else None
@@ -89,7 +107,7 @@ def _is_collection(record: bytes) -> bool:
         parts, gone = read_body(record)
     except msgspec.MsgspecError:
         return False
-    if context is None or record[17] != first_kind(parts):
+    if context is None or record[TYPE_AT] != first_kind(parts):
         return False
     for kind, cells in parts.items():
         if kind not in ORDER or not cells or (kind == STRING and list(cells) != [b""]):
@@ -138,13 +156,13 @@ def _are_new_values(kind: int, cells: dict[bytes, Cell], record: bytes) -> bool:
 
     Most deltas are like this.
     """
-    if record[34:68] != _PLAIN_DELTA:
+    if record[EXPIRY_AT:INTERVALS_AT] != _PLAIN_DELTA:
         return False
-    after, last = stamp_at(record, 76), stamp_at(record, 84)
+    after, last = stamp_at(record, INTERVAL_AFTER_AT), stamp_at(record, INTERVAL_LAST_AT)
     for cell in cells.values():
         if not isinstance(cell, bytes) or len(cell) < VERSION_BYTES or (kind == SET and len(cell) > VERSION_BYTES):
             return False
-        if not have_same(cell, 8, record, 68) or not after < stamp_at(cell, 0) <= last:
+        if not have_same(cell, ACTOR_AT, record, INTERVALS_AT) or not after < stamp_at(cell, 0) <= last:
             return False
         if kind == SORTED_SET and not _are_scores(cell[VERSION_BYTES:], count=1):
             return False
@@ -210,7 +228,10 @@ def _are_numbers(kind: int, total: bytes) -> bool:
 def _names_older_totals(kind: int, total: bytes) -> bool:
     """Return whether the anchor of a sum, and all that it has replaced, are versions of earlier totals."""
     named = [anchor_of(total), *replaced_by(kind, total)]
-    return all(len(version) == VERSION_BYTES and version[:8] < total[:8] and not is_sum(version) for version in named)
+    return all(
+        len(version) == VERSION_BYTES and version[:STAMP_BYTES] < total[:STAMP_BYTES] and not is_sum(version)
+        for version in named
+    )
 
 
 def _are_scores(packed: bytes, *, count: int) -> bool:

@@ -38,12 +38,15 @@ from respkv.versions.records import (
     ABSENT,
     COLLECTION,
     FOREVER,
+    FORM_AT,
     HEADER_BYTES,
     LIST,
     NEVER,
     NO_FLOOR,
     SORTED_SET,
     STRING,
+    TIME_IN_EXPIRY_AT,
+    TYPE_AT,
     VALUE,
     stamped,
 )
@@ -158,7 +161,7 @@ class Keyspace:
     def _visible(self, key: bytes) -> bytes:
         """Return the record of a key, or ABSENT if clients do not see it."""
         record = self._store.get(key)
-        if record and (record[16] == VALUE or records.is_visible(record, self._turn.wall_ms)):
+        if record and (record[FORM_AT] == VALUE or records.is_visible(record, self._turn.wall_ms)):
             return record
         if self.missing is not None:
             self.missing.add(key)
@@ -306,13 +309,13 @@ class Keyspace:
     def _string_in(self, key: bytes, partition: int, record: bytes) -> bytes | None:
         if not record:
             return None
-        if record[16] == VALUE:
+        if record[FORM_AT] == VALUE:
             return record[HEADER_BYTES:]
-        if record[16] != COLLECTION:
+        if record[FORM_AT] != COLLECTION:
             return records.value_of(record, self._turn.wall_ms)
         if not records.is_visible(record, self._turn.wall_ms):
             return None
-        if record[17] != STRING:
+        if record[TYPE_AT] != STRING:
             raise WrongTypeError
         elements = self._store.packed(record)
         return self._store.open(partition, key).string() if elements is None else value_in(elements)
@@ -503,7 +506,7 @@ class Keyspace:
         collection = self._store.open(partition, key)
         # The clock is already past the stamps of a key that was changed since the last `take`.
         version = self._version(partition, ABSENT if key in self.collections else record)
-        if is_new and (collection.parts or collection.expiry[24:] not in NEVER):
+        if is_new and (collection.parts or collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER):
             # An expired value may be gone already, but not its expiry.
             collection.clear(version)
             version = self._version(partition, record)
@@ -516,7 +519,7 @@ class Keyspace:
         if self._store.needs_new_actor(partition):
             self._local_actor.renew_actor()
         clock = self._clock
-        if record and (record[16] != COLLECTION or records.stamp_of(record) > self._taken):
+        if record and (record[FORM_AT] != COLLECTION or records.stamp_of(record) > self._taken):
             clock.last = max(clock.last, records.newest_stamp_of(record))
         clock.last += 1
         return stamped(clock.last, self._local_actor.actor)
@@ -534,7 +537,7 @@ class Keyspace:
     def _end_changes(self) -> None:
         for partition, key, collection in self._changed:
             kind = collection.kind()
-            if not kind and collection.expiry[24:] not in NEVER:
+            if not kind and collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
                 collection.set_expiry(self._version(partition, ABSENT), FOREVER)
             record = self._store.held(partition, key)
             if records.is_collection_of(record, kind) and records.has_collection_expiry(record, collection.expiry):

@@ -31,6 +31,7 @@ from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions.clock import HybridClock, milliseconds
 from respkv.versions.records import (
+    FORM_AT,
     SIBLINGS,
     STAMP_BYTES,
     expiry_of,
@@ -60,7 +61,7 @@ def plan(record: bytes, *, wall_ms: int) -> int:
 
 def _expired_at(record: bytes) -> int:
     """Return when the last value of a record expired, or 0 if it was deleted."""
-    if record[16] != SIBLINGS:
+    if record[FORM_AT] != SIBLINGS:
         return expiry_of(record) or 0
     return max((expiry_of(part) or 0 for part in siblings_in(record)), default=0)
 

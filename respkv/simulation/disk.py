@@ -18,6 +18,7 @@ from respkv.node.turns import Departures
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.schedule import Schedule
 from respkv.storage.freeze import PARTITIONS_MAX, Row
+from respkv.versions.records import STAMP_BYTES
 
 RowKey = tuple[int, bytes]
 BATCH_PAUSE_S = 0.002
@@ -177,7 +178,7 @@ class Disk:
 
     def _purge(self, floor: bytes) -> None:
         for key, record in sorted(self._visible.items()):
-            if record[:8] < floor and key[0] < PARTITIONS_MAX:
+            if record[:STAMP_BYTES] < floor and key[0] < PARTITIONS_MAX:
                 self._write(key, None)
 
     def _write_batch(self, batches: Iterator[list[Row]], end: int) -> None:

@@ -11,6 +11,7 @@ from respkv.storage.timetables import TICK_MS, ColdTimetable, Slot, Timetable
 from respkv.versions.clock import milliseconds
 from respkv.versions.records import (
     ABSENT,
+    FORM_AT,
     HOLDS_SIBLINGS,
     HOLDS_VALUE,
     IS_REAPABLE,
@@ -29,7 +30,7 @@ from respkv.versions.records import (
 
 def first_expiry_ms(record: bytes) -> int:
     """Return when the first value of a record expires. It has one that will."""
-    if record[16] == SIBLINGS:
+    if record[FORM_AT] == SIBLINGS:
         return min([expiry_of(sibling) or 0 for sibling in siblings_in(record) if will_expire(sibling)], default=0)
     return expiry_of(record) or 0
 
@@ -37,7 +38,7 @@ def first_expiry_ms(record: bytes) -> int:
 def _reapable_since_ms(record: bytes) -> int:
     """Return when a record became reapable, or an earlier time."""
     written_ms = milliseconds(stamp_of(record))
-    return max(written_ms, expiry_of(record) or 0) if record[16] == VALUE_EXPIRING else written_ms
+    return max(written_ms, expiry_of(record) or 0) if record[FORM_AT] == VALUE_EXPIRING else written_ms
 
 
 class KeyCounts:

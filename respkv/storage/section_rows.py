@@ -21,7 +21,7 @@ from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.parts import SortedSet, new_part
 from respkv.datatypes.sections import Section
 from respkv.storage.freeze import SECTIONS_PARTITION, Row
-from respkv.versions.records import SORTED_SET, context_end, is_collection
+from respkv.versions.records import SORTED_SET, TYPE_AT, context_end, is_collection
 
 _NUMBER: Final = struct.Struct(">I")
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -37,7 +37,7 @@ def section_of(key: bytes) -> tuple[int, bytes]:
 
 def refers_to_rows(record: bytes) -> bool:
     """Return whether the cells of a record from the tables are in rows of their own."""
-    if not is_collection(record) or not record[17]:
+    if not is_collection(record) or not record[TYPE_AT]:
         return False
     # ({type: [(place, count, number), ...], ...}, gone), while the cells of small collections are a map.
     marker = record[context_end(record) + 3]

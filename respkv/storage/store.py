@@ -29,6 +29,7 @@ from respkv.storage.open_collections import OpenCollections
 from respkv.storage.tree_changes import HIGHEST_STAMP, TreeChanges
 from respkv.versions.records import (
     ABSENT,
+    FORM_AT,
     NO_FLOOR,
     NOTHING_KNOWN,
     PLAIN_FORM_MAX,
@@ -155,9 +156,9 @@ class Store:
         if old is None or record > old:
             if record < self.floor:
                 return True
-            if not old or old[16] != VALUE or record[16] != VALUE or old < self.floor:
+            if not old or old[FORM_AT] != VALUE or record[FORM_AT] != VALUE or old < self.floor:
                 likeness = 0
-                if record[16] > PLAIN_FORM_MAX or (old and old[16] > PLAIN_FORM_MAX):
+                if record[FORM_AT] > PLAIN_FORM_MAX or (old and old[FORM_AT] > PLAIN_FORM_MAX):
                     likeness = 0 if self.floor else replaces(old or ABSENT, record)
                     if not likeness or is_identity(old or ABSENT):
                         return self._merge_other(partition, key, record)
@@ -166,7 +167,7 @@ class Store:
                     self.key_counts.replace(partition, key, old or ABSENT, record, floor=self.floor)
             self._put(partition, key, old, record)
             return False
-        if old[16] > PLAIN_FORM_MAX or record[16] > PLAIN_FORM_MAX:
+        if old[FORM_AT] > PLAIN_FORM_MAX or record[FORM_AT] > PLAIN_FORM_MAX:
             return self._merge_other(partition, key, record)
         return old != record or record < self.floor
 

@@ -67,6 +67,34 @@ NO_EXPIRY: Final = bytes(32)
 NO_FLOOR: Final = bytes(VERSION_BYTES)
 """The floor of a copy that has seen single intervals only."""
 
+# Where the fields begin. They are literals, so that mypyc folds them into the code that uses them.
+ACTOR_AT: Final = 8
+"""In a record, and in a version."""
+FORM_AT: Final = 16
+TYPE_AT: Final = 17
+# VALUE_EXPIRING:
+_VALUE_EXPIRY_STAMP_AT: Final = 18
+_VALUE_EXPIRY_TIME_AT: Final = 26
+# SIBLINGS and COLLECTION:
+FLOOR_AT: Final = 18
+FLOOR_END: Final = 34
+# COLLECTION:
+EXPIRY_AT: Final = 34
+"""The version that has set the expiry. The stamp of that change and the time in unix ms follow."""
+EXPIRY_STAMP_AT: Final = 50
+EXPIRY_TIME_AT: Final = 58
+INTERVALS_COUNT_AT: Final = 66
+INTERVALS_AT: Final = 68
+"""The actor of the first interval. Its two stamps follow."""
+INTERVAL_AFTER_AT: Final = 76
+INTERVAL_LAST_AT: Final = 84
+FIRST_INTERVAL_END: Final = 92
+# Inside the expiry of a collection, and inside one interval:
+STAMP_IN_EXPIRY_AT: Final = 16
+TIME_IN_EXPIRY_AT: Final = 24
+AFTER_IN_INTERVAL_AT: Final = 8
+LAST_IN_INTERVAL_AT: Final = 16
+
 SIBLINGS_HEADER_BYTES: Final = 38
 """Version, form, type, floor (16 bytes), number of entries in the vector, number of siblings (2 bytes each)."""
 _VECTOR_COUNT_AT: Final = 34
@@ -140,31 +168,42 @@ def with_expiry(record: bytes, *, stamp: int, expire_at_ms: int) -> bytes:
 
     The caller has removed expired values before: setting an expiry must not bring them back.
     """
-    if record[16] == SIBLINGS:
+    if record[FORM_AT] == SIBLINGS:
         changed = [
             with_expiry(each, stamp=stamp, expire_at_ms=expire_at_ms) if holds_value(each) else each
             for each in siblings_in(record)
         ]
         return with_siblings(record, changed)
-    value = record[HEADER_BYTES:] if record[16] == VALUE else record[EXPIRING_HEADER_BYTES:]
-    return record[:VERSION_BYTES] + b"\x02" + record[17:18] + _EXPIRY.pack(stamp, expire_at_ms) + b"\x01" + value
+    value = record[HEADER_BYTES:] if record[FORM_AT] == VALUE else record[EXPIRING_HEADER_BYTES:]
+    return (
+        record[:VERSION_BYTES]
+        + b"\x02"
+        + record[TYPE_AT:HEADER_BYTES]
+        + _EXPIRY.pack(stamp, expire_at_ms)
+        + b"\x01"
+        + value
+    )
 
 
 def restamped(record: bytes, stamp: int, actor: bytes = b"") -> bytes:
     """The content of a plain record as a later version, by another actor if one is given."""
-    version = pack_stamp(stamp) + (actor or record[8:16])
-    if record[16] == VALUE_EXPIRING:
-        return version + record[16:18] + pack_stamp(stamp) + record[26:]
-    return version + record[16:]
+    version = pack_stamp(stamp) + (actor or record[ACTOR_AT:VERSION_BYTES])
+    if record[FORM_AT] == VALUE_EXPIRING:
+        return version + record[FORM_AT:HEADER_BYTES] + pack_stamp(stamp) + record[_VALUE_EXPIRY_TIME_AT:]
+    return version + record[FORM_AT:]
 
 
 def without_expired_value(record: bytes, now_ms: int) -> bytes:
     """The record itself, or what has to be kept of it once its value has expired: the version and the expiry."""
-    if record and record[16] == SIBLINGS:
+    if record and record[FORM_AT] == SIBLINGS:
         siblings = siblings_in(record)
         kept = [without_expired_value(sibling, now_ms) for sibling in siblings]
         return record if kept == siblings else with_siblings(record, kept)
-    if len(record) > EXPIRED_BYTES and record[16] == VALUE_EXPIRING and stamp_at(record, 26) <= now_ms:
+    if (
+        len(record) > EXPIRED_BYTES
+        and record[FORM_AT] == VALUE_EXPIRING
+        and stamp_at(record, _VALUE_EXPIRY_TIME_AT) <= now_ms
+    ):
         return record[:EXPIRED_BYTES]
     return record
 
@@ -192,7 +231,7 @@ def vector_in(record: bytes) -> list[bytes]:
 
 def siblings_in(record: bytes) -> list[bytes]:
     """The plain records that a record consists of, the newest first. A plain record consists of itself."""
-    if not record or record[16] != SIBLINGS:
+    if not record or record[FORM_AT] != SIBLINGS:
         return [record] if record else []
     position = _vector_end(record)
     found: list[bytes] = []
@@ -205,7 +244,7 @@ def siblings_in(record: bytes) -> list[bytes]:
 
 
 def siblings_count(record: bytes) -> int:
-    if not record or record[16] != SIBLINGS:
+    if not record or record[FORM_AT] != SIBLINGS:
         return int(holds_value(record))
     return sum(map(holds_value, siblings_in(record)))
 
@@ -221,7 +260,7 @@ def context_end(record: bytes) -> int:
 
 
 def intervals_count(record: bytes) -> int:
-    return read_u16_be(record, 66)
+    return read_u16_be(record, INTERVALS_COUNT_AT)
 
 
 # --- what a client sees
@@ -239,7 +278,7 @@ def value_of(record: bytes, now_ms: int) -> bytes | None:
     """The value that a client sees, or None if the key is absent, deleted or expired."""
     if not record:
         return None
-    form = record[16]
+    form = record[FORM_AT]
     if form == VALUE:
         return record[HEADER_BYTES:]
     if form == VALUE_EXPIRING:
@@ -251,12 +290,12 @@ def is_visible(record: bytes, now_ms: int) -> bool:
     """Whether a client sees a value."""
     if not record:
         return False
-    form = record[16]
+    form = record[FORM_AT]
     if form == VALUE_EXPIRING:
-        return len(record) > EXPIRED_BYTES and stamp_at(record, 26) > now_ms
+        return len(record) > EXPIRED_BYTES and stamp_at(record, _VALUE_EXPIRY_TIME_AT) > now_ms
     if form == COLLECTION:
-        at_ms = stamp_at(record, 58)
-        return bool(record[17]) and (at_ms > now_ms or at_ms == 0)
+        at_ms = stamp_at(record, EXPIRY_TIME_AT)
+        return bool(record[TYPE_AT]) and (at_ms > now_ms or at_ms == 0)
     return form == VALUE or (form == SIBLINGS and any(is_visible(sibling, now_ms) for sibling in siblings_in(record)))
 
 
@@ -265,19 +304,19 @@ def expiry_of(record: bytes, now_ms: int = 0) -> int | None:
 
     Of siblings, the one that a client sees at `now_ms`.
     """
-    if record and record[16] == SIBLINGS:
+    if record and record[FORM_AT] == SIBLINGS:
         return expiry_of(visible_part(record, now_ms))
-    if len(record) >= EXPIRED_BYTES and record[16] == VALUE_EXPIRING:
-        when = stamp_at(record, 26)
+    if len(record) >= EXPIRED_BYTES and record[FORM_AT] == VALUE_EXPIRING:
+        when = stamp_at(record, _VALUE_EXPIRY_TIME_AT)
         return None if when == FOREVER else when
-    if record and record[16] == COLLECTION:
-        when = stamp_at(record, 58)
+    if record and record[FORM_AT] == COLLECTION:
+        when = stamp_at(record, EXPIRY_TIME_AT)
         return None if when in {0, FOREVER} else when
     return None
 
 
 def kind_of(record: bytes) -> int:
-    return STRING if record[16] == SIBLINGS else record[17]
+    return STRING if record[FORM_AT] == SIBLINGS else record[TYPE_AT]
 
 
 def type_name(record: bytes) -> str:
@@ -295,17 +334,19 @@ def stamp_of(record: bytes) -> int:
 
 def is_collection(record: bytes) -> bool:
     """Whether the record is that of a collection, with or without elements."""
-    return len(record) > 0 and record[16] == COLLECTION
+    return len(record) > 0 and record[FORM_AT] == COLLECTION
 
 
 def is_collection_of(record: bytes, kind: int) -> bool:
     """Whether the record is that of a collection with elements of this type."""
-    return len(record) > 0 and record[16] == COLLECTION and record[17] == kind
+    return len(record) > 0 and record[FORM_AT] == COLLECTION and record[TYPE_AT] == kind
 
 
 def is_identity(record: bytes) -> bool:
     """Whether this is a collection without its elements."""
-    return len(record) >= COLLECTION_HEADER_BYTES and record[16] == COLLECTION and len(record) == context_end(record)
+    return (
+        len(record) >= COLLECTION_HEADER_BYTES and record[FORM_AT] == COLLECTION and len(record) == context_end(record)
+    )
 
 
 def flushed_floor(below: bytes) -> bytes:
@@ -315,36 +356,36 @@ def flushed_floor(below: bytes) -> bytes:
 
 def floor_of(record: bytes) -> bytes:
     """Up to which version a collection has seen everything."""
-    return record[18:34]
+    return record[FLOOR_AT:FLOOR_END]
 
 
 def has_collection_expiry(record: bytes, expiry: bytes) -> bool:
     """Whether a collection has this expiry, as `Collection.expiry` gives it."""
-    return record[34:66] == expiry
+    return record[EXPIRY_AT:INTERVALS_COUNT_AT] == expiry
 
 
 def is_plain(record: bytes) -> bool:
     """Whether the record is merged by taking the greater one."""
-    return not record or record[16] <= PLAIN_FORM_MAX
+    return not record or record[FORM_AT] <= PLAIN_FORM_MAX
 
 
 def check_form(record: bytes) -> None:
     """Raise DamageError if this release does not know the form of a record."""
-    if record[16] > COLLECTION:
-        raise DamageError(f"a record has the unknown form {record[16]}: a newer release may have written it")
+    if record[FORM_AT] > COLLECTION:
+        raise DamageError(f"a record has the unknown form {record[FORM_AT]}: a newer release may have written it")
 
 
 def traits(record: bytes) -> int:
     """The sum of what holds for a record: `HOLDS_VALUE`, `HOLDS_SIBLINGS`, `WILL_EXPIRE` and `IS_REAPABLE`."""
     if not record:
         return 0
-    form = record[16]
+    form = record[FORM_AT]
     if form == VALUE:
         return HOLDS_VALUE
     if form == COLLECTION:
-        if not record[17]:
+        if not record[TYPE_AT]:
             return IS_REAPABLE
-        if 0 < read_u64_be(record, 58) < FOREVER:
+        if 0 < read_u64_be(record, EXPIRY_TIME_AT) < FOREVER:
             return HOLDS_VALUE | WILL_EXPIRE
         return HOLDS_VALUE | IS_REAPABLE if intervals_count(record) > INTERVALS_KEPT else HOLDS_VALUE
     if form == SIBLINGS:
@@ -378,11 +419,11 @@ def newest_stamp_of(record: bytes) -> int:
     """The highest stamp in the record: that of a version or of an expiry."""
     if not record:
         return 0
-    form, stamp = record[16], stamp_at(record, 0)
+    form, stamp = record[FORM_AT], stamp_at(record, 0)
     if form == COLLECTION:
-        return max(stamp, stamp_at(record, 50))
+        return max(stamp, stamp_at(record, EXPIRY_STAMP_AT))
     if form == VALUE_EXPIRING:
-        return max(stamp, stamp_at(record, 18))
+        return max(stamp, stamp_at(record, _VALUE_EXPIRY_STAMP_AT))
     if form == SIBLINGS:
         return max([stamp, *map(newest_stamp_of, siblings_in(record))])
     check_form(record)
@@ -396,7 +437,7 @@ def identity(record: bytes) -> bytes:
     """
     if not record:
         return ABSENT
-    form = record[16]
+    form = record[FORM_AT]
     if form == VALUE:
         return record[:HEADER_BYTES]
     if form == COLLECTION:
@@ -411,7 +452,7 @@ def is_well_formed(record: bytes) -> bool:
     """Whether a node can have made these bytes."""
     if len(record) < HEADER_BYTES:
         return False
-    form, kind = record[16], record[17]
+    form, kind = record[FORM_AT], record[TYPE_AT]
     if form == VALUE:
         return kind == STRING
     if form == VALUE_EXPIRING:
@@ -430,14 +471,14 @@ def are_well_formed(found: Sequence[bytes], *, stamp_max: int, is_valid: Callabl
     """
     newest = ABSENT
     for record in found:
-        if len(record) < HEADER_BYTES or record[16] != VALUE or record[17] != STRING:
+        if len(record) < HEADER_BYTES or record[FORM_AT] != VALUE or record[TYPE_AT] != STRING:
             if not is_valid(record):
                 return False
             # Without an expiry, nothing in a collection is later than the record itself.
-            if (record[16] != COLLECTION or record[50]) and newest_stamp_of(record) > stamp_max:
+            if (record[FORM_AT] != COLLECTION or record[EXPIRY_STAMP_AT]) and newest_stamp_of(record) > stamp_max:
                 return False
         newest = max(newest, record)
-    return newest[:8] <= pack_stamp(stamp_max)
+    return newest[:STAMP_BYTES] <= pack_stamp(stamp_max)
 
 
 def _are_siblings_well_formed(record: bytes) -> bool:
@@ -446,7 +487,7 @@ def _are_siblings_well_formed(record: bytes) -> bool:
     position, vector = _vector_end(record), vector_in(record)
     # The record's own version is the newest that it has seen. A newer one in the vector would escape the check of
     # stamps.
-    if max([record[18:34], *vector]) != record[:VERSION_BYTES] or sorted(set(vector)) != vector:
+    if max([record[FLOOR_AT:FLOOR_END], *vector]) != record[:VERSION_BYTES] or sorted(set(vector)) != vector:
         return False
     for _ in range(_count_at(record, _SIBLINGS_COUNT_AT)):
         if position + _LENGTH.size > len(record):
@@ -454,7 +495,7 @@ def _are_siblings_well_formed(record: bytes) -> bool:
         start = position + _LENGTH.size
         position = start + int(_LENGTH.unpack_from(record, position)[0])
         sibling = record[start:position]
-        if not is_well_formed(sibling) or sibling[16] not in {VALUE, VALUE_EXPIRING}:
+        if not is_well_formed(sibling) or sibling[FORM_AT] not in {VALUE, VALUE_EXPIRING}:
             return False
     return bool(position == len(record))
 
@@ -470,4 +511,4 @@ def describe(record: bytes) -> str:
 def describe_version(version: bytes) -> str:
     """The 16 bytes of a stamp and an actor for people."""
     stamp = stamp_of(version)
-    return f"{stamp >> 16}.{stamp & 0xFFFF}@{version[8:16].hex()}"
+    return f"{stamp >> 16}.{stamp & 0xFFFF}@{version[ACTOR_AT:VERSION_BYTES].hex()}"

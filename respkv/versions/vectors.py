@@ -30,9 +30,14 @@ from zlib import crc32
 from respkv.errors import ClientError
 from respkv.versions.records import (
     ABSENT,
+    ACTOR_AT,
     COLLECTION,
+    FLOOR_AT,
+    FLOOR_END,
+    FORM_AT,
     NO_FLOOR,
     SIBLINGS,
+    STAMP_BYTES,
     STRING,
     TOMBSTONE,
     VERSION_BYTES,
@@ -66,21 +71,25 @@ class Dotted(NamedTuple):
     """Dot -> plain record."""
 
     def has_seen(self, version: Version) -> bool:
-        return version < self.floor or self.vector.get(version[8:], b"") >= version[:8]
+        return version < self.floor or self.vector.get(version[ACTOR_AT:], b"") >= version[:STAMP_BYTES]
 
 
 def take_apart(record: bytes) -> Dotted:
     """The parts of a record. A collection has no siblings: who writes a string over it has seen all of it."""
     if not record:
         return Dotted(NO_FLOOR, {}, {})
-    if is_plain(record) or record[16] == COLLECTION:
+    if is_plain(record) or record[FORM_AT] == COLLECTION:
         version = record[:VERSION_BYTES]
         return Dotted(
-            version, {version[8:]: version[:8]}, {} if record[16] in {TOMBSTONE, COLLECTION} else {version: record}
+            version,
+            {version[ACTOR_AT:]: version[:STAMP_BYTES]},
+            {} if record[FORM_AT] in {TOMBSTONE, COLLECTION} else {version: record},
         )
     check_form(record)
-    vector = {version[8:]: version[:8] for version in vector_in(record)}
-    return Dotted(record[18:34], vector, {sibling[:VERSION_BYTES]: sibling for sibling in siblings_in(record)})
+    vector = {version[ACTOR_AT:]: version[:STAMP_BYTES] for version in vector_in(record)}
+    return Dotted(
+        record[FLOOR_AT:FLOOR_END], vector, {sibling[:VERSION_BYTES]: sibling for sibling in siblings_in(record)}
+    )
 
 
 def put_together(dotted: Dotted) -> bytes:
@@ -138,11 +147,11 @@ def successor(held: bytes, context: bytes, new: bytes) -> bytes:
     vector = _merged_vectors(mine.vector, seen.vector)
     if len(vector) > max(ACTORS_MAX, len(mine.vector)):
         raise ClientError("invalid context: it names more writers than there can have been")
-    assert vector.get(version[8:], b"") < version[:8]
-    vector[version[8:]] = version[:8]
+    assert vector.get(version[ACTOR_AT:], b"") < version[:STAMP_BYTES]
+    vector[version[ACTOR_AT:]] = version[:STAMP_BYTES]
     floor = max(mine.floor, seen.floor)
     siblings = {dot: record for dot, record in mine.siblings.items() if dot >= floor and not seen.has_seen(dot)}
-    if new[16] != TOMBSTONE:
+    if new[FORM_AT] != TOMBSTONE:
         siblings[version] = new
     return put_together(Dotted(floor, vector, siblings))
 
@@ -192,7 +201,7 @@ def decode_context(key: bytes, context: bytes) -> bytes:
     header, record = data[:_CONTEXT_HEADER_BYTES], data[_CONTEXT_HEADER_BYTES:]
     is_whole = len(header) == _CONTEXT_HEADER_BYTES and header.startswith(_CONTEXT_FORMAT)
     is_valid = not record or (
-        is_well_formed(record) and record[16] in {TOMBSTONE, SIBLINGS} and not take_apart(record).siblings
+        is_well_formed(record) and record[FORM_AT] in {TOMBSTONE, SIBLINGS} and not take_apart(record).siblings
     )
     if not is_whole or not is_valid:
         raise ClientError("invalid context: give back what RESPKV SIBLINGS answered, byte for byte")
