@@ -21,6 +21,7 @@ from respkv.datatypes.cells import (
     NO_VERSION,
     TOTAL_HEADER_BYTES,
     Cell,
+    anchor_of,
     anchors_in,
     counting,
     is_result_current,
@@ -485,7 +486,7 @@ def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list
             now = versions_in(cell) if cell is not None else []
             gone += [(kind, name, version) for version in before if version not in now]
             for total in old[1] if isinstance(old, list) and len(old[1]) > 1 else ():
-                if total[:VERSION_BYTES] not in now:
+                if anchor_of(total) not in now:
                     # A replica that has missed the fold still holds the totals.
                     gone += [(kind, name, version) for version in replaced_by(kind, total)]
             if cell is not None:

@@ -319,6 +319,16 @@ def test_each_step_of_a_repair_has_the_whole_fold_or_nothing_of_it(monkeypatch: 
         assert contents(behind) == contents(leader.pack())
 
 
+def test_an_increment_that_drops_the_older_of_two_sums_removes_no_totals() -> None:
+    """The second fold did not know of the first one. A replica that has missed both still needs the totals."""
+    leader = counted(lives=4)
+    behind = leader.pack()
+    for each in [folded(leader, stamp=stamp) for stamp in (50, 60)]:
+        leader.merge_record(each)
+    (delta,) = increment(leader, HASH, stamped(70, actor(5)))
+    assert numbers(merge(behind, delta)) == numbers(leader.pack()) == {(HASH, NAME): 5}
+
+
 def test_a_total_that_turns_up_after_the_fold_does_not_count_again() -> None:
     collection = counted(lives=3)
     record = merge(collection.pack(), folded(collection, stamp=50))
