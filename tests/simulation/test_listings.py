@@ -66,10 +66,12 @@ def test_keys_are_listed_that_each_replica_lacks_and_deleted_ones_are_not(more: 
 
 
 def test_nodes_of_an_earlier_release_are_asked_by_the_rpcs_that_they_know(monkeypatch: pytest.MonkeyPatch) -> None:
-    publish, table = Membership.publish, Scans.table
+    publish, handlers = Membership.publish, Scans.rpc_handlers
     monkeypatch.setattr(Membership, "publish", lambda self, key, value: key == FORMAT or publish(self, key, value))
     monkeypatch.setattr(
-        Scans, "table", lambda self: {name: table(self)[name] for name in ("count", "scan", "random", "key")}
+        Scans,
+        "rpc_handlers",
+        lambda self: [each for each in handlers(self) if each.name in {"count", "scan", "random", "key"}],
     )
     scene = Scene(directives=NO_REPAIRS)
     scene.ask(0, "SET gone v")

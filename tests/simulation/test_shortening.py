@@ -111,22 +111,22 @@ def cut_off_while_folding(scene: Scene, command: str, *, stall_ms: int = 0) -> l
 
     Returns the cut.
     """
-    cut, key, decode = both_ways(0, 1, 2), command.split()[1].encode(), Shortening._decode
+    cut, key, check = both_ways(0, 1, 2), command.split()[1].encode(), Shortening._check
     count_in_lives(scene, command, lives=RESTARTS)
     answers: list[Seen] = []
 
-    def stall(shortening: Shortening, count: int, answer: bytes) -> Seen:
-        seen, local = decode(shortening, count, answer), shortening._local
+    def stall(shortening: Shortening, count: int, seen: Seen) -> None:
+        check(shortening, count, seen)
+        local = shortening._local
         if local.upgrades.in_use == 3:
             answers.append(seen)
             if len(answers) == 3:
                 scene.cut(*cut, breaks=True)
                 # For the stamps of a fold, that is the same as a long turn.
                 local.coordinator.clock.absorb(local.coordinator.clock.last + (stall_ms << 16))
-        return seen
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Shortening, "_decode", stall)
+        patch.setattr(Shortening, "_check", stall)
         scene.ask(0, command)
         scene.wait_until(lambda: len(answers) >= 3, step_s=0.01)
     scene.run(1.0)
