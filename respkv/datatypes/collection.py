@@ -421,18 +421,30 @@ class Collection:
         if below:
             self.merge(Collection(CausalContext(flushed_floor(below))))
 
-    def settle(self, living: frozenset[bytes]) -> None:
-        """Forget which actors have written it.
+    def settle(self) -> None:
+        """Replace the intervals by a floor, when all replicas have this copy and no older write is left anywhere.
 
-        All replicas do this together, when no older copy and no request is left anywhere. `living` are the actors that
-        may still add to their totals. The new floor is a version that no actor has written, so a copy that was not
-        settled takes over the new values when it is merged.
+        Every entry keeps its version, so a replica that has missed this can still remove it.
+        """
+        self._end_change()
+        # Lower than the floor of `collapse`, so that copies with different elements have different identities.
+        floor = self.context.newest()
+        if self.expiry != NO_EXPIRY:
+            # Below the floor it would be dropped. No other expiry lies between its old version and the new one.
+            self.expiry = floor + self.expiry[VERSION_BYTES:]
+        self.raise_floor(floor)
+
+    def collapse(self, living: frozenset[bytes]) -> None:
+        """Settle as respkv 0.1.0 does, which also makes one value of each cell. Only its leaders ask for this.
+
+        `living` are the actors that may still add to their totals. The new values get a version that no actor has
+        written, so a copy that has missed this takes them over in a merge, even if it has removed the cell meanwhile.
         """
         self._end_change()
         floor = self.context.newest()[:STAMP_BYTES] + b"\xff" * 8
         # In a large collection some entries stay divided, because looking for them would take too long.
         for part in self.parts.values() if self.count() <= sections.CELLS_MAX else ():
-            part.settle(floor, living)
+            part.collapse(floor, living)
         if self.expiry != NO_EXPIRY:
             self.expiry = floor + self.expiry[VERSION_BYTES:]
         string = self.parts[STRING].cells[b""] if list(self.parts) == [STRING] else None

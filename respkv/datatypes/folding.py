@@ -24,6 +24,7 @@ import struct
 from math import isnan
 from typing import Final, NamedTuple
 
+from respkv.datatypes import sections
 from respkv.datatypes.causal_context import FOLDER, CausalContext
 from respkv.datatypes.cells import (
     TOTAL_BASE_AT,
@@ -85,6 +86,14 @@ class Crowded:
             if kind in _COUNTING:
                 for name, cell in part.touched.after.items():
                     if isinstance(cell, list) and len(cell[1]) >= TOTALS_MAX and _is_crowded(kind, cell[1]):
+                        self.add(key, (kind, name))
+
+    def note_all(self, key: bytes, collection: Collection) -> None:
+        """Look at all cells of a collection at rest. In a large one that would take too long."""
+        if collection.count() <= sections.CELLS_MAX:
+            for kind, part in collection.parts.items():
+                for name, cell in part.cells.items():
+                    if isinstance(cell, list) and _is_crowded(kind, cell[1]):
                         self.add(key, (kind, name))
 
     def add(self, key: bytes, place: Place | None) -> None:

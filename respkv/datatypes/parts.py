@@ -131,7 +131,7 @@ class Part:
         self.replace(name, old)
         return False
 
-    def settle(self, version: bytes, living: frozenset[bytes]) -> None:
+    def collapse(self, version: bytes, living: frozenset[bytes]) -> None:
         """Make a single value of each cell that has several entries, unless a living actor may add to them."""
         for name, cell in [(name, cell) for name, cell in self.cells.items() if not isinstance(cell, bytes)]:
             if living.isdisjoint([total[ACTOR_AT:VERSION_BYTES] for total in cell[1]]):

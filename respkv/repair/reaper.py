@@ -20,6 +20,7 @@ import msgspec
 
 from respkv.config.shared_config import marked_nodes
 from respkv.coordinator.rpc import is_error
+from respkv.datatypes.folding import Crowded
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair import tombstones
 from respkv.repair.background import Arrears
@@ -27,7 +28,8 @@ from respkv.repair.calm import LOOK_S, Calm
 from respkv.repair.differences import record_hash
 from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.reap_messages import KEYS_PER_BATCH, LOOK_RPC, REAP_RPC, Candidate, Look, Reap
-from respkv.repair.tombstones import KEEP, REAP, SETTLE
+from respkv.repair.shortening import FORMAT as FOLD_FORMAT
+from respkv.repair.tombstones import KEEP, RAISE_FLOOR, REAP, SETTLE
 from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import Pause, Rest, RpcRequest, Step, Steps, Until
 from respkv.versions.clock import milliseconds
@@ -80,8 +82,9 @@ class _Batch:
 class Reaper:
     """Goes through the partitions that this node leads, again and again, and reaps in batches."""
 
-    def __init__(self, local: LocalNode) -> None:
+    def __init__(self, local: LocalNode, *, crowded: Crowded) -> None:
         self._local = local
+        self._crowded = crowded
         self._look_at = 0.0
         self._calm = Calm()
         self._hinted_count = 0
@@ -386,6 +389,9 @@ class Reaper:
         get, keys = local.store.get, [each.key for each in batch.candidates]
         records = yield from local.when_loaded(keys, lambda: {key: get(key) for key in keys})
         agreed = [each for each in batch.candidates if record_hash(each.key, records[each.key]) == each.hash]
+        for each in agreed:
+            if each.plan == SETTLE and is_collection(records[each.key]):
+                each.plan = RAISE_FLOOR
         if agreed:
             below = max(tombstones.stamp_above(records[each.key]) for each in agreed)
             yield REAP_RPC.to(batch.members, Reap(batch.epoch, below, agreed, batch.living or []), timeout_s=ANSWER_S)
@@ -452,13 +458,15 @@ class Reaper:
                 continue
             if decided == REAP:
                 dropped.append(key)
-            elif decided == SETTLE:
-                if is_collection(record):
+            elif decided in {SETTLE, RAISE_FLOOR}:
+                if not is_collection(record):
+                    store.replace(partition, key, settled(record))
+                elif decided == SETTLE:
                     collection = store.open(partition, key)
-                    collection.settle(living)
+                    collection.collapse(living)
                     store.update(partition, key, collection)
                 else:
-                    store.replace(partition, key, settled(record))
+                    self._settle(partition, key)
                 # A large collection is not logged. If the tables do not get it either, it is compared with the others
                 # again.
                 shortened += (key, store.get_for_log(key))
@@ -466,3 +474,12 @@ class Reaper:
         self._local.log_writes(shortened)
         self.reaped_total += len(dropped)
         self.settled_total += len(shortened) >> 1
+
+    def _settle(self, partition: int, key: bytes) -> None:
+        """Shorten the context of a collection. Its totals are left to folds, for which this begins no switch."""
+        local = self._local
+        collection = local.store.open(partition, key)
+        collection.settle()
+        if local.upgrades.in_use >= FOLD_FORMAT and local.table.first_live[partition] == local.me:
+            self._crowded.note_all(key, collection)
+        local.store.update(partition, key, collection)

@@ -1,4 +1,4 @@
-"""Keep collections short that are too busy or too large to be settled by `reaper`. `datatypes.folding` says how. Pure.
+"""Fold totals, and shorten the contexts of collections that are too busy for `reaper`. See `datatypes.folding`. Pure.
 
 The leader of a key notes which ones need it, and does it while the cluster is calm:
 

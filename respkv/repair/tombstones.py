@@ -48,6 +48,9 @@ KEEP: Final = 0
 REAP: Final = 1
 SETTLE: Final = 2
 """Shorten the vectors of siblings, or the context of a collection."""
+RAISE_FLOOR: Final = 3
+"""Takes the place of SETTLE for a collection in the last step. There, SETTLE means `Collection.collapse`, which can
+undo a deletion. Nodes of respkv 0.1.0 ignore this plan, and get the floor by repair."""
 
 
 def plan(record: bytes, *, wall_ms: int) -> int:

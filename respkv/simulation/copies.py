@@ -54,7 +54,7 @@ def _settled(record: bytes) -> bytes:
     if not is_collection(record):
         return settled(record)
     collection = open_record(record)
-    collection.settle(frozenset())
+    collection.settle()
     return collection.pack()
 
 

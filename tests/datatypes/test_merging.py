@@ -76,7 +76,7 @@ def values(record: bytes) -> object:
     ]
 
 
-def test_settled_copy_wins_over_one_that_was_not_settled() -> None:
+def test_collapsed_copy_wins_over_one_that_was_not_collapsed() -> None:
     compared = 0
     for seed in range(400):
         history = History(random.Random(seed))
@@ -88,7 +88,7 @@ def test_settled_copy_wins_over_one_that_was_not_settled() -> None:
         history.actors.append(b"newcomer")
         living = history.rng.sample(history.actors, k=2)
         collection = open_record(whole)
-        collection.settle(frozenset(living))
+        collection.collapse(frozenset(living))
         shortened = collection.pack()
         assert values(shortened) == values(whole), seed
         assert contents(merge(whole, shortened)) == contents(merge(shortened, whole)) == contents(shortened), seed

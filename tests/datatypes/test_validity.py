@@ -39,7 +39,7 @@ def use(record: bytes) -> None:
                 assert None not in [*group.pending(), *group.consumers()]
         else:
             assert None not in map(part.get, part.cells)
-    copy.settle(frozenset())
+    copy.collapse(frozenset())
     merge(copy.pack(), record)
 
 

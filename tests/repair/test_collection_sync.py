@@ -159,11 +159,28 @@ def test_no_answer_has_more_than_one_long_element() -> None:
     assert second.longest_answer_bytes < 201_000
 
 
-def test_an_expiry_reaches_a_replica_that_has_missed_the_settling() -> None:
+@pytest.mark.parametrize("removes", [False, True])
+def test_a_replica_that_has_missed_the_settling_gets_the_floor_and_keeps_its_removals(*, removes: bool) -> None:
+    leader, behind = large(count=300), large(count=300)
+    for collection in (leader, behind):
+        collection.set_expiry(pack_stamp((1 << 50) + 300) + b"an actor", records.FOREVER)
+        collection.part(HASH, pack_stamp((1 << 50) + 301) + b"an actor").put(b"element:%012d" % 299, b"last")
+    leader.settle()
+    if removes:
+        behind.part(HASH, pack_stamp(1 << 51) + b"an other").remove(b"element:%012d" % 299)
+    whole = merge(leader.pack(), behind.pack())
+    assert open_record(whole).count() == 300 - removes
+    for one, other in ((leader, behind), (behind, leader)):
+        first, second = Replica(one.pack()), Replica(other.pack())
+        assert first.sync_with(second)
+        assert first.contents() == second.contents() == contents(whole)
+
+
+def test_an_expiry_reaches_a_replica_that_has_missed_the_collapse() -> None:
     collection = large(count=300)
     collection.set_expiry(pack_stamp(1 << 51) + b"an actor", 1 << 41)
     older = collection.pack()
-    collection.settle(frozenset())
+    collection.collapse(frozenset())
     for first, second in ((Replica(older), Replica(collection.pack())), (Replica(collection.pack()), Replica(b""))):
         assert first.sync_with(second)
         assert first.contents() == second.contents() == contents(collection.pack())

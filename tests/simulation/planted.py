@@ -29,6 +29,7 @@ from tests.simulation import (
     test_reaper,
     test_returns,
     test_ring_changes,
+    test_settling,
     test_shortening,
 )
 from tests.simulation import test_rare_ring_changes as rare_rings
@@ -106,6 +107,9 @@ SCENES: dict[str, Callable[[], None]] = {
         test_handover.test_an_element_that_is_being_moved_is_not_popped_at_the_new_leader, "returns"
     ),
     "ring announced unsaved": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
+    "settling gives new versions": partial(
+        test_settling.test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_settling, "INCR {}", "DEL {}"
+    ),
     "stale read counted": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
     "fallback leads": test_rare_orders.test_fallbacks_do_not_show_their_part_of_a_collection_as_the_whole,
     "stopping leader overlaps": test_handover.test_the_new_leader_waits_for_a_command_that_the_stopping_one_has_begun,

@@ -102,8 +102,7 @@ def test_contexts_forget_old_leaders() -> None:
         scene.wait_for_rest()
     assert reapable(scene) == 3 * len(writes)
     scene.wait_until(lambda: not reapable(scene))
-    # All of their increments became a plain string.
-    assert records.value_of(held_record(scene.process(0), b"{k}c"), 0) == b"4"
+    assert records.intervals_count(held_record(scene.process(0), b"{k}c")) == 0
     assert sum(node.reaper.settled_total for _, node in scene.world.nodes()) == 3 * len(writes)
     assert scene.differences() == []
     assert scene.ask(1, *writes) == [5, 10, b"15", 5]

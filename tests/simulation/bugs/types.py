@@ -182,6 +182,12 @@ def fold_is_an_ordinary_write() -> list[Patch]:
     return [(cells, "anchor_of", own_version), (collection_module, "anchor_of", own_version)]
 
 
+@bug("settling gives new versions", faults=("cut", "stop"), directives=SLOPPY, **BUSY)
+def settling_gives_new_versions() -> list[Patch]:
+    """Settling makes a new value of each number, which a deletion beyond a cut does not remove."""
+    return [(Collection, "settle", lambda self: self.collapse(frozenset()))]
+
+
 @bug("replica removes expired elements", directives=SLOPPY, skew_ms=1500.0, **BUSY)
 def replica_removes_expired() -> list[Patch]:
     """Each replica empties an expired collection by itself, although the leader may have changed the expiry."""
