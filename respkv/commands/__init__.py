@@ -2,8 +2,8 @@
 
 `registry` imports all modules with handlers.
 
-By type: `strings`, `hashes`, `lists`, `sets`, `sorted_sets` and `streams`. `keys` has the commands for keys of any
-type.
+By type: `strings`, `hashes`, `lists`, `sets`, `sorted_sets` and `streams`.
+`keys` has the commands for keys of any type.
 By subject: `scripting`, `transactions`, `pubsub`, `connection`, `server` and `cluster`.
 `internal` has the commands that only nodes send to the leaders of keys.
 `legacy` has what earlier releases offered.

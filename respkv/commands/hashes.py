@@ -100,7 +100,8 @@ def hdel(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("HINCRBY key field increment:integer", flags="write denyoom fast", group="hash", since="2.0.0")
 def hincrby(db: Keyspace, words: list[bytes]) -> bytes:
-    """Increments the integer value of a field in a hash by a number. Uses 0 as initial value if the field doesn't exist."""
+    """Increments the integer value of a field in a hash by a number. \
+    Uses 0 as initial value if the field doesn't exist."""
     increment = parse_integer(words[3])
     value = elements_of(db, words[1], HASH).get(words[2])
     number = increment + (0 if value is None else parse_integer(value, "hash value is not an integer"))
@@ -112,7 +113,8 @@ def hincrby(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("HINCRBYFLOAT key field increment:double", flags="write denyoom fast", group="hash", since="2.6.0")
 def hincrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
-    """Increments the floating point value of a field by a number. Uses 0 as initial value if the field doesn't exist."""
+    """Increments the floating point value of a field by a number. \
+    Uses 0 as initial value if the field doesn't exist."""
     increment = parse_float(words[3])
     if isinstance(increment, float):  # Only an infinite one is.
         raise ClientError("value is NaN or Infinity")

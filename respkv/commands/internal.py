@@ -1,4 +1,4 @@
-"""Commands that nodes send to the leaders of keys, while they run a command with keys of several partitions or one that blocks.
+"""Commands that only nodes send to the leaders of keys. The plans of `engine.plans` are made of them.
 
 Their names begin with @, and no client can use them. The second word is the key. Some have another command behind their
 own words.
@@ -20,8 +20,8 @@ from respkv.datatypes.entry_ids import NO_ID, format_id
 from respkv.datatypes.parts import Part
 from respkv.engine.declare import internal
 from respkv.engine.plans.transaction import TOO_LONG, has_changed
-from respkv.engine.spec import Command, KeyPositions, Where
-from respkv.engine.table import INTERNAL, find, find_with_subcommand
+from respkv.engine.spec import KeyPositions, Where
+from respkv.engine.table import find, find_forwarded, find_with_subcommand
 from respkv.errors import ClientError, WrongTypeError
 from respkv.leader.internal_names import (
     AS_READER,
@@ -61,13 +61,9 @@ from respkv.versions.records import LIST, SET, STREAM, is_well_formed
 _decode_transaction: Final = codec.decoder(tuple[list[tuple[bytes, bytes, bool]], list[list[bytes]]])
 
 
-def _find(words: list[bytes]) -> Command | None:
-    return INTERNAL.get(words[0]) or find_with_subcommand(words)
-
-
 def _run(db: Keyspace, words: list[bytes]) -> bytes:
-    command = _find(words)
-    if command is None or command.run is None or not command.accepts(len(words)):
+    command = find_forwarded(words)
+    if command is None or command.run is None:
         raise ClientError("this node does not know the command that was passed on to it")
     return db.call(command.run, words, command.keys.of(words))
 
@@ -121,7 +117,7 @@ def list_end(db: Keyspace, words: list[bytes]) -> bytes:
 
 @internal(MEMBER)
 def member(db: Keyspace, words: list[bytes]) -> bytes:
-    """Return the same for a member of a set, whose value is empty."""
+    """Return the name, the version and an empty value for a member of a set."""
     members = elements_of(db, words[1], SET)
     if words[2] not in members.cells or words[2] in _moving(db, words[1]):
         return db.nil
@@ -153,7 +149,7 @@ def _version(part: Part, name: bytes) -> bytes:
 
 @internal(TAKE)
 def take(db: Keyspace, words: list[bytes]) -> bytes:
-    """Remove an element of a list or a set, unless it was written again: another SMOVE may have brought the member back.
+    """Remove an element of a list or a set, unless it was written again, for example by another SMOVE.
 
     The last word says at which end of the list it was found, for the event.
     """
@@ -170,7 +166,7 @@ def take(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _keys_behind_caller(words: list[bytes]) -> list[bytes]:
-    command = _find(words[2:]) if len(words) > 2 else None
+    command = find_forwarded(words[2:])
     return command.keys.of(words[2:]) if command is not None else []
 
 
@@ -248,7 +244,8 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
         ):
             undo.run()
             raise ClientError(
-                f"the transaction would write more than {WRITTEN_BYTES_MAX >> 20} MiB beyond its own length; nothing was done"
+                f"the transaction would write more than {WRITTEN_BYTES_MAX >> 20} MiB beyond its own length; "
+                "nothing was done"
             )
         left -= len(reply)
         if left >= 0:
@@ -290,7 +287,10 @@ def isolate(db: Keyspace, words: list[bytes]) -> bytes:
 @internal(INSIDE, keys=KeyPositions(find=_keys_behind_caller))
 @internal(AT_KEY)
 def inside(db: Keyspace, words: list[bytes]) -> bytes:
-    """Run the command behind a key on the leader of this key: with INSIDE although it is reserved, with AT_KEY a script without keys."""
+    """Run the command behind a key on the leader of this key.
+
+    INSIDE runs it although the key is reserved. AT_KEY runs a script that declares no keys.
+    """
     return _run(db, words[2:])
 
 

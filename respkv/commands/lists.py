@@ -47,7 +47,8 @@ def pushx(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("LPOP key [count:integer]", flags="write fast", group="list")
 @key_command("RPOP key [count:integer]", flags="write fast", group="list")
 def pop(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns elements from the left or the right end of a list after removing them. Deletes the list if it is empty then."""
+    """Returns elements from the left or the right end of a list after removing them. \
+    Deletes the list if it is empty then."""
     left = words[0][:1] in b"Ll"
     if len(words) == 2:
         elements = db.write_existing_list(words[1])
@@ -93,7 +94,8 @@ def blpop(db: Keyspace, words: list[bytes]) -> bytes:
     across=pop_across,
 )
 def lmpop(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns multiple elements from one of several lists after removing them. Deletes the list if the last element was popped."""
+    """Returns multiple elements from one of several lists after removing them. \
+    Deletes the list if the last element was popped."""
     names, is_last, count = parse_pop(words, b"LEFT", b"RIGHT")
     for key in names:
         if db.read_list(key) is not None:
@@ -114,7 +116,7 @@ def _ends(words: list[bytes]) -> tuple[bool, bool]:
 
 
 def _moving(words: list[bytes]) -> tuple[list[bytes], Callable[[bytes], list[bytes]]]:
-    """Return the command that looks for the element, and a function that returns the one that adds it to the destination."""
+    """Return the command that looks for the element, and a function that builds the command to push it."""
     from_left, to_left = _ends(words)
     look = [LIST_END, words[1], b"LEFT" if from_left else b"RIGHT"]
     return look, lambda value: [b"LPUSH" if to_left else b"RPUSH", words[2], value]
@@ -135,7 +137,8 @@ _move = partial(key_command, group="list", across=_move_across)
 @_move("RPOPLPUSH source:key destination:key", flags="write denyoom", since="1.2.0")
 @_move(f"LMOVE source:key destination:key {_END} {_END}", flags="write denyoom", since="6.2.0")
 def lmove(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns an element after popping it from one list and pushing it to another. BLMOVE and BRPOPLPUSH block until there is one."""
+    """Returns an element after popping it from one list and pushing it to another. \
+    BLMOVE and BRPOPLPUSH block until there is one."""
     from_left, to_left = _ends(words)
     if words[0][:1] in b"Bb":
         parse_timeout(words[-1])

@@ -1,4 +1,4 @@
-"""Publishing messages, and subscribing to them. See the room `pubsub`."""
+"""Publishing messages, and subscribing to them. See the package `pubsub`."""
 
 from __future__ import annotations
 

@@ -72,7 +72,8 @@ def scard(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("SPOP key [count:integer]", flags="write fast", group="set")
 def spop(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns one or more random members from a set after removing them. Deletes the set if the last member was popped."""
+    """Returns one or more random members from a set after removing them. \
+    Deletes the set if the last member was popped."""
     if len(words) > 3:
         raise SyntaxProblemError
     count = parse_at_least(0, words[2]) if len(words) == 3 else 1

@@ -28,7 +28,8 @@ SIMILAR_MS: Final = 60_000
 
 def _explained(user: User, denial: Denial) -> str:
     reason, _, name = denial
-    return f"User {as_text(user.name)} has no permissions to {'access' if reason else 'run'} the '{as_text(name)}' {REASONS[reason]}"
+    verb = "access" if reason else "run"
+    return f"User {as_text(user.name)} has no permissions to {verb} the '{as_text(name)}' {REASONS[reason]}"
 
 
 def check(context: Context, client: Client, command: Command, words: list[bytes]) -> None:
@@ -37,7 +38,7 @@ def check(context: Context, client: Client, command: Command, words: list[bytes]
 
 
 def check_in_script(context: Context, caller: bytes, command: Command, words: list[bytes]) -> None:
-    """Do the same for a command of a script. `caller` is the name and the rights of its user."""
+    """Raise a ClientError if a script may not run a command. `caller` is the name and the rights of its user."""
     name, _, rights = caller.partition(b" ")
     _check(context, read_user(name, rights), command, words, client=None)
 
@@ -87,8 +88,9 @@ def note_refusal(context: Context, reason: str, name: bytes, *, user: bytes, cli
 
 def follow_users(context: Context) -> None:
     """Use the users that the cluster has now, and disconnect clients whose user is gone or lost a subscription."""
-    users, value = context.users, context.cluster.config
-    if not users.use(users_in(value) if value.settings else users.configured, requirepass=context.settings.requirepass):
+    users, config = context.users, context.cluster.config
+    rules = users_in(config) if config.settings else users.configured
+    if not users.use(rules, requirepass=context.settings.requirepass):
         return
     for client in [client for client in context.clients.values() if client.authenticated and not client.closing]:
         user = users.get(client.user.name)

@@ -4,7 +4,7 @@ A leader that has returned may need minutes to get what it has missed. Meanwhile
 that has it (its deputy). All nodes still send them to the leader, so there is one order, and nobody has to agree on
 when the leader has caught up.
 
-Rule 1: The partition runs nothing else until the deputy has replied. Then the next group asks the replicas again.
+Rule 1: The partition runs nothing else until the deputy has replied. Then the next batch asks the replicas again.
 Rule 2: Nothing waits at the deputy, because later commands may run here. A wait that finds nothing there waits here,
 and a command that reserves a key waits until this node has caught up.
 Rule 3: Commands wait for a replica that is behind only if there is no read quorum without it.
@@ -37,7 +37,7 @@ _NOT_SENT: Final = "a replica did not send what it knows of a large collection; 
 
 
 class CatchingUp:
-    """Decides what becomes of a group whose question has found unequal copies."""
+    """Decides what becomes of a batch whose version check has found unequal copies."""
 
     def __init__(
         self, local: LocalNode, executor: Executor, collection_syncs: CollectionSyncs, forwarding: Forwarding
@@ -62,7 +62,7 @@ class CatchingUp:
                     self._collection_syncs.repair(peer, key)
 
     def hold(self, batch: CommandBatch, unequal: dict[bytes, Inequality]) -> None:
-        """Take over a group on a single partition that cannot run yet."""
+        """Take over a batch on a single partition that cannot run yet."""
         ahead = {key: found for key, found in unequal.items() if found.ahead}
         self._local.operations.start(self._take(batch, ahead) if ahead else self._give(batch, unequal))
 
@@ -101,7 +101,7 @@ class CatchingUp:
             self._executor.resume(batch.keep_first(len(own)))
             self._executor.load_and_ask(batch)
         else:
-            # The deputy's own question finds that this node is behind, and starts the repair.
+            # The deputy's own version check finds that this node is behind, and starts the repair.
             yield from self._pass_on(batch, deputy, ahead)
         return b""
 

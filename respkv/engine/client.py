@@ -121,7 +121,7 @@ class Client(ReplyQueue):
         self.has_ended = False
         """Whether the client has sent all that it will send. It may still read its replies."""
         self.has_hung_up = False
-        """The same, but some of its input has not been read yet. Set by `commands.server.basic`."""
+        """Whether the peer has closed its end while some of its input is still unread. Set by `server`."""
         self.backlog: deque[list[bytes]] = deque()
         self.out: list[bytes] = []
         self.out_bytes = 0

@@ -75,7 +75,7 @@ class Context:
     started: float
     """When the node started, in monotonic seconds."""
     started_wall_ms: int
-    """The same in unix milliseconds."""
+    """When the node started, in unix milliseconds."""
     subscriptions: Subscriptions
     messages: Messages
     notifications: Notifications

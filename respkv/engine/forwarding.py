@@ -23,7 +23,7 @@ from respkv.coordinator.routes import RouteTable
 from respkv.coordinator.rpc import TIMED_OUT, is_error
 from respkv.engine.client import Client
 from respkv.engine.spec import Command
-from respkv.engine.table import INTERNAL, TABLE, find_with_subcommand
+from respkv.engine.table import find_forwarded
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.blocked import WAIT_MAX_S
@@ -76,7 +76,7 @@ class Forwarding:
         self._table: RouteTable | None = None
         """The routes when `_held` was looked through last."""
         self._answers: defaultdict[RpcRequest, list[tuple[int, bool, bytes]]] = defaultdict(list)
-        """The replies of this turn to the commands in each call of another node."""
+        """The replies of this turn to the commands in each RPC of another node."""
         self.divert: Callable[[Job, NodeId], bool] | None = None
         """While this node starts or stops: gets each command with its leader, and returns whether it takes it (see
         `node.membership.handover`)."""
@@ -127,7 +127,7 @@ class Forwarding:
         return not (self._held or self._opened or self._waits or self._answers or self._operations.rpc.awaits_replies())
 
     def run(self, job: Job) -> None:
-        """Do the same as `start`, but reply with the error if the command cannot run."""
+        """Start a job, or reply with the error if its command cannot run."""
         try:
             self.start(job)
         except ClientError as error:
@@ -176,7 +176,7 @@ class Forwarding:
         if leader not in self.live.links and (
             leader in table.suspects or table.first_live[jobs[0].partition] != leader
         ):
-            # The link broke in this turn. Nothing would end the call before its timeout.
+            # The link broke in this turn. Nothing would end the RPC before its timeout.
             for job in jobs:
                 self.run(job)
             return
@@ -228,7 +228,7 @@ class Forwarding:
         client: Client | None = None,
     ) -> None:
         """Run a command for an operation (see `transport.steps.Lead`), perhaps on behalf of a client."""
-        command = _find(words)
+        command = find_forwarded(words)
         assert command is not None
         job = _StepJob(
             command, words, command.keys.of(words), resp=resp, quorum=quorum, client=client, now=self._turn.now
@@ -276,7 +276,7 @@ class Forwarding:
         sender = Sender(request.source, epoch=epoch, told_after=request.sent_after)
         for place, passed in enumerate(commands):
             words, joined, _, _, seen, _, version_to_forward = passed
-            command = _find(words)
+            command = find_forwarded(words)
             if (
                 command is None
                 or command.run is None
@@ -409,11 +409,3 @@ class _DeputyJob(Job):
 def _can_join(command: Command, joined: list[list[bytes]]) -> bool:
     """Return whether a command can have these calls."""
     return not joined or (command.joins and all(command.accepts(2 + len(rest)) for rest in joined))
-
-
-def _find(words: list[bytes]) -> Command | None:
-    """Return the command for these words, or None if there is none."""
-    command = (INTERNAL.get(words[0]) or TABLE.get(words[0])) if words else None
-    if words and (command is None or command.subcommands):
-        command = find_with_subcommand(words)
-    return command if command is not None and command.accepts(len(words)) else None

@@ -1,4 +1,4 @@
-"""Shows the commands of this node's clients, and those of the scripts that run on it, to the clients that use MONITOR."""
+"""Shows the commands of this node's clients and scripts to the clients that use MONITOR."""
 
 from __future__ import annotations
 

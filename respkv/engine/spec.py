@@ -116,7 +116,7 @@ class Command:
     run: Run | None = None
     """For commands on keys, what to call instead of `handler`."""
     quick: Run | None = None
-    """The same if the command always runs on the leader of its keys. Either the first argument is the only key, or it
+    """`run`, if the command always runs on the leader of its keys. Either the first argument is the only key, or it
     runs a script."""
     script_check: Callable[[list[bytes]], None] | None = None
     """Raises a ClientError if a script may not run it with these words."""

@@ -6,14 +6,12 @@ import ast
 import functools
 import inspect
 import pkgutil
+import re
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from respkv.engine.spec import Command
 from respkv.errors import ClientError, as_text
-
-if TYPE_CHECKING:
-    pass
 
 REDIS_VERSION = "7.2.4"
 """The Redis version whose syntax and replies respkv follows, reported to clients that ask."""
@@ -34,10 +32,12 @@ COMMANDS: dict[str, Command] = {}
 def text_of(entry: Command) -> str:
     """Return the description of a command.
 
-    Functions that mypyc has compiled lack their docstrings, which are read from the source then.
+    A backslash at the end of a line of the docstring continues the line. Functions that mypyc has compiled lack their
+    docstrings, which are read from the source then.
     """
     handler = entry.handler
-    return inspect.cleandoc(handler.__doc__ or _docstrings(handler.__module__).get(handler.__name__, ""))
+    text = inspect.cleandoc(handler.__doc__ or _docstrings(handler.__module__).get(handler.__name__, ""))
+    return re.sub(r"(?<=\S) {2,}", " ", text)  # Python keeps the indentation of a continued line.
 
 
 @functools.cache
@@ -59,6 +59,12 @@ def find_with_subcommand(words: list[bytes]) -> Command | None:
     if command is not None and command.subcommands and len(words) > 1:
         return command.subcommands.get(words[1].upper())
     return command
+
+
+def find_forwarded(words: list[bytes]) -> Command | None:
+    """Return the command that a node has passed on, which may be internal. None if it does not take these words."""
+    command = (INTERNAL.get(words[0]) or find_with_subcommand(words)) if words else None
+    return command if command is not None and command.accepts(len(words)) else None
 
 
 def find_shown(name: bytes) -> Command | None:

@@ -239,7 +239,8 @@ def respkv_redirect(request: Request) -> bytes:
 def respkv_last(request: Request) -> bytes:
     """Returns how the last read or write of this connection went.
 
-    It tells how many answers were needed and came, how many of them from primaries, and how many hints were left. Reads that this
+    It tells how many answers were needed and came, how many of them from primaries, and how many hints were left. \
+    Reads that this
     node answered alone are not recorded.
     """
     last = request.connection.last
@@ -343,7 +344,8 @@ def respkv_status(request: Request) -> bytes:
 def respkv_latency(request: Request) -> bytes:
     """Returns as JSON how long reads and writes waited for their quorum, and how long other replicas took to answer.
 
-    Each histogram is a list of pairs: an upper bound in microseconds, and how many were between the bound before and this one.
+    Each histogram is a list of pairs: an upper bound in microseconds, and how many were between the bound \
+    before and this one.
     """
     statistics = request.context.coordinator.statistics
     found = {

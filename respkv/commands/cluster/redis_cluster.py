@@ -74,7 +74,8 @@ def cluster_myid(request: Request) -> bytes:
 
 @command("CLUSTER|MYSHARDID", flags="stale", since="7.2.0")
 def cluster_myshardid(request: Request) -> bytes:
-    """Returns the shard ID of a node. Each node is a shard of its own, because it leads other keys than its replicas."""
+    """Returns the shard ID of a node. Each node is a shard of its own, because it leads other keys than its \
+    replicas."""
     return cluster_myid(request)
 
 

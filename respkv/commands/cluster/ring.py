@@ -90,7 +90,8 @@ def respkv_found(request: Request) -> bytes:
 
 @command("RESPKV|RECOVER WITHOUT id ... [PLAN]", flags=_ADMIN)
 def respkv_recover(request: Request) -> Steps:
-    """Goes on without nodes that are lost for ever, if the others are no majority. What only the lost nodes had is lost, too."""
+    """Goes on without nodes that are lost for ever, if the others are no majority. \
+    What only the lost nodes had is lost, too."""
     context, words = request.context, request.words[2:]
     names, options = _split(words[1:])
     if words[0].upper() != b"WITHOUT" or not names or [word.upper() for word in options] not in ([], [b"PLAN"]):
@@ -111,7 +112,8 @@ def respkv_recover(request: Request) -> Steps:
 
 @command("RESPKV|FORMAT [format:integer]", flags=_ADMIN)
 def respkv_format(request: Request) -> Steps:
-    """Returns the format that the cluster uses and those that its nodes read, or switches to a newer one. There is no way back."""
+    """Returns the format that the cluster uses and those that its nodes read, or switches to a newer one. \
+    There is no way back."""
     upgrades = request.context.upgrades
     if len(request.words) == 2:
         return encode(_describe_formats(request.context), request.resp)
@@ -159,7 +161,10 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
             raise OverloadedError("partitions are moving already; wait, or use RESPKV CANCEL")
         changed = present.with_weights(weights)
         if not any(member.weight for member in changed.members):
-            msg = "no node would be left; nothing was changed. If others were told to leave before, RESPKV CANCEL lets them stay"
+            msg = (
+                "no node would be left; nothing was changed. If others were told to leave before, "
+                "RESPKV CANCEL lets them stay"
+            )
             raise ClientError(msg)
         return changed
 

@@ -75,7 +75,8 @@ def hello(request: Request) -> bytes:
         _authenticate(request, *credentials)
     if not client.authenticated:
         raise ClientError(
-            "HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option "
+            "HELLO must be called with the client already authenticated, "
+            "otherwise the HELLO <proto> AUTH <user> <pass> option "
             "can be used to authenticate the client and select the RESP protocol version at the same time",
             code="NOAUTH",
         )
@@ -166,7 +167,8 @@ def select(_: Keyspace, words: list[bytes]) -> bytes:
 @command("READWRITE", flags="loading stale fast", group="cluster", since="3.0.0")
 @command("READONLY", flags="loading stale fast", group="cluster", since="3.0.0")
 def readonly(request: Request) -> bytes:
-    """Lets a single replica answer the reads of this connection until READWRITE, unless readonly-consistency forbids it."""
+    """Lets a single replica answer the reads of this connection until READWRITE, unless readonly-consistency \
+    forbids it."""
     request.connection.readonly = request.words[0].upper() == b"READONLY"
     return OK
 

@@ -78,7 +78,8 @@ def _check(mode: Mode, old: Mode | None) -> None:
                 if prefix.startswith(other) or other.startswith(prefix):
                     shown, found = (as_text(text) for text in (prefix, other))
                     raise ClientError(
-                        f"Prefix '{shown}' overlaps with {kind} prefix '{found}'. Prefixes for a single client must not overlap."
+                        f"Prefix '{shown}' overlaps with {kind} prefix '{found}'. "
+                        "Prefixes for a single client must not overlap."
                     )
 
 

@@ -29,7 +29,7 @@ COUNT_DIGITS_MAX = 18
 
 
 class ScanRequest(msgspec.Struct, array_like=True):
-    """The call "scan", which is the only way to ask a node of an earlier release: it returns the keys that exist there."""
+    """The RPC "scan", which returns the keys that exist on a node. Nodes of earlier releases have only this one."""
 
     positions: list[tuple[int, int]]
     """(partition, first hash)"""
@@ -59,7 +59,7 @@ class ListRequest(msgspec.Struct, array_like=True):
 
 
 class CountRequest(msgspec.Struct, array_like=True):
-    """The call "census"."""
+    """The RPC that lists or counts the keys of partitions."""
 
     role: Role
     partitions: list[int]
@@ -136,7 +136,7 @@ def check_pieces(positions: Mapping[int, int], pieces: Sequence[Piece]) -> None:
 
 
 def merged(listings: Sequence[Listing], *, kind: int) -> tuple[Piece, list[bytes]]:
-    """Return the keys of one type (0: of any) that exist in the range that all listings cover, and the disputed keys."""
+    """Return the existing keys of one type (0: any) in the range that all listings cover, and the disputed keys."""
     first, piece = listings[0], _common_range(listings)
     disputed: list[bytes] = []
     if all(
@@ -160,7 +160,7 @@ def merged(listings: Sequence[Listing], *, kind: int) -> tuple[Piece, list[bytes
 
 
 def merged_names(pieces: Sequence[Piece]) -> tuple[Piece, list[bytes]]:
-    """Do the same with answers to "scan". Every key is disputed that some of them lack."""
+    """Return the keys that all answers to "scan" have, and the disputed keys, which some of them lack."""
     piece, everywhere = _common_range(pieces), set(pieces[0].keys).intersection(*(each.keys for each in pieces))
     keys = [key for key in dict.fromkeys(key for each in pieces for key in each.keys) if _covers(piece, key)]
     piece.keys = [key for key in keys if key in everywhere]

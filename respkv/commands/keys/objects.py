@@ -24,7 +24,7 @@ ENTRIES_MAX: Final = {HASH: 512, SET: 128, SORTED_SET: 128}
 INTEGERS_MAX: Final = 512
 LISTPACK_BYTES_MAX: Final = 8192
 ELEMENT_OVERHEAD_BYTES: Final = 2
-"""What a short element of a listpack takes beside its text."""
+"""What a short element of a listpack takes in addition to its text."""
 
 container("OBJECT", group="generic", since="2.2.3")
 
@@ -62,7 +62,8 @@ def freq(db: Keyspace, words: list[bytes]) -> bytes:
     if not db.exists(words[2]):
         return db.nil
     raise ClientError(
-        "An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when switching between policies at "
+        "An LFU maxmemory policy is not selected, access frequency not tracked. "
+        "Please note that when switching between policies at "
         "runtime LRU and LFU data will take some time to adjust."
     )
 

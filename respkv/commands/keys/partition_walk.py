@@ -158,7 +158,7 @@ class Walk:
         return [piece for piece, _ in results]
 
     def next_pieces(self, pending: dict[int, int], *, limit: int = PIECE_ROWS_MAX) -> Generator[Step, Any, list[Piece]]:
-        """Read pieces of the first pending partitions (partition: first hash), and remove those that are complete from `pending`."""
+        """Read pieces of the first partitions in `pending` (partition: first hash), and remove the complete ones."""
         pieces = yield from self.round(dict(islice(pending.items(), WINDOW_MAX)), limit=limit)
         for piece in pieces:
             if piece.next_hash is None:

@@ -189,7 +189,8 @@ def cluster_refused(request: Request) -> bytes:
 _MODULE = "admin noscript no_async_loading"
 _ADVICE = {
     "command": "Clients waited for commands. SLOWLOG GET shows which, and RESPKV LATENCY how long other replicas took.",
-    "quorum-timeout": "Too few replicas answered in time. RESPKV STATUS shows which nodes are down; otherwise they are too busy.",
+    "quorum-timeout": "Too few replicas answered in time. RESPKV STATUS shows which nodes are down; "
+    "otherwise they are too busy.",
     "loop-lag": "This node did not run in time: its processor was busy, or the machine swapped or paused.",
 }
 GRAPH_COLUMNS_MAX = 80
@@ -211,12 +212,14 @@ def latency_doctor(request: Request) -> bytes:
     for number, (name, event) in enumerate(context.slow_events.events.items(), start=1):
         mean_ms = sum(sample_ms for _, sample_ms in event.samples) // len(event.samples)
         lines.append(
-            f"{number}. {name}: {len(event.samples)} latency spikes (average {mean_ms}ms). Worst all time event {event.longest_ms}ms."
+            f"{number}. {name}: {len(event.samples)} latency spikes (average {mean_ms}ms). "
+            f"Worst all time event {event.longest_ms}ms."
         )
         lines += [f"   {_ADVICE[name]}"] if name in _ADVICE else []
     if not context.settings.latency_monitor_threshold:
         lines.append(
-            "Latency monitoring is disabled in this node. CONFIG SET latency-monitor-threshold <milliseconds> enables it."
+            "Latency monitoring is disabled in this node. "
+            "CONFIG SET latency-monitor-threshold <milliseconds> enables it."
         )
     return verbatim("\n".join(lines or ["So far, no latency spike was observed."]) + "\n", request.resp)
 

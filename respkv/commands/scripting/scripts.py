@@ -100,7 +100,7 @@ def script_kill(request: Request) -> Steps:
 
 
 def kill_everywhere(request: Request, *, functions: bool) -> Steps:
-    """Kill the scripts or the functions that run beside any live node."""
+    """Kill the scripts or the functions that run in a thread on any live node."""
     answers = yield KILL.to(sorted({request.context.me, *request.context.live.usable()}), ONE if functions else ZERO)
     if ONE in answers.values():
         return OK

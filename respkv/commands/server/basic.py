@@ -18,7 +18,7 @@ from respkv.transport.steps import Step, Steps, Until
 SYNC: Final = RpcMethod("sync", argument=NOTHING, answer=RAW)
 """A node answers SYNCED once its log is on the disk."""
 SYNCED: Final = b"synced"
-"""The answer to the call `sync`, once everything that a node has logged is on its disk."""
+"""The answer to the RPC `sync`, once everything that a node has logged is on its disk."""
 
 container("MODULE", since="4.0.0")
 

@@ -17,25 +17,29 @@ from respkv.resp.writer import Encoded, array, bulk, bulks, encode, integer, map
 _FLAGS = "loading stale"
 _POLICIES = {
     "request_policy:all_nodes": (
-        "CONFIG|SET CONFIG|REWRITE CONFIG|RESETSTAT CLIENT|SETNAME CLIENT|SETINFO LATENCY|RESET SLOWLOG|RESET LATENCY|LATEST "
+        "CONFIG|SET CONFIG|REWRITE CONFIG|RESETSTAT CLIENT|SETNAME CLIENT|SETINFO "
+        "LATENCY|RESET SLOWLOG|RESET LATENCY|LATEST "
         "LATENCY|HISTORY LATENCY|HISTOGRAM LATENCY|DOCTOR LATENCY|GRAPH SLOWLOG|GET SLOWLOG|LEN"
     ),
-    "request_policy:all_shards": "PING FLUSHALL FLUSHDB INFO KEYS DBSIZE RANDOMKEY MEMORY|STATS MEMORY|DOCTOR MEMORY|PURGE",
+    "request_policy:all_shards": "PING FLUSHALL FLUSHDB INFO KEYS DBSIZE RANDOMKEY "
+    "MEMORY|STATS MEMORY|DOCTOR MEMORY|PURGE",
     "request_policy:multi_shard": "DEL UNLINK EXISTS TOUCH MGET MSET",
     "request_policy:special": "SCAN",
     "response_policy:all_succeeded": (
-        "CONFIG|SET CONFIG|REWRITE CONFIG|RESETSTAT CLIENT|SETNAME CLIENT|SETINFO SLOWLOG|RESET PING FLUSHALL FLUSHDB MSET MEMORY|PURGE"
+        "CONFIG|SET CONFIG|REWRITE CONFIG|RESETSTAT CLIENT|SETNAME CLIENT|SETINFO "
+        "SLOWLOG|RESET PING FLUSHALL FLUSHDB MSET MEMORY|PURGE"
     ),
     "response_policy:agg_sum": "DEL UNLINK EXISTS TOUCH DBSIZE SLOWLOG|LEN LATENCY|RESET",
     "response_policy:special": (
-        "LATENCY|LATEST LATENCY|HISTORY LATENCY|HISTOGRAM LATENCY|DOCTOR LATENCY|GRAPH INFO RANDOMKEY SCAN MEMORY|STATS MEMORY|DOCTOR"
+        "LATENCY|LATEST LATENCY|HISTORY LATENCY|HISTOGRAM LATENCY|DOCTOR LATENCY|GRAPH "
+        "INFO RANDOMKEY SCAN MEMORY|STATS MEMORY|DOCTOR"
     ),
 }
 """How clients of a cluster send a command to its nodes, and what they make of the replies."""
 _FLAGS_OF_ACCESS = {READ: ["RO", "access"], WRITE: ["RW", "update"], BOTH: ["RW", "access", "update"], EITHER: ["RO"]}
 WHOLE_CLUSTER = frozenset(("DBSIZE", "KEYS", "SCAN", "RANDOMKEY", "FLUSHALL", "FLUSHDB"))
-"""Any node answers these for the whole cluster if `scan-scope` is `commands.cluster.redis_cluster`. A client that added
-up the replies of all nodes would count keys several times."""
+"""Any node answers these for the whole cluster if `scan-scope` is `cluster`. A client that added up the replies of all
+nodes would count keys several times."""
 
 
 @command("COMMAND", arity=-1, flags=_FLAGS, group="server", since="2.8.13")

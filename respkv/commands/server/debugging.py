@@ -36,7 +36,8 @@ def debug(request: Request) -> Steps:
     words = request.words[1:]
     if not request.connection.is_allowed(request.context.settings.enable_debug_command):
         raise ClientError(
-            'DEBUG command not allowed. If the enable-debug-command option is set to "local", you can run it from a local connection, '
+            'DEBUG command not allowed. If the enable-debug-command option is set to "local", '
+            "you can run it from a local connection, "
             "otherwise you need to set this option in the configuration file, and then restart the server."
         )
     match words[0].upper(), words[1:]:

@@ -204,7 +204,8 @@ def _stats(context: Context) -> Fields:
         "pubsub_patterns": len(context.subscriptions.here[PATTERN]),
         "pubsubshard_channels": len(context.subscriptions.here[SHARD_CHANNEL]),
         **_zeros(
-            "latest_fork_usec total_forks migrate_cached_sockets slave_expires_tracked_keys active_defrag_hits active_defrag_misses"
+            "latest_fork_usec total_forks migrate_cached_sockets "
+            "slave_expires_tracked_keys active_defrag_hits active_defrag_misses"
         ),
         "tracking_total_keys": len(context.tracking.readers),
         "tracking_total_items": context.tracking.items_count,

@@ -124,7 +124,9 @@ def _hints(context: Context) -> Fields:
         "hints_batches": context.handoff.batches_total,
         **{f"hints_dropped_{reason}": count for reason, count in statistics.dropped.items()},
         **{
-            f"hints_for_{owner[:ID_DIGITS]}": f"held={len(rows)},oldest_s={int(hints.oldest_s(owner, context.turn.now))}"
+            f"hints_for_{owner[:ID_DIGITS]}": (
+                f"held={len(rows)},oldest_s={int(hints.oldest_s(owner, context.turn.now))}"
+            )
             for owner, rows in sorted(hints.rows.items())
         },
         "hints_outstanding": sum(context.live.hints_outstanding().values()),

@@ -70,5 +70,5 @@ def parse_choice(word: bytes, choices: tuple[bytes, ...], text: str = "") -> byt
 
 
 def parse_mode(words: list[bytes], modes: tuple[bytes, ...], text: str = "") -> bytes:
-    """Do the same for an optional last word. The first mode is the default."""
+    """Return the mode that an optional last word names. The first mode is the default."""
     return parse_choice(b" ".join(words), modes, text) if words else modes[0]

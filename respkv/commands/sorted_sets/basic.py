@@ -169,7 +169,8 @@ def zrank(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("ZPOPMAX key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0")
 @key_command("ZPOPMIN key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0")
 def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the highest- or lowest-scoring members from a sorted set after removing them. Deletes the sorted set if it is empty then."""
+    """Returns the highest- or lowest-scoring members from a sorted set after removing them. \
+    Deletes the sorted set if it is empty then."""
     if len(words) > 3:
         raise SyntaxProblemError
     count = parse_at_least(0, words[2]) if len(words) == 3 else 1

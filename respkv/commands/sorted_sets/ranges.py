@@ -191,6 +191,7 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command("ZREMRANGEBYSCORE key min:double max:double", flags="write", group="sorted-set", since="1.2.0")
 @key_command("ZREMRANGEBYRANK key start:integer stop:integer", flags="write", group="sorted-set", since="2.0.0")
 def zremrange(db: Keyspace, words: list[bytes]) -> bytes:
-    """Removes members in a sorted set within a range of indexes, scores or names. Deletes the sorted set if all members were removed."""
+    """Removes members in a sorted set within a range of indexes, scores or names. \
+    Deletes the sorted set if all members were removed."""
     asked = Range(words[0], words[2:])
     return remove(db, words[1], SORTED_SET, [name for _, name in asked.of(sorted_set_of(db, words[1]))])

@@ -36,7 +36,8 @@ _CLAIM_OPTIONS: Final[Parsers] = {b"FORCE": None, b"JUSTID": None, b"LASTID": pa
     for name in ("IDLE", "TIME", "RETRYCOUNT")
 }
 _NO_KEY: Final = (
-    "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to create an "
+    "The XGROUP subcommand requires the key to exist. "
+    "Note that for CREATE you may want to use the MKSTREAM option to create an "
     "empty stream automatically."
 )
 
@@ -202,7 +203,8 @@ def _parse_idle(word: bytes, command: str) -> int:
     since="5.0.0",
 )
 def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
-    """Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a consumer group member."""
+    """Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a \
+    consumer group member."""
     stream = find_group(db, words[1], words[2]).stream
     idle_ms = _parse_idle(words[4], "XCLAIM")
     ids: list[bytes] = []
@@ -261,7 +263,8 @@ def _parse_count(word: bytes) -> int:
     since="6.2.0",
 )
 def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
-    """Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to as consumer group member."""
+    """Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to \
+    as consumer group member."""
     idle_ms, start = _parse_idle(words[4], "XAUTOCLAIM"), parse_range_id(words[5])
     options = parse_options(words[6:], {b"COUNT": _parse_count, b"JUSTID": None})
     count, wants_ids = options.get(b"COUNT", 100), b"JUSTID" in options

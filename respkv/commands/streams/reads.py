@@ -194,7 +194,8 @@ _reading = partial(
 
 @_reading(f"XREAD {_COUNT_AND_BLOCK} STREAMS (key ... id ...)", flags="readonly blocking")
 def xread(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns messages from multiple streams with IDs greater than the ones requested. Blocks until a message is available otherwise."""
+    """Returns messages from multiple streams with IDs greater than the ones requested. \
+    Blocks until a message is available otherwise."""
     reading = parse_reading(words)
     starts = [_start(db, key, word) for key, word in reading.streams]
     found: list[tuple[bytes, bytes]] = []
@@ -237,7 +238,8 @@ def encode_streams(found: list[tuple[bytes, bytes]], resp: int) -> bytes:
     f"XREADGROUP GROUP (group consumer) {_COUNT_AND_BLOCK} [NOACK] STREAMS (key ... id ...)", flags="write blocking"
 )
 def xreadgroup(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns new or historical messages from a stream for a consumer in a group. Blocks until a message is available otherwise."""
+    """Returns new or historical messages from a stream for a consumer in a group. \
+    Blocks until a message is available otherwise."""
     reading = parse_reading(words)
     name = reading.group or b""
     for key, word in reading.streams:
@@ -284,7 +286,8 @@ def check_start_in_group(word: bytes) -> None:
     """Raise an error if XREADGROUP cannot read a stream after this ID."""
     if word == b"$":
         raise ClientError(
-            "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by specifying a "
+            "The $ ID is meaningless in the context of XREADGROUP: you want to read the "
+            "history of this consumer by specifying a "
             "proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
         )
     if word != b">":

@@ -19,7 +19,10 @@ from respkv.resp.writer import EMPTY_BULK, OK, ONE, ZERO, bulk, bulks, integer
 from respkv.transport.steps import Read, Steps, Write
 from respkv.versions.records import FOREVER, STRING, is_visible
 
-_EXPIRY = "EX seconds:integer | PX milliseconds:integer | EXAT unix-time-seconds:unix-time | PXAT unix-time-milliseconds:unix-time"
+_EXPIRY = (
+    "EX seconds:integer | PX milliseconds:integer | EXAT unix-time-seconds:unix-time "
+    "| PXAT unix-time-milliseconds:unix-time"
+)
 _READING_OPTIONS = frozenset((b"NX", b"XX", b"GET", b"KEEPTTL"))
 
 
