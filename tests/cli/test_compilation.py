@@ -22,6 +22,7 @@ def environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compilation, "HOT", (SLOTS,))
 
 
+@pytest.mark.slow
 def test_a_compiled_module_is_loaded_until_its_source_changes(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

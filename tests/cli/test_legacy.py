@@ -22,6 +22,7 @@ def test_the_delay_doubles_until_a_node_has_run_for_a_minute():
     assert delays == [1, 2, 4, 8, 16, 30, 30, 1, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.cluster
 def test_a_node_is_started_again_unless_it_was_told_to_stop(tmp_path):
     port = free_run(1)

@@ -53,6 +53,7 @@ def test_a_killed_node_is_down_within_a_second_and_a_paused_one_within_six(
     assert {target for _, _, target, _ in world.moves(MemberState.DOWN)} == {0}
 
 
+@pytest.mark.slow
 def test_the_times_are_the_same_among_thirty_two_nodes() -> None:
     world = settled(32, loss=0.05)
     world.machine(2).publish("keys", 5)
@@ -79,6 +80,7 @@ def test_a_node_that_pauses_for_two_seconds_stays_up(count: int, loss: float, di
     assert world.everybody_up()
 
 
+@pytest.mark.slow
 @PROTOCOLS
 @pytest.mark.parametrize(("count", "seconds"), [(2, 0.7), (3, 5.0), (5, 300.0), (10, 20.0)])
 def test_a_node_that_was_paused_declares_nobody_down_when_it_continues(

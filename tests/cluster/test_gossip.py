@@ -124,6 +124,7 @@ def test_short_pauses_losses_and_broken_links_take_nobody_down(seed: int, faults
 great_faults = st.tuples(st.sampled_from(["kill", "stop", "cut", "heal"]), st.integers(0, 4))
 
 
+@pytest.mark.slow
 @given(seed=st.integers(0, 2**32), faults=st.lists(great_faults, max_size=8))
 @settings(max_examples=25)
 def test_all_nodes_find_each_other_again_after_any_faults(seed: int, faults: list[tuple[str, int]]) -> None:
@@ -390,6 +391,7 @@ messages = st.one_of(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from([PEER, OTHER]), messages), max_size=6))
 @settings(max_examples=50)
 def test_false_claims_change_nothing_about_this_node(conversation: list[tuple[str, tuple[object, ...]]]) -> None:

@@ -71,6 +71,7 @@ reads = forms(
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @given(commands=sequences(*writes, *reads), resp=st.sampled_from([2, 3]))
 @settings(max_examples=60)
@@ -78,6 +79,7 @@ def test_bits_are_those_of_redis(stock: Path, commands: list[Command], resp: int
     compare(stock, [NOT_A_STRING, *commands], resp=resp)
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @pytest.mark.parametrize("unit", [[], [b"BYTE"], [b"BIT"], [b"x"]])
 def test_all_ranges_of_bits_are_those_of_redis(stock: Path, unit: list[bytes]) -> None:

@@ -109,6 +109,7 @@ REFUSED: dict[str, list[str | bytes | int]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_a_command_that_multiplies_a_value_is_refused_and_changes_nothing(nodes: int) -> None:
     client = filled(nodes)
@@ -156,6 +157,7 @@ def test_values_of_other_nodes_are_gathered_up_to_the_limit() -> None:
 WRITES = ["SETRANGE {k}new%d 50000 x", "COPY {k}s {k}new%d", "COPY {k}h {k}new%d", "SORT {k}long ALPHA STORE {k}new%d"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("write", WRITES)
 def test_a_script_or_transaction_that_writes_too_much_is_undone(nodes: int, write: str) -> None:

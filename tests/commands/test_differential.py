@@ -223,6 +223,7 @@ def is_comparable(command: Command) -> bool:
     return command[0].upper() not in {b"CLIENT", b"SELECT"} or len(command) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("nodes", [1, 3])
 @given(packets=packets, coolings=st.lists(st.booleans(), min_size=12, max_size=12))
 @settings(
@@ -244,6 +245,7 @@ def test_keys_on_disk_behave_as_in_redis(
             assert differences(sent, ours.ask(*sent), theirs.ask(*sent)) == []
 
 
+@pytest.mark.slow
 @given(packets=packets, protocol=st.sampled_from([2, 3]), index=st.integers(0, 4))
 @settings(
     max_examples=150, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow]

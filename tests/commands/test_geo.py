@@ -75,6 +75,7 @@ def start() -> list[Command]:
     return [[b"SET", b"string", b"x"], [b"GEOADD", b"a", *itertools.chain(*near, *far)]]
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @given(commands=sequences(*places, *searches), resp=st.sampled_from([2, 3]))
 @settings(max_examples=60)

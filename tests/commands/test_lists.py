@@ -48,6 +48,7 @@ reads = forms(
 )  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @given(commands=st.lists(st.one_of(*writes, *reads, st.just(END_TURN)), max_size=40), resp=st.sampled_from([2, 3]))
 @settings(max_examples=500)

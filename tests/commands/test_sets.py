@@ -80,6 +80,7 @@ def filled(count: int) -> Leader:
     return leader
 
 
+@pytest.mark.slow
 def test_spop_takes_constant_time() -> None:
     leader = filled(300_000)
     leader("SPOP", "s")
@@ -117,6 +118,7 @@ def test_a_reply_has_a_limit() -> None:
     assert leader("HRANDFIELD", "h", -2) == b"*2\r\n$5\r\nfield\r\n$5\r\nfield\r\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["SSCAN", "HSCAN", "ZSCAN"])
 def test_a_scan_finds_all_that_stays_although_the_leader_changes(name: str) -> None:
     write, remove = {"SSCAN": ("SADD", "SREM"), "HSCAN": ("HSET", "HDEL"), "ZSCAN": ("ZADD", "ZREM")}[name]

@@ -368,6 +368,7 @@ def test_expired_siblings_count_until_the_next_write() -> None:
 # --- properties
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(8))
 def test_only_values_that_were_read_are_replaced(seed: int) -> None:
     """Many clients read and write the same key through all nodes."""

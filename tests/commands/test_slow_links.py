@@ -9,6 +9,7 @@ from tests.support.harness import World
 TRIES = range(8)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", TRIES)
 @pytest.mark.parametrize(
     ("last", "left"), [("SET k2 v2", b"v2"), ("SET k2 6", b"6"), ("INCR k2", b"6"), ("DEL k2", None)]

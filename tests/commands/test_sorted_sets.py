@@ -94,6 +94,7 @@ START = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @given(commands=sequences(*writes, *reads), resp=st.sampled_from([2, 3]))
 @settings(max_examples=60)

@@ -80,6 +80,7 @@ def stock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield path
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @given(commands=sequences(*writes, *reads), resp=st.sampled_from([2, 3]))
 @settings(max_examples=80)
@@ -139,6 +140,7 @@ group_reads = forms(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-server")
 @given(commands=sequences(*group_writes, *group_reads), resp=st.sampled_from([2, 3]))
 @settings(max_examples=80)

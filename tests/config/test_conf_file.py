@@ -306,6 +306,7 @@ def comments_in(text: str) -> list[str]:
     return [line for line in text.split("\n") if line.startswith("#") and line != GENERATED]
 
 
+@pytest.mark.slow
 @given(changed_settings(), changed_settings(), st.booleans())
 def test_the_new_file_gives_the_same_settings_and_keeps_its_comments(
     before: Settings,

@@ -74,6 +74,7 @@ def regression(reads: list[Get]) -> tuple[Get, Get] | None:
     return None
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(steps=STEPS, quorum=st.sampled_from([(3, 3, 2, 2), (3, 3, 2, 1), (5, 5, 3, 3), (5, 5, 4, 2), (4, 3, 2, 3)]))
 def test_reads_never_go_back(steps: list[tuple[str, int]], quorum: tuple[int, int, int, int]) -> None:

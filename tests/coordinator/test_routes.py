@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import itertools
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -120,6 +121,7 @@ def content(table: RouteTable) -> list[object]:
 FIELDS = ["usable", "rebuilding", "stale", "forgotten", "hint_holders"]
 
 
+@pytest.mark.slow
 @given(views(), st.lists(st.tuples(st.sampled_from(FIELDS), views()), min_size=1, max_size=4), st.booleans())
 def test_a_table_that_keeps_former_routes_equals_a_new_one(
     view: View,

@@ -76,6 +76,7 @@ class History:
         self.read(0, count=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("readers", [1, 3])
 def test_a_group_gets_every_entry(monkeypatch: pytest.MonkeyPatch, readers: int) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)

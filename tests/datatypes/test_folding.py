@@ -41,6 +41,7 @@ def test_a_deleted_number_does_not_return_in_any_order(kind: int, *, knows_fold:
     assert numbers(merge(the_fold, merge(before, deletion))) == {}
 
 
+@pytest.mark.slow
 @KINDS
 def test_histories_with_and_without_folds_look_the_same(kind: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 2)

@@ -56,6 +56,7 @@ def test_a_late_delta_is_news() -> None:
     assert not any(each.context.is_news_for(first.context) for each in (late, last, leader))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", range(0, 1000, 500))
 def test_copies_agree_after_any_history(start: int) -> None:
     for seed in range(start, start + 500):

@@ -107,6 +107,7 @@ def elements_of(record: bytes) -> bytes:
     return record[context_end(record) :] if record[16:17] == bytes((COLLECTION,)) else b""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(200))
 def test_replicas_merge_deltas_into_packed_elements(seed: int) -> None:
     rng, sending = random.Random(seed), random.Random(seed)

@@ -256,6 +256,7 @@ def test_a_wait_goes_to_the_next_leader_if_the_link_breaks_before_it_is_sent() -
     assert client.take() == bulks("q", "1")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("apart_s", [0.0, 0.05])
 def test_a_wait_keeps_its_place_while_it_is_renewed(apart_s: float) -> None:
     """An element that arrived during the round trip went to a later client. Earlier tests pushed at other moments."""
@@ -291,6 +292,7 @@ def test_the_place_of_a_wait_that_does_not_come_back_is_given_up() -> None:
     assert [second.take(), late.take()] == [bulks("q", "1"), bulks("q", "2")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["BLMPOP 0 1 q RIGHT COUNT 2", "BLMPOP 0 2 p q RIGHT COUNT 2"])
 def test_an_element_that_was_taken_for_a_client_that_is_gone_returns(command: str) -> None:
     for seed in range(20):

@@ -44,6 +44,7 @@ def world() -> World:
     return World(3)
 
 
+@pytest.mark.slow
 @given(
     lines=st.lists(st.one_of(*commands), min_size=20, max_size=40),
     seed=st.integers(0, 100),
@@ -73,6 +74,7 @@ def test_replies_do_not_depend_on_the_leaders_of_the_keys(
         assert clients[0].ask([b"PTTL", name]).startswith(b":-") == (alone.keys.expire_at_ms(name) is None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_moving_elements_loses_and_repeats_none(seed: int) -> None:
     """Clients move elements between the same keys in both directions, while others take some."""

@@ -16,6 +16,7 @@ from tests.support.slow_scripts import with_slow_scripts
 RELAXED = settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 
 
+@pytest.mark.slow
 @RELAXED
 @given(data=st.data(), nodes=st.sampled_from([2, 3, 5]), seed=st.integers(0, 2**32))
 def test_replies_are_those_of_a_model(data: st.DataObject, nodes: int, seed: int) -> None:
@@ -88,6 +89,7 @@ EXCLUSIVE = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lines", EXCLUSIVE)
 @pytest.mark.parametrize("seed", range(4))
 def test_only_one_of_several_writes_if_absent_succeeds(lines: list[str], seed: int) -> None:
@@ -115,6 +117,7 @@ def test_thousands_of_commands_may_wait_for_one_key() -> None:
     assert replies.count(b":0\r\n") == 2999
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_acknowledged_increments_survive_the_death_of_the_leader(seed: int) -> None:
     world = World(5, seed=seed)

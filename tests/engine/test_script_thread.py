@@ -117,6 +117,7 @@ def lines_about(world: World, name: str) -> list[str]:
     return [text for _, text in world.events if text.startswith(name)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ENDLESS_CALLS)
 @pytest.mark.parametrize("leaving", [turns.CLIENT_CLOSED, turns.CLIENT_ENDED])
 def test_a_script_whose_client_has_left_is_ended_after_a_minute(kind: str, leaving: int) -> None:

@@ -182,6 +182,7 @@ def test_exec_does_nothing_if_a_watched_key_has_changed(policy: str) -> None:
     assert client.ask("MULTI", "SET a 2", "EXEC").endswith(b"*1\r\n+OK\r\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_only_one_of_several_transactions_that_have_read_the_same_succeeds(seed: int) -> None:
     """Clients of all nodes increment a number at the same time, again and again."""

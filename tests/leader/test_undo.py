@@ -37,6 +37,7 @@ def state(leader: Leader) -> object:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cells_max", [4, 256])
 @given(rounds=st.lists(st.tuples(sequences, sequences, st.booleans()), min_size=4, max_size=8))
 @settings(max_examples=100, deadline=None)

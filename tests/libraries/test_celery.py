@@ -15,7 +15,7 @@ from celery import chord, group
 from tools.cluster.harness import HOST, Cluster, wait_until
 from tools.faults import celery_shop
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 THREADS = 4
 

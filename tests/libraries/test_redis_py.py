@@ -11,7 +11,7 @@ import pytest
 import redis
 import redis.asyncio
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def test_a_lock_excludes_threads_on_all_nodes(urls: list[str]) -> None:

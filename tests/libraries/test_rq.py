@@ -17,7 +17,7 @@ import rq
 
 from tools.cluster.harness import HOST, Cluster, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 @contextmanager

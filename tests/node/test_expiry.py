@@ -85,6 +85,7 @@ def expired_events(listener: Connection) -> list[bytes]:
     return re.findall(rb"expired\r\n\$\d+\r\n(\w+)\r\n", listener.take())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_cold", [False, True])
 def test_events_come_on_time_beside_many_keys_that_expire_later(*, is_cold: bool) -> None:
     world = World(1, notify_keyspace_events="Ex")

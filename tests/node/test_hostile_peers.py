@@ -167,6 +167,7 @@ COMMANDS = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=15, deadline=None)
 @given(st.integers(0, 2**32))
 def test_damaged_messages_of_a_peer_do_not_stop_a_node(seed: int) -> None:

@@ -50,6 +50,7 @@ def test_long_answers_are_sent_in_parts() -> None:
     assert world.longest <= MESSAGE_BYTES_MAX + 2 * MB
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_replica", [False, True])
 def test_long_reads_are_sent_in_parts(*, is_replica: bool) -> None:
     world = Links(5, proto_max_bulk_len="1mb", read_quorum="all")
@@ -90,6 +91,7 @@ def test_long_writes_are_sent_in_parts() -> None:
     assert world.longest <= MESSAGE_BYTES_MAX + 2 * MB
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quorum", ["1", "2"])
 def test_long_records_of_many_commands_are_sent_in_parts(quorum: str) -> None:
     """A short command can write a long record.

@@ -48,6 +48,7 @@ def read_all(reader: Connection, size: int) -> bytes:
     return bytes(received)
 
 
+@pytest.mark.slow
 def test_node_without_copies_reads_few_long_values_ahead() -> None:
     # It learns from the replicas that the values are long. The clients have read short ones before, so many of their
     # GETs begin at once.

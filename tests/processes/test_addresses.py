@@ -59,6 +59,7 @@ def two_machines(folder: Path) -> None:
             assert len(cluster[1].ring().members) == 2
 
 
+@pytest.mark.slow
 @needs_namespace
 def test_nodes_with_a_loopback_address_first_form_a_cluster_and_one_with_no_other_stays_out(tmp_path: Path) -> None:
     run_in_namespace(two_machines, tmp_path)

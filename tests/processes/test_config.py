@@ -18,6 +18,7 @@ def values_of(node: NodeProcess, *names: str) -> list[str]:
     return [found[name.encode()].decode() for name in names]
 
 
+@pytest.mark.slow
 def test_quorums_change_under_load_and_no_write_fails(cluster: Cluster) -> None:
     with Load(cluster.nodes, name="tuned") as load:
         load.wait_more(100)

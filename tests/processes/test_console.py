@@ -49,6 +49,7 @@ def console(port: int) -> Iterator[str]:
             process.kill()
 
 
+@pytest.mark.slow
 def test_the_page_shows_the_cluster_to_those_who_have_the_address(cluster: Cluster) -> None:
     key = '<img src="x">'
     assert cluster[0].ask("SET", key, "v") == b"OK"
@@ -76,6 +77,7 @@ def test_the_page_shows_the_cluster_to_those_who_have_the_address(cluster: Clust
         assert cluster[1].ask("CONFIG", "GET", "read-quorum") == [b"read-quorum", b"all"]
 
 
+@pytest.mark.slow
 @pytest.mark.stock("chromium")
 def test_a_node_is_killed_and_started_and_the_network_cut_from_the_page(tmp_path: Path) -> None:
     first = free_run(3)

@@ -95,6 +95,7 @@ def narrow_limits(cluster: Cluster) -> Iterator[None]:
         assert node.ask("CONFIG", "SET", *(word for pair in wide.items() for word in pair)) == b"OK"
 
 
+@pytest.mark.slow
 def test_clients_that_read_nothing_use_little_memory(cluster: Cluster) -> None:
     """Together they request 6 GB."""
     assert cluster[0].ask("SET", "h:big", "x" * MB) == b"OK"

@@ -36,6 +36,7 @@ def restarted_elsewhere(cluster: Cluster, node: NodeProcess, *, folder: Path) ->
     return moved
 
 
+@pytest.mark.slow
 def test_a_new_node_can_use_the_former_address_of_another_one(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=3) as cluster:
         first, its_id = cluster[0], cluster[0].id.encode()
@@ -52,6 +53,7 @@ def test_a_new_node_can_use_the_former_address_of_another_one(tmp_path: Path) ->
         assert first.ask("GET", "key") == b"v"
 
 
+@pytest.mark.slow
 def test_empty_disks_take_new_ids_and_found_no_second_cluster(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=3) as cluster:
         with cluster[0].connect() as wire:

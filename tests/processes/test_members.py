@@ -49,6 +49,7 @@ def standings(cluster: Cluster) -> list[str]:
     return [] if is_moving else sorted(node["standing"] for node in seen["nodes"])
 
 
+@pytest.mark.slow
 def test_a_lone_node_is_added_and_removed(cluster: Cluster, lone: NodeProcess) -> None:
     with cluster[0].connect() as wire:
         assert set(wire.ask_all([("SET", key, "theirs") for key in KEYS])) == {b"OK"}

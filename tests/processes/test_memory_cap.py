@@ -30,6 +30,7 @@ REFUSED: list[list[Word]] = [
 ]
 
 
+@pytest.mark.slow
 def test_nodes_refuse_what_does_not_fit(tmp_path: Path) -> None:
     """One of the two nodes holds the keys, and the other one has to fetch them."""
     with running_cluster(

@@ -26,6 +26,7 @@ def hints_held(cluster: Cluster) -> int:
     return sum(int(node.info("hints")["respkv_hints_held"]) for node in cluster.running)
 
 
+@pytest.mark.slow
 def test_with_a_sloppy_quorum_no_write_fails_while_two_nodes_are_down(cluster: Cluster) -> None:
     *living, first, second = cluster.nodes
     with Load(living, name="sloppy") as load:
@@ -104,6 +105,7 @@ def test_no_acknowledged_increment_is_lost_when_the_leader_of_its_key_dies(clust
         assert outcomes["acknowledged"] <= int(node.ask("GET", COUNTER)) <= outcomes["acknowledged"] + unknown, outcomes
 
 
+@pytest.mark.slow
 def test_a_strict_quorum_refuses_only_keys_with_too_few_primaries(cluster: Cluster) -> None:
     assert cluster[0].ask("CONFIG", "SET", "sloppy-quorum", "no", "write-quorum", "all") == b"OK"
     with cluster[0].connect() as wire:
@@ -149,6 +151,7 @@ def let_time_pass(seconds: float) -> None:
     wait_until("time passes", lambda: time.monotonic() >= end, within_s=2 * seconds)
 
 
+@pytest.mark.slow
 def test_a_paused_node_delays_no_client_and_declares_nobody_down(cluster: Cluster) -> None:
     *others, paused = cluster.nodes
     before = {node.name: int(node.info("ring")["respkv_downs"]) for node in cluster.nodes}

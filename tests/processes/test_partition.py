@@ -211,6 +211,7 @@ def healed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Healed]:
         yield Healed(cluster, sides, deleted, tags)
 
 
+@pytest.mark.slow
 def test_with_siblings_no_acknowledged_write_is_lost_in_a_partition(healed: Healed) -> None:
     cluster, sides, deleted = healed.cluster, healed.sides, healed.deleted
     assert sum(len(words) for side in sides for words in side.added.values()) > len(KEYS) * ROUNDS
@@ -225,6 +226,7 @@ def test_with_siblings_no_acknowledged_write_is_lost_in_a_partition(healed: Heal
     resolve_all(cluster)
 
 
+@pytest.mark.slow
 def test_all_types_are_merged_as_documented(healed: Healed) -> None:
     for tag in healed.tags:
         keys = [b"%b{%b}" % (kind, tag) for kind in TYPES]

@@ -42,6 +42,7 @@ def three(three_of_the_module: Cluster) -> Cluster:
     return three_of_the_module
 
 
+@pytest.mark.slow
 def test_all_nodes_killed_at_once_lose_no_acknowledged_write(five: Cluster) -> None:
     with Load(five.nodes, writers_count=5, name="killed", value_bytes=BIG_VALUE, pause_s=0.0) as load:
         load.wait_more(1500)
@@ -83,6 +84,7 @@ def spoil_tail(node: NodeProcess, how: str, rng: random.Random) -> None:
     path.write_bytes(content[:offset] + tail)
 
 
+@pytest.mark.slow
 def test_a_torn_log_loses_nothing_that_was_synced(three: Cluster) -> None:
     rng = random.Random(7)
     with Load(three.nodes, name="torn", value_bytes=200, pause_s=0.0) as load:
@@ -105,6 +107,7 @@ def spoil(path: Path, offset: int, count: int = 50) -> None:
     path.write_bytes(content)
 
 
+@pytest.mark.slow
 def test_a_node_with_a_damaged_log_counts_only_after_it_was_repaired(three: Cluster) -> None:
     damaged, other, third = three.nodes
     with Load(three.nodes, name="damage", value_bytes=200) as load:
@@ -154,6 +157,7 @@ def test_a_node_with_a_damaged_log_counts_only_after_it_was_repaired(three: Clus
     assert damaged.info("respkv")["respkv_damages"] == "0"
 
 
+@pytest.mark.slow
 def test_a_node_with_a_damaged_table_copies_what_it_lost(five: Cluster) -> None:
     five.start()
     with Load(five.nodes[:4], name="table", value_bytes=BIG_VALUE, pause_s=0.0) as load:

@@ -63,6 +63,7 @@ def test_only_a_node_that_serves_passes_the_probe(tmp_path: Path, capsys: pytest
         assert "respkv.conf" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_the_exporter_waits_for_the_nodes_and_serves_only_their_figures(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=1, directives=write_files(tmp_path), start=False) as cluster:
         node = cluster[0]

@@ -62,6 +62,7 @@ def test_cluster_mode_is_never_redirected(node: NodeProcess) -> None:
     assert cli(node, "-c", stdin=b"".join(b"DEL moved:%d\n" % index for index in range(50))).split() == ["1"] * 50
 
 
+@pytest.mark.slow
 def test_pipe(node: NodeProcess) -> None:
     commands = b"".join(packed("SET", f"piped:{index}", index) for index in range(5000))
     output = cli(node, "--pipe", stdin=commands)
@@ -71,12 +72,14 @@ def test_pipe(node: NodeProcess) -> None:
     assert "errors: 0, replies: 5000" in output
 
 
+@pytest.mark.slow
 def test_scan(node: NodeProcess) -> None:
     found = cli(node, "--scan", "--pattern", "key:*").split()
     assert sorted(found) == sorted(f"key:{index}" for index in range(KEYS_COUNT))
     assert sorted(cli(node, "--scan", "--pattern", "key:11?").split()) == [f"key:11{digit}" for digit in range(10)]
 
 
+@pytest.mark.slow
 def test_bigkeys_and_memkeys(node: NodeProcess) -> None:
     output = cli(node, "--bigkeys")
     assert f"Sampled {KEYS_COUNT} keys in the keyspace!" in output
@@ -205,6 +208,7 @@ BENCHMARKS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("index", "arguments"), [(3, "-n 500 -P 16 -r 100000 -3"), (0, "-n 500 -P 16 --cluster")])
 def test_redis_benchmark(filled: Cluster, index: int, arguments: str) -> None:
     command = ["redis-benchmark", "-p", str(filled[index].port), "-d", "64", "--csv", "-c", "20", *arguments.split()]

@@ -111,6 +111,7 @@ def test_scripts_and_functions(client: Any) -> None:
         assert pipe.execute() == [b"OK", 2]
 
 
+@pytest.mark.slow
 def test_a_dead_node_stops_no_client(cluster: Cluster, client: Any) -> None:
     write_all(client, "before")
     dead = cluster[1]

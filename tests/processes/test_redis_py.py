@@ -96,6 +96,7 @@ def test_asyncio(cluster: Cluster) -> None:
     assert cluster[0].ask("GET", "asyncio") == b"500"
 
 
+@pytest.mark.slow
 def test_big_values_and_long_pipelines(cluster: Cluster) -> None:
     # redis-py sends the whole pipeline before it reads the first reply.
     value = bytes(range(256)) * 4

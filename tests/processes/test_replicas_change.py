@@ -46,6 +46,7 @@ def check_copies(cluster: Cluster, load: Load, n: int) -> None:
         )
 
 
+@pytest.mark.slow
 def test_n_changes_while_clients_write(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=4, directives=["--replication-factor", "1"]) as cluster:
         with Load(cluster.nodes, writers_count=3) as load:
@@ -60,6 +61,7 @@ def test_n_changes_while_clients_write(tmp_path: Path) -> None:
         check_copies(cluster, load, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.stock("redis-benchmark")
 def test_redis_benchmark_sees_no_error_while_n_grows(tmp_path: Path) -> None:
     """It would end at the first error."""
@@ -101,6 +103,7 @@ def test_redis_benchmark_sees_no_error_while_n_grows(tmp_path: Path) -> None:
         assert cluster[0].info("stats")["total_error_replies"] == "0"
 
 
+@pytest.mark.slow
 def test_a_node_that_was_down_for_too_long_is_rebuilt_without_its_old_data(tmp_path: Path) -> None:
     with running_cluster(tmp_path, count=4, directives=["--max-downtime", "3"]) as cluster:
         victim, others = cluster[1], [cluster[0], *cluster.nodes[2:]]

@@ -21,6 +21,7 @@ def shut_down(node):
         assert wire.bytes_until_close() == b""
 
 
+@pytest.mark.slow
 def test_no_command_fails_while_nodes_restart_one_at_a_time(tmp_path):
     with running_cluster(tmp_path, count=3, directives=PATIENT) as cluster:
         first, second, third = cluster.nodes

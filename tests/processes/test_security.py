@@ -128,6 +128,7 @@ def test_invalid_frames_from_a_member_close_only_its_link(cluster: Cluster, pack
     assert {each.ask("SET", "k", "x") for each in cluster.nodes} == {b"OK"}
 
 
+@pytest.mark.slow
 def test_silent_strangers_are_closed_and_block_no_node(cluster: Cluster) -> None:
     node = cluster[0]
     before = turned_away_count(node)

@@ -48,6 +48,7 @@ def values(cluster: Cluster, indices: list[int], *, node: int = 0) -> list[objec
         return wire.ask_all([("GET", key(index)) for index in indices])
 
 
+@pytest.mark.slow
 def test_memory_is_bounded_and_every_key_is_readable(cluster: Cluster) -> None:
     def most_have_left(node: NodeProcess) -> bool:
         return int(node.info()["respkv_records_dropped_from_memory"]) > KEYS_COUNT // 4

@@ -221,6 +221,7 @@ def test_certificates_are_read_again(secure: Cluster, authority: Authority) -> N
     assert "passphrase" not in f"{shown}{refusal}{node.log()}".replace("tls-key-file-pass", "")
 
 
+@pytest.mark.slow
 def test_silent_connections_keep_nobody_out(secure: Cluster, authority: Authority) -> None:
     node, context = secure[1], authority.context("client")
     incoming, hello = ssl.MemoryBIO(), ssl.MemoryBIO()

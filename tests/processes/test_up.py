@@ -48,6 +48,7 @@ def respkv(*arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
+@pytest.mark.slow
 def test_a_node_dies_and_is_started_by_hand(tmp_path: Path) -> None:
     folder, first = tmp_path / "data", free_run(3)
     with supervised(folder, "--nodes", "3", "--port", str(first)) as up:
@@ -108,6 +109,7 @@ def started_again(line: Sequence[str]) -> Iterator[None]:
         process.wait()
 
 
+@pytest.mark.slow
 def test_a_cluster_is_started_again_with_its_data_and_one_more_node(tmp_path: Path) -> None:
     folder, first = tmp_path / "data", free_run(4)
     with supervised(folder, "--nodes", "3", "--port", str(first), "--maxmemory", "50mb") as up:

@@ -91,6 +91,7 @@ class Work:
         return set().union(*[producer.pushed[queue] for producer in self.producers.clients])
 
 
+@pytest.mark.slow
 def test_no_job_that_is_moved_is_lost_when_nodes_die(cluster: Cluster) -> None:
     work = Work(cluster, "rough")
     with work.producers, work.poppers, work.movers:

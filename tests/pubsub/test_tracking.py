@@ -78,6 +78,7 @@ class Cache:
                 self.replies[self._asked.popleft()] = reply
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quorum", ["1", "2"])
 def test_no_cached_value_stays_outdated(quorum: str) -> None:
     for seed in range(10):

@@ -103,6 +103,7 @@ class Replica:
                 found = {"b": answer if answer.startswith(b"-") else step.decode(answer)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", range(0, 240, 40))
 def test_both_have_what_either_had(start: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", 4)

@@ -67,6 +67,7 @@ def check(world: World, n: int, count: int) -> None:
         assert node.coordinator.quorum.n == n
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("before", "after"), [(1, 3), (3, 5), (5, 2), (2, 1), (1, 5)])
 def test_copies_and_tombstones_move_to_the_new_replicas(before: int, after: int) -> None:
     world = World(5, replication_factor=str(before))
@@ -183,6 +184,7 @@ def test_hints_of_a_node_that_has_left_do_not_circle_while_all_replicas_are_away
     assert list(leaver.hints.rows) == [world.nodes[0].me]
 
 
+@pytest.mark.slow
 def test_dead_nodes_can_leave_although_they_are_most_replicas_of_some_keys() -> None:
     world = World(6)
     fill(world, range(60))

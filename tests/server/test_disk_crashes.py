@@ -35,6 +35,7 @@ def check(path: Path, acknowledged: dict[bytes, bytes]) -> None:
     assert {key for key, record in acknowledged.items() if records.get(key, b"") < record} == set()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("point", POINTS)
 def test_nothing_is_lost_by_dying_at(tmp_path: Path, point: str) -> None:
     """One directory, several lives: each goes on with what the one before left."""
@@ -48,6 +49,7 @@ def test_nothing_is_lost_by_dying_at(tmp_path: Path, point: str) -> None:
     assert point == "after_append" or len(acknowledged) > 50
 
 
+@pytest.mark.slow
 def test_nothing_is_lost_by_a_kill_at_any_time(tmp_path: Path) -> None:
     rng = random.Random(5)
     acknowledged: dict[bytes, bytes] = {}

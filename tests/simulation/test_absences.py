@@ -45,6 +45,7 @@ def incarnations(scene: Scene) -> list[int]:
     return [process.incarnation for process in scene.world.processes]
 
 
+@pytest.mark.slow
 def test_node_that_was_away_for_too_long_is_rebuilt_and_brings_nothing_back() -> None:
     scene = Scene(nodes=5, directives={**FIVE, "max-downtime": "30", "tombstone-grace": "5"})
     key, kept = scene.key_of(primary=4), scene.key_of(primary=0)
@@ -69,6 +70,7 @@ def test_node_that_was_away_for_too_long_is_rebuilt_and_brings_nothing_back() ->
     assert scene.differences() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("max_downtime_s", [10, 600])
 def test_nobody_copies_from_a_node_that_has_to_set_aside_its_data(max_downtime_s: int) -> None:
     scene = Scene(
@@ -143,6 +145,7 @@ def test_operator_has_a_node_rebuilt_once() -> None:
     assert scene.ask(0, command) == [b"OK"]
 
 
+@pytest.mark.slow
 def test_n_rises_and_falls_while_nodes_are_away_and_restart() -> None:
     scene = Scene(nodes=5, directives={"replication-factor": "1", "sloppy-quorum": "no"})
     written: dict[str, bytes] = {}
@@ -196,6 +199,7 @@ def test_added_replica_that_loses_its_data_copies_it_again_before_it_counts() ->
     assert [key for key in held if not node.store.get(key.encode())] == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stage", [COPY, BOTH])
 def test_node_that_loses_all_data_while_n_falls_is_rebuilt(stage: int) -> None:
     scene = Scene(nodes=5, directives=FIVE)
@@ -255,6 +259,7 @@ def find_damage(scene: Scene, index: int, key: str) -> None:
     node.rebuild.begin("the log is damaged", is_damaged=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_copied", [False, True])
 def test_damaged_node_brings_nothing_back(*, is_copied: bool) -> None:
     """Neither by itself, nor through another node that is rebuilt at the same time."""
@@ -340,6 +345,7 @@ def test_only_one_of_two_nodes_that_operators_name_at_the_same_time_is_rebuilt()
     assert sorted(incarnations(scene)) == [1, 1, 2]
 
 
+@pytest.mark.slow
 def test_no_live_node_is_rebuilt_while_there_are_hints() -> None:
     """Two fallbacks set aside what they had acknowledged, and then so did the only replica with the write."""
     scene = Scene(nodes=5, directives={**FIVE, "sloppy-quorum": "yes", "anti-entropy-interval": "0"})
@@ -362,6 +368,7 @@ def test_no_live_node_is_rebuilt_while_there_are_hints() -> None:
     assert scene.ask(full[0].index, f"RESPKV REBUILD {fallback_peers[0].me}") == [b"OK"]
 
 
+@pytest.mark.slow
 def test_count_of_downtime_survives_restarts() -> None:
     # The count is saved once a minute.
     scene = Scene(nodes=5, directives={**FIVE, "max-downtime": "100"})
@@ -426,6 +433,7 @@ def test_one_broken_path_marks_nobody() -> None:
     scene.wait_until(lambda: marked(scene) == {scene.process(other).me})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("restarts", [False, True])
 def test_copies_of_an_overruled_change_of_n_are_deleted(*, restarts: bool) -> None:
     """They stayed for ever, and so did every tombstone of their keys."""

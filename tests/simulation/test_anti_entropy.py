@@ -182,6 +182,7 @@ def test_an_exchange_waits_for_hints_but_not_for_ever(flapping_s: float, monkeyp
 # --- requests of operators
 
 
+@pytest.mark.slow
 def test_an_operator_can_compare_a_partition_a_node_or_everything() -> None:
     scene = Scene(nodes=5, directives={**NEVER, "sloppy-quorum": "no"})
     fill(scene, 60)
@@ -327,6 +328,7 @@ def test_an_exchange_ends_when_its_link_breaks_or_the_other_node_dies(monkeypatc
     assert exchanges._exchange is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("slowness", "count"), [(100.0, 120), (1000.0, 30)], ids=["many reads", "long reads"])
 def test_an_exchange_waits_for_a_slow_disk(slowness: float, count: int) -> None:
     scene = Scene(
@@ -388,6 +390,7 @@ def test_the_trees_are_rebuilt_under_full_load(monkeypatch: pytest.MonkeyPatch) 
     scene.wait_until(lambda: node.anti_entropy.info()["tree_partitions_unread"] == 0, within_s=10.0, step_s=0.01)
 
 
+@pytest.mark.slow
 def test_nodes_under_full_load_do_not_keep_each_other_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
     def step(self: Background) -> Iterator[Rest]:
         yield Rest(self._turn.now + 0.01)
@@ -424,6 +427,7 @@ def test_a_node_asks_again_while_the_trees_of_the_other_one_are_behind(monkeypat
     assert repair(scene, 0, "STATUS")["total"]["failures"] == []
 
 
+@pytest.mark.slow
 def test_the_changes_that_wait_for_the_trees_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(anti_entropy, "CHANGES_MAX", 1000)
     node = Scene(nodes=1, directives=NEVER).node(0)

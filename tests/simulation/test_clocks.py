@@ -82,6 +82,7 @@ def test_a_node_with_a_fast_clock_drops_no_value_early(is_restarted: bool) -> No
     assert not holds_value(scene.node(1).store.get(b"b"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "hours"), [(3, 20.0), (3, 0.01), (3, -1.0), (4, 0.01), (5, -1.0)])
 def test_a_wrong_clock_does_not_stop_writes_on_other_nodes(nodes: int, hours: float) -> None:
     # With three nodes, all of them refused writes: two took the middle between their peers' clocks for the time.

@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from respkv.simulation.scenario import draw
 from respkv.simulation.verdict import play
 
@@ -20,6 +22,7 @@ print(*(play(draw(seed, forced=forced)).digest for seed, forced in {seeds}.items
 """
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_run_in_every_process() -> None:
     digests = [str(play(draw(seed, forced=forced), keep_trace=True).digest) for seed, forced in SEEDS.items()]
     environment = {**os.environ, "PYTHONHASHSEED": "77", "PYTHONPATH": str(ROOT)}

@@ -23,6 +23,7 @@ def trouble(scene: Scene) -> dict[str, int]:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("round_trip_s", "nodes"), [(0.08, 5), (0.5, 8)])
 def test_far_replicas_get_no_hints_and_are_not_suspected(round_trip_s: float, nodes: int) -> None:
     scene = apart(round_trip_s, nodes=nodes, request_timeout="3000")

@@ -74,6 +74,7 @@ def test_names_that_were_used_again_get_nothing_back(monkeypatch: pytest.MonkeyP
         assert (ttl, cast("list[object]", siblings)[1]) == (-1, [b"new"])
 
 
+@pytest.mark.slow
 def test_old_copies_are_not_read_while_they_are_handed_over() -> None:
     """Leaders ask a node that has returned for hinted writes, and it may be the fallback of a replica that is down."""
     scene = Scene(directives=QUICK_REAPING | SLOW)

@@ -102,6 +102,7 @@ def test_marks_are_removed_if_the_node_that_began_the_switch_dies():
     assert in_use(scene) == [2, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_no_node_uses_format_3_unless_all_directories_are_marked(seed):
     """A node crashes at some point of the switch, and goes back if its directory allows that."""

@@ -120,6 +120,7 @@ def stop(scene, *indices):
     return scene.world.schedule.now - started
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("nodes", "sloppy", "seed"), [(3, "yes", 1), (3, "no", 2), (5, "yes", 3), (5, "no", 4)])
 def test_no_command_fails_or_is_repeated_while_a_node_stops_and_returns(nodes, sloppy, seed):
     scene = Scene(nodes=nodes, seed=seed, directives={"sloppy-quorum": sloppy}, delay_s=(0.0005, 0.004))
@@ -159,6 +160,7 @@ def come_and_go(scene, change):
     return key
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("change", ["stops", "returns"])
 def test_pipelines_keep_their_order_and_get_each_number_once(change):
     for seed in range(2):

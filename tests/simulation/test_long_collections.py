@@ -31,6 +31,7 @@ def push_jobs(scene: Scene, index: int, key: str) -> None:
         assert scene.ask(index, f"RPUSH {key} {JOB}") == [number]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("_short_frames")
 @pytest.mark.parametrize(
     ("nodes", "directives"),
@@ -120,6 +121,7 @@ def far_behind(monkeypatch: pytest.MonkeyPatch, *, away: int, nodes: int = 3, **
     return scene, key
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("away", "nodes", "hints"), [(0, 3, "1gb"), (0, 5, "1gb"), (0, 3, "1"), (1, 3, "1gb"), (1, 3, "1")]
 )

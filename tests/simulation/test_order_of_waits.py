@@ -80,6 +80,7 @@ def last_of(reply: object) -> object:
     return last_of(reply[-1]) if isinstance(reply, list) else reply
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [11, 22, 23, 41, 45, 75, 111, 220, 228, 334, 389])
 def test_waiting_clients_are_served_in_order(seed: int) -> None:
     assert served(seed) == ELEMENTS
@@ -105,6 +106,7 @@ def test_a_leader_that_was_given_up_takes_nothing_for_the_waits_that_it_had(*, i
     assert scene.ask(0, f"RPUSH {key} 0", f"LLEN {key}") == [1, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, 14, 43])
 def test_waits_from_the_other_side_of_a_cut_are_served_in_order(seed: int) -> None:
     """Links return up to a second apart. The waits of the last node were served last, or ended with -TIMEOUT (43)."""

@@ -29,11 +29,13 @@ SEEDS_MAX = 12
 """Every change of the node changes what a seed does, so the next seeds are tried as well."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "seed"), SHOWN_BY.items())
 def test_planted_bug_is_found(name: str, seed: int) -> None:
     assert any(expose(draw(tried), name) for tried in range(seed, seed + SEEDS_MAX))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SCENES)
 def test_planted_bug_fails_its_scene(name: str) -> None:
     assert fails_its_scene(name)

@@ -5,6 +5,8 @@ Each fails with a planted bug, see `planted.SCENES`.
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.cluster.state import VOTES_FILE
 from respkv.placement.ring import BOTH
 from respkv.repair.ring_changes import ABSENCE_MAX_S
@@ -87,6 +89,7 @@ def test_fewer_replicas_do_not_mean_smaller_quorums_before_the_data_has_moved() 
     assert read(scene, 2, keys) == {b"v"}
 
 
+@pytest.mark.slow
 def test_the_replica_that_remains_is_compared_anew_before_it_is_read_alone() -> None:
     scene = Scene(directives={**NO_REPAIRS, **SLOW})
     scene.ask(0, "RESPKV REPAIR")
@@ -109,6 +112,7 @@ def test_writes_stop_counting_on_a_newcomer_that_is_away() -> None:
     write(scene, "v")
 
 
+@pytest.mark.slow
 def test_a_node_that_gets_its_partitions_back_brings_back_no_deleted_keys() -> None:
     """It deletes its old copies so slowly that the tombstones could be gone by then."""
     scene = Scene(nodes=4, directives={**NO_REPAIRS, "tombstone-grace": "1"})

@@ -63,6 +63,7 @@ def test_deleted_and_expired_keys_leave_memory_and_tables() -> None:
     assert not any(node.store.trees.corrected_total or node.anti_entropy.figures.keys_repaired for node in nodes)
 
 
+@pytest.mark.slow
 def test_tombstones_are_reaped_as_fast_as_clients_can_make_them() -> None:
     # A node reaped 1,300 keys per second at most, so a busy cache filled its memory with tombstones. Other tests delete
     # few keys.
@@ -325,6 +326,7 @@ def test_info_names_replicas_that_differ() -> None:
     assert b"respkv_reaping_waits:replicas differ\r\n" in info
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("maxmemory", ["0", "100kb"])
 def test_reaping_keeps_up_with_clients_that_find_the_node_slow(maxmemory: str) -> None:
     scene = Scene(nodes=1, directives={"tombstone-grace": "1", "maxmemory": maxmemory}, memtable_bytes=1 << 15)

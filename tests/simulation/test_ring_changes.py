@@ -23,6 +23,7 @@ def fill(scene: Scene) -> None:
     scene.wait_for_rest()
 
 
+@pytest.mark.slow
 def test_a_node_that_was_removed_while_it_was_away_returns_without_deleted_keys() -> None:
     scene = Scene(nodes=6, directives=SIX)
     fill(scene)
@@ -65,6 +66,7 @@ def test_two_operators_at_once_change_the_ring_one_after_the_other() -> None:
     assert sorted(sum(node.replica.holds) == 0 for _, node in scene.world.nodes()) == [False] * 5 + [True]
 
 
+@pytest.mark.slow
 def test_a_minority_changes_nothing_and_goes_on_serving() -> None:
     scene = Scene(nodes=5, directives={**SIX, "sloppy-quorum": "yes"})
     fill(scene)
@@ -85,6 +87,7 @@ def test_a_minority_changes_nothing_and_goes_on_serving() -> None:
     assert scene.differences() + scene.strays() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("victim", ["proposer", "newcomer"])
 def test_a_change_goes_on_when_a_node_dies_in_the_middle(victim: str) -> None:
     scene = Scene(nodes=6, newcomers=1, directives={**SIX, "handoff-rate-min": "2000", "handoff-rate-max": "2000"})
@@ -140,6 +143,7 @@ def test_of_two_nodes_a_dead_one_leaves() -> None:
     assert scene.node(older.index).cluster.ring.holders == {older.me}
 
 
+@pytest.mark.slow
 def test_clients_go_on_while_two_dead_nodes_of_five_leave() -> None:
     """The three others were no quorum of both replica sets, and nobody was left to stand in.
 
@@ -165,6 +169,7 @@ def test_clients_go_on_while_two_dead_nodes_of_five_leave() -> None:
         scene.run(10.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stage", [COPY, BOTH])
 def test_clients_go_on_if_two_of_five_nodes_die_while_all_become_replicas(stage: int) -> None:
     """New replicas neither counted nor were fallbacks. Seeds allow any request to be refused while nodes are away."""
@@ -191,6 +196,7 @@ def test_a_whole_zone_can_die() -> None:
     )
 
 
+@pytest.mark.slow
 def test_new_replicas_are_not_read_before_they_were_compared() -> None:
     slow = {"handoff-rate-min": "1024", "handoff-rate-max": "1024"}
     scene = Scene(
@@ -230,6 +236,7 @@ def test_a_node_that_cannot_be_rebuilt_can_leave() -> None:
     assert scene.differences() + scene.strays() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("full", "newcomers"), [((4,), 0), ((4,), 1), (range(5), 1)])
 def test_data_moves_away_from_nodes_whose_disks_are_nearly_full(full: Sequence[int], newcomers: int) -> None:
     """Nobody compared anything with a node that stores no writes, so the change of the ring waited for it for ever."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from respkv.scripting.machine import sha1_of
 from respkv.simulation.clients import Reader
 from tests.simulation.scene import Scene
@@ -10,6 +12,7 @@ SCRIPT = b"return redis.call('INCR', KEYS[1])"
 LIBRARY = b"#!lua name=lib\nredis.register_function('up', function(keys) return redis.call('INCR', keys[1]) end)"
 
 
+@pytest.mark.slow
 def test_nodes_know_scripts_and_functions_after_restarts_and_after_being_down() -> None:
     scene = Scene(nodes=5)
     scene.process(4).kill()

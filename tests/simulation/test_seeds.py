@@ -91,6 +91,7 @@ FOUND = [
 """Seeds that failed once, each below its cause. The cause also has a short test of its own."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", FOUND)
 def test_seed(seed: int) -> None:
     verdict = play(draw(seed))
@@ -113,6 +114,7 @@ FOUND_WITH = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "seed"), [*SEEDS_WITH, *FOUND_WITH])
 def test_seed_with_what_few_have(name: str, seed: int) -> None:
     verdict = play(draw(seed, forced=[name]))

@@ -16,6 +16,7 @@ from tests.simulation.scene import Scene, both_ways
 FIELDS = range(6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cells_max", [256, 4], ids=["small", "large"])
 def test_busy_keys_stay_short(cells_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sections, "CELLS_MAX", cells_max)
@@ -107,6 +108,7 @@ def cut_off_while_folding(scene: Scene, command: str, *, stall_ms: int = 0) -> l
     return cut
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("increment", "removal"),
     [

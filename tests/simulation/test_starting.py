@@ -14,6 +14,7 @@ from tests.simulation.scene import Scene
 STEP_S = 0.02
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", [3, 5])
 def test_a_new_cluster_refuses_no_command_while_it_starts(count: int) -> None:
     # New nodes count only when each has heard that the others are empty. Until then they refused all commands.

@@ -184,6 +184,7 @@ def test_tables_that_a_running_node_found_damaged_are_rebuilt(path: Path) -> Non
     assert (path / "tables.damaged-1").is_dir()
 
 
+@pytest.mark.slow
 def test_tables_that_a_start_finds_damaged_are_rebuilt_by_a_second_recovery(path: Path) -> None:
     node = Node(path)
     keys = [b"key:%d" % number for number in range(400)]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from xxhash import xxh64_intdigest
@@ -145,6 +146,7 @@ def test_trees_catch_up_although_there_are_always_new_changes() -> None:
     assert_right(store)
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(
     steps=st.lists(

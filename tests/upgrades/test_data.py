@@ -18,7 +18,7 @@ from tests.upgrades.releases import FORMAT_1, FORMAT_2
 from tools.cluster.harness import running_cluster, wait_until
 from tools.cluster.wire import wire_to
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 ZONES = ("a", "a", "b", "b", "c")
 

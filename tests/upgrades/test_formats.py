@@ -18,7 +18,7 @@ from tests.cli.running import respkv
 from tests.upgrades.releases import FORMAT_1, FORMAT_2
 from tools.cluster.harness import PATIENCE_S, NodeProcess, free_ports, running_cluster, wait_until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 NEWER = formats.NEWEST + 1
 REFUSAL = f"has format {NEWER}, and respkv {__version__} reads formats up to {formats.NEWEST}"

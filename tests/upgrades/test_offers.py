@@ -16,6 +16,7 @@ def git(*arguments):
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 def test_the_list_is_what_is_offered(tmp_path):
     offered = offers_of(PRESENT, tmp_path)
     assert sorted(listed() - offered) == [], (
@@ -37,6 +38,7 @@ def test_no_line_was_ever_removed():
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 @pytest.mark.parametrize("commit", [FORMAT_1, FORMAT_2])
 def test_the_list_covers_an_earlier_release(release, commit, tmp_path):
     offered = offers_of(release(commit), tmp_path)
@@ -45,6 +47,7 @@ def test_the_list_covers_an_earlier_release(release, commit, tmp_path):
 
 
 @pytest.mark.cluster
+@pytest.mark.slow
 @pytest.mark.parametrize("commit", [FORMAT_1, FORMAT_2])
 def test_the_configuration_file_of_an_earlier_release_starts_a_node(commit, tmp_path):
     if not has_commit(commit):

@@ -10,7 +10,7 @@ from tests.processes.mixed_load import PATIENT, MixedLoad
 from tests.upgrades.releases import FORMAT_2
 from tools.cluster.harness import running_cluster
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
 
 def test_only_commands_in_flight_at_a_node_of_the_earlier_release_fail_and_no_write_is_lost(tmp_path, release):
