@@ -1,15 +1,15 @@
 """Compare respkv with redis-server on this machine, with redis-benchmark.
 
     python tools/benchmark.py                 one node (N=1) and three (N=3, R=W=2): SET and GET, -P 1 and -P 16
-    python tools/benchmark.py --types         the same for INCR, MSET, commands on lists, sets, hashes and sorted sets, and a script
-    python tools/benchmark.py --large         collections with a million elements: cost of one more, memory, stalls, a restart
+    python tools/benchmark.py --types         INCR, MSET, commands on lists, sets, hashes and sorted sets, and a script
+    python tools/benchmark.py --large         a million elements in one key: cost of one more, memory, stalls, a restart
     python tools/benchmark.py --memory        resident memory of a node with a million keys, and with maxmemory 100mb
     python tools/benchmark.py --restart       how long a node with a million keys takes to serve again
     python tools/benchmark.py --stall         latency at a low fixed rate before, during and after a node is stopped
-    python tools/benchmark.py --return        latency while a node catches up that missed more than its hints hold, or lost its disk
+    python tools/benchmark.py --return        latency while a node catches up without hints, or after losing its disk
     python tools/benchmark.py --changes       latency while a cluster grows from three nodes to five, and shrinks again
     python tools/benchmark.py --publish       messages that reach 100 subscribers, through five nodes
-    python tools/benchmark.py --repair        how soon replicas with a million keys are equal again after one missed writes
+    python tools/benchmark.py --repair        how soon replicas with a million keys are equal after one missed writes
 
 Both servers use `appendfsync everysec`. A round measures redis-server and then respkv. The ratio is computed for each
 round, because the speed of a machine changes with time. Nothing else should run meanwhile.
@@ -104,14 +104,20 @@ def compare(title: str, ports: tuple[int, int], tests: Sequence[str], rounds: in
                 "high": ratios[-1],
             }
             rows.append(row)
-            figures_text = f"{row['peer']:>12,.0f}/s {row['respkv']:>12,.0f}/s {row['ratio']:7.2f}  {row['low']:.2f}-{row['high']:.2f}"
+            figures_text = (
+                f"{row['peer']:>12,.0f}/s {row['respkv']:>12,.0f}/s {row['ratio']:7.2f}  "
+                f"{row['low']:.2f}-{row['high']:.2f}"
+            )
             print(f"{row['test']:14} {figures_text}", flush=True)
     return rows
 
 
 def code() -> str:
     """Return whether nodes run compiled or interpreted code."""
-    program = "from respkv import compilation; compilation.load_compiled(); import respkv.server.main; print(compilation.describe())"
+    program = (
+        "from respkv import compilation; compilation.load_compiled(); import respkv.server.main; "
+        "print(compilation.describe())"
+    )
     return subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, cwd=TOP, check=True
     ).stdout.strip()

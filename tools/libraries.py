@@ -1,4 +1,4 @@
-"""Let Celery and BullMQ do 1,000 jobs each on five nodes, while the node that leads their queue is killed and started again.
+"""Let Celery and BullMQ do 1,000 jobs each on five nodes, while the leader of their queue is killed and restarted.
 
 python tools/libraries.py    # BullMQ needs npm
 """

@@ -197,7 +197,8 @@ def run(options: argparse.Namespace, folder: Path) -> list[str]:
     directives = ["--notify-keyspace-events", "Ex", *shlex.split(options.directives)]
     with running_cluster(folder, count=options.nodes, directives=directives) as cluster:
         print(
-            f"{options.nodes} nodes, {cluster[0].info('respkv')['respkv_code']}, on {len(os.sched_getaffinity(0))} cores",
+            f"{options.nodes} nodes, {cluster[0].info('respkv')['respkv_code']}, "
+            f"on {len(os.sched_getaffinity(0))} cores",
             flush=True,
         )
         threading.Thread(target=soak.listen, args=(cluster[0],), daemon=True).start()

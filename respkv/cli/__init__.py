@@ -1,6 +1,6 @@
 """The command line. `respkv --help` lists the commands.
 
-`entry`         the start of every process: hides passwords from `ps`, runs a node for `server`, and `app` for everything else
+`entry`         the start of every process: hides passwords from `ps`, and runs a node or `app`
 `app`           the table of commands, and the options for reaching a node
 `connection`    connects to one node and explains failures
 `status`        shows the state of the cluster
@@ -15,14 +15,14 @@
 `units`         formats bytes, counts, shares and durations
 `output`        prints lines and tables
 
-`importing`      and `backups` copy keys. Their parts:
+`importing` and `backups` copy keys. Their parts:
 `redis_masters`  finds the servers that hold all keys together, and follows slots that move
 `redis_source`   reads the keys of one server, each with its expiry
 `redis_target`   writes keys and functions into the cluster
-`redis_node`     sends groups of commands, and repeats those that were refused
+`redis_node`     sends batches of commands, and retries those that were refused
 `tally`          counts what was copied, and names what was not
 
-`up`             runs a local cluster. Its parts:
+`up` runs a local cluster. Its parts:
 `local_cluster`  manages the folder with the files of all nodes
 `processes`      starts and stops nodes
 `legacy`         decides when `--restart` starts a node again

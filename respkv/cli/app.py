@@ -189,5 +189,6 @@ def metrics(
 def version() -> None:
     """Show the versions of respkv, Python and the system."""
     print(
-        f"respkv {__version__} (Python {platform.python_version()}, {platform.system()} {platform.release()} {platform.machine()})"
+        f"respkv {__version__} (Python {platform.python_version()}, "
+        f"{platform.system()} {platform.release()} {platform.machine()})"
     )

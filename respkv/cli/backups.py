@@ -1,4 +1,4 @@
-"""`respkv backup` writes all keys of a running cluster into a file of Redis's format, and `respkv restore` reads such a file.
+"""`respkv backup` writes all keys of a running cluster into an RDB file, and `respkv restore` reads such a file.
 
 The file has values, not the versions that replicas compare. Restored keys are new writes. So they win over everything
 that nodes remember, and a node that comes back with old data cannot undo them.
@@ -17,8 +17,8 @@ import typer
 from respkv.cli.connection import Address, UnreachableError
 from respkv.cli.output import RefusedError, progress_bar
 from respkv.cli.redis_masters import Masters
-from respkv.cli.redis_node import RedisNode, grouped
-from respkv.cli.redis_source import GROUP_BYTES_MAX, Item, Large, LeftOutError
+from respkv.cli.redis_node import RedisNode, batched
+from respkv.cli.redis_source import BATCH_BYTES_MAX, Item, Large, LeftOutError
 from respkv.cli.redis_target import RAISE_LIMITS, Writer
 from respkv.cli.tally import Tally, show_keys
 from respkv.cli.units import show_bytes
@@ -76,7 +76,10 @@ def run_backup(
             replace_file(path.resolve(), files.packed_file(records()))
         except OSError as error:
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
-    warning = f"warning: {show_keys(long_keys, len(long_keys))} can only be restored after `{RAISE_LIMITS}`: too long for the default limits"
+    warning = (
+        f"warning: {show_keys(long_keys, len(long_keys))} can only be restored after `{RAISE_LIMITS}`: "
+        "too long for the default limits"
+    )
     return tally.report(f"in {path} ({show_bytes(path.stat().st_size)})", *([warning] if long_keys else []))
 
 
@@ -125,7 +128,8 @@ def run_restore(
     held_count = Masters(cluster).count()
     if held_count and not may_replace:
         raise RefusedError(
-            f"the cluster holds {held_count} keys. Keys that were deleted since the backup would return, and others would become "
+            f"the cluster holds {held_count} keys. Keys that were deleted since the backup would return, "
+            "and others would become "
             "older. `--replace` accepts that; FLUSHALL deletes everything first."
         )
     writer = Writer(cluster, tally, is_expiry_absolute=True)
@@ -135,8 +139,8 @@ def run_restore(
         with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
             file = files.File(cast("bytes", data))
             with progress_bar("restoring", total=len(data)) as show:
-                for items in grouped(
-                    _items(file.records(), writer, tally), lambda item: len(item.payload), GROUP_BYTES_MAX
+                for items in batched(
+                    _items(file.records(), writer, tally), lambda item: len(item.payload), BATCH_BYTES_MAX
                 ):
                     writer.write(_in_pieces(items, tally))
                     show(completed=file.position, said=f"{tally.count} keys")
@@ -171,7 +175,7 @@ def _items(
 def _in_pieces(items: list[Item], tally: Tally) -> Iterator[Item | Large]:
     for item in items:
         try:
-            yield _divided(item) if len(item.payload) > GROUP_BYTES_MAX else item
+            yield _divided(item) if len(item.payload) > BATCH_BYTES_MAX else item
         except MalformedDumpError:
             tally.fail(item.key, why_refused(item.payload))
         except ClientError as error:

@@ -32,7 +32,8 @@ def run_compile() -> int:
     except CompileError as error:
         raise RefusedError(f"not compiled: {error}\nNodes work without this, but more slowly.") from None
     complain(
-        f"compiled in {time.monotonic() - started:.0f} s; nodes use it from their next start on ({SWITCH}=no turns it off)"
+        f"compiled in {time.monotonic() - started:.0f} s; "
+        f"nodes use it from their next start on ({SWITCH}=no turns it off)"
     )
     return EXIT_OK
 

@@ -79,7 +79,10 @@ def _address_in(url: str, *, cluster: Address) -> Address:
         options: dict[str, Any] = parse_url(url) | {"decode_responses": False}
     except ValueError:
         # Neither the URL nor the error is shown, because both may have the password.
-        text = "this is not the URL of a Redis, such as redis://user:password@10.0.0.1:6379/0. Write / in a password as %2F, and @ as %40."
+        text = (
+            "this is not the URL of a Redis, such as redis://user:password@10.0.0.1:6379/0. "
+            "Write / in a password as %2F, and @ as %40."
+        )
         raise RefusedError(text) from None
     files = cluster.tls_files if options.get("connection_class") is redis.SSLConnection else {}
     host, port = options.get("host", LOOPBACK if "path" in options else "localhost"), options.get("port", PORT_DEFAULT)

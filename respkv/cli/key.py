@@ -53,7 +53,8 @@ def headline(whereabouts: Whereabouts) -> RenderableType:
     """Format slot, partition and preference list. `respkv status` shows the addresses of the nodes."""
     names = ", ".join(node[:ID_DIGITS_SHOWN] for node in whereabouts.preference_list)
     return Text(
-        f"{printable(whereabouts.key)}: slot {whereabouts.slot}   partition {whereabouts.partition}   preference list: {names}"
+        f"{printable(whereabouts.key)}: "
+        f"slot {whereabouts.slot}   partition {whereabouts.partition}   preference list: {names}"
     )
 
 
@@ -87,7 +88,8 @@ def absence(whereabouts: Whereabouts) -> list[RenderableType]:
 def gaps(whereabouts: Whereabouts) -> list[RenderableType]:
     """Return a sentence for each replica that lacks writes to a collection, and one that says what to do."""
     lines = [
-        f"{Address(replica.host, replica.port)} lacks writes between {show_time(replica.lacks_ms[0])} and {show_time(replica.lacks_ms[1])}."
+        f"{Address(replica.host, replica.port)} lacks writes between {show_time(replica.lacks_ms[0])} and "
+        f"{show_time(replica.lacks_ms[1])}."
         for replica in whereabouts.replicas
         if replica.lacks_ms
     ]

@@ -126,7 +126,8 @@ class LocalCluster:
         """Format 1 did not save N, so only the configuration tells the migration which nodes hold a key."""
         if wanted != held:
             raise RefusedError(
-                f"{self.folder} has format 1 with replication-factor {held}, and with another one the nodes would miss keys. "
+                f"{self.folder} has format 1 with replication-factor {held}, "
+                "and with another one the nodes would miss keys. "
                 f"Start it without that option, and then run CONFIG SET replication-factor {wanted}"
             )
 
@@ -231,7 +232,8 @@ def held_by_this_process(cluster: LocalCluster) -> Iterator[None]:
         running = [node for node in cluster.nodes if node.is_running()]
         if running:
             raise RefusedError(
-                f"nodes of {cluster.folder} run already, started by themselves; stop them first:\n{how_to_stop(running)}"
+                f"nodes of {cluster.folder} run already, started by themselves; "
+                f"stop them first:\n{how_to_stop(running)}"
             )
         for node in cluster.nodes:
             for port in (node.port, node.cluster_port):

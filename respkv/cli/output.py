@@ -97,7 +97,10 @@ def new_table(left: Iterable[str], right: Iterable[str]) -> Table:
 
 @contextmanager
 def progress_bar(title: str, *, total: int | None = None) -> Iterator[Callable[..., None]]:
-    """Show a bar on standard error, if that is a terminal. The function takes `completed`, `total`, and the text `said` behind the bar."""
+    """Show a bar on standard error, if that is a terminal.
+
+    The yielded function takes `completed`, `total`, and the text `said` behind the bar.
+    """
     columns = (TextColumn(title), BarColumn(), TextColumn("{task.fields[said]}", markup=False), TimeElapsedColumn())
     console = Console(stderr=True)
     with Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as progress:

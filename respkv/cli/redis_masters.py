@@ -57,7 +57,7 @@ class Masters:
         return sum(int(node.demand(b"DBSIZE")) for node in self.nodes)
 
     def read(self, match: str | None, tally: Tally, *, expiry: bytes) -> Iterator[list[Item | Large]]:
-        """Yield all keys in groups. If some may be missing, the tally says so afterwards."""
+        """Yield all keys in batches. If some may be missing, the tally says so afterwards."""
         for node in self.nodes:
             yield from KeyReader(node, tally, expiry=expiry).read(
                 match, self._claims[node].owned if self._claims else None
@@ -70,7 +70,10 @@ class Masters:
         if self._claims:
             self._check_slots(tally)
         elif self._is_divided:
-            advice = "Give it +cluster|slots and +cluster|nodes; on respkv with `scan-scope cluster`, +command|info is enough"
+            advice = (
+                "Give it +cluster|slots and +cluster|nodes; on respkv with `scan-scope cluster`, "
+                "+command|info is enough"
+            )
             tally.fail_in_part(b"keys of other nodes, if any", f"the user may not ask where they are. {advice}")
 
     def _check_slots(self, tally: Tally) -> None:

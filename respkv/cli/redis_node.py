@@ -1,4 +1,4 @@
-"""Sends groups of commands to a Redis or a node of respkv, and repeats those that a cluster has refused for the moment."""
+"""Sends batches of commands to a Redis or a node of respkv, and retries those that a cluster refuses for now."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from respkv.cli.connection import Address, connect, explained
 
 REPLY_TIMEOUT_S: Final = 60.0
 COUNT_MAX: Final = 1000
-"""The most elements in a piece, and the most keys in a group."""
+"""The most elements in a piece, and the most keys in a batch."""
 REPEATS_MAX: Final = 20
 REPEAT_DELAY_MAX_S: Final = 2.0
 REPEATED: Final = ("BUSY", "NOQUORUM", "TIMEOUT")
@@ -23,18 +23,18 @@ Command = Sequence[bytes | int]
 T = TypeVar("T")
 
 
-def grouped(things: Iterable[T], size_of: Callable[[T], int], bytes_max: int) -> Iterator[list[T]]:
-    """Divide keys or elements into groups for one round trip each."""
-    group: list[T] = []
-    group_bytes = 0
+def batched(things: Iterable[T], size_of: Callable[[T], int], bytes_max: int) -> Iterator[list[T]]:
+    """Divide keys or elements into batches for one round trip each."""
+    batch: list[T] = []
+    batch_bytes = 0
     for thing in things:
-        group.append(thing)
-        group_bytes += size_of(thing)
-        if group_bytes > bytes_max or len(group) >= COUNT_MAX:
-            yield group
-            group, group_bytes = [], 0
-    if group:
-        yield group
+        batch.append(thing)
+        batch_bytes += size_of(thing)
+        if batch_bytes > bytes_max or len(batch) >= COUNT_MAX:
+            yield batch
+            batch, batch_bytes = [], 0
+    if batch:
+        yield batch
 
 
 def is_unknown(reply: Any) -> bool:
@@ -60,7 +60,7 @@ class RedisNode:
         self._is_asking = is_asking
         self._is_refusing = False
         """Whether the last request stayed refused. Then the next is not repeated, or an outage would cost half a minute
-        per group."""
+        per batch."""
 
     def ask(self, *commands: Command, together: int = 1) -> list[Any]:
         """Run commands in one round trip, and return replies and errors.

@@ -1,6 +1,6 @@
 """Reads the keys of one server: a Redis, or a node of respkv.
 
-Values travel in groups, with DUMP. Large collections travel in pieces, because such long commands would hold up both
+Values travel in batches, with DUMP. Large collections travel in pieces, because such long commands would hold up both
 sides. Only a list that changes meanwhile is read at once.
 
 Rule: A value and its expiry belong to the same moment. A lock that is taken between two commands would otherwise never
@@ -18,7 +18,7 @@ import redis
 from redis.exceptions import AskError
 
 from respkv.cli.connection import UnreachableError
-from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode, grouped, is_unknown
+from respkv.cli.redis_node import COUNT_MAX, Command, RedisNode, batched, is_unknown
 from respkv.cli.tally import Tally
 from respkv.config.quoting import printable
 from respkv.datatypes.rdb.values import FIELDS_EXPIRE
@@ -30,8 +30,8 @@ SCAN_COUNT: Final = 500
 UNKNOWN_BYTES: Final = 256 << 10
 """The assumed size of a value if the server has no MEMORY USAGE."""
 PIECE_BYTES: Final = 1 << 20
-GROUP_BYTES_MAX: Final = 4 << 20
-"""A group ends when its values take this much memory. A collection that takes more travels in pieces."""
+BATCH_BYTES_MAX: Final = 4 << 20
+"""A batch ends when its values take this much memory. A collection that takes more travels in pieces."""
 READS_MAX: Final = 20
 """How often a key is read that gains or loses its expiry each time."""
 COLLECTIONS: Final = {
@@ -86,14 +86,14 @@ class KeyReader:
         self._keeps_siblings = isinstance(policies, list) and b"siblings" in b" ".join(policies).split()
 
     def read(self, match: str | None, slots: Container[int] | None) -> Iterator[list[Item | Large]]:
-        """Yield the keys in groups that fit into memory: all, or those of some slots."""
+        """Yield the keys in batches that fit into memory: all, or those of some slots."""
         options: Command = [b"MATCH", match.encode("utf-8", "surrogateescape")] if match else []
         for found in _scan(self._node.demand, [b"SCAN"], *options, b"COUNT", SCAN_COUNT):
             keys = found if slots is None else [key for key in found if key_slot(key) in slots]
             sizes: dict[bytes, int] = {}
             for key, usage in zip(keys, self._node.ask(*[[b"MEMORY", b"USAGE", key] for key in keys]), strict=True):
                 size = UNKNOWN_BYTES if isinstance(usage, Exception) else usage or 0
-                if size > GROUP_BYTES_MAX and (verbs := COLLECTIONS.get(self._node.ask([b"TYPE", key])[0])):
+                if size > BATCH_BYTES_MAX and (verbs := COLLECTIONS.get(self._node.ask([b"TYPE", key])[0])):
                     kind, measure, scan = verbs
                     yield [
                         Large(
@@ -105,18 +105,18 @@ class KeyReader:
                     ]
                 else:
                     sizes[key] = size
-            for group in grouped(sizes, sizes.__getitem__, GROUP_BYTES_MAX):
+            for batch in batched(sizes, sizes.__getitem__, BATCH_BYTES_MAX):
                 items = (
-                    self._dump_in_scripts([key for key in group if sizes[key] <= PIECE_BYTES])
+                    self._dump_in_scripts([key for key in batch if sizes[key] <= PIECE_BYTES])
                     if self._runs_scripts
                     else {}
                 )
                 yield [
                     *filter(None, items.values()),
-                    *self._dump_between_expiries([key for key in group if key not in items]),
+                    *self._dump_between_expiries([key for key in batch if key not in items]),
                 ]
                 if self._keeps_siblings:
-                    self._note_siblings(group)
+                    self._note_siblings(batch)
 
     # --- whole values
 
@@ -212,7 +212,10 @@ class KeyReader:
                 return words
             return list(self._need(b"LRANGE", key, 0, -1))
         except (UnreachableError, LeftOutError) as error:
-            advice = "A long list that is in use is read at once, and may need a higher request-timeout or client-output-buffer-limit."
+            advice = (
+                "A long list that is in use is read at once, "
+                "and may need a higher request-timeout or client-output-buffer-limit."
+            )
             raise type(error)(f"cannot read the list {printable(key)}: {str(error).rstrip('.')}. {advice}") from None
 
     def _last_expiry(self, key: bytes) -> int | None:

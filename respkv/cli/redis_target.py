@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from respkv.cli.redis_node import Command, RedisNode, grouped
+from respkv.cli.redis_node import Command, RedisNode, batched
 from respkv.cli.redis_source import PIECE_BYTES, Item, Large, LeftOutError
 from respkv.cli.tally import Tally
 from respkv.datatypes.rdb.files import dumped_library
@@ -32,7 +32,7 @@ class Writer:
         self._payload_bytes_max = int(cluster.demand(b"CONFIG", b"GET", b"proto-max-bulk-len")[1])
 
     def write(self, items: Iterable[Item | Large]) -> None:
-        """Write a group of keys. All but large collections take one round trip together."""
+        """Write a batch of keys. All but large collections take one round trip together."""
         sent: list[Item] = []
         for item in items:
             if isinstance(item, Large):
@@ -68,7 +68,7 @@ class Writer:
         try:
             self._need([b"DEL", value.key])
             is_empty = True
-            for piece in grouped(value.elements, lambda element: sum(map(len, element)), PIECE_BYTES):
+            for piece in batched(value.elements, lambda element: sum(map(len, element)), PIECE_BYTES):
                 words = [word for element in piece for word in element]
                 # ZADD wants each score before its member.
                 self._need([WRITES[value.kind], value.key, *(reversed(words) if value.kind == SORTED_SET else words)])

@@ -67,16 +67,23 @@ def shown(told: Told) -> tuple[float, float]:
 
 def sentence(told: Told) -> str:
     total = told.total
-    return f"{total.pairs_done} of {total.pairs} pairs of nodes, {total.keys_compared} keys compared, {total.keys_repaired} repaired"
+    return (
+        f"{total.pairs_done} of {total.pairs} pairs of nodes, {total.keys_compared} keys compared, "
+        f"{total.keys_repaired} repaired"
+    )
 
 
 def summary(told: Told) -> list[str]:
     """Describe what was compared, and what could not be."""
     total = told.total
-    pairs = f"{total.pairs_done - len(total.failures)} of {total.pairs} pairs of nodes compared: {total.partitions_compared} partitions"
+    pairs = (
+        f"{total.pairs_done - len(total.failures)} of {total.pairs} pairs of nodes compared: "
+        f"{total.partitions_compared} partitions"
+    )
     lines = [
         f"{pairs}, of which {total.partitions_differing} differed",
-        f"{total.keys_compared} keys compared, {total.keys_repaired} records repaired, {show_bytes(total.bytes)} exchanged",
+        f"{total.keys_compared} keys compared, {total.keys_repaired} records repaired, "
+        f"{show_bytes(total.bytes)} exchanged",
     ]
     lines += [f"not compared: {failure}" for failure in total.failures]
     lines += [f"did not answer: {node[:8]}" for node in told.unreached]

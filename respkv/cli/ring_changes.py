@@ -1,4 +1,4 @@
-"""`respkv leave`, `replace`, `rebalance`, `cancel`, `forget`, `recover`, `found` and `join`: show what would change, ask, and start it.
+"""The commands that change the ring, such as `respkv leave`: show what would change, ask, and start it.
 
 Data moves afterwards, while clients go on. A plan is only carried out if the ring is still the one that it was made
 for.
@@ -178,7 +178,7 @@ def recover(
         bool, typer.Option("--without", help="Says that these nodes are the lost ones, not those that remain.")
     ] = False,
 ) -> Proposal:
-    """Go on without nodes that are lost for ever, if the others are no majority, with `respkv recover --without NODE...`.
+    """Go on without nodes that are lost for ever, if the others are no majority: `respkv recover --without NODE...`.
 
     Data of which only the lost nodes had replicas is gone. Make sure that they do not run behind a network cut.
     """
@@ -267,7 +267,8 @@ def find(nodes: Sequence[Node], name: str) -> Node:
     found = matching(nodes, name)
     if len(found) != 1:
         raise RefusedError(
-            f"{'several members have' if found else 'no member has'} the id or address {name}; `respkv status` shows them"
+            f"{'several members have' if found else 'no member has'} the id or address {name}; "
+            "`respkv status` shows them"
         )
     return found[0]
 

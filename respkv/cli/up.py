@@ -44,7 +44,9 @@ def run_cluster(
         typer.Option(
             min=1,
             max=65535,
-            help="The first node's port; the others follow. Each node also takes its port + 10000, for the other nodes.",
+            help=(
+                "The first node's port; the others follow. Each node also takes its port + 10000, for the other nodes."
+            ),
             show_default="7001, or what the folder holds",
         ),
     ] = None,
@@ -104,7 +106,8 @@ class Supervisor:
                     self._start(node)
                 else:
                     say(
-                        f"{node.name} was removed from the ring and stays down. To let it join as a new node, delete {node.folder}."
+                        f"{node.name} was removed from the ring and stays down. To let it join as a new node, "
+                        f"delete {node.folder}."
                     )
             return self._watch()
         finally:

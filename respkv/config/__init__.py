@@ -4,6 +4,6 @@
 `legacy` has those of earlier releases.
 `settings` holds their values on a node, `changes` is CONFIG SET, and `checks` finds impossible combinations.
 `quorums` is the arithmetic of N, R and W.
-`shared_config` is the versioned value that all nodes share. `founders` reads the addresses in `cluster-nodes`.
+`shared_config` is the versioned config that all nodes share. `founders` reads the addresses in `cluster-nodes`.
 `quoting` splits lines into words. `conf_file` reads redis.conf and the command line, and does CONFIG REWRITE.
 """

@@ -19,7 +19,7 @@ from respkv.errors import ClientError
 
 @dataclass(frozen=True, slots=True)
 class Staged:
-    """Changes that have passed the checks: names of directives (never aliases or superseded ones), and what CONFIG GET will print."""
+    """Changes that have passed the checks: current names of directives (no aliases), and what CONFIG GET will print."""
 
     cluster: dict[str, str]
     """Changes for all nodes."""

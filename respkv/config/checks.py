@@ -62,7 +62,10 @@ def start_problems(settings: Settings) -> Iterator[str]:
     # Without a list the ring may be on disk, and its size is not known here.
     yield from combination_problems(settings, members=len(settings.cluster_nodes) or None)
     if not settings.cluster_port and settings.client_port > PORT_MAX - CLUSTER_PORT_OFFSET:
-        yield f"port {settings.client_port} is too high to add {CLUSTER_PORT_OFFSET} for the cluster port: set cluster-port"
+        yield (
+            f"port {settings.client_port} is too high to add {CLUSTER_PORT_OFFSET} for the cluster port: "
+            "set cluster-port"
+        )
     ports = {"port": settings.port, "tls-port": settings.tls_port, "cluster-port": settings.cluster_port}
     for one, other in combinations(ports, 2):
         if ports[one] == ports[other] != 0:
@@ -72,7 +75,8 @@ def start_problems(settings: Settings) -> Iterator[str]:
             yield f"bind {address} is no IP address or host name"
         if not settings.cluster_secret and not is_loopback(address):
             yield (
-                f"bind {address} is open to other machines, and without a cluster-secret anybody who reaches the cluster port "
+                f"bind {address} is open to other machines, "
+                "and without a cluster-secret anybody who reaches the cluster port "
                 "could read and change everything: set the same cluster-secret on all nodes, or bind 127.0.0.1"
             )
     if settings.cluster_nodes and not settings.cluster_announce_ip and is_wildcard(settings.bind[0]):

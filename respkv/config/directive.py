@@ -41,7 +41,7 @@ class Directive(Generic[T]):
     at_start: bool = False
     """CONFIG SET cannot change it."""
     protected: bool = False
-    """The same, but Redis has another error for it."""
+    """An invalid argument for which Redis has a separate error text."""
     sensitive: bool = False
     """Its value must not appear in a log or in SLOWLOG."""
     hidden: bool = False

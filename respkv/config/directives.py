@@ -42,7 +42,7 @@ PREFIX_BYTES_MAX = 256
 
 
 def prefix_policy_problem(item: str) -> str:
-    """Refuse a prefix without a policy, and what does not fit into the value that nodes share."""
+    """Refuse a prefix without a policy, and what does not fit into the shared config."""
     prefix, _, policy = item.rpartition(" ")
     if policy not in POLICIES:
         return "each prefix must be followed by lww or siblings"
@@ -257,13 +257,13 @@ class QuorumRules:
     replication-factor), `all`, or a number. Each write is sent to all replicas in any case. Raise it to lose less when
     nodes die; lower it for faster writes, and to write while more nodes are down."""
     primary_read_quorum = Quorum("0", alias="pr", minimum=0, is_shared=True)
-    """PR: how many of the answers to a read must come from the key's own replicas, and not from stand-ins. It takes the
+    """PR: how many of the answers to a read must come from the key's own replicas, and not from fallbacks. It takes the
     same words as read-quorum, and may not exceed it. Raise it to combine strict reads with sloppy writes."""
     primary_write_quorum = Quorum("0", alias="pw", minimum=0, is_shared=True)
     """PW: how many of the key's own replicas must have a write before it is acknowledged. It takes the same words as
-    write-quorum, and may not exceed it. Raise it so that no acknowledged write is on stand-ins alone."""
+    write-quorum, and may not exceed it. Raise it so that no acknowledged write is on fallbacks alone."""
     sloppy_quorum = YesNo("yes", is_shared=True)
-    """Whether other nodes may stand in for replicas that are down. `yes`: the next node of the preference list takes
+    """Whether other nodes may be fallbacks for replicas that are down. `yes`: the next node of the preference list takes
     the write and counts for the quorum, so writes go on while any write-quorum nodes are up. `no`: only the key's own
     replicas count, and quorums overlap if read-quorum + write-quorum > replication-factor."""
     request_timeout = Integer("1000", minimum=10, maximum=600000, unit="milliseconds", is_shared=True)
@@ -348,7 +348,7 @@ class AntiEntropy:
     0: only when RESPKV REPAIR asks for it. Lower it to find sooner what hints and reads did not repair."""
     tombstone_grace = Integer("60", minimum=1, unit="seconds", is_shared=True)
     """How long a tombstone (the record of a deletion or of an expired value) is kept at least. It is dropped when all
-    replicas have it, no node holds a hint or a stand-in copy of its key, and all nodes have been up for this long in
+    replicas have it, no node holds a hint or a fallback copy of its key, and all nodes have been up for this long in
     total since it was made; never by age alone. Raise it if nodes stall for long."""
 
 
@@ -467,7 +467,7 @@ BY_NAME: dict[str, AnyDirective] = {each.name: each for each in DIRECTIVES} | {
 """Each directive under its name and under its alias."""
 
 ACCEPTED = BY_NAME | legacy.BY_NAME
-"""The same, with the directives of earlier releases."""
+"""Each directive that a node accepts, also those of earlier releases, by name and alias."""
 
 SHARED: tuple[AnyDirective, ...] = tuple(each for each in DIRECTIVES if each.is_shared)
 """The directives that have the same value on all nodes."""

@@ -1,4 +1,4 @@
-r"""Words on a line, as Redis splits and quotes them: in configuration files, in requests that are typed by hand, and for MONITOR.
+r"""Words on a line, as Redis splits and quotes them: in configuration files, in inline requests, and for MONITOR.
 
 `printable` uses the same escapes for users' text that goes to a terminal or a log.
 """
@@ -51,7 +51,7 @@ def _unescaped(match: re.Match[bytes]) -> bytes:
 
 
 def in_quotes(word: bytes) -> bytes:
-    """Return a word in double quotes, with everything escaped that is not printable ASCII, as Redis's `sdscatrepr` does."""
+    """Return a word in double quotes, with all but printable ASCII escaped, as Redis's `sdscatrepr` does."""
     return b'"%b"' % _escape_all(_escaped, word)
 
 
@@ -74,7 +74,7 @@ def printable(text: str | bytes) -> str:
 
 
 def printable_lines(text: str) -> str:
-    """Do the same, but keep the line breaks."""
+    """Return a text with each line made `printable`. The line breaks stay."""
     return "\n".join(map(printable, text.split("\n")))
 
 

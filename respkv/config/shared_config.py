@@ -1,8 +1,8 @@
-"""The value that all nodes share: the shared directives, the stamp of the last FLUSHALL, the users, and changes in progress.
+"""The config that all nodes share: directives, the stamp of the last FLUSHALL, users, and changes in progress.
 
-Rule 1: Values are totally ordered, and merging takes the greater one. Nodes that have seen the same values hold the
-same value.
-Rule 2: The flush floor, the marks for rebuilding, the libraries and the users are merged, whichever value wins.
+Rule 1: Configs are totally ordered, and merging takes the greater one. Nodes that have seen the same configs hold
+the same one.
+Rule 2: The flush floor, the marks for rebuilding, the libraries and the users are merged, whichever config wins.
 Rule 3: Until all nodes have confirmed a new quorum, the stricter of the old and the new one is in force.
 """
 
@@ -36,10 +36,10 @@ _DEFAULTS = {directive.name: Settings().show(directive.name) for directive in SH
 
 
 class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
-    """One version of the shared value."""
+    """One version of the shared config."""
 
     stamp: int
-    """The hybrid clock of the node that made it; 0 for the value in the configuration file."""
+    """The hybrid clock of the node that made it; 0 for the one from the configuration file."""
     actor: bytes
     settings: dict[str, str]
     """By name, as CONFIG GET shows them. Names that this release does not know are kept for nodes that know them."""
@@ -64,7 +64,7 @@ _decoder = msgspec.msgpack.Decoder(SharedConfig)
 
 
 def founding_config(settings: Settings, users: Mapping[str, bytes]) -> SharedConfig:
-    """Return the value of a new cluster.
+    """Return the config of a new cluster.
 
     It is older than any value that CONFIG SET makes. `users` are the rules of each user. Raises `ConfigurationError` if
     it is so long that `decode` would refuse it.
@@ -79,17 +79,17 @@ def founding_config(settings: Settings, users: Mapping[str, bytes]) -> SharedCon
 
 
 def config_before_joining() -> SharedConfig:
-    """Return the value of a node that belongs to no cluster. Every other value replaces it."""
+    """Return the config of a node that belongs to no cluster. Every other config replaces it."""
     return SharedConfig(0, bytes(ACTOR_BYTES), {})
 
 
 def encode(config: SharedConfig) -> bytes:
-    """Return the value as bytes. Equal values give equal bytes."""
+    """Return the config as bytes. Equal configs give equal bytes."""
     return _encoder.encode(config)
 
 
 def decode(data: bytes) -> SharedConfig:
-    """Read a value from another node or from a file. Raises `PeerProtocolError` if it is invalid."""
+    """Read a config from another node or from a file. Raises `PeerProtocolError` if it is invalid."""
     if len(data) > ENCODED_BYTES_MAX:
         raise PeerProtocolError(f"cluster value of {len(data)} bytes")
     try:
@@ -103,15 +103,15 @@ def decode(data: bytes) -> SharedConfig:
 
 
 def fingerprint(config: SharedConfig) -> int:
-    """Return 64 bits for the header of each frame. Nodes with different fingerprints exchange their values.
+    """Return 64 bits for the header of each frame. Nodes with different fingerprints exchange their configs.
 
-    The stamp is not enough: after concurrent changes two values can have the same stamp and different flush floors.
+    The stamp is not enough: after concurrent changes two configs can have the same stamp and different flush floors.
     """
     return xxhash.xxh64_intdigest(encode(config))
 
 
 def merge(left: SharedConfig, right: SharedConfig) -> SharedConfig:
-    """Return the greater value, with the higher flush floor, the later marks, and the later version of each library and user."""
+    """Return the greater config, with the higher flush floor and the later version of each mark, library and user."""
     greater = max(left, right, key=_rank)
     floor = max(left.flush_floor, right.flush_floor)
     rebuilds = dict(left.rebuilds)
@@ -184,7 +184,7 @@ def marked_nodes(config: SharedConfig) -> frozenset[NodeId]:
 
 
 def successor(config: SharedConfig, changed: Mapping[str, str], *, stamp: int, actor: bytes) -> SharedConfig:
-    """Return the value after CONFIG SET. Raises `OverloadedError` if earlier changes must be finished first.
+    """Return the config after CONFIG SET. Raises `OverloadedError` if earlier changes must be finished first.
 
     A change of the quorum begins a transition, which `settled` ends.
     """
@@ -200,13 +200,13 @@ def successor(config: SharedConfig, changed: Mapping[str, str], *, stamp: int, a
 
 
 def settled(config: SharedConfig, *, stamp: int, actor: bytes) -> SharedConfig:
-    """Return the value after all live nodes have confirmed the new quorum."""
+    """Return the config after all live nodes have confirmed the new quorum."""
     assert stamp > config.stamp
     return msgspec.structs.replace(config, stamp=stamp, actor=actor, transition=())
 
 
 def flushed(config: SharedConfig, floor: int, *, stamp: int, actor: bytes) -> SharedConfig:
-    """Return the value after FLUSHALL, which deletes all records with a stamp below `floor`."""
+    """Return the config after FLUSHALL, which deletes all records with a stamp below `floor`."""
     assert stamp > config.stamp
     return msgspec.structs.replace(config, stamp=stamp, actor=actor, flush_floor=max(floor, config.flush_floor))
 
@@ -217,7 +217,7 @@ def shared_settings(config: SharedConfig) -> dict[str, str]:
 
 
 def differences(before: SharedConfig, after: SharedConfig) -> list[tuple[str, str, str]]:
-    """Return the directives that differ between two values: name, text before, text after."""
+    """Return the directives that differ between two configs: name, text before, text after."""
     old, new = shared_settings(before), shared_settings(after)
     return [(name, old[name], text) for name, text in new.items() if old[name] != text]
 
@@ -234,12 +234,12 @@ def quorums_among(config: SharedConfig, n: int) -> Quorums:
 
 
 def effective_sloppy(config: SharedConfig) -> bool:
-    """Return whether stand-ins count. During a transition they must be allowed by both the old and the new quorum."""
+    """Return whether fallbacks count. During a transition they must be allowed by both the old and the new quorum."""
     return all(_get(rule, "sloppy-quorum") == "yes" for rule in (config.settings, *config.transition))
 
 
 def _rank(config: SharedConfig) -> tuple[int, bytes, bytes]:
-    # Nodes with different configuration files have founding values of the same stamp. The bytes decide between those.
+    # Nodes with different configuration files have founding configs of the same stamp. The bytes decide between those.
     # Flush floor, marks, libraries and users are left out, because merging changes them.
     return config.stamp, config.actor, _encoder.encode((config.settings, config.transition))
 

@@ -1,4 +1,4 @@
-"""Counts the memory of a reply or a result while it is built, so that a short command cannot ask for more than a node has.
+"""Counts the memory of a reply or a result while it is built, so that a short command cannot exhaust a node.
 
 Rule 1: A command needs a budget if it can repeat a value, or gather the values of any number of keys. One that returns
 each part of a key at most once needs none: `client-output-buffer-limit` applies to its reply.
@@ -14,7 +14,7 @@ from respkv.errors import ClientError
 
 Name = TypeVar("Name")
 PART_BYTES: Final = 128
-"""About what an element takes in lists and dictionaries beside its own bytes. It counts where the request does not
+"""About what an element takes in lists and dictionaries besides its own bytes. It counts where the request does not
 bound their number."""
 
 

@@ -128,7 +128,7 @@ def _segment(places: list[frozenset[int]]) -> Segment:
 
 
 def _read_class(pattern: bytes, position: int) -> tuple[frozenset[int], int]:
-    """Return the bytes that a class allows, and the position of its `]`, which may be missing at the end of the pattern.
+    """Return the bytes that a class allows, and the position of its `]`, which the end of the pattern may lack.
 
     Like in Redis, `[]` allows nothing, `[^]` allows everything, and `[z-a]` is `[a-z]`.
     """

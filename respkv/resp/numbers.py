@@ -111,7 +111,7 @@ def parse_milliseconds(data: bytes) -> float:
 
 
 def parse_cursor(data: bytes) -> int:
-    """Parse a cursor of SCAN like C's `strtoul`, which Redis uses: an empty text is 0, and -1 is the greatest number."""
+    """Parse a cursor of SCAN with the rules of C's `strtoul`, as Redis does: empty is 0, -1 is the greatest number."""
     shape = _is_cursor(data)
     if shape:
         cursor = int(shape[2] or 0)

@@ -43,11 +43,11 @@ class RequestReader:
     """
 
     __slots__ = (
-        "_arguments",
         "_bulk_bytes",
         "_command_bytes",
         "_held",
         "_missing",
+        "_words",
         "arguments_max",
         "authenticated",
         "awaits_authentication",
@@ -73,7 +73,7 @@ class RequestReader:
         """Whether the limits for authenticated clients apply."""
         self._held = bytearray()
         """Unparsed bytes: the beginning of a line or of a value."""
-        self._arguments: list[bytes] = []
+        self._words: list[bytes] = []
         self._command_bytes = 0
         """The parsed bytes of the incomplete command."""
         self._missing = 0
@@ -107,7 +107,7 @@ class RequestReader:
             if rest[:2] != CRLF:
                 self._fail("invalid bulk length")
                 return
-            self._arguments.append(value)
+            self._words.append(value)
             self._command_bytes += len(value) + 2
             self._missing -= 1
             self._bulk_bytes = -1
@@ -130,7 +130,7 @@ class RequestReader:
         while position < len(buffer):
             start = position
             if self._missing:
-                position = self._read_arguments(buffer, position)
+                position = self._read_words(buffer, position)
                 if not self._missing:
                     self._complete(commands)
             elif buffer[position] != ASTERISK:
@@ -168,14 +168,14 @@ class RequestReader:
             self._command_bytes = line_end + 2 - position
         return line_end + 2
 
-    def _read_arguments(self, buffer: bytes, position: int) -> int:
+    def _read_words(self, buffer: bytes, position: int) -> int:
         """Parse the remaining arguments of the command, as far as they have arrived.
 
         Returns the position after them.
         """
         start = position
         received = len(buffer)
-        arguments = self._arguments
+        words = self._words
         missing, size = self._missing, self._bulk_bytes
         while missing:
             if size < 0:
@@ -194,7 +194,7 @@ class RequestReader:
             if not buffer.startswith(CRLF, end):
                 self._fail("invalid bulk length")
                 break
-            arguments.append(buffer[position:end])
+            words.append(buffer[position:end])
             position = end + 2
             missing -= 1
             size = -1
@@ -229,26 +229,26 @@ class RequestReader:
             if len(buffer) - position > _LINE_BYTES_MAX:
                 self._fail("too big inline request")
             return position
-        arguments = split_words(buffer[position:line_end])
-        if arguments is None:
+        words = split_words(buffer[position:line_end])
+        if words is None:
             self._fail("unbalanced quotes in request")
             return position
-        if not arguments:
+        if not words:
             empty_lines = _empty_lines(buffer, line_end)
             return empty_lines.end() if empty_lines else line_end + 1
-        commands.append(arguments)
+        commands.append(words)
         return line_end + 1
 
     def _complete(self, commands: list[list[bytes]]) -> None:
-        commands.append(self._arguments)
-        self._arguments = []
+        commands.append(self._words)
+        self._words = []
         self._command_bytes = 0
 
     def _fail(self, text: str) -> None:
         """Stop parsing, and free the memory."""
         self.error = ProtocolError(f"Protocol error: {text}")
         self._held = bytearray()
-        self._arguments = []
+        self._words = []
         self.pending_bytes = 0
 
 

@@ -48,7 +48,7 @@ def split_replies(data: bytes) -> list[bytes]:
 
 
 def _end_of(data: bytes, position: int, wanted: int) -> int:
-    """Return where the last of so many replies ends that begin at a position, or -1 if one of them is malformed or not complete."""
+    """Return the end of `wanted` replies that begin at a position, or -1 if one is malformed or incomplete."""
     while wanted:
         end = data.find(b"\r\n", position)
         if end <= position or wanted > len(data):

@@ -1,4 +1,4 @@
-"""The process around a node: sockets, files, signals. This is the only room that waits.
+"""The process around a node: sockets, files, signals. This is the only package that waits.
 
 `main`          runs a node as a process.
 `start`         reads the directory of a node and writes what `node.startup` decides.
@@ -11,5 +11,5 @@
 `housekeeping`  closes idle clients and collects facts for INFO, twice a second.
 `collector`     runs Python's garbage collector in short steps.
 `logfile`       writes the log file.
-`config_file`   rewrites the configuration file.
+`config_file`   reads and rewrites configuration files.
 """

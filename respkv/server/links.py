@@ -1,4 +1,4 @@
-"""Keeps a link to each known address: connects, authenticates, hands over the socket, and connects again when the link breaks.
+"""Keeps a link to each known address: connects, authenticates, hands over the socket, and reconnects.
 
 Rule 1: attempts overlap. An attempt has enough time for a far node, and new ones begin often enough to find a node soon
 after its return.
@@ -123,7 +123,7 @@ class _Target:
         self._host = host
 
     async def dial(self) -> OutgoingLink | None:
-        """Return a new link, the present one if another address has led to the same node, or None if the address is this node's."""
+        """Return a new link, or the existing one to the same node. Return None if the address is this node's own."""
         peers = self._peers
         connection, peer, proof = await self._first_greeted()
         if peer == peers.sockets.node.me or peer in peers.links:

@@ -320,6 +320,6 @@ class Peers:
             link.closed.set()
 
     def refused(self, peer: NodeId) -> None:
-        """Tell the failure detector that the port of a peer refuses connections, unless another address has led to it."""
+        """Tell the failure detector that a peer refuses connections, unless it is linked through another address."""
         if peer not in self.links:
             self.sockets.post((turns.PEER_CLOSED, peer, "refused"))

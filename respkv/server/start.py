@@ -145,7 +145,8 @@ def _read_data(
     logfile.write(
         "notice",
         f"restored {restoration.rows_count} rows of the tables and {restoration.log_records_count} records of the log "
-        f"in {time.monotonic() - began:.2f} s; sending {len(restoration.unconfirmed_keys())} keys to the other replicas again",
+        f"in {time.monotonic() - began:.2f} s; "
+        f"sending {len(restoration.unconfirmed_keys())} keys to the other replicas again",
     )
     return recovery, restoration
 

@@ -68,7 +68,8 @@ def _context(settings: Settings, protocol: int, verify_mode: ssl.VerifyMode) -> 
         context.load_cert_chain(settings.tls_cert_file, settings.tls_key_file, password)
     except (OSError, ValueError) as error:
         raise ConfigurationError(
-            f"cannot use tls-cert-file {settings.tls_cert_file} with tls-key-file {settings.tls_key_file}: {reason_of(error)}"
+            f"cannot use tls-cert-file {settings.tls_cert_file} with tls-key-file {settings.tls_key_file}: "
+            f"{reason_of(error)}"
         ) from None
     file, folder = settings.tls_ca_cert_file, settings.tls_ca_cert_dir
     if file or folder:
@@ -76,7 +77,8 @@ def _context(settings: Settings, protocol: int, verify_mode: ssl.VerifyMode) -> 
             context.load_verify_locations(file or None, folder or None)
         except OSError as error:
             raise ConfigurationError(
-                f"cannot use tls-ca-cert-file {file or '(none)'} and tls-ca-cert-dir {folder or '(none)'}: {reason_of(error)}"
+                f"cannot use tls-ca-cert-file {file or '(none)'} and tls-ca-cert-dir {folder or '(none)'}: "
+                f"{reason_of(error)}"
             ) from None
     return context
 
@@ -124,7 +126,7 @@ class TlsSocket(socket.socket):
         return True
 
     def recv(self, bufsize: int, flags: int = 0) -> bytes:
-        """Return what has arrived, which may be longer than `bufsize` by a record, or nothing at the end of the connection."""
+        """Return what has arrived, up to a record more than `bufsize`, or nothing at the end of the connection."""
         incoming, tls = self._incoming, self._tls
         has_ended = False
         try:

@@ -59,7 +59,7 @@ def address_of(client: Any) -> Address:
 def test_everything_is_copied(
     servers: list[Any], target: Any, place: int, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(redis_source, "GROUP_BYTES_MAX", 5000)
+    monkeypatch.setattr(redis_source, "BATCH_BYTES_MAX", 5000)
     monkeypatch.setattr(redis_source, "PIECE_BYTES", 5000)
     servers[place].flushall()
     fill(servers[place])
@@ -86,7 +86,7 @@ def test_everything_is_copied(
 def test_a_large_collection_is_copied_whole_with_its_last_expiry_or_not_at_all(
     servers: list[Any], target: Any, change: str, expected: tuple[int, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(redis_source, "GROUP_BYTES_MAX", 5000)
+    monkeypatch.setattr(redis_source, "BATCH_BYTES_MAX", 5000)
     servers[0].flushall()
     servers[0].sadd("set", *range(5000))
     servers[0].expire("set", 50)

@@ -25,7 +25,7 @@ REDIS, VALKEY = (pytest.param(name, marks=pytest.mark.stock(name)) for name in (
 @pytest.fixture
 def ours(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
     for module in (redis_source, backups):
-        monkeypatch.setattr(module, "GROUP_BYTES_MAX", 5000)
+        monkeypatch.setattr(module, "BATCH_BYTES_MAX", 5000)
     with cluster[1].client() as client:
         client.flushall()
         client.function_flush()

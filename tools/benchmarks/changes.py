@@ -1,4 +1,4 @@
-"""Measure the latency of clients while a cluster grows from three nodes to five and shrinks again, and how much the nodes send each other.
+"""Measure latency and traffic between nodes while a cluster grows from three nodes to five and shrinks again.
 
 A few clients read and write at a low fixed rate. The least that has to move is one copy of each record that a node did
 not hold before. Besides, the nodes send hash trees, the versions of the keys that they are about to delete, gossip, and

@@ -1,4 +1,4 @@
-"""Measure collections with a million elements, for tools/benchmark.py: what one more element costs, memory, stalls, and a restart."""
+"""Measure collections with a million elements: what one more element costs, memory, stalls, and a restart."""
 
 from __future__ import annotations
 
@@ -153,12 +153,14 @@ def measure_costs() -> None:
             fill(client, command, small, FEW)
             seconds = fill(client, command, large, ELEMENTS)
             print(
-                f"{command:6} {ELEMENTS / seconds:,.0f} elements/s; other clients: {' | '.join(probe.take() for probe in probes)}"
+                f"{command:6} {ELEMENTS / seconds:,.0f} elements/s; other clients: "
+                f"{' | '.join(probe.take() for probe in probes)}"
             )
             few, many = cost(client, nodes, command, small), cost(client, nodes, command, large)
             for what, one, other in zip(("microseconds", "logged bytes", "sent bytes"), few, many, strict=True):
                 print(
-                    f"       {what} for one more element: {one:.0f} with {FEW}, {other:.0f} with {ELEMENTS:,}, ratio {other / one:.2f}"
+                    f"       {what} for one more element: {one:.0f} with {FEW}, "
+                    f"{other:.0f} with {ELEMENTS:,}, ratio {other / one:.2f}"
                 )
             for probe in probes:
                 probe.take()

@@ -60,7 +60,8 @@ def _measure_memory(maxmemory: str) -> None:
         read_s = time.monotonic() - started
         after = node.rss_bytes() / 1e6
         print(
-            f"maxmemory {maxmemory}: {PRELOAD_KEYS:,} keys written in {filled_s:.1f} s, {found:,} read back in {read_s:.1f} s, "
+            f"maxmemory {maxmemory}: {PRELOAD_KEYS:,} keys written in {filled_s:.1f} s, "
+            f"{found:,} read back in {read_s:.1f} s, "
             f"resident {before:.0f} MB after writing, {after:.0f} MB after reading, DBSIZE {node.ask('DBSIZE')}",
             flush=True,
         )
@@ -77,7 +78,8 @@ def measure_restart() -> None:
         wait_until("it serves", lambda: node.ask("GET", b"key:%012d" % (PRELOAD_KEYS - 1)) == VALUE)
         served_s = time.monotonic() - started
         print(
-            f"restart after kill -9, {PRELOAD_KEYS:,} keys: serving after {served_s:.1f} s, resident {node.rss_bytes() / 1e6:.0f} MB"
+            f"restart after kill -9, {PRELOAD_KEYS:,} keys: serving after {served_s:.1f} s, "
+            f"resident {node.rss_bytes() / 1e6:.0f} MB"
         )
 
 

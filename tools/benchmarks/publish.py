@@ -33,7 +33,8 @@ def run() -> None:
     ratios = sorted(own / other for other, own in pairs)
     print(f"PUBLISH to {SUBSCRIBERS} subscribers, 64 bytes, -P 16: deliveries per second, and the ratio of each round")
     print(
-        f"redis-server {statistics.median(other for other, _ in pairs):,.0f}, five nodes {statistics.median(own for _, own in pairs):,.0f}"
+        f"redis-server {statistics.median(other for other, _ in pairs):,.0f}, "
+        f"five nodes {statistics.median(own for _, own in pairs):,.0f}"
     )
     print(f"ratio {statistics.median(ratios):.2f}, from {ratios[0]:.2f} to {ratios[-1]:.2f}")
 

@@ -1,4 +1,4 @@
-"""Measure the latency of clients while a node catches up that missed more than its hints hold, or that lost its directory.
+"""Measure latency while a node catches up that missed more than its hints hold, or that lost its directory.
 
 There are three nodes, and each key is on all of them. A few clients read and write at a low fixed rate through one
 node. Another client writes what the third node misses.

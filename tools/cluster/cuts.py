@@ -1,4 +1,4 @@
-"""Cuts of the network between processes with their own loopback addresses. iptables drops the packets, so this needs root."""
+"""Cuts the network between processes with their own loopback addresses. It uses iptables, so it needs root."""
 
 from __future__ import annotations
 

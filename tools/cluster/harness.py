@@ -16,6 +16,7 @@ import sys
 import time
 import warnings
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from random import SystemRandom
 from typing import Any
@@ -63,7 +64,7 @@ def wait_until(
             return seen
         waited_s = time.monotonic() - started
         assert waited_s < within_s, f"{what}: not within {within_s:g} s; last seen: {seen!r}"
-        # Each question keeps the nodes from what they are waited for.
+        # Each poll takes time from the nodes that are waited for.
         time.sleep(max(every_s, waited_s / 20))
 
 
@@ -214,6 +215,10 @@ class NodeProcess:
         raise AssertionError(f"{self.name} has no memory")
 
 
+def _sees_up(node: NodeProcess, count: str) -> bool:
+    return node.info("respkv")["respkv_nodes_up"] == count
+
+
 class Cluster:
     """Nodes that were started with the same `cluster-nodes`."""
 
@@ -268,9 +273,7 @@ class Cluster:
         for node in self.running:
             if node not in gone:
                 up = str(len(self.nodes) - len(gone))
-                wait_until(
-                    f"{node.name} sees {up} up", lambda node=node, up=up: node.info("respkv")["respkv_nodes_up"] == up
-                )  # type: ignore[misc]
+                wait_until(f"{node.name} sees {up} up", partial(_sees_up, node, up))
 
     def wait_settled(self) -> None:
         """Wait until no write is under way and no node holds hints."""

@@ -219,8 +219,9 @@ class WithSentinel(System):
         self.wait_healed()
         for each in self.sentinels:
             wait_until(
-                f"{each.name} knows the others", lambda each=each: "sentinels=3" in each.info("sentinel")["master0"]
-            )  # type: ignore[misc]
+                f"{each.name} knows the others",
+                lambda each=each: "sentinels=3" in each.info("sentinel")["master0"],  # type: ignore[misc]
+            )
 
     def client(self, index: int) -> Client:
         first = index % 3

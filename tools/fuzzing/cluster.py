@@ -258,12 +258,12 @@ def _stop(index: int) -> Callable[[World], None]:
     return scene
 
 
-def _send(world: World, peer: Process, sections: list[tuple[int, int, object]]) -> None:
+def _send(world: World, peer: Process, messages: list[tuple[int, int, object]]) -> None:
     """Give the first node a frame of (kind, sequence, message) that its peer has not sent."""
     assert peer.node is not None
     header = frames.pack_header(peer.node.clock.last, peer.node.cluster.ring.epoch, peer.node.cluster.config_hash)
     packed = [
-        frames.pack_message(kind, sequence, msgspec.msgpack.encode(message)) for kind, sequence, message in sections
+        frames.pack_message(kind, sequence, msgspec.msgpack.encode(message)) for kind, sequence, message in messages
     ]
     world.processes[0].deliver((turns.PEER_FRAME, peer.me, header + b"".join(packed)))
 
@@ -274,7 +274,7 @@ def _call_directly(world: World) -> None:
     assert node is not None
     key = next(key for key in (b"hash", b"set", b"zset", b"list") if node.store.get(key))
     record, partition = node.store.get(key), node.store.partition(key)
-    calls = {
+    rpcs = {
         "count": encode([partition]),
         "random": encode([partition]),
         "scan": encode([[[partition, 0]], 10, b"*", 0]),
@@ -288,7 +288,7 @@ def _call_directly(world: World) -> None:
         "format": encode([node.cluster.ring.epoch, node.cluster.ring.format]),
         "mark": peer.me.encode(),
     }
-    for sequence, (name, argument) in enumerate(calls.items(), 1 << 20):
+    for sequence, (name, argument) in enumerate(rpcs.items(), 1 << 20):
         _send(world, peer, [(frames.READ, sequence, [key]), (frames.REQUEST, sequence, [name.encode(), argument])])
         run(world, 0.05)
 
@@ -313,7 +313,7 @@ def _refuse(world: World) -> None:
 
 @cache
 def frame_seeds() -> list[bytes]:
-    """Return conversations in which a node receives each kind of section, and makes and serves the calls."""
+    """Return conversations in which a node receives each kind of message, and makes and serves the RPCs."""
     scenes = [
         _from_both("; ".join(WRITES[:4]) + "; MGET plain brief sib a b; RESPKV SIBLINGS sib; RESPKV KEY hash"),
         _from_both("; ".join(WRITES[4:]) + "; SUNION set a b; MULTI; INCR {a}1; GET {a}2; EXEC"),
@@ -326,13 +326,16 @@ def frame_seeds() -> list[bytes]:
         _from_both("CONFIG SET read-quorum 3; ACL SETUSER a on >b ~c +get; FLUSHALL", then_s=0.5),
         _from_both(f"{_COUNT}; HINCRBY hash a 1; DEL plain brief set", then_s=6.0),
         _from_both(
-            "COPY hash a; RENAME a b; SMOVE set c b; LMOVE list d LEFT LEFT; SUNIONSTORE e set c; EXISTS b c d; DEL b c d e"
+            "COPY hash a; RENAME a b; SMOVE set c b; LMOVE list d LEFT LEFT; SUNIONSTORE e set c; "
+            "EXISTS b c d; DEL b c d e"
         ),
         _from_both(
-            "MSETNX a 1 b 2; SORT list BY w* GET o*; PFADD p x; PFMERGE q p; BITOP OR r plain brief; ZUNIONSTORE z 2 zset set"
+            "MSETNX a 1 b 2; SORT list BY w* GET o*; PFADD p x; PFMERGE q p; BITOP OR r plain brief; "
+            "ZUNIONSTORE z 2 zset set"
         ),
         _from_both(
-            "SCRIPT KILL; FUNCTION STATS; SCRIPT FLUSH; WATCH plain; MULTI; INCR {plain}n; EXEC; XREAD STREAMS log other 0 0"
+            "SCRIPT KILL; FUNCTION STATS; SCRIPT FLUSH; WATCH plain; MULTI; INCR {plain}n; EXEC; "
+            "XREAD STREAMS log other 0 0"
         ),
         _call_directly,
         _stop(0),
@@ -350,19 +353,19 @@ def frame_seeds() -> list[bytes]:
 
 
 def sections_in(conversation: Conversation) -> dict[tuple[int, bytes], list[tuple[list[Any], int]]]:
-    """Return (arrival, number of the section) by the kind of section and, for calls, their name."""
+    """Return (arrival, number of the message) by the kind of message and, for RPCs, their name."""
     found = defaultdict(list)
     for _, _, arrival in conversation.arrivals:
         with suppress(PeerProtocolError):
-            sections = list(frames.messages(arrival[2])) if arrival[0] == turns.PEER_FRAME else []
-            for number, (kind, _, body) in enumerate(sections):
+            messages = list(frames.messages(arrival[2])) if arrival[0] == turns.PEER_FRAME else []
+            for number, (kind, _, body) in enumerate(messages):
                 name = body[3:][: int.from_bytes(body[2:3])] if kind == frames.REQUEST else b""
                 found[kind, name].append((arrival, number))
     return found
 
 
 def damaged_conversation(data: bytes, rng: random.Random) -> bytes:
-    """Damage some frames. Each kind of section is as likely as the others, however rare it is."""
+    """Damage some frames. Each kind of message is as likely as the others, however rare it is."""
     conversation = _decode_conversation(data if data[:1] == b"\x92" else frame_seeds()[0])
     kinds = list(sections_in(conversation).values())
     for _ in range(rng.choice((2, 5, 20)) if kinds else 0):
@@ -373,8 +376,8 @@ def damaged_conversation(data: bytes, rng: random.Random) -> bytes:
 
 
 def _damaged_frame(frame: bytes, number: int, rng: random.Random) -> bytes:
-    sections = list(frames.messages(frame))
-    kind, sequence, body = sections[number]
+    messages = list(frames.messages(frame))
+    kind, sequence, body = messages[number]
     match rng.randrange(40):
         case 0:
             return damaged_bytes(frame, rng)
@@ -383,12 +386,12 @@ def _damaged_frame(frame: bytes, number: int, rng: random.Random) -> bytes:
         case 2:
             sequence = max(sequence + rng.choice((-1, 1)), 0) % 2**32
         case 3:
-            sections.append(sections[number])
+            messages.append(messages[number])
         case _ if kind == frames.REQUEST and rng.randrange(10):
             with suppress(msgspec.DecodeError, RecursionError):
                 name, argument = msgspec.msgpack.decode(body, type=tuple[bytes, bytes])
                 body = msgspec.msgpack.encode([name, damaged_message(argument, rng)])
         case _:
             body = damaged_message(body, rng)
-    sections[number] = kind, sequence, body
-    return frame[: frames.HEADER_BYTES] + b"".join(frames.pack_message(*section) for section in sections)
+    messages[number] = kind, sequence, body
+    return frame[: frames.HEADER_BYTES] + b"".join(frames.pack_message(*message) for message in messages)

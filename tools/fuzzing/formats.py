@@ -207,7 +207,10 @@ _TEXT_WORDS = [
 ]
 _TEXT_WORDS += [codecs.BOM_UTF8, codecs.BOM_UTF16_LE, "\u00a0".encode(), "\u00b2".encode(), "\u0130".encode()]
 CONF_WORDS = [*_TEXT_WORDS, b"\ninclude ", b"\nuser ", *[f"\n{directive.name} ".encode() for directive in DIRECTIVES]]
-_RULES = "on off nopass resetpass reset allkeys resetkeys allchannels resetchannels allcommands nocommands clearselectors ( ) ~ %R~ & > < # !"
+_RULES = (
+    "on off nopass resetpass reset allkeys resetkeys allchannels resetchannels allcommands nocommands "
+    "clearselectors ( ) ~ %R~ & > < # !"
+)
 ACL_WORDS = [
     *_TEXT_WORDS,
     b"\nuser ",

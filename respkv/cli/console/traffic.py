@@ -1,4 +1,4 @@
-"""Test traffic: writes a key through one node, reads it through another one, and counts which reads return an older value."""
+"""Test traffic: writes a key through one node, reads it through another one, and counts stale reads."""
 
 from __future__ import annotations
 

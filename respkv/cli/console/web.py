@@ -43,6 +43,7 @@ NAMES: Final = (LOOPBACK, "localhost")
 TOKEN_HEADER: Final = "x-console-token"
 HEADERS: Final = {
     "Content-Security-Policy": "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; "
+    ""
     "base-uri 'none'; form-action 'none'; frame-ancestors 'none'",
     "Cross-Origin-Resource-Policy": "same-origin",
     "Referrer-Policy": "no-referrer",
@@ -131,7 +132,7 @@ class Console:
         return msgspec.Raw(reply)
 
     async def settings(self, request: Request) -> None:
-        """Change N, R, W, or whether other nodes stand in."""
+        """Change N, R, W, or whether fallbacks count."""
         wanted = msgspec.json.decode(await request.body(), type=dict[str, str])
         if not wanted or not wanted.keys() <= DIRECTIVES:
             raise RefusedError("only the quorums can be changed here")
