@@ -424,7 +424,7 @@ def test_consumers_of_several_lists_get_each_element_once() -> None:
     assert Counter(got) == Counter(b"%d" % number for number in range(100))
 
 
-def test_a_wait_that_ends_in_its_own_group_has_one_reply() -> None:
+def test_a_wait_that_ends_in_its_own_batch_has_one_reply() -> None:
     """The leader sent the reply twice. The other node took that for damage, and closed the link between them."""
     world = World(3)
     index = world.leader_of(b"q")

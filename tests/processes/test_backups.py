@@ -100,6 +100,7 @@ def entries_in(path: Path) -> list[files.Entry]:
     return [record for record in files.File(path.read_bytes()).records() if isinstance(record, files.Entry)]
 
 
+@pytest.mark.slow
 def test_keys_that_change_are_saved_with_the_expiry_of_their_value(cluster: Cluster, tmp_path: Path) -> None:
     """Between PEXPIRETIME and DUMP a lock was taken, and it never expired after the restore."""
     cluster[1].ask("FLUSHALL")

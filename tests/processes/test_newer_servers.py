@@ -68,6 +68,7 @@ def pending_of(client: Any, key: str) -> list[tuple[Any, ...]]:
 
 @pytest.mark.parametrize("way", ["import", "restore"])
 @pytest.mark.parametrize("program", [REDIS, VALKEY])
+@pytest.mark.slow
 def test_their_data_comes_in(cluster: Cluster, ours: Any, theirs: Any, program: str, way: str, tmp_path: Path) -> None:
     fill_with_streams(theirs)
     for key in ("hash:5", "hash:1500"):
@@ -106,6 +107,7 @@ def test_a_stream_that_loses_its_producers_is_copied_and_named(
 
 @pytest.mark.parametrize("way", ["import", "restore"])
 @pytest.mark.parametrize("program", [REDIS, VALKEY])
+@pytest.mark.slow
 def test_what_respkv_cannot_hold_is_named_and_the_rest_is_copied(
     cluster: Cluster, ours: Any, theirs: Any, program: str, way: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
