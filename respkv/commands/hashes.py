@@ -5,7 +5,8 @@ from __future__ import annotations
 from respkv.commands.shared.elements import elements_of, random_name, random_names, remove_named
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.names import budget_of_repeated
-from respkv.engine.declare import key_command
+from respkv.engine.declare import key_command, write_command
+from respkv.engine.spec import BOTH, EITHER, WRITE
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, INTEGER_MIN, add_floats, format_float, parse_float, parse_integer
@@ -13,7 +14,9 @@ from respkv.resp.writer import OK, ONE, ZERO, array, bulk, bulks, integer, mappi
 from respkv.versions.records import HASH
 
 
-@key_command("HSET key (field value) ...", flags="write denyoom fast", group="hash", since="2.0.0")
+@write_command(
+    "HSET key (field value) ...", flags="write denyoom fast", group="hash", since="2.0.0", access=WRITE, event="hset"
+)
 def hset(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates or modifies the value of a field in a hash."""
     if len(words) % 2:
@@ -25,14 +28,18 @@ def hset(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(sum(added))
 
 
-@key_command("HMSET key (field value) ...", flags="write denyoom fast", group="hash", since="2.0.0")
+@write_command(
+    "HMSET key (field value) ...", flags="write denyoom fast", group="hash", since="2.0.0", access=WRITE, event="hset"
+)
 def hmset(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the values of multiple fields."""
     hset(db, words)
     return OK
 
 
-@key_command("HSETNX key field value", flags="write denyoom fast", group="hash", since="2.0.0")
+@write_command(
+    "HSETNX key field value", flags="write denyoom fast", group="hash", since="2.0.0", access=WRITE, event="hset"
+)
 def hsetnx(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the value of a field in a hash only when the field doesn't exist."""
     if words[2] in elements_of(db, words[1], HASH).cells:
@@ -74,31 +81,38 @@ def hvals(db: Keyspace, words: list[bytes]) -> bytes:
     return bulks([fields.get(name) for name in fields.cells])
 
 
-@key_command("HLEN key", flags="readonly fast", group="hash", since="2.0.0")
+@key_command("HLEN key", flags="readonly fast", group="hash", since="2.0.0", access=EITHER)
 def hlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of fields in a hash."""
     return integer(len(elements_of(db, words[1], HASH).cells))
 
 
-@key_command("HEXISTS key field", flags="readonly fast", group="hash", since="2.0.0")
+@key_command("HEXISTS key field", flags="readonly fast", group="hash", since="2.0.0", access=EITHER)
 def hexists(db: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether a field exists in a hash."""
     return ONE if words[2] in elements_of(db, words[1], HASH).cells else ZERO
 
 
-@key_command("HSTRLEN key field", flags="readonly fast", group="hash", since="3.2.0")
+@key_command("HSTRLEN key field", flags="readonly fast", group="hash", since="3.2.0", access=EITHER)
 def hstrlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of the value of a field."""
     return integer(len(elements_of(db, words[1], HASH).get(words[2]) or b""))
 
 
-@key_command("HDEL key field ...", flags="write fast", group="hash", since="2.0.0")
+@write_command("HDEL key field ...", flags="write fast", group="hash", since="2.0.0", access=WRITE, event="hdel")
 def hdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes one or more fields and their values from a hash. Deletes the hash if no fields remain."""
     return remove_named(db, words, HASH)
 
 
-@key_command("HINCRBY key field increment:integer", flags="write denyoom fast", group="hash", since="2.0.0")
+@write_command(
+    "HINCRBY key field increment:integer",
+    flags="write denyoom fast",
+    group="hash",
+    since="2.0.0",
+    access=BOTH,
+    event="hincrby",
+)
 def hincrby(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the integer value of a field in a hash by a number. \
     Uses 0 as initial value if the field doesn't exist."""
@@ -111,7 +125,14 @@ def hincrby(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(number)
 
 
-@key_command("HINCRBYFLOAT key field increment:double", flags="write denyoom fast", group="hash", since="2.6.0")
+@write_command(
+    "HINCRBYFLOAT key field increment:double",
+    flags="write denyoom fast",
+    group="hash",
+    since="2.6.0",
+    access=BOTH,
+    event="hincrbyfloat",
+)
 def hincrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the floating point value of a field by a number. \
     Uses 0 as initial value if the field doesn't exist."""

@@ -51,6 +51,7 @@ from respkv.leader.internal_names import (
 )
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.limits import WRITTEN_BYTES_MAX
+from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.leader.script_cache import ABANDONED_S
 from respkv.leader.wait_list import decode_wait
 from respkv.resp.replies import blobs_in
@@ -147,7 +148,13 @@ def _version(part: Part, name: bytes) -> bytes:
     return b"".join(versions_in(part.cells[name]))
 
 
-@internal(TAKE)
+def _take_event(db: Keyspace, words: list[bytes]) -> str:
+    if db.kind(words[1]) != LIST:
+        return "srem"
+    return "lpop" if words[4] == b"LEFT" else "rpop"
+
+
+@internal(TAKE, event=KeyEvents(NO_EVENT, names_before=_take_event))
 def take(db: Keyspace, words: list[bytes]) -> bytes:
     """Remove an element of a list or a set, unless it was written again, for example by another SMOVE.
 

@@ -9,14 +9,15 @@ from typing import Final
 from respkv.commands.shared.elements import index_range, list_of, remove
 from respkv.commands.shared.options import options_in, parse_choice
 from respkv.engine.context import Request
-from respkv.engine.declare import key_command
+from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.blocking import block_on_move, parse_pop, parse_timeout, pop_across
 from respkv.engine.plans.cross_partition import move_across
 from respkv.engine.plans.scratch import check_words
-from respkv.engine.spec import Command
+from respkv.engine.spec import BOTH, EITHER, WRITE, Command
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.leader.internal_names import LIST_END
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_signed
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array
 from respkv.transport.steps import Steps
@@ -28,8 +29,8 @@ _END: Final = "<LEFT | RIGHT>"
 # --- the ends
 
 
-@key_command("LPUSH key element ...", flags="write denyoom fast", group="list")
-@key_command("RPUSH key element ...", flags="write denyoom fast", group="list")
+@write_command("LPUSH key element ...", flags="write denyoom fast", group="list", access=WRITE, event="lpush")
+@write_command("RPUSH key element ...", flags="write denyoom fast", group="list", access=WRITE, event="rpush")
 def push(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more elements at the left or the right end of a list. Creates the key if it doesn't exist."""
     elements = db.write_list(words[1])
@@ -37,15 +38,19 @@ def push(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(elements.cells))
 
 
-@key_command("LPUSHX key element ...", flags="write denyoom fast", group="list", since="2.2.0")
-@key_command("RPUSHX key element ...", flags="write denyoom fast", group="list", since="2.2.0")
+@write_command(
+    "LPUSHX key element ...", flags="write denyoom fast", group="list", since="2.2.0", access=WRITE, event="lpush"
+)
+@write_command(
+    "RPUSHX key element ...", flags="write denyoom fast", group="list", since="2.2.0", access=WRITE, event="rpush"
+)
 def pushx(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more elements at the left or the right end of a list only when the list exists."""
     return ZERO if db.read_list(words[1]) is None else push(db, words)
 
 
-@key_command("LPOP key [count:integer]", flags="write fast", group="list")
-@key_command("RPOP key [count:integer]", flags="write fast", group="list")
+@write_command("LPOP key [count:integer]", flags="write fast", group="list", access=BOTH, event="lpop")
+@write_command("RPOP key [count:integer]", flags="write fast", group="list", access=BOTH, event="rpop")
 def pop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns elements from the left or the right end of a list after removing them. \
     Deletes the list if it is empty then."""
@@ -67,8 +72,24 @@ def _pop_many(db: Keyspace, key: bytes, count: int, *, left: bool) -> list[bytes
     return [elements.pop(left=left) for _ in range(min(count, len(elements.cells)))]
 
 
-@key_command("BRPOP key ... timeout:double", flags="write blocking", group="list", since="2.0.0", across=pop_across)
-@key_command("BLPOP key ... timeout:double", flags="write blocking", group="list", since="2.0.0", across=pop_across)
+@write_command(
+    "BRPOP key ... timeout:double",
+    flags="write blocking",
+    group="list",
+    since="2.0.0",
+    across=pop_across,
+    access=BOTH,
+    event="rpop",
+)
+@write_command(
+    "BLPOP key ... timeout:double",
+    flags="write blocking",
+    group="list",
+    since="2.0.0",
+    across=pop_across,
+    access=BOTH,
+    event="lpop",
+)
 def blpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes and returns the first or the last element of one of several lists. Blocks until there is one."""
     parse_timeout(words[-1])
@@ -79,19 +100,27 @@ def blpop(db: Keyspace, words: list[bytes]) -> bytes:
     return null_array(db.resp)
 
 
-@key_command(
+def _pop_event(words: list[bytes]) -> str:
+    return "rpop" if parse_pop(words, b"LEFT", b"RIGHT")[1] else "lpop"
+
+
+@write_command(
     f"BLMPOP timeout:double numkeys:integer key ... {_END} [COUNT count:integer]",
     flags="write blocking",
     group="list",
     since="7.0.0",
     across=pop_across,
+    access=BOTH,
+    event=KeyEvents(_pop_event),
 )
-@key_command(
+@write_command(
     f"LMPOP numkeys:integer key ... {_END} [COUNT count:integer]",
     flags="write",
     group="list",
     since="7.0.0",
     across=pop_across,
+    access=BOTH,
+    event=KeyEvents(_pop_event),
 )
 def lmpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns multiple elements from one of several lists after removing them. \
@@ -115,6 +144,11 @@ def _ends(words: list[bytes]) -> tuple[bool, bool]:
     return (_is_left(words[3]), _is_left(words[4])) if words[0].upper().endswith(b"LMOVE") else (False, True)
 
 
+def _move_events(words: list[bytes]) -> str:
+    from_left, to_left = _ends(words)
+    return ("lpop" if from_left else "rpop") + (" lpush" if to_left else " rpush")
+
+
 def _moving(words: list[bytes]) -> tuple[list[bytes], Callable[[bytes], list[bytes]]]:
     """Return the command that looks for the element, and a function that builds the command to push it."""
     from_left, to_left = _ends(words)
@@ -129,13 +163,37 @@ def _move_across(request: Request, command: Command) -> Steps:
     return move(request, look=look, give=give)
 
 
-_move = partial(key_command, group="list", across=_move_across)
+_move = partial(write_command, group="list", across=_move_across)
 
 
-@_move("BRPOPLPUSH source:key destination:key timeout:double", flags="write denyoom blocking", since="2.2.0")
-@_move(f"BLMOVE source:key destination:key {_END} {_END} timeout:double", flags="write denyoom blocking", since="6.2.0")
-@_move("RPOPLPUSH source:key destination:key", flags="write denyoom", since="1.2.0")
-@_move(f"LMOVE source:key destination:key {_END} {_END}", flags="write denyoom", since="6.2.0")
+@_move(
+    "BRPOPLPUSH source:key destination:key timeout:double",
+    flags="write denyoom blocking",
+    since="2.2.0",
+    access=(BOTH, WRITE),
+    event=KeyEvents(_move_events, is_reversed=True),
+)
+@_move(
+    f"BLMOVE source:key destination:key {_END} {_END} timeout:double",
+    flags="write denyoom blocking",
+    since="6.2.0",
+    access=(BOTH, WRITE),
+    event=KeyEvents(_move_events, is_reversed=True),
+)
+@_move(
+    "RPOPLPUSH source:key destination:key",
+    flags="write denyoom",
+    since="1.2.0",
+    access=(BOTH, WRITE),
+    event=KeyEvents(_move_events, is_reversed=True),
+)
+@_move(
+    f"LMOVE source:key destination:key {_END} {_END}",
+    flags="write denyoom",
+    since="6.2.0",
+    access=(BOTH, WRITE),
+    event=KeyEvents(_move_events, is_reversed=True),
+)
 def lmove(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns an element after popping it from one list and pushing it to another. \
     BLMOVE and BRPOPLPUSH block until there is one."""
@@ -153,7 +211,7 @@ def lmove(db: Keyspace, words: list[bytes]) -> bytes:
 # --- indexes
 
 
-@key_command("LLEN key", flags="readonly fast", group="list")
+@key_command("LLEN key", flags="readonly fast", group="list", access=EITHER)
 def llen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of a list."""
     return integer(len(list_of(db, words[1]).cells))
@@ -179,7 +237,7 @@ def lindex(db: Keyspace, words: list[bytes]) -> bytes:
     return bulk(elements.get(elements.place(index))) if -size <= index < size else db.nil
 
 
-@key_command("LSET key index:integer element", flags="write denyoom", group="list")
+@write_command("LSET key index:integer element", flags="write denyoom", group="list", access=WRITE, event="lset")
 def lset(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the value of an element in a list by its index."""
     elements = db.read_list(words[1])
@@ -192,7 +250,13 @@ def lset(db: Keyspace, words: list[bytes]) -> bytes:
     return OK
 
 
-@key_command("LTRIM key start:integer stop:integer", flags="write", group="list")
+@write_command(
+    "LTRIM key start:integer stop:integer",
+    flags="write",
+    group="list",
+    access=WRITE,
+    event=KeyEvents("ltrim", even_unchanged=True),
+)
 def ltrim(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from both ends a list. Deletes the list if all elements were trimmed."""
     first, last = parse_integer(words[2]), parse_integer(words[3])
@@ -243,7 +307,14 @@ def lpos(db: Keyspace, words: list[bytes]) -> bytes:
     return array([integer(index) for index, _ in found])
 
 
-@key_command("LINSERT key <BEFORE | AFTER> pivot element", flags="write denyoom", group="list", since="2.2.0")
+@write_command(
+    "LINSERT key <BEFORE | AFTER> pivot element",
+    flags="write denyoom",
+    group="list",
+    since="2.2.0",
+    access=WRITE,
+    event="linsert",
+)
 def linsert(db: Keyspace, words: list[bytes]) -> bytes:
     """Inserts an element before or after another element in a list."""
     side = parse_choice(words[2], (b"BEFORE", b"AFTER"))
@@ -257,7 +328,7 @@ def linsert(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(elements.cells))
 
 
-@key_command("LREM key count:integer element", flags="write", group="list")
+@write_command("LREM key count:integer element", flags="write", group="list", access=WRITE, event="lrem")
 def lrem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes elements from a list. Deletes the list if the last element was removed."""
     count = parse_integer(words[2])

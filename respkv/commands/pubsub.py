@@ -25,9 +25,29 @@ _KINDS = {
 # --- subscribing
 
 
-@command("SSUBSCRIBE shardchannel ...", flags=_FLAGS, keys=ALL, group="pubsub", since="7.0.0", waits=True)
-@command("PSUBSCRIBE pattern:pattern ...", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True)
-@command("SUBSCRIBE channel ...", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True)
+@command(
+    "SSUBSCRIBE shardchannel ...",
+    flags=_FLAGS,
+    keys=ALL,
+    group="pubsub",
+    since="7.0.0",
+    waits=True,
+    channels=ALL,
+    subscribes=True,
+)
+@command(
+    "PSUBSCRIBE pattern:pattern ...",
+    flags=_FLAGS,
+    group="pubsub",
+    since="2.0.0",
+    waits=True,
+    channels=ALL,
+    subscribes=True,
+    has_patterns=True,
+)
+@command(
+    "SUBSCRIBE channel ...", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True, channels=ALL, subscribes=True
+)
 def subscribe(request: Request) -> bytes:
     """Listens for messages published to channels, or to those that match a pattern."""
     kind = _KINDS[request.words[0].upper()]
@@ -43,9 +63,17 @@ def subscribe(request: Request) -> bytes:
     return b"".join(confirmations)
 
 
-@command("SUNSUBSCRIBE [shardchannel ...]", flags=_FLAGS, keys=ALL, group="pubsub", since="7.0.0", waits=True)
-@command("PUNSUBSCRIBE [pattern:pattern ...]", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True)
-@command("UNSUBSCRIBE [channel ...]", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True)
+@command(
+    "SUNSUBSCRIBE [shardchannel ...]",
+    flags=_FLAGS,
+    keys=ALL,
+    group="pubsub",
+    since="7.0.0",
+    waits=True,
+    subscribes=True,
+)
+@command("PUNSUBSCRIBE [pattern:pattern ...]", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True, subscribes=True)
+@command("UNSUBSCRIBE [channel ...]", flags=_FLAGS, group="pubsub", since="2.0.0", waits=True, subscribes=True)
 def unsubscribe(request: Request) -> bytes:
     """Stops listening to messages published to channels, or to those that match a pattern."""
     kind = _KINDS[request.words[0].upper()]
@@ -71,8 +99,25 @@ def _confirmation(request: Request, kind: int, name: bytes | None) -> bytes:
 # --- publishing
 
 
-@command("SPUBLISH shardchannel message", flags=_PUBLISHING, keys=FIRST, group="pubsub", since="7.0.0", waits=True)
-@command("PUBLISH channel message", flags=_PUBLISHING, group="pubsub", since="2.0.0", waits=True)
+@command(
+    "SPUBLISH shardchannel message",
+    flags=_PUBLISHING,
+    keys=FIRST,
+    group="pubsub",
+    since="7.0.0",
+    waits=True,
+    channels=FIRST,
+    may_replicate=True,
+)
+@command(
+    "PUBLISH channel message",
+    flags=_PUBLISHING,
+    group="pubsub",
+    since="2.0.0",
+    waits=True,
+    channels=FIRST,
+    may_replicate=True,
+)
 def publish(request: Request) -> bytes:
     """Posts a message to a channel or a shard channel."""
     name, channel, message = request.words

@@ -14,19 +14,26 @@ from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_r
 from respkv.datatypes.names import sample
 from respkv.datatypes.sections import Cells
 from respkv.engine.context import Request
-from respkv.engine.declare import key_command
+from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import move_across
-from respkv.engine.spec import Command
+from respkv.engine.spec import BOTH, EITHER, READ, WRITE, Command
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.internal_names import MEMBER, NOTHING
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least
 from respkv.resp.writer import ONE, ZERO, array, bulk, bulks, integer, set_of
 from respkv.transport.steps import Lead, Steps
 from respkv.versions.records import SET
 
 
-@key_command("SADD key member ...", flags="write denyoom fast", group="set")
+@write_command(
+    "SADD key member ...",
+    flags="write denyoom fast",
+    group="set",
+    access=WRITE,
+    event=KeyEvents("sadd", unless_reply=ZERO),
+)
 def sadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a set. Creates the key if it doesn't exist."""
     members = db.write(words[1], SET)
@@ -35,13 +42,13 @@ def sadd(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(sum(members.put(member, b"") for member in words[2:]))
 
 
-@key_command("SREM key member ...", flags="write fast", group="set")
+@write_command("SREM key member ...", flags="write fast", group="set", access=WRITE, event="srem")
 def srem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a set. Deletes the set if the last member was removed."""
     return remove_named(db, words, SET)
 
 
-@key_command("SISMEMBER key member", flags="readonly fast", group="set")
+@key_command("SISMEMBER key member", flags="readonly fast", group="set", access=EITHER)
 def sismember(db: Keyspace, words: list[bytes]) -> bytes:
     """Determines whether a member belongs to a set."""
     return ONE if words[2] in elements_of(db, words[1], SET).cells else ZERO
@@ -64,13 +71,13 @@ def _reply(db: Keyspace, members: Iterable[bytes]) -> bytes:
     return set_of([bulk(member) for member in in_order_of_redis(list(members))], db.resp)
 
 
-@key_command("SCARD key", flags="readonly fast", group="set")
+@key_command("SCARD key", flags="readonly fast", group="set", access=EITHER)
 def scard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a set."""
     return integer(len(elements_of(db, words[1], SET).cells))
 
 
-@key_command("SPOP key [count:integer]", flags="write fast", group="set")
+@write_command("SPOP key [count:integer]", flags="write fast", group="set", access=BOTH, event="spop")
 def spop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns one or more random members from a set after removing them. \
     Deletes the set if the last member was popped."""
@@ -112,7 +119,14 @@ def _move_across(request: Request, _: Command) -> Steps:
     return ONE
 
 
-@key_command("SMOVE source:key destination:key member", flags="write fast", group="set", across=_move_across)
+@write_command(
+    "SMOVE source:key destination:key member",
+    flags="write fast",
+    group="set",
+    across=_move_across,
+    access=(BOTH, WRITE),
+    event="srem sadd",
+)
 def smove(db: Keyspace, words: list[bytes]) -> bytes:
     """Moves a member from one set to another."""
     source = db.read(words[1], SET)
@@ -179,9 +193,27 @@ def sunion(db: Keyspace, words: list[bytes]) -> bytes:
     return _reply(db, _COMBINE[words[0].upper()](_sets(db, words[1:])))
 
 
-@key_command("SDIFFSTORE destination:key key ...", flags="write denyoom", group="set")
-@key_command("SINTERSTORE destination:key key ...", flags="write denyoom", group="set")
-@key_command("SUNIONSTORE destination:key key ...", flags="write denyoom", group="set")
+@write_command(
+    "SDIFFSTORE destination:key key ...",
+    flags="write denyoom",
+    group="set",
+    access=(WRITE, READ),
+    event=KeyEvents("sdiffstore", only_del=True),
+)
+@write_command(
+    "SINTERSTORE destination:key key ...",
+    flags="write denyoom",
+    group="set",
+    access=(WRITE, READ),
+    event=KeyEvents("sinterstore", only_del=True),
+)
+@write_command(
+    "SUNIONSTORE destination:key key ...",
+    flags="write denyoom",
+    group="set",
+    access=(WRITE, READ),
+    event=KeyEvents("sunionstore", only_del=True),
+)
 def sunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sets in a key."""
     members = _COMBINE[words[0].upper().removesuffix(b"STORE")](_sets(db, words[2:]))

@@ -14,6 +14,7 @@ from respkv.engine.plans.transaction import (
     together,
     watched_in,
 )
+from respkv.engine.spec import EITHER
 from respkv.errors import ClientError, TransactionAbortedError
 from respkv.resp.writer import EMPTY_ARRAY, OK
 from respkv.transport.steps import Read, Steps
@@ -21,7 +22,7 @@ from respkv.transport.steps import Read, Steps
 _FLAGS = "noscript loading stale fast allow_busy"
 
 
-@command("MULTI", flags=_FLAGS, group="transactions", since="1.2.0", immediate=True)
+@command("MULTI", flags=_FLAGS, group="transactions", since="1.2.0", immediate=True, keeps_caching=True)
 def multi(request: Request) -> bytes:
     """Starts a transaction."""
     client = request.connection
@@ -31,7 +32,16 @@ def multi(request: Request) -> bytes:
     return OK
 
 
-@command("EXEC", flags="noscript loading stale skip_slowlog", group="transactions", since="1.2.0", immediate=True)
+@command(
+    "EXEC",
+    flags="noscript loading stale skip_slowlog",
+    group="transactions",
+    since="1.2.0",
+    immediate=True,
+    reads=True,
+    keeps_caching=True,
+    runs_queued=True,
+)
 def exec_(request: Request) -> bytes | Steps:
     """Executes all commands in a transaction."""
     client = request.connection
@@ -70,7 +80,7 @@ def discard(request: Request) -> bytes:
     return OK
 
 
-@command("WATCH key ...", flags=_FLAGS, group="transactions", since="2.2.0", immediate=True)
+@command("WATCH key ...", flags=_FLAGS, group="transactions", since="2.2.0", immediate=True, access=EITHER, reads=True)
 def watch(request: Request) -> Steps:
     """Monitors changes to keys to determine the execution of a transaction."""
     client = request.connection

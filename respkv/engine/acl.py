@@ -52,7 +52,7 @@ def _check(context: Context, user: User, command: Command, words: list[bytes], *
         # The user is not told the name of a key or a channel.
         text = f"No permissions to access a {REASONS[reason]}" if reason else _explained(user, denial)
         raise ClientError(f"ACL failure in script: {text}") if client is None else ClientError(text, code="NOPERM")
-    if command.name in {"SORT", "SORT_RO"} and not user.reads_all(command):
+    if command.has_patterns and command.keys and not user.reads_all(command):
         # Its patterns may name any key.
         options = [word.upper() for word in words[2:]]
         if b"GET" in options or command.where_of(words) is Where.COPIES:

@@ -5,21 +5,55 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 from functools import partial
-from typing import TypeVar
+from typing import TypedDict, TypeVar, Unpack
 
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import run_across
 from respkv.engine.plans.quorum_read import run_on_records, run_without_keys
 from respkv.engine.plans.script import run_without_leader
-from respkv.engine.spec import FIRST, Command, Handler, KeyPositions, Where, WhereOf
+from respkv.engine.spec import BOTH, FIRST, Access, Command, Handler, KeyPositions, Where, WhereOf
 from respkv.engine.syntax import arguments_of, key_positions, usage_of, words_count
 from respkv.engine.table import COMMANDS, INTERNAL, TABLE, find_shown, text_of
 from respkv.leader.keyspace import Run
+from respkv.leader.notifications import CLASS_OF, NO_EVENT, KeyEvents
 from respkv.resp.writer import array, simple
 from respkv.transport.steps import Steps
 
 AnyHandler = TypeVar("AnyHandler", bound=Handler)
 AnyRun = TypeVar("AnyRun", bound=Run)
+
+
+class Facts(TypedDict, total=False):
+    """What only some commands declare. `Command` explains each."""
+
+    immediate: bool
+    waits: bool
+    script_check: Callable[[list[bytes]], None]
+    key_flags: str
+    categories: str
+    tips: str
+    channels: KeyPositions
+    writes: bool
+    reads: bool
+    may_replicate: bool
+    shows_values: bool
+    lists_keys: bool
+    covers_cluster: bool
+    splits: bool
+    returns_map: bool
+    subscribes: bool
+    for_subscribers: bool
+    has_patterns: bool
+    keeps_caching: bool
+    runs_queued: bool
+
+
+def _events_of(name: str, event: str | KeyEvents | None) -> KeyEvents:
+    """Raises ValueError if an event has no class, because nobody could subscribe to it."""
+    events = event if isinstance(event, KeyEvents) else KeyEvents(event or NO_EVENT)
+    if isinstance(events.names, str) and not CLASS_OF.keys() >= set(events.names.split()):
+        raise ValueError(f"{name} has the event '{events.names}', which is not in `notifications.CLASS_OF`")
+    return events
 
 
 def command(
@@ -31,8 +65,9 @@ def command(
     group: str = "",
     since: str = "1.0.0",
     where: Where | WhereOf = Where.HERE,
-    immediate: bool = False,
-    waits: bool = False,
+    access: Access | None = None,
+    event: str | KeyEvents | None = None,
+    **facts: Unpack[Facts],
 ) -> Callable[[AnyHandler], AnyHandler]:
     """Add a handler to the table. Its docstring describes the command: the first line is the summary (see `text_of`).
 
@@ -40,6 +75,8 @@ def command(
     commands that accept other words, too. Subcommands have the `group` of their container. `flags` are shown by
     COMMAND. `keys` is for commands whose syntax does not tell where their keys are. See `Command` for the other
     arguments.
+
+    A command that writes keys has to name its `access` and its `event`, which may be NO_EVENT. Raises TypeError if not.
     """
     name, _, arguments = syntax.partition(" ")
     container_name, bar, subname = name.partition("|")
@@ -49,6 +86,9 @@ def command(
     words = names_count + least
     positions = keys or key_positions(parsed, names_count)
     movable = ["movablekeys"] if positions.count_at or positions.find else []
+    if "write" in flags.split() and positions and (access is None or event is None):
+        raise TypeError(f"{name} writes keys, so it has to declare `access` and `event`")
+    events = None if group == "scripting" else _events_of(name, event)
 
     def add(handler: AnyHandler) -> AnyHandler:
         entry = Command(
@@ -61,8 +101,9 @@ def command(
             where=where,
             syntax=arguments,
             since=since,
-            immediate=immediate,
-            waits=waits,
+            access=access,
+            events=events,
+            **facts,
         )
         if bar:
             COMMANDS[container_name].subcommands[subname.encode()] = entry
@@ -88,7 +129,9 @@ def key_command(
     since: str = "1.0.0",
     where: Where | WhereOf = Where.LEADER,
     across: Across = run_across,
-    script_check: Callable[[list[bytes]], None] | None = None,
+    access: Access | None = None,
+    event: str | KeyEvents | None = None,
+    **facts: Unpack[Facts],
 ) -> Callable[[AnyRun], AnyRun]:
     """Add a function that runs on the leader of its keys (see `leader.keyspace`).
 
@@ -100,14 +143,44 @@ def key_command(
         def handler(request: Request) -> bytes | Steps:
             return across(request, COMMANDS[name])
 
-        add_handler = command(syntax, flags=flags, keys=keys, group=group, since=since, where=where)
+        add_handler = command(
+            syntax, flags=flags, keys=keys, group=group, since=since, where=where, access=access, event=event, **facts
+        )
         add_handler(functools.update_wrapper(handler, run))
-        entry = find_shown(name.encode())
-        assert entry is not None
-        entry.script_check = script_check
         return at_leader(name)(run)
 
     return add
+
+
+def write_command(
+    syntax: str,
+    *,
+    flags: str,
+    access: Access,
+    event: str | KeyEvents,
+    keys: KeyPositions | None = None,
+    group: str = "",
+    since: str = "1.0.0",
+    where: Where | WhereOf = Where.LEADER,
+    across: Across = run_across,
+    **facts: Unpack[Facts],
+) -> Callable[[AnyRun], AnyRun]:
+    """Add a function that changes keys on their leader.
+
+    `access` is BOTH if its reply shows what a key held. `event` is the name of its keyspace event, or NO_EVENT.
+    """
+    return key_command(
+        syntax,
+        flags=flags,
+        access=access,
+        event=event,
+        keys=keys,
+        group=group,
+        since=since,
+        where=where,
+        across=across,
+        **facts,
+    )
 
 
 keyless_command = partial(key_command, where=Where.HERE, across=run_without_keys)
@@ -117,7 +190,12 @@ read_command = partial(key_command, where=Where.HERE, across=run_on_records)
 
 
 def internal(
-    name: bytes, *, keys: KeyPositions = FIRST, flags: str = "write", where: Where = Where.LEADER
+    name: bytes,
+    *,
+    keys: KeyPositions = FIRST,
+    flags: str = "write",
+    where: Where = Where.LEADER,
+    event: KeyEvents | None = None,
 ) -> Callable[[AnyRun], AnyRun]:
     """Add a function that runs on the leader of its keys for another node."""
 
@@ -134,6 +212,7 @@ def internal(
             handler=unreachable,
             where=where,
             run=run,
+            events=event,
         )
         return run
 
@@ -168,10 +247,10 @@ def container(name: str, *, group: str = "server", since: str) -> None:
     help_subcommand(name)
 
 
-def help_subcommand(name: str) -> None:
+def help_subcommand(name: str, *, categories: str = "") -> None:
     """Add a subcommand HELP, which shows the syntax and the docstring of each subcommand."""
 
-    @command(f"{name}|HELP", flags="loading stale", since="5.0.0")
+    @command(f"{name}|HELP", flags="loading stale", since="5.0.0", categories=categories)
     def show_help(_: Request) -> bytes:
         """Returns helpful text about the different subcommands."""
         lines = [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"]
@@ -184,10 +263,19 @@ def help_subcommand(name: str) -> None:
 def script_command(syntax: str, *, since: str) -> Callable[[AnyRun], AnyRun]:
     """Add a command that runs a script. Those whose names end with _RO may not write."""
     name = syntax.partition(" ")[0]
-    flags = "noscript stale skip_monitor no_mandatory_keys" + " readonly" * name.endswith("RO")
+    writes = not name.endswith("_RO")
+    flags = "noscript stale skip_monitor no_mandatory_keys" + " readonly" * (not writes)
 
     def add(run: AnyRun) -> AnyRun:
-        key_command(syntax, flags=flags, group="scripting", since=since, across=run_without_leader)(run)
+        key_command(
+            syntax,
+            flags=flags,
+            group="scripting",
+            since=since,
+            across=run_without_leader,
+            access=BOTH if writes else None,
+            writes=writes,
+        )(run)
         COMMANDS[name].quick = run
         return run
 

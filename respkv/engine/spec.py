@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from respkv.leader.keyspace import Run
+from respkv.leader.notifications import KeyEvents
 from respkv.metrics import LatencyHistogram
 from respkv.transport.steps import Steps, Write
 
@@ -18,8 +19,13 @@ Handler = Callable[["Request"], "bytes | Steps | Write | None"]
 """Returns the reply, a generator that returns it, a write whose reply is +OK, or None if there is no reply."""
 
 
-_MAY_REPLICATE: Final = frozenset({"PFCOUNT", "PUBLISH", "SPUBLISH"})
-"""Redis holds them, too, while writes are paused."""
+READ: Final = "R"
+WRITE: Final = "W"
+BOTH: Final = "RW"
+EITHER: Final = ""
+"""As in Redis, a user who may either read or write a key may ask whether it exists, and how long it is."""
+Access = str | tuple[str, str] | Callable[[list[bytes]], str]
+"""The right that a user needs for the keys of a command. A pair is for the first key and for all others."""
 
 
 class Where(enum.Enum):
@@ -72,11 +78,6 @@ class KeyPositions:
 FIRST: Final = KeyPositions(1, 1, 1)
 ALL = KeyPositions(1, -1, 1)
 
-UNFLAGGED_READERS = frozenset(("WATCH", "EXEC"))
-"""Commands that read data although Redis does not flag them as `readonly`."""
-UNFLAGGED_WRITERS = frozenset(("EVAL", "EVALSHA", "FCALL"))
-"""Commands that may write although Redis does not flag them as `write`."""
-
 
 @dataclass(slots=True)
 class CommandStatistics:
@@ -120,6 +121,44 @@ class Command:
     runs a script."""
     script_check: Callable[[list[bytes]], None] | None = None
     """Raises a ClientError if a script may not run it with these words."""
+    access: Access | None = None
+    """Without it, users need the right to read its keys."""
+    events: KeyEvents | None = None
+    """Its keyspace events. None if it only runs other commands, which have their own."""
+    key_flags: str = ""
+    """The flags of its key specifications, where Redis says more than follows from `access`."""
+    categories: str = ""
+    """ACL categories that follow neither from its group nor from its flags. A minus before a name removes one."""
+    tips: str = ""
+    """What COMMAND tells clients about its output, and about sending it to the nodes of a cluster."""
+    channels: KeyPositions | None = None
+    """Where the channels are for which a user needs rights."""
+    writes: bool = False
+    """Whether it may write although Redis does not flag it as `write`."""
+    reads: bool = False
+    """Whether it reads data although Redis does not flag it as `readonly`."""
+    may_replicate: bool = False
+    """Whether a pause of writes holds it although it is no write, as in Redis."""
+    shows_values: bool = False
+    """Whether the client has read the siblings of its keys afterwards, so that its next SET replaces them."""
+    lists_keys: bool = False
+    """Whether it asks all nodes for names of keys, which a script cannot do."""
+    covers_cluster: bool = False
+    """Whether any node answers it for the whole cluster if `scan-scope` is `cluster`."""
+    splits: bool = False
+    """Whether it is a write that is split if its keys are in several partitions."""
+    returns_map: bool = False
+    """Whether clients read the map of slots with it."""
+    subscribes: bool = False
+    """Whether it changes subscriptions. It is confirmed even after CLIENT REPLY OFF, and subscribers may send it."""
+    for_subscribers: bool = False
+    """Whether a subscriber may send it in RESP2 although it changes no subscription."""
+    has_patterns: bool = False
+    """Whether it names channels or further keys by patterns, which need rights of their own."""
+    keeps_caching: bool = False
+    """Whether CLIENT CACHING still holds for the command after it."""
+    runs_queued: bool = False
+    """Whether it runs the commands that MULTI has queued."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     statistics: CommandStatistics = field(default_factory=CommandStatistics)
     shown_name: str = field(init=False)
@@ -135,17 +174,15 @@ class Command:
 
     def __post_init__(self) -> None:
         self.shown_name = self.name.lower()
-        self.is_write = "write" in self.flags or self.name in UNFLAGGED_WRITERS
-        self.is_tracked = "readonly" in self.flags or self.name in UNFLAGGED_WRITERS
+        self.is_write = "write" in self.flags or self.writes
+        self.is_tracked = "readonly" in self.flags or self.writes
         self.blocks = "blocking" in self.flags
-        self.needs_others = (
-            self.is_write or not self.flags.isdisjoint(("readonly", "pubsub")) or self.name in UNFLAGGED_READERS
-        )
+        self.needs_others = self.is_write or not self.flags.isdisjoint(("readonly", "pubsub")) or self.reads
 
     def may_write(self, queued: Queued | None) -> bool:
         """Return whether it may change data. `queued` are the commands that EXEC would run."""
-        commands = [self, *(each for each, _ in queued or ())] if self.name == "EXEC" else [self]
-        return any(each.is_write or each.name in _MAY_REPLICATE for each in commands)
+        commands = [self, *(each for each, _ in queued or ())] if self.runs_queued else [self]
+        return any(each.is_write or each.may_replicate for each in commands)
 
     def where_of(self, words: list[bytes]) -> Where:
         where = self.where

@@ -12,6 +12,7 @@ from typing import Final
 
 from respkv.engine.spec import Command
 from respkv.errors import ClientError, as_text
+from respkv.leader.notifications import KeyEvents
 
 REDIS_VERSION = "7.2.4"
 """The Redis version whose syntax and replies respkv follows, reported to clients that ask."""
@@ -65,6 +66,12 @@ def find_forwarded(words: list[bytes]) -> Command | None:
     """Return the command that a node has passed on, which may be internal. None if it does not take these words."""
     command = (INTERNAL.get(words[0]) or find_with_subcommand(words)) if words else None
     return command if command is not None and command.accepts(len(words)) else None
+
+
+def events_of(words: list[bytes]) -> KeyEvents | None:
+    """Return the keyspace events that a command has declared."""
+    command = find_forwarded(words)
+    return None if command is None else command.events
 
 
 def find_shown(name: bytes) -> Command | None:

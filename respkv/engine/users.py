@@ -16,7 +16,7 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final
 
-from respkv.engine.spec import Command
+from respkv.engine.spec import BOTH, READ, Command
 from respkv.engine.table import all_entries, find_shown
 from respkv.errors import ClientError, as_text
 from respkv.resp.glob import PATTERN_BYTES_MAX, matches
@@ -36,30 +36,19 @@ _OF_GROUP: Final = {
     **{name: name for name in (*_TYPES, "connection", "scripting")},
 }
 _OF_FLAG: Final = {"write": "write", "readonly": "read", "admin": "admin", "pubsub": "pubsub", "blocking": "blocking"}
-_FURTHER: Final = {
-    "connection": "COMMAND COMMAND|COUNT COMMAND|LIST COMMAND|INFO COMMAND|DOCS "
-    "COMMAND|GETKEYS COMMAND|GETKEYSANDFLAGS COMMAND|HELP "
-    "READONLY READWRITE ASKING WAIT WAITAOF",
-    "dangerous": "RESTORE INFO KEYS FLUSHALL FLUSHDB ROLE LASTSAVE SORT SORT_RO",
-    "keyspace": "DBSIZE FLUSHALL FLUSHDB",
-    "admin": "ROLE LASTSAVE",
-    **dict.fromkeys(("set", "sortedset", "list"), "SORT SORT_RO"),
-}
-"""Categories that follow neither from the group of a command nor from its flags."""
-_WITHOUT_GROUP: Final = frozenset(("WAIT", "WAITAOF", "SORT", "SORT_RO"))
 
 
 def categories_of(command: Command) -> list[str]:
     found = {_OF_FLAG[flag] for flag in command.flags & _OF_FLAG.keys()}
     if command.group == "scripting":
         found.discard("read")
-    if not command.subcommands and command.name not in _WITHOUT_GROUP:
+    if not command.subcommands:
         found.add(_OF_GROUP.get(command.group, ""))
     if "admin" in found:
         found.add("dangerous")
     found.add("fast" if "fast" in command.flags else "slow")
-    found.update(category for category, names in _FURTHER.items() if command.name in names.split())
-    return [category for category in CATEGORIES if category in found]
+    found.update(command.categories.split())
+    return [category for category in CATEGORIES if category in found and f"-{category}" not in found]
 
 
 @lru_cache(maxsize=1000)
@@ -77,46 +66,15 @@ def _commands_of(word: bytes) -> frozenset[str]:
 
 # --- what a command does with its keys
 
-READ, WRITE, BOTH, EITHER = "R", "W", "RW", ""
-_ACCESS: Final = {
-    name: access
-    for names, *access in (
-        (
-            "SETBIT BITFIELD INCR DECR INCRBY DECRBY INCRBYFLOAT EVAL EVALSHA FCALL "
-            "ZINCRBY ZPOPMIN ZPOPMAX BZPOPMIN BZPOPMAX ZMPOP "
-            "BZMPOP HINCRBY HINCRBYFLOAT LPOP RPOP BLPOP BRPOP LMPOP BLMPOP SPOP GETSET GETDEL GETEX",
-            BOTH,
-        ),
-        (
-            "ZCARD HLEN HEXISTS HSTRLEN XLEN EXISTS TOUCH TYPE LLEN MEMORY|USAGE "
-            "OBJECT|ENCODING OBJECT|REFCOUNT OBJECT|IDLETIME "
-            "OBJECT|FREQ SISMEMBER SCARD STRLEN WATCH",
-            EITHER,
-        ),
-        (
-            "BITOP GEOSEARCHSTORE SINTERSTORE SUNIONSTORE SDIFFSTORE ZUNIONSTORE ZINTERSTORE ZDIFFSTORE ZRANGESTORE",
-            WRITE,
-            READ,
-        ),
-        ("RENAME RENAMENX LMOVE BLMOVE BRPOPLPUSH RPOPLPUSH SMOVE", BOTH, WRITE),
-        ("COPY SORT GEORADIUS GEORADIUSBYMEMBER", READ, WRITE),
-        ("PFMERGE", BOTH, READ),
-        ("XREADGROUP", READ),
-    )
-    for name in names.split()
-}
-"""What a command does with its first key, and with the others if that differs. For all other commands, the flags tell
-it. As in Redis, who may either read or write a key may ask whether it exists, and how long it is."""
-
 
 def access_of(command: Command, words: list[bytes]) -> list[str]:
     """Return what a command does with its keys. The last item holds for all further keys."""
-    if command.name == "SET" and b"GET" in map(bytes.upper, words[3:]):
-        return [BOTH]
-    if command.name == "BITFIELD" and not {b"SET", b"INCRBY"}.intersection(map(bytes.upper, words[2:])):
+    access = command.access
+    if access is None:
         return [READ]
-    usual = WRITE if "write" in command.flags else READ
-    return _ACCESS.get(command.name) or [usual]
+    if isinstance(access, tuple):
+        return list(access)
+    return [access if isinstance(access, str) else access(words)]
 
 
 # --- users
@@ -130,8 +88,6 @@ SELECTORS_MAX: Final = 20_000
 """More than a cluster can store. It limits the memory of rules that are being read: a selector can take 30 KB."""
 _ERRORS_SHOWN_MAX: Final = 20
 _ALL: Final = b"*"
-_PUBLISHING: Final = frozenset(("PUBLISH", "SPUBLISH"))
-_SUBSCRIBING: Final = frozenset(("SUBSCRIBE", "SSUBSCRIBE", "PSUBSCRIBE"))
 _USELESS: Final = (
     "Adding a pattern after the * pattern (or the 'all{0}' flag) is not valid and does not have any effect. "
     "Try 'reset{0}' to start with an empty list of {1}"
@@ -225,10 +181,9 @@ class Selector:
             for place, key in enumerate(keys):
                 if not self.may_use(key, access[-1 if place else 0]):
                     return 1, place, key
-        if command.name in _PUBLISHING or command.name in _SUBSCRIBING:
-            channels = words[1:2] if command.name in _PUBLISHING else words[1:]
-            for place, channel in enumerate(channels):
-                if not self.may_hear(channel, is_pattern=command.name == "PSUBSCRIBE"):
+        if command.channels is not None:
+            for place, channel in enumerate(command.channels.of(words)):
+                if not self.may_hear(channel, is_pattern=command.has_patterns):
                     return 2, place, channel
         return None
 

@@ -7,7 +7,7 @@ all nodes get them. While notifications are on, every write runs on the leader, 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from itertools import takewhile
+from dataclasses import dataclass
 from typing import Final
 
 from respkv.config.directive import USUAL_EVENTS
@@ -16,12 +16,10 @@ from respkv.leader.events import CALLED, Event
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.pubsub.messages import Message, Messages
 from respkv.pubsub.subscriptions import CHANNEL
-from respkv.resp.writer import ZERO
-from respkv.versions.records import LIST, SORTED_SET
 
-TAKE: Final = b"@TAKE"
 EXPIRED: Final = b"@EXPIRED"
-"""Internal commands with events. They remove an element that was moved to another key, and a key that has expired."""
+"""The internal command that removes a key that has expired."""
+NO_EVENT: Final = ""
 
 _CLASSES: Final = {
     "g": "del expire persist rename_from rename_to copy_to restore",
@@ -36,52 +34,47 @@ _CLASSES: Final = {
     "n": "new",
 }
 CLASS_OF: Final = {event: letter for letter, events in _CLASSES.items() for event in events.split()}
-_NAMES: Final = {
-    "SET SETEX PSETEX SETNX GETSET MSET MSETNX BITOP": "set",
-    "INCR DECR INCRBY DECRBY": "incrby",
-    "BITFIELD": "setbit",
-    "PFMERGE": "pfadd",
-    "DEL UNLINK GETDEL": "del",
-    "EXPIRE PEXPIRE EXPIREAT PEXPIREAT": "expire",
-    "RENAME RENAMENX": "rename_from rename_to",
-    "COPY": "copy_to",
-    "SORT": "sortstore",
-    "LPUSHX": "lpush",
-    "RPUSHX": "rpush",
-    "BLPOP": "lpop",
-    "BRPOP": "rpop",
-    "RPOPLPUSH BRPOPLPUSH": "rpop lpush",
-    "SMOVE": "srem sadd",
-    "HMSET HSETNX": "hset",
-    "ZINCRBY": "zincr",
-    "BZPOPMIN": "zpopmin",
-    "BZPOPMAX": "zpopmax",
-    "GEOADD": "zadd",
-    "GEORADIUS GEORADIUSBYMEMBER": "georadiusstore",
-    "@EXPIRED": "expired",
-}
-"""The event of each command whose name differs from it. If there are two, the second one is for the second key."""
-EVENTS: Final = {name.encode(): events.split() for names, events in _NAMES.items() for name in names.split()}
-_WITHOUT_DEL: Final = frozenset((b"SET", b"SETEX", b"PSETEX", b"RENAME", b"RENAMENX", EXPIRED))
-"""Commands that have no event `del`, even if they leave no key."""
-_SCRIPTS: Final = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"FCALL", b"FCALL_RO"))
-_EXPIRIES: Final = frozenset((b"EX", b"PX", b"EXAT", b"PXAT"))
-_ZADD_OPTIONS: Final = frozenset((b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"))
-_SCORING: Final = frozenset((b"ZADD", b"ZINCRBY", b"GEOADD"))
-_ONLY_DEL: Final = frozenset((b"BITOP", b"SORT", b"GEORADIUS", b"GEORADIUSBYMEMBER", b"GETEX"))
-"""Commands that have only the event `del` if they leave no key. The same holds for EXPIRE, and for commands whose names
-end with STORE."""
 
 
-_PUSHES_FIRST: Final = frozenset((b"LMOVE", b"BLMOVE", b"RPOPLPUSH", b"BRPOPLPUSH"))
-"""Commands whose second key has its event first."""
+@dataclass(frozen=True, slots=True)
+class KeyEvents:
+    """The events that a command declares. It also has `new` for a key that it creates, and `del` for one it removes."""
+
+    names: str | Callable[[list[bytes]], str]
+    """The event, or two: one for the first key and one for all others. A function is given the words of the command."""
+    names_before: Callable[[Keyspace, list[bytes]], str] | None = None
+    """Replaces `names` if they depend on what the key held before the command."""
+    is_reversed: bool = False
+    """Whether the second key has its event first."""
+    omits_del: bool = False
+    """Whether a key that is gone afterwards has no event `del`."""
+    only_del: bool = False
+    """Whether a key that is gone afterwards has only the event `del`."""
+    even_unchanged: bool = False
+    """Whether the first key has its event whenever it exists."""
+    unless_reply: bytes | None = None
+    """The reply that tells that elements only got new versions, which no client sees."""
+    state: Callable[[Keyspace, list[bytes]], object] | None = None
+    """Returns what clients see of the key. There is no event if the command leaves that as it was."""
+    expires: Callable[[list[bytes]], bool] | None = None
+    """Tells from the words whether the event `expire` follows."""
+
+
+_EXPIRY: Final = KeyEvents("expired", omits_del=True)
 
 
 class Notifications:
     """Finds the events of commands, and publishes those of the chosen classes."""
 
-    def __init__(self, messages: Messages, *, show_line: Callable[[bytes], None]) -> None:
-        """`show_line` sends a line to the clients that use MONITOR."""
+    def __init__(
+        self,
+        messages: Messages,
+        *,
+        show_line: Callable[[bytes], None],
+        events_of: Callable[[list[bytes]], KeyEvents | None],
+    ) -> None:
+        """`show_line` sends a line to the clients that use MONITOR. `events_of` looks a command up in the table."""
+        self._events_of = events_of
         self._messages = messages
         self._show_line = show_line
         self._flags = ""
@@ -112,89 +105,47 @@ class Notifications:
 
     def watch(self, run: Run, db: Keyspace, words: list[bytes], names: list[bytes]) -> bytes:
         """Run a command, and add its events to those of the keyspace. `names` are its keys."""
-        name = words[0].upper()
-        if (name.startswith(b"@") and name not in {TAKE, EXPIRED}) or name in _SCRIPTS:
+        declared = _EXPIRY if words[0] == EXPIRED else self._events_of(words)
+        if declared is None:
             # The commands inside it are watched one by one.
             return run(db, words)
         before = {key: db.exists(key) for key in names}
-        expired = [key for key in names if not before[key] and db.has_expired(key)] if name != EXPIRED else []
-        taken = _take_events(db, words) if name == TAKE else None
-        scores = _scores(db, words) if name in _SCORING else []
+        expired = [key for key in names if not before[key] and db.has_expired(key)] if declared is not _EXPIRY else []
+        named = declared.names if declared.names_before is None else declared.names_before(db, words)
+        state = None if declared.state is None else declared.state(db, words)
         pairs_count, events_count = len(db.pairs), len(db.events)
         reply = run(db, words)
         changed = db.changed_since(pairs_count)
         db.end()
-        if name == b"LTRIM" and before[words[1]]:
-            # Redis has this event even if nothing was removed.
-            changed.add(words[1])
-        if not changed or (name == b"SADD" and reply == ZERO) or (name in _SCORING and scores == _scores(db, words)):
-            # The members of a set that exist already only get new versions, which no client sees.
+        if declared.even_unchanged and before[names[0]]:
+            changed.add(names[0])
+        if (
+            not changed
+            or reply == declared.unless_reply
+            or (declared.state is not None and state == declared.state(db, words))
+        ):
             return reply
         # The command has added some events itself, which come last.
         further = db.events[events_count:]
         del db.events[events_count:]
-        events = taken or _events_of(name, words)
+        events = (named if isinstance(named, str) else named(words)).split(" ")
         found = [(key, events[min(place, len(events) - 1)]) for place, key in enumerate(names)]
-        for key, event in dict.fromkeys(found[::-1] if name in _PUSHES_FIRST else found):
+        for key, event in dict.fromkeys(found[::-1] if declared.is_reversed else found):
             if key in changed:
                 if key in expired:
                     db.events.append(("expired", key))
-                db.events += _events_on(name, key, event, existed=before[key], exists=db.exists(key))
-                if name in {b"SETEX", b"PSETEX"} or (
-                    name == b"SET" and not _EXPIRIES.isdisjoint(word.upper() for word in words[3:])
-                ):
+                db.events += _events_on(declared, key, event, existed=before[key], exists=db.exists(key))
+                if declared.expires is not None and declared.expires(words):
                     db.events.append(("expire", key))
         db.events += further
         return reply
 
 
-def _scores(db: Keyspace, words: list[bytes]) -> list[float | None]:
-    """Return the scores of the members that a command names. Its other words may be members, too, but do not change."""
-    members = db.read_sorted_set(words[1]) if db.kind(words[1]) == SORTED_SET else None
-    return [None if members is None else members.score(word) for word in words[2:]]
-
-
-def _events_on(name: bytes, key: bytes, event: str, *, existed: bool, exists: bool) -> Iterator[Event]:
+def _events_on(declared: KeyEvents, key: bytes, event: str, *, existed: bool, exists: bool) -> Iterator[Event]:
     if exists and (not existed or event in {"rename_to", "copy_to"}):
         yield "new", key
-    has_only_del = not exists and (event == "expire" or name in _ONLY_DEL or name.endswith(b"STORE"))
-    if event in CLASS_OF and event != "del" and not has_only_del:
+    has_only_del = not exists and (event == "expire" or declared.only_del)
+    if event not in {NO_EVENT, "del"} and not has_only_del:
         yield event, key
-    if not exists and name not in _WITHOUT_DEL:
+    if not exists and not declared.omits_del:
         yield "del", key
-
-
-def _events_of(name: bytes, words: list[bytes]) -> list[str]:
-    """Return the event for each key of a command that has changed something.
-
-    The last one is also for all further keys.
-    """
-    match name:
-        case b"LMOVE" | b"BLMOVE":
-            return [words[3].decode().lower()[0] + "pop", words[4].decode().lower()[0] + "push"]
-        case b"LMPOP" | b"BLMPOP":
-            return ["lpop" if _end_of(words) == b"LEFT" else "rpop"]
-        case b"ZMPOP" | b"BZMPOP":
-            return ["zpopmin" if _end_of(words) == b"MIN" else "zpopmax"]
-        case b"XGROUP":
-            return ["xgroup-" + words[1].decode("ascii", "replace").lower()]
-        case b"ZADD":
-            options = takewhile(_ZADD_OPTIONS.__contains__, (word.upper() for word in words[2:]))
-            return ["zincr" if b"INCR" in options else "zadd"]
-        case b"GETEX":
-            return ["persist" if words[-1].upper() == b"PERSIST" else "expire"]
-        case _:
-            return EVENTS.get(name) or [name.decode("ascii", "replace").lower()]
-
-
-def _end_of(words: list[bytes]) -> bytes:
-    """Return the word after the keys of LMPOP and the like, which says at which end they take elements."""
-    place = 2 if words[0].upper().startswith(b"B") else 1
-    return words[place + 1 + int(words[place])].upper()
-
-
-def _take_events(db: Keyspace, words: list[bytes]) -> list[str]:
-    """Return the event of TAKE, which depends on the type of the key, and on the end at which the element was."""
-    if db.kind(words[1]) != LIST:
-        return ["srem"]
-    return ["lpop" if words[4] == b"LEFT" else "rpop"]

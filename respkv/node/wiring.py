@@ -28,7 +28,7 @@ from respkv.engine.context import Context
 from respkv.engine.forwarding import Forwarding
 from respkv.engine.monitor import show_line
 from respkv.engine.plans.script import host_of
-from respkv.engine.table import COMMANDS
+from respkv.engine.table import COMMANDS, events_of
 from respkv.leader.executor import Executor
 from respkv.leader.notifications import Notifications
 from respkv.leader.script_cache import Scripts, Texts
@@ -257,7 +257,9 @@ class Wiring:
             on_new_link=lambda: self.tracking.forget_all(),  # noqa: PLW0108 - it is built later
         )
         self.messages = Messages(self.subscriptions, turn=self._turn)
-        self.notifications = Notifications(self.messages, show_line=lambda line: show_line(self.context, line))
+        self.notifications = Notifications(
+            self.messages, show_line=lambda line: show_line(self.context, line), events_of=events_of
+        )
         self.tracking = Tracking(self.subscriptions, clients=self.clients, settings=self.settings, turn=self._turn)
         self._texts = Texts(turn=self._turn, save=self._save, peers=lambda: sorted(self.live.usable() - {self.me}))
         self.executor = Executor(

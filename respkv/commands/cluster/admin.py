@@ -32,11 +32,13 @@ from respkv.datatypes.causal_context import CausalContext as Seen
 from respkv.datatypes.causal_context import context_of
 from respkv.datatypes.collection import merge
 from respkv.engine.context import Context, Request
-from respkv.engine.declare import command, container, key_command
+from respkv.engine.declare import command, container, write_command
 from respkv.engine.plans.cross_partition import lead_or_raise
+from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, PeerProtocolError, SyntaxProblemError
 from respkv.ids import NodeId
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import NO_EVENT
 from respkv.placement.slots import key_slot
 from respkv.repair.anti_entropy import REPAIR, REPAIR_PROGRESS, Progress, RepairRequest
 from respkv.resp.numbers import parse_integer
@@ -181,7 +183,7 @@ def respkv_siblings(request: Request) -> Steps:
     return encode([encode_context(key, record), values], request.resp)
 
 
-@key_command("RESPKV|RESOLVE key context value", flags="write denyoom")
+@write_command("RESPKV|RESOLVE key context value", flags="write denyoom", access=WRITE, event=NO_EVENT)
 def respkv_resolve(db: Keyspace, words: list[bytes]) -> bytes:
     """Replaces the siblings that came with a context by a value."""
     key, context, value = words[2:]

@@ -37,7 +37,7 @@ Nodes = TypeVar("Nodes")
 container("CLUSTER", group="cluster", since="3.0.0")
 
 
-@command("CLUSTER|INFO", flags="stale", since="3.0.0")
+@command("CLUSTER|INFO", flags="stale", since="3.0.0", tips="nondeterministic_output")
 def cluster_info(request: Request) -> bytes:
     """Returns information about the state of a node."""
     context = request.context
@@ -79,7 +79,7 @@ def cluster_myshardid(request: Request) -> bytes:
     return cluster_myid(request)
 
 
-@command("CLUSTER|LINKS", flags="stale", since="7.0.0")
+@command("CLUSTER|LINKS", flags="stale", since="7.0.0", tips="nondeterministic_output")
 def cluster_links(request: Request) -> bytes:
     """Returns a list of all links to other nodes. The time at which a link was opened is not known."""
     queued = request.context.facts.get("peer_queue_bytes", {})
@@ -97,7 +97,7 @@ def cluster_links(request: Request) -> bytes:
     return encode(links, request.resp)
 
 
-@command("CLUSTER|NODES", flags="stale", since="3.0.0")
+@command("CLUSTER|NODES", flags="stale", since="3.0.0", tips="nondeterministic_output")
 def cluster_nodes(request: Request) -> bytes:
     """Returns the cluster configuration for a node."""
     context = request.context
@@ -117,7 +117,7 @@ def cluster_nodes(request: Request) -> bytes:
     return verbatim("".join(lines), request.resp)
 
 
-@command("CLUSTER|SHARDS", flags="loading stale", since="7.0.0")
+@command("CLUSTER|SHARDS", flags="loading stale", since="7.0.0", tips="nondeterministic_output", returns_map=True)
 def cluster_shards(request: Request) -> bytes:
     """Returns the mapping of cluster slots to shards."""
     shards: dict[NodeId, list[dict[str, object]]] = {}
@@ -147,7 +147,7 @@ def cluster_shards(request: Request) -> bytes:
     return encode(reply, request.resp)
 
 
-@command("CLUSTER|SLOTS", flags="loading stale", since="3.0.0")
+@command("CLUSTER|SLOTS", flags="loading stale", since="3.0.0", tips="nondeterministic_output", returns_map=True)
 def cluster_slots(request: Request) -> bytes:
     """Returns the mapping of cluster slots to nodes."""
     context, resp = request.context, request.resp

@@ -23,7 +23,13 @@ look at INFO."""
 _OPENING = "noscript loading stale fast no_auth allow_busy"
 
 
-@command("PING [message]", flags="fast", group="connection")
+@command(
+    "PING [message]",
+    flags="fast",
+    group="connection",
+    tips="request_policy:all_shards response_policy:all_succeeded",
+    for_subscribers=True,
+)
 def ping(request: Request) -> bytes:
     """Returns the server's liveliness response."""
     reply = _pong(request.words)
@@ -128,14 +134,14 @@ def _authenticate(request: Request, name: bytes, password: bytes) -> None:
     request.connection.set_user(user)
 
 
-@command("QUIT", arity=-1, flags=_OPENING, group="connection", immediate=True)
+@command("QUIT", arity=-1, flags=_OPENING, group="connection", immediate=True, for_subscribers=True)
 def quit_(request: Request) -> bytes:
     """Closes the connection."""
     request.connection.begin_closing()
     return OK
 
 
-@command("RESET", flags=_OPENING, group="connection", since="6.2.0", immediate=True, waits=True)
+@command("RESET", flags=_OPENING, group="connection", since="6.2.0", immediate=True, waits=True, for_subscribers=True)
 def reset(request: Request) -> bytes:
     """Resets the connection."""
     client = request.connection
@@ -164,8 +170,8 @@ def select(_: Keyspace, words: list[bytes]) -> bytes:
     return OK
 
 
-@command("READWRITE", flags="loading stale fast", group="cluster", since="3.0.0")
-@command("READONLY", flags="loading stale fast", group="cluster", since="3.0.0")
+@command("READWRITE", flags="loading stale fast", group="cluster", since="3.0.0", categories="connection")
+@command("READONLY", flags="loading stale fast", group="cluster", since="3.0.0", categories="connection")
 def readonly(request: Request) -> bytes:
     """Lets a single replica answer the reads of this connection until READWRITE, unless readonly-consistency \
     forbids it."""
@@ -173,7 +179,7 @@ def readonly(request: Request) -> bytes:
     return OK
 
 
-@command("ASKING", flags="fast", group="cluster", since="3.0.0")
+@command("ASKING", flags="fast", group="cluster", since="3.0.0", categories="connection")
 def asking(_: Request) -> bytes:
     """Signals that a cluster client is following an -ASK redirect. No node here sends one."""
     return OK

@@ -30,13 +30,18 @@ def client_id(request: Request) -> bytes:
     return integer(request.connection.id)
 
 
-@command("CLIENT|INFO", flags=_FLAGS, since="6.2.0")
+@command("CLIENT|INFO", flags=_FLAGS, since="6.2.0", tips="nondeterministic_output")
 def client_info(request: Request) -> bytes:
     """Returns information about the connection."""
     return verbatim(describe(request.connection, now=request.context.turn.now) + "\n", request.resp)
 
 
-@command(f"CLIENT|LIST [TYPE {_KINDS}] [ID (client-id:integer) ...]", flags=_ADMIN, since="2.4.0")
+@command(
+    f"CLIENT|LIST [TYPE {_KINDS}] [ID (client-id:integer) ...]",
+    flags=_ADMIN,
+    since="2.4.0",
+    tips="nondeterministic_output",
+)
 def client_list(request: Request) -> bytes:
     """Lists open connections."""
     clients: Iterable[Client] = request.context.clients.values()
@@ -61,7 +66,12 @@ def client_getname(request: Request) -> bytes:
     return bulk(request.connection.name or None, request.resp)
 
 
-@command("CLIENT|SETNAME connection-name", flags=_FLAGS, since="2.6.9")
+@command(
+    "CLIENT|SETNAME connection-name",
+    flags=_FLAGS,
+    since="2.6.9",
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+)
 def client_setname(request: Request) -> bytes:
     """Sets the connection name."""
     check_name(request.words[2])
@@ -69,7 +79,12 @@ def client_setname(request: Request) -> bytes:
     return OK
 
 
-@command("CLIENT|SETINFO <LIB-NAME libname | LIB-VER libver>", flags=_FLAGS, since="7.2.0")
+@command(
+    "CLIENT|SETINFO <LIB-NAME libname | LIB-VER libver>",
+    flags=_FLAGS,
+    since="7.2.0",
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+)
 def client_setinfo(request: Request) -> bytes:
     """Sets information specific to the client or connection."""
     client, (option, text) = request.connection, request.words[2:]

@@ -14,7 +14,8 @@ from respkv.commands.shared.expiry import (
     check_conditions,
     moment,
 )
-from respkv.engine.declare import key_command, read_command
+from respkv.engine.declare import read_command, write_command
+from respkv.engine.spec import EITHER, WRITE
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX
 from respkv.resp.writer import ONE, ZERO, integer, simple
@@ -25,21 +26,53 @@ NO_KEY = -2
 NO_EXPIRY = -1
 
 
-@key_command("UNLINK key ...", flags="write fast", group="generic", since="4.0.0")
-@key_command("DEL key ...", flags="write", group="generic")
+@write_command(
+    "UNLINK key ...",
+    flags="write fast",
+    group="generic",
+    since="4.0.0",
+    access=WRITE,
+    event="del",
+    key_flags="RM delete",
+    tips="request_policy:multi_shard response_policy:agg_sum",
+    splits=True,
+)
+@write_command(
+    "DEL key ...",
+    flags="write",
+    group="generic",
+    access=WRITE,
+    event="del",
+    key_flags="RM delete",
+    tips="request_policy:multi_shard response_policy:agg_sum",
+    splits=True,
+)
 def del_(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes one or more keys."""
     return integer(sum(map(db.delete, dict.fromkeys(words[1:]))))
 
 
-@read_command("TOUCH key ...", flags="readonly fast", group="generic", since="3.2.1")
-@read_command("EXISTS key ...", flags="readonly fast", group="generic")
+@read_command(
+    "TOUCH key ...",
+    flags="readonly fast",
+    group="generic",
+    since="3.2.1",
+    access=EITHER,
+    tips="request_policy:multi_shard response_policy:agg_sum",
+)
+@read_command(
+    "EXISTS key ...",
+    flags="readonly fast",
+    group="generic",
+    access=EITHER,
+    tips="request_policy:multi_shard response_policy:agg_sum",
+)
 def exists(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns how many of the keys exist."""
     return integer(sum(map(db.exists, words[1:])))
 
 
-@read_command("TYPE key", flags="readonly fast", group="generic")
+@read_command("TYPE key", flags="readonly fast", group="generic", access=EITHER)
 def type_(db: Keyspace, words: list[bytes]) -> bytes:
     """Determines the type of value stored at a key."""
     kind = db.kind(words[1])
@@ -61,14 +94,33 @@ _UNITS: Final[dict[bytes, Unit]] = {
 }
 
 
-@key_command(
-    f"PEXPIREAT key unix-time-milliseconds:unix-time {_CONDITION}", flags="write fast", group="generic", since="2.6.0"
+@write_command(
+    f"PEXPIREAT key unix-time-milliseconds:unix-time {_CONDITION}",
+    flags="write fast",
+    group="generic",
+    since="2.6.0",
+    access=WRITE,
+    event="expire",
 )
-@key_command(
-    f"EXPIREAT key unix-time-seconds:unix-time {_CONDITION}", flags="write fast", group="generic", since="1.2.0"
+@write_command(
+    f"EXPIREAT key unix-time-seconds:unix-time {_CONDITION}",
+    flags="write fast",
+    group="generic",
+    since="1.2.0",
+    access=WRITE,
+    event="expire",
 )
-@key_command(f"PEXPIRE key milliseconds:integer {_CONDITION}", flags="write fast", group="generic", since="2.6.0")
-@key_command(f"EXPIRE key seconds:integer {_CONDITION}", flags="write fast", group="generic")
+@write_command(
+    f"PEXPIRE key milliseconds:integer {_CONDITION}",
+    flags="write fast",
+    group="generic",
+    since="2.6.0",
+    access=WRITE,
+    event="expire",
+)
+@write_command(
+    f"EXPIRE key seconds:integer {_CONDITION}", flags="write fast", group="generic", access=WRITE, event="expire"
+)
 def expire(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the expiration time of a key."""
     key = words[1]
@@ -80,7 +132,7 @@ def expire(db: Keyspace, words: list[bytes]) -> bytes:
     return ONE if exists else ZERO
 
 
-@key_command("PERSIST key", flags="write fast", group="generic", since="2.2.0")
+@write_command("PERSIST key", flags="write fast", group="generic", since="2.2.0", access=WRITE, event="persist")
 def persist(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes the expiration time of a key."""
     if db.expire_at_ms(words[1]) is None:
@@ -91,8 +143,8 @@ def persist(db: Keyspace, words: list[bytes]) -> bytes:
 
 @read_command("PEXPIRETIME key", flags="readonly fast", group="generic", since="7.0.0")
 @read_command("EXPIRETIME key", flags="readonly fast", group="generic", since="7.0.0")
-@read_command("PTTL key", flags="readonly fast", group="generic", since="2.6.0")
-@read_command("TTL key", flags="readonly fast", group="generic")
+@read_command("PTTL key", flags="readonly fast", group="generic", since="2.6.0", tips="nondeterministic_output")
+@read_command("TTL key", flags="readonly fast", group="generic", tips="nondeterministic_output")
 def ttl(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the expiration time of a key, or the time until then."""
     if not db.exists(words[1]):

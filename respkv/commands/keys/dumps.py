@@ -5,9 +5,11 @@ from __future__ import annotations
 from respkv.commands.shared.elements import elements_of
 from respkv.commands.shared.options import options_in
 from respkv.datatypes.rdb.values import dumped, dumped_string, restored
-from respkv.engine.declare import key_command
+from respkv.engine.declare import key_command, write_command
+from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
 from respkv.resp.writer import OK, bulk
 from respkv.versions.records import FOREVER, STRING
@@ -26,11 +28,14 @@ def dump(db: Keyspace, words: list[bytes]) -> bytes:
     return bulk(dumped(kind, elements_of(db, words[1], kind), db.collection(words[1]).context))
 
 
-@key_command(
+@write_command(
     "RESTORE key ttl:integer serialized-value [REPLACE] [ABSTTL] [IDLETIME seconds:integer] [FREQ frequency:integer]",
     flags="write denyoom",
     group="generic",
     since="2.6.0",
+    access=WRITE,
+    event=KeyEvents("restore", only_del=True),
+    categories="dangerous",
 )
 def restore(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates a key from the serialized representation of a value."""

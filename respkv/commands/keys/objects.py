@@ -9,6 +9,7 @@ from respkv.commands.shared.elements import elements_of
 from respkv.datatypes.parts import Part
 from respkv.datatypes.sections import Cells
 from respkv.engine.declare import container, key_command
+from respkv.engine.spec import EITHER
 from respkv.errors import ClientError, NotAnIntegerError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
@@ -29,7 +30,7 @@ ELEMENT_OVERHEAD_BYTES: Final = 2
 container("OBJECT", group="generic", since="2.2.3")
 
 
-@key_command("OBJECT|ENCODING key", flags="readonly", since="2.2.3")
+@key_command("OBJECT|ENCODING key", flags="readonly", since="2.2.3", access=EITHER, tips="nondeterministic_output")
 def encoding(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the internal encoding of a value, as Redis would store it."""
     kind = db.kind(words[2])
@@ -40,13 +41,13 @@ def encoding(db: Keyspace, words: list[bytes]) -> bytes:
     return bulk(_encoding_of(elements_of(db, words[2], kind), kind))
 
 
-@key_command("OBJECT|REFCOUNT key", flags="readonly", since="2.2.3")
+@key_command("OBJECT|REFCOUNT key", flags="readonly", since="2.2.3", access=EITHER, tips="nondeterministic_output")
 def refcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of references to a value, which is always 1."""
     return ONE if db.exists(words[2]) else db.nil
 
 
-@key_command("OBJECT|IDLETIME key", flags="readonly", since="2.2.3")
+@key_command("OBJECT|IDLETIME key", flags="readonly", since="2.2.3", access=EITHER, tips="nondeterministic_output")
 def idletime(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the time since the last write to a key."""
     return (
@@ -56,7 +57,7 @@ def idletime(db: Keyspace, words: list[bytes]) -> bytes:
     )
 
 
-@key_command("OBJECT|FREQ key", flags="readonly", since="4.0.0")
+@key_command("OBJECT|FREQ key", flags="readonly", since="4.0.0", access=EITHER, tips="nondeterministic_output")
 def freq(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns an error, because access frequencies are not counted."""
     if not db.exists(words[2]):

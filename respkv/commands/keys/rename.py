@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 from respkv.commands.shared.options import options_in
-from respkv.engine.declare import key_command
+from respkv.engine.declare import write_command
+from respkv.engine.spec import BOTH, READ, WRITE
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, ONE, ZERO
 
 
-@key_command(
+@write_command(
     "COPY source:key destination:key [DB destination-db:integer] [REPLACE]",
     flags="write denyoom",
     group="generic",
     since="6.2.0",
+    access=(READ, WRITE),
+    event="copy_to",
 )
 def copy(db: Keyspace, words: list[bytes]) -> bytes:
     """Copies the value of a key to a new key."""
@@ -33,14 +37,26 @@ def copy(db: Keyspace, words: list[bytes]) -> bytes:
     return ONE
 
 
-@key_command("RENAME key newkey:key", flags="write", group="generic")
+@write_command(
+    "RENAME key newkey:key",
+    flags="write",
+    group="generic",
+    access=(BOTH, WRITE),
+    event=KeyEvents("rename_from rename_to", omits_del=True),
+)
 def rename(db: Keyspace, words: list[bytes]) -> bytes:
     """Renames a key and overwrites the destination."""
     _rename(db, words)
     return OK
 
 
-@key_command("RENAMENX key newkey:key", flags="write fast", group="generic")
+@write_command(
+    "RENAMENX key newkey:key",
+    flags="write fast",
+    group="generic",
+    access=(BOTH, WRITE),
+    event=KeyEvents("rename_from rename_to", omits_del=True),
+)
 def renamenx(db: Keyspace, words: list[bytes]) -> bytes:
     """Renames a key only when the target key name doesn't exist."""
     if db.exists(words[1]) and db.exists(words[2]):

@@ -24,7 +24,15 @@ SCAN_BYTES_MAX = 4 << 20
 FLUSHED_PER_WRITE = 500
 
 
-@command("KEYS pattern:pattern", flags="readonly", group="generic")
+@command(
+    "KEYS pattern:pattern",
+    flags="readonly",
+    group="generic",
+    categories="dangerous",
+    tips="nondeterministic_output_order request_policy:all_shards",
+    lists_keys=True,
+    covers_cluster=True,
+)
 def keys(request: Request) -> Steps:
     """Returns all key names that match a pattern."""
     context = request.context
@@ -43,7 +51,15 @@ def keys(request: Request) -> Steps:
     return b"*%d\r\n" % count + b"".join(parts)
 
 
-@command(f"SCAN cursor:integer {SCAN_OPTIONS} [TYPE type]", flags="readonly", group="generic", since="2.8.0")
+@command(
+    f"SCAN cursor:integer {SCAN_OPTIONS} [TYPE type]",
+    flags="readonly",
+    group="generic",
+    since="2.8.0",
+    tips="nondeterministic_output request_policy:special response_policy:special",
+    lists_keys=True,
+    covers_cluster=True,
+)
 def scan(request: Request) -> Steps:
     """Iterates over the key names in the database.
 
@@ -88,13 +104,28 @@ def scan(request: Request) -> Steps:
     return array([bulk(b"%d" % cursor), b"*%d\r\n" % count + b"".join(parts)])
 
 
-@command("DBSIZE", flags="readonly fast", group="server", waits=True)
+@command(
+    "DBSIZE",
+    flags="readonly fast",
+    group="server",
+    waits=True,
+    categories="keyspace",
+    tips="request_policy:all_shards response_policy:agg_sum",
+    covers_cluster=True,
+)
 def dbsize(request: Request) -> Steps:
     """Returns the number of keys in the database."""
     return integer((yield from count_keys(Walk(request), partitions_in_scope(request.context))))
 
 
-@command("RANDOMKEY", flags="readonly", group="generic")
+@command(
+    "RANDOMKEY",
+    flags="readonly",
+    group="generic",
+    tips="nondeterministic_output request_policy:all_shards response_policy:special",
+    lists_keys=True,
+    covers_cluster=True,
+)
 def randomkey(request: Request) -> Steps:
     """Returns a random key name from the database."""
     walk, rng = Walk(request), request.context.rng
@@ -119,8 +150,22 @@ def randomkey(request: Request) -> Steps:
     return bulk(rng.choice(found)) if found else request.nil
 
 
-@command("FLUSHDB [ASYNC | SYNC]", flags="write", group="server")
-@command("FLUSHALL [ASYNC | SYNC]", flags="write", group="server")
+@command(
+    "FLUSHDB [ASYNC | SYNC]",
+    flags="write",
+    group="server",
+    categories="dangerous keyspace",
+    tips="request_policy:all_shards response_policy:all_succeeded",
+    covers_cluster=True,
+)
+@command(
+    "FLUSHALL [ASYNC | SYNC]",
+    flags="write",
+    group="server",
+    categories="dangerous keyspace",
+    tips="request_policy:all_shards response_policy:all_succeeded",
+    covers_cluster=True,
+)
 def flushall(request: Request) -> Steps:
     """Removes all keys. There is only one database."""
     parse_mode(request.words[1:], (b"SYNC", b"ASYNC"))

@@ -12,10 +12,11 @@ from typing import Final
 from respkv.commands.shared.elements import elements_of, list_of, sorted_set_of
 from respkv.commands.shared.options import options_in
 from respkv.datatypes.parts import List
-from respkv.engine.declare import key_command
-from respkv.engine.spec import KeyPositions, Where
+from respkv.engine.declare import key_command, write_command
+from respkv.engine.spec import READ, WRITE, KeyPositions, Where
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import bulks, integer
@@ -72,12 +73,16 @@ def _where(words: list[bytes]) -> Where:
     return Where.COPIES if any(b"*" in pattern for pattern in (options.by or b"", *options.patterns)) else Where.LEADER
 
 
-@key_command(
+@write_command(
     f"SORT {_SORT} [STORE destination:key]",
     where=_where,
     flags="write denyoom",
     keys=KeyPositions(1, 1, 1, find=_destination),
     group="generic",
+    access=(READ, WRITE),
+    event=KeyEvents("sortstore", only_del=True),
+    categories="dangerous set sortedset list -keyspace",
+    has_patterns=True,
 )
 def sort(db: Keyspace, words: list[bytes]) -> bytes:
     """Sorts the elements in a list, a set, or a sorted set, optionally storing the result."""
@@ -94,7 +99,15 @@ def sort(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(found))
 
 
-@key_command(f"SORT_RO {_SORT}", flags="readonly movablekeys", group="generic", since="7.0.0", where=_where)
+@key_command(
+    f"SORT_RO {_SORT}",
+    flags="readonly movablekeys",
+    group="generic",
+    since="7.0.0",
+    where=_where,
+    categories="dangerous set sortedset list -keyspace",
+    has_patterns=True,
+)
 def sort_ro(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the sorted elements of a list, a set, or a sorted set."""
     return bulks(_found(db, words[1], _Options(words[2:], can_store=False)), db.resp)

@@ -15,7 +15,6 @@ from respkv.commands.cluster.members import members_by_id, state_name, yes_or_no
 from respkv.config.legacy import IGNORED
 from respkv.coordinator.batches import ReadBatch, WriteBatch
 from respkv.engine.context import Context
-from respkv.engine.spec import Command
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH, Ring
 from respkv.repair.moving import progress_of
@@ -134,47 +133,3 @@ def memory_stats(context: Context, info: Mapping[str, Any]) -> dict[str, Any]:
         "fragmentation.bytes": info["mem_fragmentation_bytes"],
         "hints.bytes": context.hints.bytes,
     }
-
-
-# --- COMMAND
-
-_OUTPUT_TIPS = {
-    name: tip
-    for tip, names in {
-        "nondeterministic_output": "CLIENT|INFO CLIENT|LIST CLUSTER|INFO CLUSTER|NODES CLUSTER|SLOTS CLUSTER|SHARDS "
-        "CLUSTER|LINKS "
-        "CLUSTER|GETKEYSINSLOT CLUSTER|COUNT-FAILURE-REPORTS CLUSTER|REPLICAS "
-        "CLUSTER|SLAVES CLUSTER|BUMPEPOCH TTL PTTL OBJECT|ENCODING "
-        "OBJECT|FREQ OBJECT|IDLETIME OBJECT|REFCOUNT TIME LASTSAVE LATENCY|LATEST "
-        "LATENCY|HISTORY LATENCY|HISTOGRAM LATENCY|DOCTOR "
-        "LATENCY|GRAPH INFO MEMORY|DOCTOR MEMORY|STATS SCAN RANDOMKEY SLOWLOG|GET SLOWLOG|LEN",
-        "nondeterministic_output_order": "COMMAND COMMAND|LIST COMMAND|INFO COMMAND|DOCS MODULE|LIST KEYS",
-    }.items()
-    for name in names.split()
-}
-_KEY_FLAGS = {
-    name: flags.split()
-    for flags, names in {
-        "RM delete": "DEL UNLINK",
-        "OW update": "SET MSET SETEX PSETEX",
-        "OW insert": "SETNX MSETNX",
-        "RW insert": "APPEND",
-        "RW access delete": "GETDEL",
-    }.items()
-    for name in names.split()
-}
-"""Where Redis says more than that a command writes."""
-
-
-def output_tips(name: str) -> list[str]:
-    return [_OUTPUT_TIPS[name]] if name in _OUTPUT_TIPS else []
-
-
-def key_flags(entry: Command, usual: list[str], line: list[bytes] | None = None) -> list[str]:
-    """Return what a command does with a key in one line, or in any.
-
-    `usual` are the flags that follow from its access.
-    """
-    if entry.name == "SET" and line is None:
-        return ["RW", "access", "update", "variable_flags"]
-    return usual if entry.name == "SET" and "access" in usual else _KEY_FLAGS.get(entry.name, usual)

@@ -112,7 +112,9 @@ def cluster_countkeysinslot(request: Request) -> Steps:
     return integer(count)
 
 
-@command("CLUSTER|GETKEYSINSLOT slot:integer count:integer", flags="stale", since="3.0.0")
+@command(
+    "CLUSTER|GETKEYSINSLOT slot:integer count:integer", flags="stale", since="3.0.0", tips="nondeterministic_output"
+)
 def cluster_getkeysinslot(request: Request) -> Steps:
     """Returns the key names in a hash slot, whichever nodes hold it."""
     slot, count = map(parse_integer, request.words[2:])
@@ -142,14 +144,14 @@ def _member(request: Request) -> MemberView:
     return member
 
 
-@command("CLUSTER|COUNT-FAILURE-REPORTS node-id", flags="admin stale", since="3.0.0")
+@command("CLUSTER|COUNT-FAILURE-REPORTS node-id", flags="admin stale", since="3.0.0", tips="nondeterministic_output")
 def cluster_count_failure_reports(request: Request) -> bytes:
     """Returns 1 if this node considers another one down, and otherwise 0."""
     return integer(int(_member(request).state is MemberState.DOWN))
 
 
-@command("CLUSTER|SLAVES node-id", flags="admin stale", since="3.0.0")
-@command("CLUSTER|REPLICAS node-id", flags="admin stale", since="5.0.0")
+@command("CLUSTER|SLAVES node-id", flags="admin stale", since="3.0.0", tips="nondeterministic_output")
+@command("CLUSTER|REPLICAS node-id", flags="admin stale", since="5.0.0", tips="nondeterministic_output")
 def cluster_replicas(request: Request) -> bytes:
     """Lists the replicas of a master. There are none, because CLUSTER NODES shows every node as a master."""
     _member(request)
@@ -162,7 +164,7 @@ def cluster_saveconfig(_: Request) -> bytes:
     return OK
 
 
-@command("CLUSTER|BUMPEPOCH", flags=_CHANGE, since="3.0.0")
+@command("CLUSTER|BUMPEPOCH", flags=_CHANGE, since="3.0.0", tips="nondeterministic_output")
 def cluster_bumpepoch(request: Request) -> bytes:
     """Returns the epoch, which changes only with the ring."""
     return simple(f"STILL {request.context.cluster.ring.epoch}")
@@ -205,7 +207,12 @@ def module_refused(_: Request) -> bytes:
     raise ClientError("respkv loads no modules")
 
 
-@command("LATENCY|DOCTOR", flags=_LATENCY, since="2.8.13")
+@command(
+    "LATENCY|DOCTOR",
+    flags=_LATENCY,
+    since="2.8.13",
+    tips="nondeterministic_output request_policy:all_nodes response_policy:special",
+)
 def latency_doctor(request: Request) -> bytes:
     """Returns a human-readable latency analysis report."""
     context, lines = request.context, []
@@ -224,7 +231,12 @@ def latency_doctor(request: Request) -> bytes:
     return verbatim("\n".join(lines or ["So far, no latency spike was observed."]) + "\n", request.resp)
 
 
-@command("LATENCY|GRAPH event", flags=_LATENCY, since="2.8.13")
+@command(
+    "LATENCY|GRAPH event",
+    flags=_LATENCY,
+    since="2.8.13",
+    tips="nondeterministic_output request_policy:all_nodes response_policy:special",
+)
 def latency_graph(request: Request) -> bytes:
     """Returns a latency graph for an event: a column for each sample, with its age below it."""
     name = as_text(request.words[2])

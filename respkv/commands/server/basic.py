@@ -23,20 +23,22 @@ SYNCED: Final = b"synced"
 container("MODULE", since="4.0.0")
 
 
-@keyless_command("TIME", flags="loading stale fast", group="server", since="2.6.0")
+@keyless_command("TIME", flags="loading stale fast", group="server", since="2.6.0", tips="nondeterministic_output")
 def time(db: Keyspace, _: list[bytes]) -> bytes:
     """Returns the server time."""
     seconds, milliseconds = divmod(db.now_ms, 1000)
     return bulks([b"%d" % seconds, b"%d" % (milliseconds * 1000)])
 
 
-@command("ROLE", flags="noscript loading stale fast", group="server", since="2.8.12")
+@command("ROLE", flags="noscript loading stale fast", group="server", since="2.8.12", categories="dangerous admin")
 def role(_: Request) -> bytes:
     """Returns the replication role. Every node is a master without replicas."""
     return array([bulk(b"master"), integer(0), EMPTY_ARRAY])
 
 
-@command("LASTSAVE", flags="loading stale fast", group="server")
+@command(
+    "LASTSAVE", flags="loading stale fast", group="server", categories="dangerous admin", tips="nondeterministic_output"
+)
 def lastsave(request: Request) -> bytes:
     """Returns the Unix timestamp of the start of the node, because the log is always up to date."""
     return integer(request.context.started_wall_ms // 1000)
@@ -63,7 +65,7 @@ def shutdown(request: Request) -> None:
     request.context.shut_down(request.connection, b"NOW" in words)
 
 
-@command("WAIT numreplicas:integer timeout:integer", group="generic", since="3.0.0")
+@command("WAIT numreplicas:integer timeout:integer", group="generic", since="3.0.0", categories="connection -keyspace")
 def wait(request: Request) -> Steps:
     """Blocks until further replicas have acknowledged the last write of the connection, or until the timeout."""
     wanted = parse_integer(request.words[1])
@@ -71,7 +73,11 @@ def wait(request: Request) -> Steps:
 
 
 @command(
-    "WAITAOF numlocal:integer numreplicas:integer timeout:integer", flags="noscript", group="generic", since="7.2.0"
+    "WAITAOF numlocal:integer numreplicas:integer timeout:integer",
+    flags="noscript",
+    group="generic",
+    since="7.2.0",
+    categories="connection -keyspace",
 )
 def wait_aof(request: Request) -> Steps:
     """Blocks until the last write of the connection is synced to the disks of enough nodes, or until the timeout.
@@ -118,7 +124,7 @@ def _count_copies(request: Request, last: Any) -> int:
     return (request.quorum or request.context.coordinator.quorum).w - 1
 
 
-@command("MODULE|LIST", flags="admin noscript", since="4.0.0")
+@command("MODULE|LIST", flags="admin noscript", since="4.0.0", tips="nondeterministic_output_order")
 def module_list(_: Request) -> bytes:
     """Returns all loaded modules. There are none."""
     return EMPTY_ARRAY

@@ -2,47 +2,30 @@
 
 from __future__ import annotations
 
-from respkv.commands.legacy import fields as legacy
 from respkv.commands.shared.options import parse_choice
 from respkv.engine.context import Request
 from respkv.engine.declare import command, help_subcommand
-from respkv.engine.spec import Command
+from respkv.engine.spec import BOTH, EITHER, READ, WRITE, Command
 from respkv.engine.syntax import Argument, arguments_of
 from respkv.engine.table import COMMANDS, all_entries, find_shown, find_with_subcommand, text_of
-from respkv.engine.users import BOTH, EITHER, READ, WRITE, access_of, categories_of
+from respkv.engine.users import access_of, categories_of
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.resp.glob import matches
 from respkv.resp.writer import Encoded, array, bulk, bulks, encode, integer, mapping, set_of, status_set
 
 _FLAGS = "loading stale"
-_POLICIES = {
-    "request_policy:all_nodes": (
-        "CONFIG|SET CONFIG|REWRITE CONFIG|RESETSTAT CLIENT|SETNAME CLIENT|SETINFO "
-        "LATENCY|RESET SLOWLOG|RESET LATENCY|LATEST "
-        "LATENCY|HISTORY LATENCY|HISTOGRAM LATENCY|DOCTOR LATENCY|GRAPH SLOWLOG|GET SLOWLOG|LEN"
-    ),
-    "request_policy:all_shards": "PING FLUSHALL FLUSHDB INFO KEYS DBSIZE RANDOMKEY "
-    "MEMORY|STATS MEMORY|DOCTOR MEMORY|PURGE",
-    "request_policy:multi_shard": "DEL UNLINK EXISTS TOUCH MGET MSET",
-    "request_policy:special": "SCAN",
-    "response_policy:all_succeeded": (
-        "CONFIG|SET CONFIG|REWRITE CONFIG|RESETSTAT CLIENT|SETNAME CLIENT|SETINFO "
-        "SLOWLOG|RESET PING FLUSHALL FLUSHDB MSET MEMORY|PURGE"
-    ),
-    "response_policy:agg_sum": "DEL UNLINK EXISTS TOUCH DBSIZE SLOWLOG|LEN LATENCY|RESET",
-    "response_policy:special": (
-        "LATENCY|LATEST LATENCY|HISTORY LATENCY|HISTOGRAM LATENCY|DOCTOR LATENCY|GRAPH "
-        "INFO RANDOMKEY SCAN MEMORY|STATS MEMORY|DOCTOR"
-    ),
-}
-"""How clients of a cluster send a command to its nodes, and what they make of the replies."""
 _FLAGS_OF_ACCESS = {READ: ["RO", "access"], WRITE: ["RW", "update"], BOTH: ["RW", "access", "update"], EITHER: ["RO"]}
-WHOLE_CLUSTER = frozenset(("DBSIZE", "KEYS", "SCAN", "RANDOMKEY", "FLUSHALL", "FLUSHDB"))
-"""Any node answers these for the whole cluster if `scan-scope` is `cluster`. A client that added up the replies of all
-nodes would count keys several times."""
 
 
-@command("COMMAND", arity=-1, flags=_FLAGS, group="server", since="2.8.13")
+@command(
+    "COMMAND",
+    arity=-1,
+    flags=_FLAGS,
+    group="server",
+    since="2.8.13",
+    categories="connection",
+    tips="nondeterministic_output_order",
+)
 def command_(request: Request) -> bytes:
     """Returns detailed information about all commands."""
     scope = request.context.settings.scan_scope
@@ -54,7 +37,7 @@ def command_(request: Request) -> bytes:
     return reply
 
 
-@command("COMMAND|COUNT", flags=_FLAGS, since="2.8.13")
+@command("COMMAND|COUNT", flags=_FLAGS, since="2.8.13", categories="connection")
 def command_count(_: Request) -> bytes:
     """Returns a count of commands."""
     return integer(len(COMMANDS))
@@ -64,6 +47,8 @@ def command_count(_: Request) -> bytes:
     "COMMAND|LIST [FILTERBY <MODULE module-name | ACLCAT category | PATTERN pattern:pattern>]",
     flags=_FLAGS,
     since="7.0.0",
+    categories="connection",
+    tips="nondeterministic_output_order",
 )
 def command_list(request: Request) -> bytes:
     """Returns a list of command names."""
@@ -80,7 +65,13 @@ def command_list(request: Request) -> bytes:
     return bulks([entry.shown_name.encode() for entry in found])
 
 
-@command("COMMAND|INFO [command-name ...]", flags=_FLAGS, since="2.8.13")
+@command(
+    "COMMAND|INFO [command-name ...]",
+    flags=_FLAGS,
+    since="2.8.13",
+    categories="connection",
+    tips="nondeterministic_output_order",
+)
 def command_info(request: Request) -> bytes:
     """Returns information about one, multiple or all commands."""
     if len(request.words) == 2:
@@ -94,7 +85,13 @@ def command_info(request: Request) -> bytes:
     return array([part or request.nil for part in found])
 
 
-@command("COMMAND|DOCS [command-name ...]", flags=_FLAGS, since="7.0.0")
+@command(
+    "COMMAND|DOCS [command-name ...]",
+    flags=_FLAGS,
+    since="7.0.0",
+    categories="connection",
+    tips="nondeterministic_output_order",
+)
 def command_docs(request: Request) -> bytes:
     """Returns documentary information about one, multiple or all commands."""
     found = [find_shown(word) for word in request.words[2:]] if len(request.words) > 2 else list(COMMANDS.values())
@@ -106,19 +103,19 @@ def command_docs(request: Request) -> bytes:
     return mapping([(bulk(name.encode()), page or b"") for name, page in zip(names, pages, strict=True)], request.resp)
 
 
-@command("COMMAND|GETKEYS command [arg ...]", flags=_FLAGS, since="2.8.13")
+@command("COMMAND|GETKEYS command [arg ...]", flags=_FLAGS, since="2.8.13", categories="connection")
 def command_getkeys(request: Request) -> bytes:
     """Extracts the key names from an arbitrary command."""
     return bulks(_keys_in(request.words[2:])[1])
 
 
-@command("COMMAND|GETKEYSANDFLAGS command [arg ...]", flags=_FLAGS, since="7.0.0")
+@command("COMMAND|GETKEYSANDFLAGS command [arg ...]", flags=_FLAGS, since="7.0.0", categories="connection")
 def command_getkeysandflags(request: Request) -> bytes:
     """Extracts the key names and access flags for an arbitrary command."""
     line = request.words[2:]
     entry, keys = _keys_in(line)
     uses = access_of(entry, line)
-    encoded = [status_set(legacy.key_flags(entry, _FLAGS_OF_ACCESS[use], line), request.resp).reply for use in uses]
+    encoded = [status_set(_key_flags(entry, use, is_for_all_words=False), request.resp).reply for use in uses]
     flags = [encoded[min(place, len(uses) - 1)] for place in range(len(keys))]
     return array([array([bulk(key), each]) for key, each in zip(keys, flags, strict=True)])
 
@@ -138,7 +135,7 @@ def _keys_in(line: list[bytes]) -> tuple[Command, list[bytes]]:
     return entry, keys
 
 
-help_subcommand("COMMAND")
+help_subcommand("COMMAND", categories="connection")
 
 
 def _describe(entry: Command, request: Request) -> list[object]:
@@ -153,9 +150,7 @@ def _describe(entry: Command, request: Request) -> list[object]:
         keys.last,
         keys.step,
         status_set([f"@{category}" for category in categories_of(entry)], resp),
-        dict.fromkeys(
-            legacy.output_tips(entry.name) + tips(entry.name, scan_scope=request.context.settings.scan_scope)
-        ).keys(),
+        dict.fromkeys(tips(entry, scan_scope=request.context.settings.scan_scope)).keys(),
         Encoded(set_of([encode(each, resp) for each in _key_specifications(entry, resp)], resp)),
         [_describe(each, request) for each in entry.subcommands.values()] or nothing,
     ]
@@ -183,7 +178,7 @@ def _key_specifications(entry: Command, resp: int) -> list[dict[str, object]]:
         places.append((0, "unknown", {}))
     return [
         {
-            "flags": status_set(legacy.key_flags(entry, _FLAGS_OF_ACCESS[uses[min(number, len(uses) - 1)]]), resp),
+            "flags": status_set(_key_flags(entry, uses[min(number, len(uses) - 1)], is_for_all_words=True), resp),
             "begin_search": {"type": "index", "spec": {"index": index}} if index else {"type": kind, "spec": {}},
             "find_keys": {"type": kind, "spec": spec},
         }
@@ -191,10 +186,20 @@ def _key_specifications(entry: Command, resp: int) -> list[dict[str, object]]:
     ]
 
 
-def tips(name: str, *, scan_scope: str) -> list[str]:
-    if name in WHOLE_CLUSTER and scan_scope == "cluster":
-        return []
-    return [policy for policy, names in _POLICIES.items() if name in names.split()]
+def tips(entry: Command, *, scan_scope: str) -> list[str]:
+    """Return the tips of a command. A client must not add up replies that each cover the whole cluster."""
+    is_whole = entry.covers_cluster and scan_scope == "cluster"
+    return [tip for tip in entry.tips.split() if not (is_whole and "_policy:" in tip)]
+
+
+def _key_flags(entry: Command, access: str, *, is_for_all_words: bool) -> list[str]:
+    """Return what a command does with a key, either with certain words or with any."""
+    if entry.key_flags and callable(entry.access):
+        if is_for_all_words:
+            return [*_FLAGS_OF_ACCESS[BOTH], "variable_flags"]
+        if access == BOTH:
+            return _FLAGS_OF_ACCESS[BOTH]
+    return entry.key_flags.split() or _FLAGS_OF_ACCESS[access]
 
 
 def _document(entry: Command, resp: int) -> dict[str, object]:

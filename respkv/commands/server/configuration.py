@@ -35,7 +35,12 @@ def config_get(request: Request) -> bytes:
     return mapping([(bulk(name), bulk(value)) for name, value in found], request.resp)
 
 
-@command("CONFIG|SET (parameter value) ...", flags=_ADMIN, since="2.0.0")
+@command(
+    "CONFIG|SET (parameter value) ...",
+    flags=_ADMIN,
+    since="2.0.0",
+    tips="request_policy:all_nodes response_policy:all_succeeded",
+)
 def config_set(request: Request) -> Steps:
     """Sets configuration parameters in-flight."""
     context, words = request.context, request.words[2:]
@@ -70,7 +75,7 @@ def _read_certificates(context: Context, staged: Staged) -> Any:
         raise changes.refusal(changed[0], str(error)) from None
 
 
-@command("CONFIG|REWRITE", flags=_ADMIN, since="2.8.0")
+@command("CONFIG|REWRITE", flags=_ADMIN, since="2.8.0", tips="request_policy:all_nodes response_policy:all_succeeded")
 def config_rewrite(request: Request) -> bytes:
     """Persists the effective configuration to file."""
     context = request.context
@@ -85,7 +90,7 @@ def config_rewrite(request: Request) -> bytes:
     return OK
 
 
-@command("CONFIG|RESETSTAT", flags=_ADMIN, since="2.0.0")
+@command("CONFIG|RESETSTAT", flags=_ADMIN, since="2.0.0", tips="request_policy:all_nodes response_policy:all_succeeded")
 def config_resetstat(request: Request) -> bytes:
     """Resets the server's statistics."""
     context = request.context

@@ -25,7 +25,13 @@ TTL_SAMPLES = 64
 ALL_WORDS = frozenset((b"all", b"everything"))
 
 
-@command("INFO [section ...]", flags="loading stale", group="server")
+@command(
+    "INFO [section ...]",
+    flags="loading stale",
+    group="server",
+    categories="dangerous",
+    tips="nondeterministic_output request_policy:all_shards response_policy:special",
+)
 def info(request: Request) -> bytes:
     """Returns information and statistics about the server."""
     words = {word.lower() for word in request.words[1:]} or {b"default"}

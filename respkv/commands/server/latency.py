@@ -38,21 +38,33 @@ def histograms(context: Context) -> Iterator[tuple[Command, LatencyHistogram]]:
             yield entry, histogram
 
 
-@command("LATENCY|LATEST", flags=_LATENCY, since="2.8.13")
+@command(
+    "LATENCY|LATEST",
+    flags=_LATENCY,
+    since="2.8.13",
+    tips="nondeterministic_output request_policy:all_nodes response_policy:special",
+)
 def latency_latest(request: Request) -> bytes:
     """Returns the latest latency samples for all events."""
     events = request.context.slow_events.events
     return encode([[name, *event.samples[-1], event.longest_ms] for name, event in events.items()], request.resp)
 
 
-@command("LATENCY|HISTORY event", flags=_LATENCY, since="2.8.13")
+@command(
+    "LATENCY|HISTORY event",
+    flags=_LATENCY,
+    since="2.8.13",
+    tips="nondeterministic_output request_policy:all_nodes response_policy:special",
+)
 def latency_history(request: Request) -> bytes:
     """Returns timestamp-latency samples for an event."""
     event = request.context.slow_events.events.get(as_text(request.words[2]))
     return encode([list(sample) for sample in event.samples] if event else [], request.resp)
 
 
-@command("LATENCY|RESET [event ...]", flags=_LATENCY, since="2.8.13")
+@command(
+    "LATENCY|RESET [event ...]", flags=_LATENCY, since="2.8.13", tips="request_policy:all_nodes response_policy:agg_sum"
+)
 def latency_reset(request: Request) -> bytes:
     """Resets the latency data for one or more events."""
     events = request.context.slow_events.events
@@ -60,7 +72,12 @@ def latency_reset(request: Request) -> bytes:
     return integer(sum(events.pop(name, None) is not None for name in names))
 
 
-@command("LATENCY|HISTOGRAM [command ...]", flags=_LATENCY, since="7.0.0")
+@command(
+    "LATENCY|HISTOGRAM [command ...]",
+    flags=_LATENCY,
+    since="7.0.0",
+    tips="nondeterministic_output request_policy:all_nodes response_policy:special",
+)
 def latency_histogram(request: Request) -> bytes:
     """Returns the cumulative distribution of latencies of a subset or all commands."""
     names = {entry.name for word in request.words[2:] if (entry := find(word)) is not None}
@@ -75,7 +92,12 @@ def latency_histogram(request: Request) -> bytes:
 # --- SLOWLOG
 
 
-@command("SLOWLOG|GET [count:integer]", flags=_SLOWLOG, since="2.2.12")
+@command(
+    "SLOWLOG|GET [count:integer]",
+    flags=_SLOWLOG,
+    since="2.2.12",
+    tips="nondeterministic_output request_policy:all_nodes",
+)
 def slowlog_get(request: Request) -> bytes:
     """Returns the slow log's entries.
 
@@ -90,13 +112,18 @@ def slowlog_get(request: Request) -> bytes:
     return array(entries if count < 0 else entries[:count])
 
 
-@command("SLOWLOG|LEN", flags=_SLOWLOG, since="2.2.12")
+@command(
+    "SLOWLOG|LEN",
+    flags=_SLOWLOG,
+    since="2.2.12",
+    tips="nondeterministic_output request_policy:all_nodes response_policy:agg_sum",
+)
 def slowlog_len(request: Request) -> bytes:
     """Returns the number of entries in the slow log."""
     return integer(len(request.context.slowlog))
 
 
-@command("SLOWLOG|RESET", flags=_SLOWLOG, since="2.2.12")
+@command("SLOWLOG|RESET", flags=_SLOWLOG, since="2.2.12", tips="request_policy:all_nodes response_policy:all_succeeded")
 def slowlog_reset(request: Request) -> bytes:
     """Clears all entries from the slow log."""
     request.context.slowlog.clear()

@@ -7,6 +7,7 @@ from respkv.commands.server.info import memory_fields
 from respkv.commands.shared.options import options_in
 from respkv.engine.context import Request
 from respkv.engine.declare import command, container, key_command
+from respkv.engine.spec import EITHER
 from respkv.errors import SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
@@ -15,7 +16,7 @@ from respkv.resp.writer import OK, encode, integer, verbatim
 container("MEMORY", since="4.0.0")
 
 
-@key_command("MEMORY|USAGE key [SAMPLES count:integer]", flags="readonly", since="4.0.0")
+@key_command("MEMORY|USAGE key [SAMPLES count:integer]", flags="readonly", since="4.0.0", access=EITHER)
 def memory_usage(db: Keyspace, words: list[bytes]) -> bytes:
     """Estimates the memory usage of a key."""
     for _, (count,) in options_in(words[3:], {b"SAMPLES": 1}):
@@ -24,7 +25,9 @@ def memory_usage(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(db.size(words[2])) if db.exists(words[2]) else db.nil
 
 
-@command("MEMORY|STATS", since="4.0.0")
+@command(
+    "MEMORY|STATS", since="4.0.0", tips="nondeterministic_output request_policy:all_shards response_policy:special"
+)
 def memory_stats(request: Request) -> bytes:
     """Returns details about memory usage."""
     fields, keys_count = memory_fields(request.context), request.context.store.keys_count()
@@ -46,13 +49,15 @@ def memory_stats(request: Request) -> bytes:
     return encode(stats | legacy.memory_stats(request.context, fields), request.resp)
 
 
-@command("MEMORY|DOCTOR", since="4.0.0")
+@command(
+    "MEMORY|DOCTOR", since="4.0.0", tips="nondeterministic_output request_policy:all_shards response_policy:special"
+)
 def memory_doctor(request: Request) -> bytes:
     """Outputs a memory problems report."""
     return verbatim("There is no diagnosis here. See INFO memory and MEMORY STATS.", request.resp)
 
 
-@command("MEMORY|PURGE", since="4.0.0")
+@command("MEMORY|PURGE", since="4.0.0", tips="request_policy:all_shards response_policy:all_succeeded")
 def memory_purge(_: Request) -> bytes:
     """Asks the allocator to release memory, which it does by itself here."""
     return OK

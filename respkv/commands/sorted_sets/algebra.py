@@ -11,9 +11,11 @@ from typing import Final
 from respkv.commands.shared.elements import elements_of, sorted_set_of
 from respkv.commands.shared.options import options_in, parse_choice
 from respkv.commands.sorted_sets.basic import Scored, scored, store
-from respkv.engine.declare import key_command
+from respkv.engine.declare import key_command, write_command
+from respkv.engine.spec import READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.numbers import parse_at_least, parse_double, parse_integer
 from respkv.resp.writer import bulks, integer
@@ -135,20 +137,29 @@ def zunion(db: Keyspace, words: list[bytes]) -> bytes:
     return scored(found, db.resp) if sources.is_scored else bulks([name for _, name in found])
 
 
-@key_command(
-    "ZDIFFSTORE destination:key numkeys:integer key ...", flags="write denyoom", group="sorted-set", since="6.2.0"
+@write_command(
+    "ZDIFFSTORE destination:key numkeys:integer key ...",
+    flags="write denyoom",
+    group="sorted-set",
+    since="6.2.0",
+    access=(WRITE, READ),
+    event=KeyEvents("zdiffstore", only_del=True),
 )
-@key_command(
+@write_command(
     f"ZINTERSTORE destination:key numkeys:integer key ... {_WEIGHTS}",
     flags="write denyoom",
     group="sorted-set",
     since="2.0.0",
+    access=(WRITE, READ),
+    event=KeyEvents("zinterstore", only_del=True),
 )
-@key_command(
+@write_command(
     f"ZUNIONSTORE destination:key numkeys:integer key ... {_WEIGHTS}",
     flags="write denyoom",
     group="sorted-set",
     since="2.0.0",
+    access=(WRITE, READ),
+    event=KeyEvents("zunionstore", only_del=True),
 )
 def zunionstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores the union, the intersection or the difference of sorted sets in a key."""

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import takewhile
 from typing import Final
 
 from respkv.commands.shared.elements import random_name, random_names, remove_named, sorted_set_of
 from respkv.commands.shared.options import leading_flags, parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.datatypes.parts import score_of
-from respkv.engine.declare import key_command
+from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.blocking import parse_pop, parse_timeout, pop_across
+from respkv.engine.spec import BOTH, EITHER, WRITE
 from respkv.errors import ArgumentCountError, ClientError, NotAFloatError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import format_double, parse_at_least, parse_double
 from respkv.resp.writer import EMPTY_ARRAY, ONE, ZERO, array, bulk, bulks, double, integer, null_array
 from respkv.versions.records import SORTED_SET
@@ -44,11 +47,24 @@ def store(db: Keyspace, key: bytes, found: Sequence[Scored]) -> bytes:
 # --- writing scores
 
 
-@key_command(
+def named_scores(db: Keyspace, words: list[bytes]) -> list[float | None]:
+    """Return the scores of the members that a command names. Its other words may be members, too, but do not change."""
+    members = db.read_sorted_set(words[1]) if db.kind(words[1]) == SORTED_SET else None
+    return [None if members is None else members.score(word) for word in words[2:]]
+
+
+def _zadd_event(words: list[bytes]) -> str:
+    options = takewhile(_OPTIONS.__contains__, [word.upper() for word in words[2:]])
+    return "zincr" if b"INCR" in options else "zadd"
+
+
+@write_command(
     "ZADD key [NX | XX] [GT | LT] [CH] [INCR] (score:double member) ...",
     flags="write denyoom fast",
     group="sorted-set",
     since="1.2.0",
+    access=WRITE,
+    event=KeyEvents(_zadd_event, state=named_scores),
 )
 def zadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a sorted set, or updates their scores. Creates the key if it doesn't exist."""
@@ -99,7 +115,14 @@ def _may_change(options: frozenset[bytes], *, before: float | None, score: float
     return b"LT" not in options or score < before
 
 
-@key_command("ZINCRBY key increment:integer member", flags="write denyoom fast", group="sorted-set", since="1.2.0")
+@write_command(
+    "ZINCRBY key increment:integer member",
+    flags="write denyoom fast",
+    group="sorted-set",
+    since="1.2.0",
+    access=BOTH,
+    event=KeyEvents("zincr", state=named_scores),
+)
 def zincrby(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the score of a member in a sorted set."""
     if words[2].upper() in _OPTIONS:
@@ -117,7 +140,7 @@ def _increase(db: Keyspace, key: bytes, name: bytes, amount: float, options: fro
     return double(db.write_sorted_set(key).increase(name, amount), db.resp)
 
 
-@key_command("ZREM key member ...", flags="write fast", group="sorted-set", since="1.2.0")
+@write_command("ZREM key member ...", flags="write fast", group="sorted-set", since="1.2.0", access=WRITE, event="zrem")
 def zrem(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes one or more members from a sorted set. Deletes the sorted set if all members were removed."""
     return remove_named(db, words, SORTED_SET)
@@ -141,7 +164,7 @@ def zmscore(db: Keyspace, words: list[bytes]) -> bytes:
     return array([db.nil if score is None else double(score, db.resp) for score in scores])
 
 
-@key_command("ZCARD key", flags="readonly fast", group="sorted-set", since="1.2.0")
+@key_command("ZCARD key", flags="readonly fast", group="sorted-set", since="1.2.0", access=EITHER)
 def zcard(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of members in a sorted set."""
     return integer(len(sorted_set_of(db, words[1]).cells))
@@ -166,8 +189,12 @@ def zrank(db: Keyspace, words: list[bytes]) -> bytes:
 # --- removing the first or the last members
 
 
-@key_command("ZPOPMAX key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0")
-@key_command("ZPOPMIN key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0")
+@write_command(
+    "ZPOPMAX key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0", access=BOTH, event="zpopmax"
+)
+@write_command(
+    "ZPOPMIN key [count:integer]", flags="write fast", group="sorted-set", since="5.0.0", access=BOTH, event="zpopmin"
+)
 def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from a sorted set after removing them. \
     Deletes the sorted set if it is empty then."""
@@ -185,11 +212,23 @@ def zpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     )
 
 
-@key_command(
-    "BZPOPMAX key ... timeout:double", flags="write blocking fast", group="sorted-set", since="5.0.0", across=pop_across
+@write_command(
+    "BZPOPMAX key ... timeout:double",
+    flags="write blocking fast",
+    group="sorted-set",
+    since="5.0.0",
+    across=pop_across,
+    access=BOTH,
+    event="zpopmax",
 )
-@key_command(
-    "BZPOPMIN key ... timeout:double", flags="write blocking fast", group="sorted-set", since="5.0.0", across=pop_across
+@write_command(
+    "BZPOPMIN key ... timeout:double",
+    flags="write blocking fast",
+    group="sorted-set",
+    since="5.0.0",
+    across=pop_across,
+    access=BOTH,
+    event="zpopmin",
 )
 def bzpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes and returns the first or the last member of one of several sorted sets. Blocks until there is one."""
@@ -202,19 +241,27 @@ def bzpopmin(db: Keyspace, words: list[bytes]) -> bytes:
     return null_array(db.resp)
 
 
-@key_command(
+def _pop_event(words: list[bytes]) -> str:
+    return "zpopmax" if parse_pop(words, b"MIN", b"MAX")[1] else "zpopmin"
+
+
+@write_command(
     "BZMPOP timeout:double numkeys:integer key ... <MIN | MAX> [COUNT count:integer]",
     flags="write blocking",
     group="sorted-set",
     since="7.0.0",
     across=pop_across,
+    access=BOTH,
+    event=KeyEvents(_pop_event),
 )
-@key_command(
+@write_command(
     "ZMPOP numkeys:integer key ... <MIN | MAX> [COUNT count:integer]",
     flags="write",
     group="sorted-set",
     since="7.0.0",
     across=pop_across,
+    access=BOTH,
+    event=KeyEvents(_pop_event),
 )
 def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the highest- or lowest-scoring members from one of several sorted sets after removing them."""

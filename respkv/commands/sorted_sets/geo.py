@@ -6,12 +6,14 @@ from typing import Final
 
 from respkv.commands.shared.elements import sorted_set_of
 from respkv.commands.shared.options import leading_flags
-from respkv.commands.sorted_sets.basic import zadd
+from respkv.commands.sorted_sets.basic import named_scores, zadd
 from respkv.datatypes.geohash import Place, decode, distance, encode, geohash, is_valid
 from respkv.datatypes.parts import SortedSet
-from respkv.engine.declare import key_command
+from respkv.engine.declare import key_command, write_command
+from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_double
 from respkv.resp.writer import array, bulk, null_array
 
@@ -51,11 +53,13 @@ def encode_place(place: Place, resp: int) -> bytes:
     return array([b",%b\r\n" % text if resp == 3 else bulk(text) for text in texts])
 
 
-@key_command(
+@write_command(
     "GEOADD key [NX | XX] [CH] (longitude:double latitude:double member) ...",
     flags="write denyoom",
     group="geo",
     since="3.2.0",
+    access=WRITE,
+    event=KeyEvents("zadd", state=named_scores),
 )
 def geoadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds one or more members to a geospatial index. The key is created if it doesn't exist."""

@@ -12,10 +12,11 @@ from respkv.commands.sorted_sets.basic import store
 from respkv.commands.sorted_sets.geo import encode_distance, encode_place, parse_place, parse_unit, place_of
 from respkv.datatypes.geohash import Area, Place, decode
 from respkv.datatypes.parts import SortedSet
-from respkv.engine.declare import key_command
-from respkv.engine.spec import KeyPositions
+from respkv.engine.declare import key_command, write_command
+from respkv.engine.spec import READ, WRITE, KeyPositions
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import array, bulk, bulks, integer
 
@@ -220,11 +221,13 @@ def geosearch(db: Keyspace, words: list[bytes]) -> bytes:
     return _reply(db, search)
 
 
-@key_command(
+@write_command(
     f"GEOSEARCHSTORE destination:key source:key {_CENTER} {_AREA} {_NEAREST} [STOREDIST]",
     flags="write denyoom",
     group="geo",
     since="6.2.0",
+    access=(WRITE, READ),
+    event=KeyEvents("geosearchstore", only_del=True),
 )
 def geosearchstore(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members inside an area of a box or a circle, and stores the result."""
@@ -251,12 +254,20 @@ def _destination(words: list[bytes]) -> list[bytes]:
 
 
 _storing = partial(
-    key_command, flags="write denyoom", keys=KeyPositions(1, 1, 1, find=_destination), group="geo", since="3.2.0"
+    write_command, flags="write denyoom", keys=KeyPositions(1, 1, 1, find=_destination), group="geo", since="3.2.0"
 )
 
 
-@_storing(f"GEORADIUSBYMEMBER key member {_RADIUS} {_STORE}")
-@_storing(f"GEORADIUS key longitude:double latitude:double {_RADIUS} {_STORE}")
+@_storing(
+    f"GEORADIUSBYMEMBER key member {_RADIUS} {_STORE}",
+    access=(READ, WRITE),
+    event=KeyEvents("georadiusstore", only_del=True),
+)
+@_storing(
+    f"GEORADIUS key longitude:double latitude:double {_RADIUS} {_STORE}",
+    access=(READ, WRITE),
+    event=KeyEvents("georadiusstore", only_del=True),
+)
 def georadius(db: Keyspace, words: list[bytes]) -> bytes:
     """Queries a geospatial index for members within a distance from a coordinate or a member."""
     members, name = sorted_set_of(db, words[1]), words[0].upper()

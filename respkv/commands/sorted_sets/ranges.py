@@ -9,9 +9,11 @@ from respkv.commands.shared.elements import index_range, remove, sorted_set_of
 from respkv.commands.shared.options import options_in
 from respkv.commands.sorted_sets.basic import Scored, scored, store
 from respkv.datatypes.parts import SortedSet
-from respkv.engine.declare import key_command
+from respkv.engine.declare import key_command, write_command
+from respkv.engine.spec import READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_bound, parse_integer
 from respkv.resp.writer import bulks, integer
 from respkv.versions.records import SORTED_SET
@@ -168,11 +170,13 @@ def zrange(db: Keyspace, words: list[bytes]) -> bytes:
     return scored(found, db.resp) if asked.is_scored else bulks([name for _, name in found])
 
 
-@key_command(
+@write_command(
     f"ZRANGESTORE dst:key src:key min max [BYSCORE | BYLEX] [REV] {_LIMIT}",
     flags="write denyoom",
     group="sorted-set",
     since="6.2.0",
+    access=(WRITE, READ),
+    event=KeyEvents("zrangestore", only_del=True),
 )
 def zrangestore(db: Keyspace, words: list[bytes]) -> bytes:
     """Stores a range of members from a sorted set in a key."""
@@ -187,9 +191,25 @@ def zcount(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(max(end - start, 0))
 
 
-@key_command("ZREMRANGEBYLEX key min max", flags="write", group="sorted-set", since="2.8.9")
-@key_command("ZREMRANGEBYSCORE key min:double max:double", flags="write", group="sorted-set", since="1.2.0")
-@key_command("ZREMRANGEBYRANK key start:integer stop:integer", flags="write", group="sorted-set", since="2.0.0")
+@write_command(
+    "ZREMRANGEBYLEX key min max", flags="write", group="sorted-set", since="2.8.9", access=WRITE, event="zremrangebylex"
+)
+@write_command(
+    "ZREMRANGEBYSCORE key min:double max:double",
+    flags="write",
+    group="sorted-set",
+    since="1.2.0",
+    access=WRITE,
+    event="zremrangebyscore",
+)
+@write_command(
+    "ZREMRANGEBYRANK key start:integer stop:integer",
+    flags="write",
+    group="sorted-set",
+    since="2.0.0",
+    access=WRITE,
+    event="zremrangebyrank",
+)
 def zremrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Removes members in a sorted set within a range of indexes, scores or names. \
     Deletes the sorted set if all members were removed."""

@@ -20,7 +20,8 @@ from respkv.datatypes.entry_ids import (
 )
 from respkv.datatypes.parts import Stream, StreamState
 from respkv.datatypes.rdb.streams import NODE_ENTRIES
-from respkv.engine.declare import key_command
+from respkv.engine.declare import key_command, write_command
+from respkv.engine.spec import EITHER, WRITE
 from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
@@ -170,11 +171,13 @@ def _trim(entries: Stream, count: int) -> None:
         entries.remove_entries([entry_id for entry_id, _ in entries.entries(FIRST_ID, LAST_ID, count=count)])
 
 
-@key_command(
+@write_command(
     f"XADD key [NOMKSTREAM] [{_TRIM}] <* | id> (field value) ...",
     flags="write denyoom fast",
     group="stream",
     since="5.0.0",
+    access=WRITE,
+    event="xadd",
 )
 def xadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Appends a new message to a stream. Creates the key if it doesn't exist."""
@@ -223,7 +226,7 @@ def _next_id(db: Keyspace, key: bytes, last_id: bytes, milliseconds: int | None)
     return entry_id or new_id(last_id, last_milliseconds + 1, replica=replica)
 
 
-@key_command(f"XTRIM key ({_TRIM})", flags="write", group="stream", since="5.0.0")
+@write_command(f"XTRIM key ({_TRIM})", flags="write", group="stream", since="5.0.0", access=WRITE, event="xtrim")
 def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes messages from the beginning of a stream."""
     trim, place = _parse_trim(words, is_add=False)
@@ -239,7 +242,7 @@ def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(count)
 
 
-@key_command("XDEL key id ...", flags="write fast", group="stream", since="5.0.0")
+@write_command("XDEL key id ...", flags="write fast", group="stream", since="5.0.0", access=WRITE, event="xdel")
 def xdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of messages after removing them from a stream."""
     entries = read_stream(db, words[1])
@@ -255,11 +258,13 @@ def xdel(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(ids))
 
 
-@key_command(
+@write_command(
     "XSETID key last-id [ENTRIESADDED entries-added:integer] [MAXDELETEDID max-deleted-id]",
     flags="write denyoom fast",
     group="stream",
     since="5.0.0",
+    access=WRITE,
+    event="xsetid",
 )
 def xsetid(db: Keyspace, words: list[bytes]) -> bytes:
     """An internal command for replicating stream values."""
@@ -291,7 +296,7 @@ def xsetid(db: Keyspace, words: list[bytes]) -> bytes:
 # --- reading
 
 
-@key_command("XLEN key", flags="readonly fast", group="stream", since="5.0.0")
+@key_command("XLEN key", flags="readonly fast", group="stream", since="5.0.0", access=EITHER)
 def xlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the number of messages in a stream."""
     entries = read_stream(db, words[1])

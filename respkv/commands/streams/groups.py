@@ -20,10 +20,12 @@ from respkv.commands.streams.reads import find_group, note_consumer
 from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.entry_ids import NO_ID, format_id
 from respkv.datatypes.parts import Stream
-from respkv.engine.declare import container, key_command
+from respkv.engine.declare import container, key_command, write_command
+from respkv.engine.spec import WRITE
 from respkv.engine.table import wrong_subcommand
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import NO_EVENT
 from respkv.resp.numbers import INTEGER_MAX, parse_integer
 from respkv.resp.writer import OK, ONE, ZERO, array, bulk, integer, null_array
 
@@ -63,10 +65,12 @@ def group_of(entries: Stream, words: list[bytes]) -> Group:
     return group
 
 
-@key_command(
+@write_command(
     "XGROUP|CREATE key group <id | $> [MKSTREAM] [ENTRIESREAD entries-read:integer]",
     flags="write denyoom",
     since="5.0.0",
+    access=WRITE,
+    event="xgroup-create",
 )
 def create(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates a consumer group."""
@@ -86,7 +90,13 @@ def create(db: Keyspace, words: list[bytes]) -> bytes:
     return OK
 
 
-@key_command("XGROUP|SETID key group <id | $> [ENTRIESREAD entries-read:integer]", flags="write", since="5.0.0")
+@write_command(
+    "XGROUP|SETID key group <id | $> [ENTRIESREAD entries-read:integer]",
+    flags="write",
+    since="5.0.0",
+    access=WRITE,
+    event="xgroup-setid",
+)
 def setid(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets the last-delivered ID of a consumer group."""
     options = parse_options(words[5:], {b"ENTRIESREAD": _parse_read_count}, error=lambda _: wrong_subcommand(words))
@@ -103,7 +113,7 @@ def setid(db: Keyspace, words: list[bytes]) -> bytes:
     return OK
 
 
-@key_command("XGROUP|DESTROY key group", flags="write", since="5.0.0")
+@write_command("XGROUP|DESTROY key group", flags="write", since="5.0.0", access=WRITE, event="xgroup-destroy")
 def destroy(db: Keyspace, words: list[bytes]) -> bytes:
     """Destroys a consumer group."""
     if not Group(existing_stream(db, words[2], _NO_KEY), words[3]).exists():
@@ -112,7 +122,13 @@ def destroy(db: Keyspace, words: list[bytes]) -> bytes:
     return ONE
 
 
-@key_command("XGROUP|CREATECONSUMER key group consumer", flags="write denyoom", since="6.2.0")
+@write_command(
+    "XGROUP|CREATECONSUMER key group consumer",
+    flags="write denyoom",
+    since="6.2.0",
+    access=WRITE,
+    event="xgroup-createconsumer",
+)
 def createconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     """Creates a consumer in a consumer group."""
     if group_of(existing_stream(db, words[2], _NO_KEY), words).consumer(words[4]) is not None:
@@ -121,7 +137,9 @@ def createconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     return ONE
 
 
-@key_command("XGROUP|DELCONSUMER key group consumer", flags="write", since="5.0.0")
+@write_command(
+    "XGROUP|DELCONSUMER key group consumer", flags="write", since="5.0.0", access=WRITE, event="xgroup-delconsumer"
+)
 def delconsumer(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes a consumer from a consumer group."""
     if group_of(existing_stream(db, words[2], _NO_KEY), words).consumer(words[4]) is None:
@@ -132,7 +150,7 @@ def delconsumer(db: Keyspace, words: list[bytes]) -> bytes:
 # --- pending entries
 
 
-@key_command("XACK key group id ...", flags="write fast", group="stream", since="5.0.0")
+@write_command("XACK key group id ...", flags="write fast", group="stream", since="5.0.0", access=WRITE, event=NO_EVENT)
 def xack(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of messages that were successfully acknowledged by the consumer group member of a stream."""
     entries = read_stream(db, words[1])
@@ -195,12 +213,14 @@ def _parse_idle(word: bytes, command: str) -> int:
     return max(parse_integer(word, f"Invalid min-idle-time argument for {command}"), 0)
 
 
-@key_command(
+@write_command(
     "XCLAIM key group consumer min-idle-time id ... [IDLE ms:integer] [TIME unix-time-milliseconds:unix-time] "
     "[RETRYCOUNT count:integer] [FORCE] [JUSTID] [LASTID lastid]",
     flags="write fast",
     group="stream",
     since="5.0.0",
+    access=WRITE,
+    event=NO_EVENT,
 )
 def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
     """Changes, or acquires, ownership of a message in a consumer group, as if the message was delivered a \
@@ -256,11 +276,13 @@ def _parse_count(word: bytes) -> int:
     return count
 
 
-@key_command(
+@write_command(
     "XAUTOCLAIM key group consumer min-idle-time start [COUNT count:integer] [JUSTID]",
     flags="write fast",
     group="stream",
     since="6.2.0",
+    access=WRITE,
+    event=NO_EVENT,
 )
 def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
     """Changes, or acquires, ownership of messages in a consumer group, as if the messages were delivered to \

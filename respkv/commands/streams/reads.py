@@ -16,11 +16,12 @@ from respkv.engine.context import Request
 from respkv.engine.declare import key_command
 from respkv.engine.plans.blocking import Blocked, shared_out, take_first
 from respkv.engine.plans.cross_partition import lead_or_raise, new_token, raise_error
-from respkv.engine.spec import Command, KeyPositions
+from respkv.engine.spec import READ, Command, KeyPositions
 from respkv.errors import ClientError, SyntaxProblemError, as_text
 from respkv.leader.internal_names import LAST, NOTHING, UNREAD
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.limits import TOO_MUCH
+from respkv.leader.notifications import NO_EVENT
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_integer, parse_milliseconds
 from respkv.resp.replies import blobs_in
@@ -235,7 +236,10 @@ def encode_streams(found: list[tuple[bytes, bytes]], resp: int) -> bytes:
 
 
 @_reading(
-    f"XREADGROUP GROUP (group consumer) {_COUNT_AND_BLOCK} [NOACK] STREAMS (key ... id ...)", flags="write blocking"
+    f"XREADGROUP GROUP (group consumer) {_COUNT_AND_BLOCK} [NOACK] STREAMS (key ... id ...)",
+    flags="write blocking",
+    access=READ,
+    event=NO_EVENT,
 )
 def xreadgroup(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns new or historical messages from a stream for a consumer in a group. \

@@ -6,14 +6,15 @@ without reading, so it runs on the node that received it.
 
 from __future__ import annotations
 
-from respkv.commands.shared.expiry import GETEX_OPTIONS, SET_OPTIONS, moment_in, parse_expiring
+from respkv.commands.shared.expiry import GETEX_OPTIONS, SET_OPTIONS, UNITS, moment_in, parse_expiring
 from respkv.engine.context import Request
-from respkv.engine.declare import at_leader, command, key_command, read_command
+from respkv.engine.declare import at_leader, command, read_command, write_command
 from respkv.engine.plans.cross_partition import exclusively
 from respkv.engine.plans.quorum_read import heading
-from respkv.engine.spec import Where
+from respkv.engine.spec import BOTH, EITHER, WRITE, Where
 from respkv.errors import ArgumentCountError, ClientError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import EMPTY_BULK, OK, ONE, ZERO, bulk, bulks, integer
 from respkv.transport.steps import Read, Steps, Write
@@ -26,7 +27,7 @@ _EXPIRY = (
 _READING_OPTIONS = frozenset((b"NX", b"XX", b"GET", b"KEEPTTL"))
 
 
-@read_command("GET key", flags="readonly fast", group="string")
+@read_command("GET key", flags="readonly fast", group="string", shows_values=True)
 def get(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the string value of a key."""
     return bulk(db.string(words[1]), db.resp)
@@ -36,8 +37,22 @@ def _where_set(arguments: list[bytes]) -> Where:
     return Where.HERE if _READING_OPTIONS.isdisjoint(word.upper() for word in arguments[3:]) else Where.LEADER
 
 
+def _access_of_set(words: list[bytes]) -> str:
+    return BOTH if b"GET" in [word.upper() for word in words[3:]] else WRITE
+
+
+def _has_expiry(words: list[bytes]) -> bool:
+    return any(word.upper() in UNITS for word in words[3:])
+
+
 @command(
-    f"SET key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]", flags="write denyoom", group="string", where=_where_set
+    f"SET key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]",
+    flags="write denyoom",
+    group="string",
+    where=_where_set,
+    access=_access_of_set,
+    event=KeyEvents("set", omits_del=True, expires=_has_expiry),
+    key_flags="OW update",
 )
 def set_(request: Request) -> Write:
     """Sets the string value of a key, ignoring its type. The key is created if it doesn't exist."""
@@ -76,8 +91,28 @@ def set_led(db: Keyspace, words: list[bytes]) -> bytes:
     return OK if is_allowed else db.nil
 
 
-@command("PSETEX key milliseconds:integer value", flags="write denyoom", group="string", since="2.6.0")
-@command("SETEX key seconds:integer value", flags="write denyoom", group="string", since="2.0.0")
+def _always(_: list[bytes]) -> bool:
+    return True
+
+
+@command(
+    "PSETEX key milliseconds:integer value",
+    flags="write denyoom",
+    group="string",
+    since="2.6.0",
+    access=WRITE,
+    event=KeyEvents("set", omits_del=True, expires=_always),
+    key_flags="OW update",
+)
+@command(
+    "SETEX key seconds:integer value",
+    flags="write denyoom",
+    group="string",
+    since="2.0.0",
+    access=WRITE,
+    event=KeyEvents("set", omits_del=True, expires=_always),
+    key_flags="OW update",
+)
 def setex(request: Request) -> Write:
     """Sets the string value and expiration time of a key. Creates the key if it doesn't exist."""
     return _set(request, _with_option(request.words))
@@ -95,7 +130,9 @@ def _with_option(words: list[bytes]) -> list[bytes]:
     return [name, key, value, b"PX" if name[:1] in b"Pp" else b"EX", time]
 
 
-@key_command("SETNX key value", flags="write denyoom fast", group="string")
+@write_command(
+    "SETNX key value", flags="write denyoom fast", group="string", access=WRITE, event="set", key_flags="OW insert"
+)
 def setnx(db: Keyspace, words: list[bytes]) -> bytes:
     """Set the string value of a key only when the key doesn't exist."""
     if db.exists(words[1]):
@@ -104,7 +141,7 @@ def setnx(db: Keyspace, words: list[bytes]) -> bytes:
     return ONE
 
 
-@key_command("GETSET key value", flags="write denyoom fast", group="string")
+@write_command("GETSET key value", flags="write denyoom fast", group="string", access=BOTH, event="set")
 def getset(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the previous string value of a key after setting it to a new value."""
     old = db.string_read(words[1])
@@ -112,7 +149,15 @@ def getset(db: Keyspace, words: list[bytes]) -> bytes:
     return bulk(old, db.resp)
 
 
-@key_command("GETDEL key", flags="write fast", group="string", since="6.2.0")
+@write_command(
+    "GETDEL key",
+    flags="write fast",
+    group="string",
+    since="6.2.0",
+    access=BOTH,
+    event="del",
+    key_flags="RW access delete",
+)
 def getdel(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the string value of a key after deleting the key."""
     value = db.string_read(words[1])
@@ -121,7 +166,18 @@ def getdel(db: Keyspace, words: list[bytes]) -> bytes:
     return bulk(value, db.resp)
 
 
-@key_command(f"GETEX key [{_EXPIRY} | PERSIST]", flags="write fast", group="string", since="6.2.0")
+def _getex_event(words: list[bytes]) -> str:
+    return "persist" if words[-1].upper() == b"PERSIST" else "expire"
+
+
+@write_command(
+    f"GETEX key [{_EXPIRY} | PERSIST]",
+    flags="write fast",
+    group="string",
+    since="6.2.0",
+    access=BOTH,
+    event=KeyEvents(_getex_event, only_del=True),
+)
 def getex(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the string value of a key after setting its expiration time."""
     key = words[1]
@@ -138,14 +194,26 @@ def getex(db: Keyspace, words: list[bytes]) -> bytes:
     return bulk(value)
 
 
-@read_command("MGET key ...", flags="readonly fast", group="string")
+@read_command(
+    "MGET key ...", flags="readonly fast", group="string", tips="request_policy:multi_shard", shows_values=True
+)
 def mget(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the string values of one or more keys."""
     values = db.limits.budget().look_up(words[1:], lambda key: db.string(key) if db.kind(key) == STRING else None)
     return bulks(values, db.resp)
 
 
-@command("MSET (key value) ...", flags="write denyoom", group="string", since="1.0.1")
+@command(
+    "MSET (key value) ...",
+    flags="write denyoom",
+    group="string",
+    since="1.0.1",
+    access=WRITE,
+    event="set",
+    key_flags="OW update",
+    tips="request_policy:multi_shard response_policy:all_succeeded",
+    splits=True,
+)
 def mset(request: Request) -> Write:
     """Creates or modifies the string values of one or more keys."""
     check_pairs(request.words)
@@ -160,7 +228,16 @@ def mset_led(db: Keyspace, words: list[bytes]) -> bytes:
     return OK
 
 
-@command("MSETNX (key value) ...", flags="write denyoom", group="string", since="1.0.1", where=Where.LEADER)
+@command(
+    "MSETNX (key value) ...",
+    flags="write denyoom",
+    group="string",
+    since="1.0.1",
+    where=Where.LEADER,
+    access=WRITE,
+    event="set",
+    key_flags="OW insert",
+)
 def msetnx(request: Request) -> Steps:
     """Modifies the string values of one or more keys only when all keys don't exist.
 
@@ -198,14 +275,16 @@ def _write_all(request: Request) -> Write:
     return Write(request.context.coordinator.strings(request.words[1:]))
 
 
-@read_command("STRLEN key", flags="readonly fast", group="string", since="2.2.0")
+@read_command("STRLEN key", flags="readonly fast", group="string", since="2.2.0", access=EITHER)
 def strlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of a string value."""
     return integer(len(db.string(words[1]) or b""))
 
 
-@read_command("SUBSTR key start:integer end:integer", flags="readonly", group="string")
-@read_command("GETRANGE key start:integer end:integer", flags="readonly", group="string", since="2.4.0")
+@read_command("SUBSTR key start:integer end:integer", flags="readonly", group="string", shows_values=True)
+@read_command(
+    "GETRANGE key start:integer end:integer", flags="readonly", group="string", since="2.4.0", shows_values=True
+)
 def getrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a substring of the string stored at a key."""
     start, end = parse_integer(words[2]), parse_integer(words[3])
@@ -217,7 +296,15 @@ def getrange(db: Keyspace, words: list[bytes]) -> bytes:
     return bulk(value[first : last + 1])
 
 
-@key_command("APPEND key value", flags="write denyoom fast", group="string", since="2.0.0")
+@write_command(
+    "APPEND key value",
+    flags="write denyoom fast",
+    group="string",
+    since="2.0.0",
+    access=WRITE,
+    event="append",
+    key_flags="RW insert",
+)
 def append(db: Keyspace, words: list[bytes]) -> bytes:
     """Appends a string to the value of a key. Creates the key if it doesn't exist."""
     key, part = words[1:]
@@ -227,7 +314,14 @@ def append(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(len(value) + len(part))
 
 
-@key_command("SETRANGE key offset:integer value", flags="write denyoom", group="string", since="2.2.0")
+@write_command(
+    "SETRANGE key offset:integer value",
+    flags="write denyoom",
+    group="string",
+    since="2.2.0",
+    access=WRITE,
+    event="setrange",
+)
 def setrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Overwrites a part of a string value with another by an offset. Creates the key if it doesn't exist."""
     key, offset, part = words[1], parse_integer(words[2]), words[3]

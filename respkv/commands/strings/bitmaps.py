@@ -18,9 +18,11 @@ from respkv.datatypes.bitmaps import (
     inverted,
     set_bits,
 )
-from respkv.engine.declare import key_command
+from respkv.engine.declare import key_command, write_command
+from respkv.engine.spec import BOTH, READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import ONE, ZERO, array, integer
 
@@ -45,7 +47,14 @@ def _write(db: Keyspace, key: bytes, old: bytes | None, new: bytes | bytearray) 
         db.set_string(key, bytes(new), db.expire_at_ms(key))
 
 
-@key_command("SETBIT key offset:integer value:integer", flags="write denyoom", group="bitmap", since="2.2.0")
+@write_command(
+    "SETBIT key offset:integer value:integer",
+    flags="write denyoom",
+    group="bitmap",
+    since="2.2.0",
+    access=BOTH,
+    event="setbit",
+)
 def setbit(db: Keyspace, words: list[bytes]) -> bytes:
     """Sets or clears the bit at offset of the string value. Creates the key if it doesn't exist."""
     key, offset, bit = words[1], _offset(db, words[2]), words[3]
@@ -125,7 +134,14 @@ def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(found)
 
 
-@key_command("BITOP <AND | OR | XOR | NOT> destkey:key key ...", flags="write denyoom", group="bitmap", since="2.6.0")
+@write_command(
+    "BITOP <AND | OR | XOR | NOT> destkey:key key ...",
+    flags="write denyoom",
+    group="bitmap",
+    since="2.6.0",
+    access=(WRITE, READ),
+    event=KeyEvents("set", only_del=True),
+)
 def bitop(db: Keyspace, words: list[bytes]) -> bytes:
     """Performs bitwise operations on multiple strings, and stores the result."""
     operation, key = parse_choice(words[1], (*COMBINE, b"NOT")), words[2]
@@ -177,11 +193,17 @@ def _operations(db: Keyspace, words: list[bytes]) -> list[_Operation]:
     return found
 
 
-@key_command(
+def _access_of_bitfield(words: list[bytes]) -> str:
+    return READ if {b"SET", b"INCRBY"}.isdisjoint(map(bytes.upper, words[2:])) else BOTH
+
+
+@write_command(
     f"BITFIELD key [<GET ({_FIELD}) | [OVERFLOW <WRAP | SAT | FAIL>] <{_CHANGE}>> ...]",
     flags="write denyoom",
     group="bitmap",
     since="3.2.0",
+    access=_access_of_bitfield,
+    event="setbit",
 )
 def bitfield(db: Keyspace, words: list[bytes]) -> bytes:
     """Performs arbitrary bitfield integer operations on strings."""

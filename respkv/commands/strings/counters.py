@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from respkv.engine.declare import key_command
+from respkv.engine.declare import write_command
+from respkv.engine.spec import BOTH
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MIN, add_floats, format_float, parse_float, parse_integer
@@ -11,25 +12,25 @@ from respkv.resp.writer import bulk, integer
 _FLAGS = "write denyoom fast"
 
 
-@key_command("INCR key", flags=_FLAGS, group="string")
+@write_command("INCR key", flags=_FLAGS, group="string", access=BOTH, event="incrby")
 def incr(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the integer value of a key by one. Uses 0 as initial value if the key doesn't exist."""
     return integer(db.add_integer(words[1], 1))
 
 
-@key_command("DECR key", flags=_FLAGS, group="string")
+@write_command("DECR key", flags=_FLAGS, group="string", access=BOTH, event="incrby")
 def decr(db: Keyspace, words: list[bytes]) -> bytes:
     """Decrements the integer value of a key by one. Uses 0 as initial value if the key doesn't exist."""
     return integer(db.add_integer(words[1], -1))
 
 
-@key_command("INCRBY key increment:integer", flags=_FLAGS, group="string")
+@write_command("INCRBY key increment:integer", flags=_FLAGS, group="string", access=BOTH, event="incrby")
 def incrby(db: Keyspace, words: list[bytes]) -> bytes:
     """Increments the integer value of a key by a number. Uses 0 as initial value if the key doesn't exist."""
     return integer(db.add_integer(words[1], parse_integer(words[2])))
 
 
-@key_command("DECRBY key decrement:integer", flags=_FLAGS, group="string")
+@write_command("DECRBY key decrement:integer", flags=_FLAGS, group="string", access=BOTH, event="incrby")
 def decrby(db: Keyspace, words: list[bytes]) -> bytes:
     """Decrements a number from the integer value of a key. Uses 0 as initial value if the key doesn't exist."""
     decrement = parse_integer(words[2])
@@ -38,7 +39,9 @@ def decrby(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(db.add_integer(words[1], -decrement))
 
 
-@key_command("INCRBYFLOAT key increment:double", flags=_FLAGS, group="string", since="2.6.0")
+@write_command(
+    "INCRBYFLOAT key increment:double", flags=_FLAGS, group="string", since="2.6.0", access=BOTH, event="incrbyfloat"
+)
 def incrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
     """Increment the floating point value of a key by a number. Uses 0 as initial value if the key doesn't exist."""
     value = db.string(words[1])

@@ -8,7 +8,8 @@ from __future__ import annotations
 from functools import reduce
 
 from respkv.datatypes.hyperloglog import EMPTY, added, cached, estimate, is_dense, is_packed, packed, united, unpacked
-from respkv.engine.declare import key_command
+from respkv.engine.declare import key_command, write_command
+from respkv.engine.spec import BOTH, READ, WRITE
 from respkv.errors import ClientError, WrongTypeError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.writer import OK, ONE, ZERO, integer
@@ -26,7 +27,14 @@ def _registers(value: bytes | None) -> bytes:
     return registers
 
 
-@key_command("PFADD key [element ...]", flags="write denyoom fast", group="hyperloglog", since="2.8.9")
+@write_command(
+    "PFADD key [element ...]",
+    flags="write denyoom fast",
+    group="hyperloglog",
+    since="2.8.9",
+    access=WRITE,
+    event="pfadd",
+)
 def pfadd(db: Keyspace, words: list[bytes]) -> bytes:
     """Adds elements to a HyperLogLog key. Creates the key if it doesn't exist."""
     value = db.string(words[1])
@@ -41,7 +49,7 @@ def pfadd(db: Keyspace, words: list[bytes]) -> bytes:
     return ONE
 
 
-@key_command("PFCOUNT key ...", flags="readonly", group="hyperloglog", since="2.8.9")
+@key_command("PFCOUNT key ...", flags="readonly", group="hyperloglog", since="2.8.9", may_replicate=True)
 def pfcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the approximated cardinality of the set(s) observed by the HyperLogLog key(s)."""
     if len(words) == 2:
@@ -51,7 +59,14 @@ def pfcount(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(estimate(reduce(united, (_registers(db.string_read(key)) for key in dict.fromkeys(words[1:])))))
 
 
-@key_command("PFMERGE destkey:key [sourcekey:key ...]", flags="write denyoom", group="hyperloglog", since="2.8.9")
+@write_command(
+    "PFMERGE destkey:key [sourcekey:key ...]",
+    flags="write denyoom",
+    group="hyperloglog",
+    since="2.8.9",
+    access=(BOTH, READ),
+    event="pfadd",
+)
 def pfmerge(db: Keyspace, words: list[bytes]) -> bytes:
     """Merges one or more HyperLogLog values into a single key."""
     merged, dense = EMPTY, False

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.engine.plans.scratch import read_records
@@ -11,9 +9,6 @@ from respkv.engine.spec import Command
 from respkv.resp.replies import blobs_in
 from respkv.transport.steps import Read, Steps
 from respkv.versions.records import ABSENT, EXPIRED_BYTES, STRING, is_collection_of, is_plain, is_visible, string
-
-SHOWING_VALUES: Final = frozenset(("GET", "MGET", "GETRANGE", "SUBSTR"))
-"""After these commands, a client has read the siblings of a key. Its next SET replaces them."""
 
 
 def heading(record: bytes) -> bytes:
@@ -33,7 +28,7 @@ def run_on_records(request: Request, command: Command) -> Steps:
     distinct = list(dict.fromkeys(keys))
     step = Read(distinct)
     if len(distinct) > 1:
-        step.keep = request.context.limits.budget().keep if command.name in SHOWING_VALUES else heading
+        step.keep = request.context.limits.budget().keep if command.shows_values else heading
     found = dict(zip(distinct, (yield step), strict=True))
     records = found.copy()
     statistics, now_ms = request.context.statistics, request.now_ms
@@ -54,7 +49,7 @@ def run_on_records(request: Request, command: Command) -> Steps:
             values = blobs_in(reply)
             records[key] = string(values[0], stamp=0, actor=bytes(8)) if values else ABSENT
     reply = read_records(request, command, records)
-    if command.name in SHOWING_VALUES:
+    if command.shows_values:
         request.note_read(found)
     return reply
 

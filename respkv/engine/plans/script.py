@@ -43,8 +43,6 @@ follows."""
 RESERVED_S: Final = 5.0
 """How long the keys of a script that takes long stay reserved if the node of its client is silent."""
 _TOO_LONG: Final = f"it took longer than {FIXED_S_MAX * 1000:.0f} ms"
-_PUBLISHING: Final = frozenset({"PUBLISH", "SPUBLISH"})
-_FINDING_KEYS: Final = frozenset({"KEYS", "RANDOMKEY", "SCAN"})
 SHOWN_BYTES_MAX: Final = 1 << 20
 """MONITOR shows the calls of a script until their lines have this length. They wait in memory until the script has
 ended."""
@@ -66,7 +64,7 @@ class _Allowed:
         self.run = run
         self.words_min = abs(command.arity)
         self.words_max = command.arity if command.arity >= 0 else sys.maxsize
-        self.is_write = command.is_write or command.name in _PUBLISHING
+        self.is_write = command.is_write or command.channels is not None
         """Whether the script must not be read-only."""
         self.has_one_key = command.keys == FIRST
 
@@ -119,7 +117,7 @@ def _allow(words: list[bytes]) -> _Allowed:
         raise ClientError("Unknown Redis command called from script")
     if not command.accepts(len(words)):
         raise ClientError("Wrong number of args calling Redis command from script")
-    if command.name in _FINDING_KEYS:
+    if command.lists_keys:
         raise ClientError(
             f"{command.name} is not allowed from script, because it asks all nodes. "
             "Use SCAN first, and pass on its keys"

@@ -138,7 +138,7 @@ class Dispatcher:
             needs_leader = self.notifies or (policy.is_used and any(map(policy.keeps_siblings, keys)))
             if not (command.is_write and needs_leader):
                 return False
-        return self._are_together(keys) or command.name in SPLIT
+        return self._are_together(keys) or command.splits
 
     def users_of(self, command: Command, words: list[bytes], keys: list[bytes]) -> dict[bytes, str]:
         """Return who uses each key of a command, as in `ReplyQueue.busy`."""
@@ -187,10 +187,6 @@ class Dispatcher:
         waiting = _Waiting(self, command, request.words, session)
         self.context.operations.start(steps, on_done=waiting.end, quorum=request.quorum, client=request.client)
         return waiting.reply_slot
-
-
-SPLIT: Final = frozenset(("DEL", "UNLINK", "MSET"))
-"""Commands that are split if their keys are in several partitions. All of them write."""
 
 
 def _writing(step: Write) -> Steps:

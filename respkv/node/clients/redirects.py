@@ -10,8 +10,6 @@ Rule 3: CLUSTERDOWN only replaces NOQUORUM, so it also means that nothing was do
 
 from __future__ import annotations
 
-from typing import Final
-
 from respkv.cluster.published import RING_EPOCH
 from respkv.commands.cluster.members import members_by_id, ports_for
 from respkv.engine.client import Client
@@ -19,9 +17,6 @@ from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
 from respkv.errors import ClientError, ClusterDownError, MovedError, NoQuorumError
 from respkv.placement.slots import key_slot
-
-MAPS: Final = frozenset(("CLUSTER|SLOTS", "CLUSTER|SHARDS"))
-"""The commands with which clients read the map."""
 
 
 def is_redirected(context: Context, client: Client) -> bool:
@@ -42,7 +37,7 @@ def check_membership(context: Context, client: Client, command: Command) -> None
 
     It can still be added to one.
     """
-    wants_data = bool(command.keys) or command.group == "pubsub" or command.name in MAPS
+    wants_data = bool(command.keys) or command.group == "pubsub" or command.returns_map
     if wants_data and client.takes_redirects and context.has_left():
         context.turn.events.append(
             ("notice", "closing a client that asks for data, because this node has left its cluster")
@@ -56,7 +51,7 @@ def check_place(context: Context, client: Client, command: Command, words: list[
     """Raise MovedError if another node should run a command, or ClusterDownError if another should return the map."""
     table = context.coordinator.table
     # The map of such a node gives all slots to itself. A client that took it would forget the other nodes.
-    if command.name in MAPS and is_cut_off(context) and not any(route.has_quorum() for route in table.routes):
+    if command.returns_map and is_cut_off(context) and not any(route.has_quorum() for route in table.routes):
         raise ClusterDownError
     # Every node serves all shard channels, and has no copy of any.
     slots = {key_slot(key) for key in command.keys.of(words)} if command.group != "pubsub" else set()

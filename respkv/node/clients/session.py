@@ -41,10 +41,6 @@ PUSHES_PENDING_MAX: Final = 100_000
 REPLY_BYTES_AHEAD: Final = 4 << 20
 """A long pipeline runs in parts whose replies should take about this many bytes. A megabyte of GETs can ask for tens of
 gigabytes, and all replicas would send them before the client gets the first byte."""
-SUBSCRIBING: Final = frozenset(("SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE", "SUNSUBSCRIBE"))
-"""Commands that are confirmed even after CLIENT REPLY OFF."""
-FOR_SUBSCRIBERS: Final = SUBSCRIBING | {"PING", "QUIT", "RESET"}
-"""The only commands that a subscriber may send in RESP2."""
 
 
 class Session(Client):
@@ -352,7 +348,7 @@ class Session(Client):
         try:
             command = resolve(command, words, self, dispatcher.context)
         except ClientError as error:
-            if self.pending and command is not None and command.name == "EXEC":
+            if self.pending and command is not None and command.runs_queued:
                 # A pending WATCH would take effect after this EXEC, which has to end it.
                 return False
             self.apply_reply_mode()
@@ -377,7 +373,7 @@ class Session(Client):
         ):
             return False
         self.apply_reply_mode()
-        if command.name in SUBSCRIBING:
+        if command.subscribes:
             self.silent = False
         context.statistics.commands_total += 1
         try:
@@ -393,7 +389,7 @@ class Session(Client):
 
     def _refuse(self, command: Command | None, error: ClientError) -> None:
         """Reply with an error, and make any open transaction fail."""
-        if command is not None and command.name == "EXEC":
+        if command is not None and command.runs_queued:
             self.end_transaction()
             error = TransactionAbortedError(f": {error}" if error.code == "ERR" else f": {error.code} {error}")
         self.transaction_failed = self.transaction is not None
@@ -422,7 +418,7 @@ class Session(Client):
         request = Request(context, words, client=self.subject, resp=self.resp, quorum=quorum)
         if self.tracking is not None:
             context.tracking.follow(self, keys, reads=command.is_tracked, writes=command.is_write)
-            if command.name not in {"MULTI", "EXEC"} and command.group != "connection":
+            if not command.keeps_caching and command.group != "connection":
                 context.tracking.end_exception(self)
         result = dispatcher.start(command, request, keys, self)
         if isinstance(result, list):
@@ -535,7 +531,7 @@ def resolve(command: Command | None, words: list[bytes], client: Client, context
         client.set_user(context.users.default)
     if client.is_restricted:
         check(context, client, command, words)
-    if client.is_only_subscriber and command.name not in FOR_SUBSCRIBERS:
+    if client.is_only_subscriber and not (command.subscribes or command.for_subscribers):
         allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"
         raise ClientError(f"Can't execute '{command.shown_name}': only {allowed} are allowed in this context")
     if not context.cluster.is_founded:
