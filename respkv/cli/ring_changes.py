@@ -156,7 +156,10 @@ def cancel(client: Any) -> Proposal:
     done = "All data stays where it was."
     for node in status.nodes:
         if node.standing == "joining":
-            done += f"\n{node.name} does not join. Stop it when it has left, or let it join after all: RESPKV WEIGHT {node.name} 1"
+            done += (
+                f"\n{node.name} does not join. Stop it when it has left, "
+                f"or let it join after all: RESPKV WEIGHT {node.name} 1"
+            )
     shown = progress(change) if change else "waiting for nodes that are down"
     return Proposal([Text(f"The present change: {shown}.")], "Take it back?", ["CANCEL"], done)
 

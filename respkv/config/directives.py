@@ -263,7 +263,7 @@ class QuorumRules:
     """PW: how many of the key's own replicas must have a write before it is acknowledged. It takes the same words as
     write-quorum, and may not exceed it. Raise it so that no acknowledged write is on fallbacks alone."""
     sloppy_quorum = YesNo("yes", is_shared=True)
-    """Whether other nodes may be fallbacks for replicas that are down. `yes`: the next node of the preference list takes
+    """Whether other nodes are fallbacks for replicas that are down. `yes`: the next node of the preference list takes
     the write and counts for the quorum, so writes go on while any write-quorum nodes are up. `no`: only the key's own
     replicas count, and quorums overlap if read-quorum + write-quorum > replication-factor."""
     request_timeout = Integer("1000", minimum=10, maximum=600000, unit="milliseconds", is_shared=True)

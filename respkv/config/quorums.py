@@ -50,8 +50,8 @@ def configured_quorums(settings: Settings, *, members: int | None = None) -> Quo
 def joint_quorums(parts: Sequence[Quorums], *, n: int, answering: int) -> Quorums:
     """Return the quorums among `n` nodes that contain a quorum of each of some replica sets.
 
-    The `n` nodes are those of all sets. If fewer are `answering`, the nodes of one set are fallbacks for the absent ones of
-    another. Like all fallbacks they count for R and W only.
+    The `n` nodes are those of all sets. If fewer are `answering`, the nodes of one set are fallbacks for the absent
+    ones of another. Like all fallbacks they count for R and W only.
     """
     if len(parts) == 1:
         return parts[0]
