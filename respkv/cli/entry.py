@@ -6,21 +6,21 @@ this file recognizes `server` by itself.
 
 from __future__ import annotations
 
-import ctypes
+import os
 import re
 import sys
-from pathlib import Path
 from typing import Final
 
 HELP_WORDS = frozenset({"--help", "-h"})
 EXIT_REFUSED = 1
 
-_BEFORE_PASSWORDS: Final = rb"(?<=\0)(?:-a|--pass|--requirepass|--cluster-secret|--tls-key-file-pass)[\0= ]?"
-_BEFORE_USER_PASSWORDS: Final = rb"(?<=[\0 ])>"
-_BEFORE_LOGINS: Final = rb"(?<=\0)(?:rediss?|unix)://(?=[^\0]*@)|[?&](?:ssl_)?password="
-_PASSWORDS: Final = re.compile(b"(%b|%b|%b)([^\0]+)" % (_BEFORE_PASSWORDS, _BEFORE_USER_PASSWORDS, _BEFORE_LOGINS))
-_ARGUMENTS_AT: Final = 45
-"""The place of `arg_start` among the fields of /proc/PID/stat that follow the name of the command. See proc(5)."""
+_BEFORE_PASSWORDS: Final = r"(?<=\0)(?:-a|--pass|--requirepass|--cluster-secret|--tls-key-file-pass)[\0= ]?"
+_BEFORE_USER_PASSWORDS: Final = r"(?<=[\0 ])>"
+_BEFORE_LOGINS: Final = r"(?<=\0)(?:rediss?|unix)://(?=[^\0]*@)|[?&](?:ssl_)?password="
+_PASSWORDS: Final = re.compile(rf"({_BEFORE_PASSWORDS}|{_BEFORE_USER_PASSWORDS}|{_BEFORE_LOGINS})[^\0]+")
+"""Finds passwords in arguments that are joined with NUL."""
+_KEEP_ENVIRONMENT: Final = "SPT_NOENV"
+"""Without this variable, setproctitle erases /proc/PID/environ to make space for a longer title."""
 
 
 def main() -> int:
@@ -50,8 +50,21 @@ def wants_server(arguments: list[str]) -> bool:
 
 def hide_passwords() -> None:
     """Overwrite the passwords in the command line that `ps` shows. Others can still see them while Python starts."""
-    fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
-    start, end = int(fields[_ARGUMENTS_AT]), int(fields[_ARGUMENTS_AT + 1])
-    shown = ctypes.string_at(start, end - start)
-    hidden = _PASSWORDS.sub(lambda found: found[1] + b"*" * len(found[2]), shown)
-    ctypes.memmove(start, hidden, len(shown))
+    hidden, count = _PASSWORDS.subn(r"\1*", "\0".join(sys.orig_argv))
+    if not count:
+        return
+    from setproctitle import getproctitle, getthreadtitle, setproctitle, setthreadtitle
+
+    title = hidden.replace("\0", " ").encode("ascii", "replace").decode()
+    name, is_retry = getthreadtitle(), _KEEP_ENVIRONMENT in os.environ
+    os.environ.setdefault(_KEEP_ENVIRONMENT, "1")
+    setproctitle(title)
+    # The library finds the arguments through the first variable of the environment, and does nothing if the process
+    # began without one, as under `env -i`. A second start has one. A title may be cut by its last character.
+    if not getproctitle().startswith(title[:-1]):
+        if not is_retry:
+            os.execve(sys.executable, sys.orig_argv, {_KEEP_ENVIRONMENT: "1", **os.environ})
+        print("respkv: warning: `ps` shows the passwords in the command line. Use a file.", file=sys.stderr)
+    del os.environ[_KEEP_ENVIRONMENT]
+    # The library has changed the name of the process too, which `top` and `pgrep` use.
+    setthreadtitle(name)

@@ -55,16 +55,34 @@ def test_it_refuses_to_run_without_assertions() -> None:
 def test_the_process_list_shows_no_password(arguments: list[str]) -> None:
     program = (
         "import sys, pathlib; from respkv.cli.entry import hide_passwords; hide_passwords(); "
-        "print(pathlib.Path('/proc/self/cmdline').read_text().split(chr(0), 3)[3].replace(chr(0), "
-        "' '), 'hush' in ''.join(sys.argv))"
+        "print(pathlib.Path('/proc/self/cmdline').read_text().rpartition('#END')[2][1:].replace(chr(0), ' '), "
+        "'hush' in ''.join(sys.argv)) #END"
     )
     shown = subprocess.run(
         [sys.executable, "-c", program, *arguments], cwd=ROOT, capture_output=True, text=True, check=True
     ).stdout
     assert "hush" not in shown
-    assert len(shown) == len(f"{' '.join(arguments)}  True\n")
+    assert len(shown.split()) == len(" ".join(arguments).split()) + 1
     assert shown.startswith(arguments[0])
     assert shown.endswith(" True\n")
+
+
+@pytest.mark.parametrize("environment", [None, {}], ids=["inherited", "empty"])
+def test_hiding_passwords_keeps_the_name_and_the_environment(environment: dict[str, str] | None) -> None:
+    program = (
+        "import os, pathlib; from respkv.cli.entry import hide_passwords; "
+        "state = lambda: [dict(os.environ), *(pathlib.Path('/proc/self', n).read_bytes() for n in ('comm', 'environ'))]"
+        "; before = state(); before[0].pop('SPT_NOENV', 0); hide_passwords(); assert state() == before; "
+        "print(open('/proc/self/cmdline').read())"
+    )
+    done = subprocess.run(
+        [sys.executable, "-c", program, b"\xff", "-a", "hush"],
+        env=environment,
+        cwd=ROOT,
+        capture_output=True,
+        check=True,
+    )
+    assert (b"? -a *" in done.stdout, done.stderr) == (True, b"")
 
 
 def test_the_launcher_says_why_it_installs_again() -> None:
