@@ -30,7 +30,7 @@ from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError
 from respkv.migration.steps import awaits_migration
 from respkv.placement.ring import Ring, decode_ring
-from respkv.server.config_file import read_files
+from respkv.server.config_file import ConfigFile, read_files
 from respkv.storage.files import LOCK_NAME, read_checked, replace_file
 from respkv.storage.format_file import refuse_newer_format
 
@@ -321,11 +321,10 @@ def read_about(path: Path) -> About:
 
 
 def read_text(path: Path) -> str:
-    """Return the text of a file, or an empty string if there is none.
-
-    Invalid UTF-8 is kept, as `respkv server` does.
-    """
+    """Return the text of a file as `respkv server` reads it, or an empty string if there is none."""
     try:
-        return path.read_text(encoding="utf-8", errors="surrogateescape")
+        return ConfigFile(str(path)).read()
     except FileNotFoundError:
         return ""
+    except OSError as error:
+        raise RefusedError(f"cannot read {path}: {error.strerror}") from None

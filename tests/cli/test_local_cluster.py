@@ -232,3 +232,13 @@ def test_a_damaged_configuration_is_refused(folder: Path) -> None:
     open_new(folder).nodes[0].conf_path.write_bytes(bytes(range(128, 256)) * 3)
     with pytest.raises(ConfigurationError, match=r"n1/respkv\.conf, at line 1"):
         open_new(folder).write()
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_a_configuration_with_a_byte_order_mark_is_read_as_the_server_does(tmp_path: Path, encoding: str) -> None:
+    cluster = open_cluster(tmp_path, node_count=1, first_port=None, directives={"requirepass": ["hush"]})
+    cluster.write()
+    (node,) = cluster.nodes
+    node.conf_path.write_text(node.conf_path.read_text(), encoding=encoding)
+    open_cluster(tmp_path, node_count=None, first_port=None, directives={}).write()
+    assert cluster.address_of(node).password == "hush"
