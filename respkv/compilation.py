@@ -161,8 +161,6 @@ def describe() -> str:
 
 def compile_sources() -> None:
     """Compile the present sources. Delete what was compiled from others. Raises CompileError."""
-    if importlib.util.find_spec("mypyc") is None:
-        raise CompileError("mypyc is not installed (pip install 'respkv[compile]')")
     target = compiled_folder()
     try:
         target.parent.mkdir(exist_ok=True)

@@ -24,6 +24,7 @@ PACKAGES = {
     "ip": "iproute2",
     "unshare": "util-linux",
     "openssl": "openssl",
+    "git": "git",
     "chromium": "chromium",
 }
 """The Debian package of each program."""

@@ -12,6 +12,7 @@
 `importing`     copies the keys of a running Redis into the cluster
 `backups`       writes all keys into a file, and reads it again
 `compilation`   compiles the hot files
+`extras`        says whether optional libraries are installed, and how to add them
 `units`         formats bytes, counts, shares and durations
 `output`        prints lines and tables
 

@@ -19,6 +19,7 @@ import typer
 from respkv import __version__
 from respkv.cli.connection import LOOPBACK, Address, UnreachableError
 from respkv.cli.entry import HELP_WORDS
+from respkv.cli.extras import install_command
 from respkv.cli.output import EXIT_PROBLEM, EXIT_UNREACHABLE, RefusedError, complain
 from respkv.cli.ready import ConfOption, with_password_from
 from respkv.cli.ring_changes import EXIT_CODES, run_change
@@ -160,7 +161,7 @@ def console(
     try:
         from respkv.cli.console.web import run_console
     except ModuleNotFoundError as error:
-        raise RefusedError(f"the console needs {error.name}: pip install 'respkv[console]'") from None
+        raise RefusedError(f"the console needs {error.name}: {install_command('console')}") from None
     return run_console(address, port=listen)
 
 
@@ -182,7 +183,7 @@ def metrics(
     try:
         from respkv.cli.console.metrics import run_metrics
     except ModuleNotFoundError as error:
-        raise RefusedError(f"metrics need {error.name}: pip install 'respkv[console]'") from None
+        raise RefusedError(f"metrics need {error.name}: {install_command('console')}") from None
     return run_metrics(with_password_from(conf, address), host=bind, port=listen)
 
 

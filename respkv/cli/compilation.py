@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-import importlib.util
 import os
+import shlex
+import shutil
 import subprocess
+import sysconfig
 import time
 from pathlib import Path
 
-from respkv.cli import processes
+from respkv.cli import extras, processes
 from respkv.cli.output import EXIT_OK, RefusedError, complain
 from respkv.compilation import SWITCH, CompileError, compile_sources, compiled_folder
 
@@ -25,12 +27,14 @@ def run_compile() -> int:
     if compiled_folder().is_dir():
         complain("already compiled")
         return EXIT_OK
+    if lack := what_compiling_lacks():
+        raise _not_compiled(lack)
     complain("compiling the files that every request passes through; this takes a few minutes")
     started = time.monotonic()
     try:
         compile_sources()
     except CompileError as error:
-        raise RefusedError(f"not compiled: {error}\nNodes work without this, but more slowly.") from None
+        raise _not_compiled(str(error)) from None
     complain(
         f"compiled in {time.monotonic() - started:.0f} s; "
         f"nodes use it from their next start on ({SWITCH}=no turns it off)"
@@ -38,8 +42,27 @@ def run_compile() -> int:
     return EXIT_OK
 
 
+def _not_compiled(reason: str) -> RefusedError:
+    return RefusedError(f"not compiled: {reason}\nNodes work without this, but more slowly.")
+
+
+def what_compiling_lacks() -> str | None:
+    """Return why this installation cannot compile, and the remedy. None if it can."""
+    if not extras.is_installed("compile"):
+        return f"mypyc is not installed: {extras.install_command('compile')}"
+    compiler = shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+    if not compiler or not shutil.which(compiler[0]):
+        return f"the C compiler `{shlex.join(compiler)}` was not found. On Debian: apt-get install gcc"
+    if not Path(sysconfig.get_path("include"), "Python.h").is_file():
+        return "Python's headers are missing. On Debian: apt-get install python3-dev"
+    folder = compiled_folder().parent
+    if not os.access(folder if folder.exists() else folder.parent, os.W_OK):
+        return f"this user may not write to {folder}. Run `respkv compile` as the owner of the installation"
+    return None
+
+
 def compile_in_background(log_path: Path) -> subprocess.Popen[bytes] | None:
     """Start to compile at the lowest priority, unless that is done, turned off or impossible."""
-    if os.environ.get(SWITCH) == "no" or compiled_folder().is_dir() or importlib.util.find_spec("mypyc") is None:
+    if os.environ.get(SWITCH) == "no" or compiled_folder().is_dir() or what_compiling_lacks():
         return None
     return processes.start(["nice", "-n", "19", *processes.respkv_command("compile")], log_path=log_path)

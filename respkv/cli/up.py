@@ -12,7 +12,7 @@ from typing import Annotated
 
 import typer
 
-from respkv.cli import processes
+from respkv.cli import extras, processes
 from respkv.cli.compilation import compile_in_background
 from respkv.cli.legacy import Restart
 from respkv.cli.local_cluster import (
@@ -193,10 +193,11 @@ class Supervisor:
             f"  redis-cli -p {port}{password} SET greeting hello",
             f"  {own_command()} status -p {port}{password}",
         ]
-        lines.append(f"  {own_command()} console -p {port}{password}")
+        if extras.is_installed("console"):
+            lines.append(f"  {own_command()} console -p {port}{password}")
         if self._cluster.new_nodes:
             names = ", ".join(node.name for node in self._cluster.new_nodes)
-            lines += ["", f"New: {names}. Data moves there by itself, and the last command shows how far it is."]
+            lines += ["", f"New: {names}. Data moves there by itself, and `respkv status` shows how far it is."]
         lines += ["", "Ctrl-C stops all nodes."]
         return "\n".join(lines)
 

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from respkv import compilation
+from respkv.cli.compilation import compile_in_background, what_compiling_lacks
 from tests.cli.running import respkv
 
 HOT = compilation.HOT
@@ -64,6 +65,13 @@ def test_what_cannot_be_compiled_is_no_failure_of_a_node(
     monkeypatch.setenv("PATH", "")
     assert respkv("compile") == 1
     assert "not compiled" in capsys.readouterr().err
+
+
+def test_up_does_not_compile_without_a_compiler(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.delenv(compilation.SWITCH, raising=False)
+    monkeypatch.setenv("CC", "no-such-compiler -O2")
+    assert "no-such-compiler" in what_compiling_lacks()
+    assert compile_in_background(tmp_path / "compile.log") is None
 
 
 def test_class_fields_of_hot_files_have_types_that_exist_at_run_time() -> None:
