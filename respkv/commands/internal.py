@@ -6,10 +6,8 @@ own words.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import Final
 
-from respkv.commands.scripting.scripts import SHA1_DIGITS
 from respkv.commands.shared.elements import elements_of, list_of
 from respkv.commands.streams.basic import read_stream, write_stream
 from respkv.commands.streams.reads import find_group_to_read
@@ -204,12 +202,10 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
         return NULL_2
     scripts = db.scripts
     for line in lines:
-        if line[0].upper() in {b"EVALSHA", b"EVALSHA_RO"} and len(line[1]) == SHA1_DIGITS:
+        command = find(line[0])
+        if command is not None and command.load_script is not None:
             # If this node has to ask others for the text, it has to do so before the first command.
-            scripts.script(line[1])
-        elif line[0].upper() in {b"FCALL", b"FCALL_RO"}:
-            with suppress(ClientError):
-                scripts.function(line[1])
+            command.load_script(db, line)
     # Plain writes take no more memory than they did in the request.
     scripts.may_restart, scripts.transaction = False, db.new_undo() if words[0] == EXECUTE else None
     try:

@@ -14,7 +14,7 @@ from respkv.engine.plans.script import run_without_leader
 from respkv.engine.spec import BOTH, FIRST, Access, Command, Handler, KeyPositions, Where, WhereOf
 from respkv.engine.syntax import arguments_of, key_positions, usage_of, words_count
 from respkv.engine.table import COMMANDS, INTERNAL, TABLE, find_shown, text_of
-from respkv.leader.keyspace import Run
+from respkv.leader.keyspace import Keyspace, Run
 from respkv.leader.notifications import CLASS_OF, NO_EVENT, KeyEvents
 from respkv.resp.writer import array, simple
 from respkv.transport.steps import Steps
@@ -29,6 +29,9 @@ class Facts(TypedDict, total=False):
     immediate: bool
     waits: bool
     script_check: Callable[[list[bytes]], None]
+    in_script: Run
+    load_script: Callable[[Keyspace, list[bytes]], None]
+    secrets: Callable[[list[bytes]], slice]
     key_flags: str
     categories: str
     tips: str
@@ -236,14 +239,14 @@ def at_leader(name: str) -> Callable[[AnyRun], AnyRun]:
     return add
 
 
-def container(name: str, *, group: str = "server", since: str) -> None:
+def container(name: str, *, group: str = "server", since: str, **facts: Unpack[Facts]) -> None:
     """Add a command that has only subcommands, and its subcommand HELP."""
 
     def unreachable(request: Request) -> bytes:
         raise AssertionError(request.words)
 
     unreachable.__doc__ = f"A container for {name} commands."
-    command(name, arity=-2, group=group, since=since)(unreachable)
+    command(name, arity=-2, group=group, since=since, **facts)(unreachable)
     help_subcommand(name)
 
 
@@ -260,10 +263,10 @@ def help_subcommand(name: str, *, categories: str = "") -> None:
         return array([simple(line) for line in lines])
 
 
-def script_command(syntax: str, *, since: str) -> Callable[[AnyRun], AnyRun]:
+def script_command(syntax: str, *, since: str, **facts: Unpack[Facts]) -> Callable[[AnyRun], AnyRun]:
     """Add a command that runs a script. Those whose names end with _RO may not write."""
     name = syntax.partition(" ")[0]
-    writes = not name.endswith("_RO")
+    writes = facts["writes"] = not name.endswith("_RO")
     flags = "noscript stale skip_monitor no_mandatory_keys" + " readonly" * (not writes)
 
     def add(run: AnyRun) -> AnyRun:
@@ -274,7 +277,7 @@ def script_command(syntax: str, *, since: str) -> Callable[[AnyRun], AnyRun]:
             since=since,
             across=run_without_leader,
             access=BOTH if writes else None,
-            writes=writes,
+            **facts,
         )(run)
         COMMANDS[name].quick = run
         return run

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from respkv.config.directives import lookup
 from respkv.engine.client import Client
 from respkv.engine.context import Context
-from respkv.errors import as_text
+from respkv.engine.table import find, find_with_subcommand
 from respkv.resp.writer import array, bulk, bulks, integer
 
 ARGUMENTS_SHOWN_MAX = 32
@@ -39,21 +38,10 @@ def shown(words: list[bytes]) -> list[bytes]:
 
 
 def without_secrets(words: list[bytes]) -> list[bytes]:
-    """Hide passwords, and what follows them: without quotes, a password may have become several words."""
-    first = last = len(words)
-    match [word.upper() for word in words[:2]]:
-        case [b"AUTH", *_]:
-            first = 1
-        case [b"ACL", *_]:
-            first = 2
-        case [b"HELLO", *_]:
-            first = next((place for place, word in enumerate(words, 1) if word.upper() == b"AUTH"), first)
-            last = first + 2
-        case [b"CONFIG", b"SET"]:
-            directives = [(place, lookup(as_text(words[place]))) for place in range(2, first, 2)]
-            first = next(
-                (place + 1 for place, directive in directives if directive is None or directive.sensitive), first
-            )
-        case _:
-            pass
-    return [*words[:first], *[HIDDEN] * len(words[first:last]), *words[last:]]
+    """Hide the words that a command has declared as its `secrets`."""
+    for command in (find(words[0]), find_with_subcommand(words)):
+        if command is not None and command.secrets is not None:
+            hidden, shown_words = command.secrets(words), words.copy()
+            shown_words[hidden] = [HIDDEN] * len(words[hidden])
+            return shown_words
+    return words

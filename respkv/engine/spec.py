@@ -7,7 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from respkv.leader.keyspace import Run
+from respkv.leader.keyspace import Keyspace, Run
 from respkv.leader.notifications import KeyEvents
 from respkv.metrics import LatencyHistogram
 from respkv.transport.steps import Steps, Write
@@ -121,6 +121,12 @@ class Command:
     runs a script."""
     script_check: Callable[[list[bytes]], None] | None = None
     """Raises a ClientError if a script may not run it with these words."""
+    in_script: Run | None = None
+    """What scripts call instead of `run`, for this command and its subcommands."""
+    load_script: Callable[[Keyspace, list[bytes]], None] | None = None
+    """Looks up the script that it names. Raises NotReadyError if this node has to ask others for the text."""
+    secrets: Callable[[list[bytes]], slice] | None = None
+    """Finds the words that SLOWLOG and MONITOR hide, for this command and its subcommands."""
     access: Access | None = None
     """Without it, users need the right to read its keys."""
     events: KeyEvents | None = None

@@ -55,12 +55,18 @@ def echo(_: Keyspace, words: list[bytes]) -> bytes:
     return bulk(words[1])
 
 
+def _credentials(words: list[bytes]) -> slice:
+    first = next((place for place, word in enumerate(words, 1) if word.upper() == b"AUTH"), len(words))
+    return slice(first, first + 2)
+
+
 @command(
     "HELLO [protover:integer [AUTH (username password)] [SETNAME clientname]]",
     flags=_OPENING,
     group="connection",
     since="6.0.0",
     waits=True,
+    secrets=_credentials,
 )
 def hello(request: Request) -> bytes:
     """Handshakes with the Redis server."""
@@ -107,7 +113,7 @@ def _parse_protocol(word: bytes) -> int:
     return protocol
 
 
-@command("AUTH [username] password", flags=_OPENING, group="connection")
+@command("AUTH [username] password", flags=_OPENING, group="connection", secrets=lambda _: slice(1, None))
 def auth(request: Request) -> bytes:
     """Authenticates the connection."""
     match request.words[1:]:

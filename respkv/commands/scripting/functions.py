@@ -9,6 +9,7 @@ what was done on another one.
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from respkv.commands.scripting.scripts import keys_count, kill_everywhere, run_script
@@ -32,8 +33,13 @@ LIBRARY: Final = b"\xf5"
 """The byte before each library in what FUNCTION DUMP returns."""
 
 
-@script_command("FCALL_RO function numkeys:integer [key ...] [arg ...]", since="7.0.0")
-@script_command("FCALL function numkeys:integer [key ...] [arg ...]", since="7.0.0")
+def _load(db: Keyspace, words: list[bytes]) -> None:
+    with suppress(ClientError):
+        db.scripts.function(words[1])
+
+
+@script_command("FCALL_RO function numkeys:integer [key ...] [arg ...]", since="7.0.0", load_script=_load)
+@script_command("FCALL function numkeys:integer [key ...] [arg ...]", since="7.0.0", load_script=_load)
 def fcall(db: Keyspace, words: list[bytes]) -> bytes:
     """Invokes a function."""
     function = db.scripts.function(words[1])

@@ -54,8 +54,13 @@ def eval_(db: Keyspace, words: list[bytes]) -> bytes:
     return run_script(db, db.scripts.compile(words[1]), words, count)
 
 
-@script_command("EVALSHA_RO sha1 numkeys:integer [key ...] [arg ...]", since="7.0.0")
-@script_command("EVALSHA sha1 numkeys:integer [key ...] [arg ...]", since="2.6.0")
+def _load(db: Keyspace, words: list[bytes]) -> None:
+    if len(words[1]) == SHA1_DIGITS:
+        db.scripts.script(words[1])
+
+
+@script_command("EVALSHA_RO sha1 numkeys:integer [key ...] [arg ...]", since="7.0.0", load_script=_load)
+@script_command("EVALSHA sha1 numkeys:integer [key ...] [arg ...]", since="2.6.0", load_script=_load)
 def evalsha(db: Keyspace, words: list[bytes]) -> bytes:
     """Executes a server-side Lua script by SHA1 digest."""
     if len(words[1]) != SHA1_DIGITS:

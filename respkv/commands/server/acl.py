@@ -43,7 +43,7 @@ LOG_SHOWN: Final = 10
 
 # --- users
 
-container("ACL", since="6.0.0")
+container("ACL", since="6.0.0", secrets=lambda _: slice(2, None))
 
 
 def _change(request: Request, changed: Mapping[str, User | None]) -> Steps:

@@ -65,7 +65,20 @@ def shutdown(request: Request) -> None:
     request.context.shut_down(request.connection, b"NOW" in words)
 
 
-@command("WAIT numreplicas:integer timeout:integer", group="generic", since="3.0.0", categories="connection -keyspace")
+def _wait_in_script(_: Keyspace, words: list[bytes]) -> bytes:
+    """Reply at once. What a script writes is sent to the replicas when it has ended."""
+    parse_integer(words[1])
+    parse_milliseconds(words[2])
+    return integer(0)
+
+
+@command(
+    "WAIT numreplicas:integer timeout:integer",
+    group="generic",
+    since="3.0.0",
+    categories="connection -keyspace",
+    in_script=_wait_in_script,
+)
 def wait(request: Request) -> Steps:
     """Blocks until further replicas have acknowledged the last write of the connection, or until the timeout."""
     wanted = parse_integer(request.words[1])

@@ -5,6 +5,7 @@ from __future__ import annotations
 from respkv.commands.shared.options import parse_choice
 from respkv.engine.context import Request
 from respkv.engine.declare import command, help_subcommand
+from respkv.engine.plans.script import ask_node
 from respkv.engine.spec import BOTH, EITHER, READ, WRITE, Command
 from respkv.engine.syntax import Argument, arguments_of
 from respkv.engine.table import COMMANDS, all_entries, find_shown, find_with_subcommand, text_of
@@ -25,6 +26,7 @@ _FLAGS_OF_ACCESS = {READ: ["RO", "access"], WRITE: ["RW", "update"], BOTH: ["RW"
     since="2.8.13",
     categories="connection",
     tips="nondeterministic_output_order",
+    in_script=ask_node,
 )
 def command_(request: Request) -> bytes:
     """Returns detailed information about all commands."""

@@ -9,12 +9,13 @@ from respkv.commands.legacy.fields import note_ignored
 from respkv.config import changes
 from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
+from respkv.config.directives import lookup
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
 from respkv.engine.spec import CommandStatistics
 from respkv.engine.table import all_entries
-from respkv.errors import ClientError, ConfigurationError, SyntaxProblemError
+from respkv.errors import ClientError, ConfigurationError, SyntaxProblemError, as_text
 from respkv.metrics import LatencyHistogram, NodeStatistics
 from respkv.resp.glob import matches
 from respkv.resp.writer import OK, bulk, mapping
@@ -35,11 +36,21 @@ def config_get(request: Request) -> bytes:
     return mapping([(bulk(name), bulk(value)) for name, value in found], request.resp)
 
 
+def _secrets(words: list[bytes]) -> slice:
+    """Find a password and all that follows it: without quotes, it may have become several words."""
+    for place in range(2, len(words), 2):
+        directive = lookup(as_text(words[place]))
+        if directive is None or directive.sensitive:
+            return slice(place + 1, None)
+    return slice(0)
+
+
 @command(
     "CONFIG|SET (parameter value) ...",
     flags=_ADMIN,
     since="2.0.0",
     tips="request_policy:all_nodes response_policy:all_succeeded",
+    secrets=_secrets,
 )
 def config_set(request: Request) -> Steps:
     """Sets configuration parameters in-flight."""

@@ -14,6 +14,7 @@ from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
 from respkv.commands.server.latency import histograms
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
+from respkv.engine.plans.script import ask_node
 from respkv.engine.table import COMMANDS, REDIS_VERSION, all_entries
 from respkv.pubsub.subscriptions import CHANNEL, PATTERN, SHARD_CHANNEL
 from respkv.pubsub.tracking import Mode
@@ -31,6 +32,7 @@ ALL_WORDS = frozenset((b"all", b"everything"))
     group="server",
     categories="dangerous",
     tips="nondeterministic_output request_policy:all_shards response_policy:special",
+    in_script=ask_node,
 )
 def info(request: Request) -> bytes:
     """Returns information and statistics about the server."""

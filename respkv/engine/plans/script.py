@@ -21,7 +21,7 @@ from respkv.engine.context import Context, Request
 from respkv.engine.monitor import line_of
 from respkv.engine.plans.cross_partition import new_token, release
 from respkv.engine.spec import FIRST, Command, Where
-from respkv.engine.table import INTERNAL, REDIS_VERSION, find_with_subcommand
+from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find_with_subcommand
 from respkv.errors import ClientError, CrossSlotError, NotReadyError, RespkvError
 from respkv.leader.events import CALLED
 from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
@@ -30,9 +30,8 @@ from respkv.leader.limits import WRITTEN_BYTES_MAX
 from respkv.leader.script_cache import FIXED_S_MAX, SCRIPT_S_MAX, Host, Scripts
 from respkv.leader.undo import Undo
 from respkv.resp.budget import PART_BYTES
-from respkv.resp.numbers import parse_integer, parse_milliseconds
 from respkv.resp.replies import blobs_in
-from respkv.resp.writer import NULL_ARRAY_2, ZERO, bulk
+from respkv.resp.writer import NULL_ARRAY_2, bulk
 from respkv.scripting.machine import Caller, Script
 from respkv.transport.bounds import bytes_in
 from respkv.transport.steps import Lead, Pause, Steps
@@ -84,7 +83,8 @@ def host_of(context: Context) -> Host:
     )
 
 
-def _ask_node(db: Keyspace, words: list[bytes]) -> bytes:
+def ask_node(db: Keyspace, words: list[bytes]) -> bytes:
+    """Run the handler of a command that only asks about the node, such as INFO, for a script."""
     return db.scripts.host.ask_node(words, db.resp)
 
 
@@ -97,15 +97,6 @@ def _answer(context: Context, words: list[bytes], resp: int) -> bytes:
     return reply
 
 
-def _wait(_: Keyspace, words: list[bytes]) -> bytes:
-    """Reply to WAIT. What a script writes is sent to the replicas when it has ended."""
-    parse_integer(words[1])
-    parse_milliseconds(words[2])
-    return ZERO
-
-
-_WITHOUT_KEYS: Final[dict[str, Run]] = {"COMMAND": _ask_node, "INFO": _ask_node, "WAIT": _wait}
-"""What scripts run instead of the handlers of these commands."""
 _ALLOWED: Final[dict[bytes, _Allowed]] = {}
 """Commands by their name as scripts have written it. Subcommands are not here."""
 
@@ -122,7 +113,7 @@ def _allow(words: list[bytes]) -> _Allowed:
             f"{command.name} is not allowed from script, because it asks all nodes. "
             "Use SCAN first, and pass on its keys"
         )
-    run = _WITHOUT_KEYS.get(command.name.partition("|")[0], command.run)
+    run = COMMANDS[command.name.partition("|")[0]].in_script or command.run
     if run is None or "noscript" in command.flags:
         raise ClientError("This Redis command is not allowed from script")
     if "movablekeys" in command.flags and command.where_of(words) is Where.COPIES:

@@ -138,7 +138,7 @@ class _LongScript:
         if context.turn.now >= self._log_at:
             self._log_at = context.turn.now + LOG_INTERVAL_S
             if not self._name:
-                word = sha1_of(run.words[1]) if self._command.name in {"EVAL", "EVAL_RO"} else run.words[1]
+                word = sha1_of(run.words[1]) if self._command.load_script is None else run.words[1]
                 self._name = f"{shown_name(as_text(word), is_function=run.is_function)} of client {client.address}"
             advice = f"{'FUNCTION' if run.is_function else 'SCRIPT'} KILL ends it"
             context.turn.events.append(("warning", f"{self._name} has run for {seconds:.1f} s; {advice}"))
