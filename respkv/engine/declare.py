@@ -47,6 +47,7 @@ class Facts(TypedDict, total=False):
     subscribes: bool
     for_subscribers: bool
     has_patterns: bool
+    only_takes: bool
     keeps_caching: bool
     runs_queued: bool
 

@@ -161,6 +161,8 @@ class Command:
     """Whether a subscriber may send it in RESP2 although it changes no subscription."""
     has_patterns: bool = False
     """Whether it names channels or further keys by patterns, which need rights of their own."""
+    only_takes: bool = False
+    """Whether it writes, but gives nothing to the commands that wait for its keys."""
     keeps_caching: bool = False
     """Whether CLIENT CACHING still holds for the command after it."""
     runs_queued: bool = False

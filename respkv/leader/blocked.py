@@ -50,18 +50,26 @@ LOOK_S: Final = 0.1
 """How often a leader looks whether the streams of XREADGROUP still exist. FLUSHALL and a plain SET do not run here."""
 COLLECT_S: Final = 0.4
 """How long a leader waits for the repetition of waits that are on their way."""
-_TAKING: Final = frozenset((b"XREADGROUP", b"XACK"))
-"""Commands that write, but give nothing to those that wait. Each of a thousand consumers would make all others look
-again."""
 
 
 class BlockedCommands:
     """The commands that wait at this node."""
 
     def __init__(
-        self, *, turn: Turn, keyspace: Keyspace, execute: Callable[[Job], None], resume: Callable[[list[Job]], None]
+        self,
+        *,
+        turn: Turn,
+        keyspace: Keyspace,
+        execute: Callable[[Job], None],
+        resume: Callable[[list[Job]], None],
+        taking: frozenset[bytes],
     ) -> None:
-        """`execute` runs a command now. `resume` runs commands before those that have arrived after them."""
+        """`execute` runs a command now. `resume` runs commands before those that have arrived after them.
+
+        `taking` names the commands that write, but give nothing to those that wait. Otherwise each of a thousand
+        consumers would make all others look again.
+        """
+        self._taking = taking
         self._turn = turn
         self._keyspace = keyspace
         self._execute = execute
@@ -188,7 +196,7 @@ class BlockedCommands:
             else:
                 job.reply = AGAIN
             return []
-        if not job.is_write or job.words[0].upper() in _TAKING:
+        if not job.is_write or job.words[0].upper() in self._taking:
             return []
         served: list[Job] = []
         changed = job.keys
@@ -230,7 +238,9 @@ class BlockedCommands:
                 job.reply = NULL_2
                 self.after(job)
         ended = [job for job in jobs if job.reply]
-        writes = [job for job in ended if job.is_write and job.reply != AGAIN and job.words[0].upper() not in _TAKING]
+        writes = [
+            job for job in ended if job.is_write and job.reply != AGAIN and job.words[0].upper() not in self._taking
+        ]
         self._run_again_on({key for job in writes for key in job.keys} - self._collecting.keys())
         return ended
 

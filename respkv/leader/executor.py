@@ -81,12 +81,10 @@ class Executor:
         publish: Callable[[list[Event | Message]], None],
         fetch: Callable[[list[bytes], Callable[[], None]], None],
         growing: frozenset[Run],
+        taking: frozenset[bytes],
         internal_error: Callable[[Exception], object],
     ) -> None:
-        """`fetch` gets scripts from other nodes.
-
-        `growing` are the functions of the commands that may add to a collection.
-        """
+        """`fetch` gets scripts from other nodes. `growing` run the commands that may add to a collection."""
         store, turn = coordinator.store, coordinator.turn
         self._coordinator = coordinator
         self._replica = replica
@@ -122,7 +120,9 @@ class Executor:
         """Whether commands that wait may have another leader now."""
         self._leaders: list[NodeId] = []
         """The leader of each partition."""
-        self.waits = BlockedCommands(turn=turn, keyspace=keyspace, execute=self.execute, resume=self.resume)
+        self.waits = BlockedCommands(
+            turn=turn, keyspace=keyspace, execute=self.execute, resume=self.resume, taking=taking
+        )
         self.crowded = Crowded()
         self.caught_up_total = 0
         """Keys of which a replica knew more than this node, their leader."""

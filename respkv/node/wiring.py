@@ -270,6 +270,7 @@ class Wiring:
             growing=frozenset(
                 each.run for each in COMMANDS.values() if "denyoom" in each.flags and each.run is not None
             ),
+            taking=frozenset(name.encode() for name, command in COMMANDS.items() if command.only_takes),
             internal_error=self.operations.internal_error,
         )
 

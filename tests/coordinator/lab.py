@@ -204,6 +204,7 @@ class Bench:
             publish=lambda _: None,
             fetch=lambda _, then: then(),
             growing=frozenset(),
+            taking=frozenset(),
             internal_error=lambda _: None,
         )
 

@@ -150,7 +150,15 @@ def delconsumer(db: Keyspace, words: list[bytes]) -> bytes:
 # --- pending entries
 
 
-@write_command("XACK key group id ...", flags="write fast", group="stream", since="5.0.0", access=WRITE, event=NO_EVENT)
+@write_command(
+    "XACK key group id ...",
+    flags="write fast",
+    group="stream",
+    since="5.0.0",
+    access=WRITE,
+    event=NO_EVENT,
+    only_takes=True,
+)
 def xack(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the number of messages that were successfully acknowledged by the consumer group member of a stream."""
     entries = read_stream(db, words[1])

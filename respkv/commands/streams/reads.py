@@ -240,6 +240,7 @@ def encode_streams(found: list[tuple[bytes, bytes]], resp: int) -> bytes:
     flags="write blocking",
     access=READ,
     event=NO_EVENT,
+    only_takes=True,
 )
 def xreadgroup(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns new or historical messages from a stream for a consumer in a group. \
