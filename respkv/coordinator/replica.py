@@ -301,9 +301,9 @@ class Replica:
     # --- Reads.
 
     def read(
-        self, peer: NodeId, sequence: int, body: bytes, *, write_as_fallback: bool = False, compares: bool = False
+        self, peer: NodeId, sequence: int, body: bytes, *, as_fallback: bool = False, compares: bool = False
     ) -> None:
-        """Answer with the records of some keys. As a `write_as_fallback` this node may not be their primary.
+        """Answer with the records of some keys. With `as_fallback`, this node may not be their primary.
 
         If it `compares`, the peer sends the identities of its records, and gets only those that differ. Then
         collections are whole, except for large and long ones.
@@ -317,7 +317,7 @@ class Replica:
         partitions = self._partitions(keys)
         if self.rebuilding:
             self._refuse(peer, sequence, "rebuilding: keys that are missing here may exist")
-        elif not write_as_fallback and not all(self.holds[partition] for partition in partitions):
+        elif not as_fallback and not all(self.holds[partition] for partition in partitions):
             self._refuse(peer, sequence, NOT_HELD)
         elif self._load_queue.is_unneeded():
             self._answer(peer, sequence, partitions, keys, identities=identities)

@@ -427,7 +427,7 @@ class Lab(Bench):
                 self.replica.repair(peer, int(number), self._body(pairs))
             case "read" | "read-fallback", [number, *names]:
                 body = msgspec.msgpack.encode([wire_key(name) for name in names])
-                self.replica.read(peer, int(number), body, write_as_fallback=verb == "read-fallback")
+                self.replica.read(peer, int(number), body, as_fallback=verb == "read-fallback")
             case _:
                 raise AssertionError(verb)
 

@@ -135,7 +135,7 @@ class Machine(Bench):
                 case frames.FALLBACK_WRITE:
                     replica.write_as_fallback(peer, sequence, body)
                 case frames.READ | frames.FALLBACK_READ:
-                    replica.read(peer, sequence, body, write_as_fallback=kind == frames.FALLBACK_READ)
+                    replica.read(peer, sequence, body, as_fallback=kind == frames.FALLBACK_READ)
                 case frames.REPAIR:
                     replica.repair(peer, sequence, body)
                 case frames.WRITE_ACK:

@@ -75,12 +75,10 @@ class FrameHandlers:
             frames.WRITE_ACK_NEWER: self._on_write_newer,
             frames.FALLBACK_WRITE: replica.write_as_fallback,
             frames.READ: replica.read,
-            frames.FALLBACK_READ: lambda peer, sequence, body: replica.read(
-                peer, sequence, body, write_as_fallback=True
-            ),
+            frames.FALLBACK_READ: lambda peer, sequence, body: replica.read(peer, sequence, body, as_fallback=True),
             frames.COMPARE: lambda peer, sequence, body: replica.read(peer, sequence, body, compares=True),
             frames.FALLBACK_COMPARE: lambda peer, sequence, body: replica.read(
-                peer, sequence, body, write_as_fallback=True, compares=True
+                peer, sequence, body, as_fallback=True, compares=True
             ),
             frames.RECORDS: coordinator.reads.on_records,
             frames.TOO_LONG: coordinator.reads.on_too_long,
