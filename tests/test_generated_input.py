@@ -62,7 +62,7 @@ def test_conversations_have_each_kind_of_message_and_each_rpc() -> None:
     found = {each for conversation in conversations for each in cluster.sections_in(conversation)}
     process = cluster.stopped_world().processes[0]
     process.start()
-    assert process.node.peers._handlers.keys() - {kind for kind, _ in found} == set()
+    assert process.node.frame_handlers._handlers.keys() - {kind for kind, _ in found} == set()
     assert (
         process.node.rpc_server._handlers.keys() - {name.decode() for kind, name in found if kind == frames.REQUEST}
         == set()

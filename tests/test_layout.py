@@ -60,7 +60,7 @@ def test_map_names_each_file_and_subfolder_of_the_package(package: Path) -> None
     assert files <= named, f"the map of {package.name} lacks {sorted(files - named)}"
 
 
-def test_package_names_each_package() -> None:
+def test_top_map_names_each_package() -> None:
     docstring = ast.get_docstring(ast.parse((PACKAGE / "__init__.py").read_text())) or ""
     named = set(re.findall(r"`([a-z_]+)`", docstring))
     modules = {path.stem for path in PACKAGE.glob("*.py") if not path.stem.startswith("__")}

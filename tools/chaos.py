@@ -17,7 +17,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 os.environ.setdefault("RESPKV_COMPILED", "no")
 
-import tools.faults.guests  # noqa: F401
+import tools.faults.bad_clients  # noqa: F401
 from tools.faults.ledger import Ledger, Writer
 from tools.faults.scenes import SCENES
 from tools.faults.systems import SYSTEMS, running

@@ -179,9 +179,9 @@ class ClusterState:
         self._config_file.when_saved(lambda: request.answer(OK))
 
     def _checked(self, config: SharedConfig) -> SharedConfig:
-        marks = [stamp for stamps in config.rebuilds.values() for stamp in stamps]
-        marks += [stamp for versions in (config.libraries, config.users) for stamp, _ in versions.values()]
-        if max(config.stamp, config.flush_floor, *marks) > highest_credible(self.turn.wall_ms):
+        stamps = [stamp for marks in config.rebuilds.values() for stamp in marks]
+        stamps += [stamp for versions in (config.libraries, config.users) for stamp, _ in versions.values()]
+        if max(config.stamp, config.flush_floor, *stamps) > highest_credible(self.turn.wall_ms):
             raise PeerProtocolError("cluster value of the far future")
         return config
 
@@ -225,7 +225,7 @@ class ClusterState:
         return OK
 
     def settle(self) -> Steps:
-        """End a change of quorums, because all live nodes have the new value."""
+        """End a change of quorums, because all live nodes have the new config."""
         return (
             yield from self.spread(
                 lambda config: shared_config.settled(config, stamp=self.clock.next(), actor=self.actor)

@@ -66,16 +66,16 @@ _decoder = msgspec.msgpack.Decoder(SharedConfig)
 def founding_config(settings: Settings, users: Mapping[str, bytes]) -> SharedConfig:
     """Return the config of a new cluster.
 
-    It is older than any value that CONFIG SET makes. `users` are the rules of each user. Raises `ConfigurationError` if
-    it is so long that `decode` would refuse it.
+    It is older than any config that CONFIG SET makes. `users` are the rules of each user. Raises `ConfigurationError`
+    if it is so long that `decode` would refuse it.
     """
     shared = {directive.name: settings.show(directive.name) for directive in SHARED}
-    value = SharedConfig(0, bytes(ACTOR_BYTES), shared, users={name: (0, rules) for name, rules in users.items()})
-    if (size := len(encode(value))) > ENCODED_BYTES_MAX:
+    config = SharedConfig(0, bytes(ACTOR_BYTES), shared, users={name: (0, rules) for name, rules in users.items()})
+    if (size := len(encode(config))) > ENCODED_BYTES_MAX:
         raise ConfigurationError(
             f"the users and the directives that all nodes share take {size} bytes, and may take {ENCODED_BYTES_MAX}"
         )
-    return value
+    return config
 
 
 def config_before_joining() -> SharedConfig:
@@ -93,13 +93,13 @@ def decode(data: bytes) -> SharedConfig:
     if len(data) > ENCODED_BYTES_MAX:
         raise PeerProtocolError(f"cluster value of {len(data)} bytes")
     try:
-        value = _decoder.decode(data)
+        config = _decoder.decode(data)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise PeerProtocolError(f"cluster value: {error}") from None
-    reason = _problem(value)
+    reason = _problem(config)
     if reason:
         raise PeerProtocolError(f"cluster value: {reason}")
-    return value
+    return config
 
 
 def fingerprint(config: SharedConfig) -> int:

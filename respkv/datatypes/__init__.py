@@ -14,14 +14,7 @@
 `packed`           the most frequent changes of small collections, without opening them
 `validity`         checks collections that come from other nodes
 
-Values as DUMP returns them:
-
-`rdb/values`     values of each type, to and from bytes
-`rdb/encoding`   lengths, strings and checksums of these bytes
-`rdb/files`      files with many keys
-`rdb/layouts`    where each value in such a file ends
-`rdb/streams`    streams in Redis's own format
-`rdb/listpacks`  the packed forms that Redis uses for small collections
+`rdb` has values as DUMP returns them, and the files of Redis.
 
 What strings and scores stand for:
 

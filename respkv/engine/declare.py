@@ -226,7 +226,7 @@ def internal(
 def at_leader(name: str) -> Callable[[AnyRun], AnyRun]:
     """Add what a command does on the leader of its keys.
 
-    Its handler is for arguments that need no leader, or for several of them.
+    Its handler is for calls that need no leader, or for several of them.
     """
 
     def add(run: AnyRun) -> AnyRun:

@@ -1,6 +1,6 @@
 """Brings commands to the leaders of their keys, and runs those that other nodes send here. Pure.
 
-Rule 1: The commands of a turn for one leader travel in one call, in order. Their replies come back as they are ready.
+Rule 1: The commands of a turn for one leader travel in one RPC, in order. Their replies come back as they are ready.
 Rule 2: A command that was sent is never sent again, because the leader may have carried it out. So it is not sent while
 the leader is suspected to be away: soon the leader is heard again, or another node leads.
 Rule 3: A node that does not lead the key, as it sees the cluster, passes a command on once.
@@ -275,7 +275,7 @@ class Forwarding:
         epoch, commands = argument
         sender = Sender(request.source, epoch=epoch, told_after=request.sent_after)
         for place, passed in enumerate(commands):
-            words, joined, _, _, seen, _, version_to_forward = passed
+            words, joined, _, _, seen, _, forwarded_version = passed
             command = find_forwarded(words)
             if (
                 command is None
@@ -290,8 +290,8 @@ class Forwarding:
                 self.reply(request, place, NOT_KNOWN * max(len(joined), 1), has_replaced=False)
                 continue
             job.write_by = write_by
-            if version_to_forward is not None:
-                job.sender, job.sender_version = sender, version_to_forward
+            if forwarded_version is not None:
+                job.sender, job.sender_version = sender, forwarded_version
             self.run(job)
 
     def reply(self, request: RpcRequest, place: int, reply: bytes, *, has_replaced: bool) -> None:
@@ -302,8 +302,8 @@ class Forwarding:
         """Send the replies of this turn to other nodes."""
         if self._answers:
             answers, self._answers = self._answers, defaultdict(list)
-            for call, replies in answers.items():
-                call.answer(COMMANDS.encode_answer(replies))
+            for request, replies in answers.items():
+                request.answer(COMMANDS.encode_answer(replies))
 
 
 class CommandJob(Job):
@@ -351,7 +351,7 @@ class CommandJob(Job):
 class _PassedJob(CommandJob):
     """A command that another node has sent."""
 
-    __slots__ = ("call", "forwarding", "place")
+    __slots__ = ("forwarding", "place", "request")
 
     def __init__(
         self, forwarding: Forwarding, command: Command, passed: Passed, *, request: RpcRequest, place: int
@@ -362,14 +362,14 @@ class _PassedJob(CommandJob):
         self.seen = seen
         self.hops_count = hops_count
         self.forwarding = forwarding
-        self.call = request
+        self.request = request
         self.place = place
 
     def finish(self) -> None:
-        self.forwarding.reply(self.call, self.place, self.reply, has_replaced=self.has_replaced)
+        self.forwarding.reply(self.request, self.place, self.reply, has_replaced=self.has_replaced)
 
     def is_wanted(self) -> bool:
-        return self.call.source in self.forwarding.live.links
+        return self.request.source in self.forwarding.live.links
 
 
 class _StepJob(CommandJob):

@@ -37,12 +37,12 @@ class Where(enum.Enum):
 
 
 WhereOf = Callable[[list[bytes]], Where]
-"""Decides by the arguments. Some commands read before they write only with certain options."""
+"""Decides by the words. Some commands read before they write only with certain options."""
 
 
 @dataclass(frozen=True, slots=True)
 class KeyPositions:
-    """Positions of keys among the arguments, as in COMMAND: first, last (negative: from the end), step.
+    """Positions of keys among the words, as in COMMAND: first, last (negative: from the end), step.
 
     A first of 0 means no such keys.
     """
@@ -59,7 +59,7 @@ class KeyPositions:
         return bool(self.first or self.count_at or self.find)
 
     def of(self, words: list[bytes]) -> list[bytes]:
-        """Return the keys among the arguments, or none if their number is wrong."""
+        """Return the keys among the words, or none if their number is wrong."""
         if self is FIRST:
             return [words[1]] if len(words) > 1 else []
         found: list[bytes] = []

@@ -71,7 +71,7 @@ class Resize(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     stage: int
 
 
-class OldValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class OldConfig(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """The shared config of format 1."""
 
     stamp: int
@@ -83,7 +83,7 @@ class OldValue(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
     rebuilds: dict[NodeId, tuple[int, int]]
 
 
-NO_VALUE = OldValue(0, bytes(ACTOR_BYTES), {}, 0, (), None, {})
+NO_CONFIG = OldConfig(0, bytes(ACTOR_BYTES), {}, 0, (), None, {})
 """Stands for a missing file: the configuration decides everything."""
 
 
@@ -95,22 +95,22 @@ def decode(content: bytes, kind: type[T]) -> T | None:
         return None
 
 
-def convert_value(old: OldValue, configured: Settings, *, given: Collection[str]) -> SharedConfig:
+def convert_config(old: OldConfig, configured: Settings, *, given: Collection[str]) -> SharedConfig:
     """Return the shared config that was in force. `given` names the directives of the configuration.
 
     Directives that each node had for itself, such as `proto-max-bulk-len`, get this node's values.
     """
     from_file = shared_config.founding_config(configured, {})
     saved = {name: text for name, text in legacy.translate(old.settings).items() if name in _SHARED_NAMES}
-    value = SharedConfig(
+    config = SharedConfig(
         old.stamp, old.actor, from_file.settings | saved, old.flush_floor, old.transition, old.rebuilds
     )
     # Until the first CONFIG SET or FLUSHALL, the configuration competed with the saved config.
     defaults = {name: text for name, text in _CHANGED_DEFAULTS.items() if name not in given and name in saved}
-    return shared_config.merge(value, msgspec.structs.replace(from_file, settings=from_file.settings | defaults))
+    return shared_config.merge(config, msgspec.structs.replace(from_file, settings=from_file.settings | defaults))
 
 
-def node_settings(old: OldValue) -> dict[str, str]:
+def node_settings(old: OldConfig) -> dict[str, str]:
     """Return the directives that the old config set for all nodes, and whose successors each node has for itself."""
     return {name: text for name, text in legacy.translate(old.settings).items() if name not in _SHARED_NAMES}
 

@@ -20,7 +20,7 @@ from respkv.config import shared_config
 from respkv.config.settings import Settings
 from respkv.errors import DamageError, PeerProtocolError, StorageError
 from respkv.migration import format_1
-from respkv.migration.format_1 import NO_VALUE, OldRing, OldValue
+from respkv.migration.format_1 import NO_CONFIG, OldConfig, OldRing
 from respkv.node.membership.addresses import ADDRESSES_FILE, encode_addresses
 from respkv.placement.ring import decode_ring, format_of_file
 from respkv.storage.directory import DataDirectory, state_path
@@ -50,11 +50,11 @@ def migrate(directory: DataDirectory, settings: Settings, *, given: Collection[s
     """Call this at each start, before the small files are used. `given` names the directives of the configuration."""
     files = directory.small_files
     ring = format_1.decode(files.get(RING_FILE, b""), OldRing)
-    value = format_1.decode(files[SHARED_CONFIG_FILE], OldValue) if SHARED_CONFIG_FILE in files else NO_VALUE
-    if value is not None and (ring is not None or value is not NO_VALUE):
+    old = format_1.decode(files[SHARED_CONFIG_FILE], OldConfig) if SHARED_CONFIG_FILE in files else NO_CONFIG
+    if old is not None and (ring is not None or old is not NO_CONFIG):
         log("notice", f"migrating {directory.path} from format 1 to format 2")
         try:
-            _convert(directory, ring, value, settings=settings, given=given)
+            _convert(directory, ring, old, settings=settings, given=given)
         except StorageError as error:
             raise StorageError(
                 f"the migration from format 1 goes on at the next start, and nothing is lost: {error}"
@@ -66,10 +66,10 @@ def migrate(directory: DataDirectory, settings: Settings, *, given: Collection[s
 
 
 def _convert(
-    directory: DataDirectory, ring: OldRing | None, old: OldValue, *, settings: Settings, given: Collection[str]
+    directory: DataDirectory, ring: OldRing | None, old: OldConfig, *, settings: Settings, given: Collection[str]
 ) -> None:
     """`ring` is None if it was converted before an interruption, or is damaged."""
-    value = format_1.convert_value(old, settings, given=given)
+    config = format_1.convert_config(old, settings, given=given)
     inherited = {
         name: (text, settings.show(name))
         for name, text in format_1.node_settings(old).items()
@@ -82,15 +82,15 @@ def _convert(
         if addresses := format_1.member_addresses(ring, settings.founders(), me=me):
             # Without them, a new node could not take the place of a member that never starts again.
             directory.keep(ADDRESSES_FILE, encode_addresses(addresses))
-        may_have_lost_value = old is NO_VALUE and (COMPLETE_NAME not in directory.small_files or bool(directory.losses))
-        replication_factor = int(value.settings["replication-factor"])
+        may_lack_config = old is NO_CONFIG and (COMPLETE_NAME not in directory.small_files or bool(directory.losses))
+        replication_factor = int(config.settings["replication-factor"])
         converted = format_1.convert_ring(
-            ring, replication_factor=replication_factor, resize=old.resize, is_doubtful=may_have_lost_value
+            ring, replication_factor=replication_factor, resize=old.resize, is_doubtful=may_lack_config
         )
         directory.keep(RING_FILE, converted.encoded)
-    if old is not NO_VALUE:
+    if old is not NO_CONFIG:
         directory.forget(format_1.RESIZED_FILE)
-        directory.keep(SHARED_CONFIG_FILE, shared_config.encode(value))
+        directory.keep(SHARED_CONFIG_FILE, shared_config.encode(config))
 
 
 def _doubt_ring_if_marked(directory: DataDirectory) -> None:

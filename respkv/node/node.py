@@ -44,7 +44,7 @@ class Node(Wiring):
             elif kind == turns.PEER_FRAME:
                 unanswered.pop(arrival[1], None)
                 try:
-                    self.peers.receive(arrival[1], arrival[2])
+                    self.frame_handlers.receive(arrival[1], arrival[2])
                 except PeerProtocolError as error:
                     turn.events.append(("warning", f"closing the link from {arrival[1][:8]}: {error}"))
                     out.peer_closes.append(arrival[1])

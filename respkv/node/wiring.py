@@ -411,7 +411,7 @@ class Wiring:
         self.rpc_server = RpcServer(
             self.operations, self.command_stats, statistics=self.statistics, handlers=self._rpc_handlers()
         )
-        self.peers = FrameHandlers(
+        self.frame_handlers = FrameHandlers(
             cluster=self.cluster,
             handoff=self.handoff,
             membership=self.membership,
@@ -459,7 +459,7 @@ class Wiring:
         self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         self.coordinator.request_stats.on_ended = self.command_stats.plain_ended
-        # The last draw. The keyspace keeps the generator that the actor has had until here.
+        # This is the last draw from `rng`. The keyspace keeps the generator with which the actor was built.
         self.coordinator.local_actor.rng = random.Random(rng.random())
 
     def _list_machines(self) -> None:

@@ -41,7 +41,7 @@ LOOK_S = 0.5
 ANSWER_S = 5.0
 ROWS_PER_READ = 1000
 """After a deletion, the keys of a partition have to be sorted again."""
-ROWS_PER_CALL = 50
+ROWS_PER_RPC = 50
 """Reading, comparing and deleting them takes about half a millisecond each."""
 LACKING: Final = RpcMethod("lacking", argument=packed(Listing), answer=packed(list[int]))
 """The answer has the indices of the listed versions that the node should be sent."""
@@ -143,10 +143,10 @@ class Cleanup:
                 rows += found
                 if local.replica.holds[partition]:
                     return False
-                while len(rows) >= ROWS_PER_CALL:
-                    if not (yield from self._drop(holder, rows[:ROWS_PER_CALL])):
+                while len(rows) >= ROWS_PER_RPC:
+                    if not (yield from self._drop(holder, rows[:ROWS_PER_RPC])):
                         return False
-                    del rows[:ROWS_PER_CALL]
+                    del rows[:ROWS_PER_RPC]
         return (yield from self._drop(holder, rows))
 
     def _drop(self, holder: NodeId, rows: Rows) -> Generator[Step, Any, bool]:

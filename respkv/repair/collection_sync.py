@@ -46,13 +46,13 @@ from respkv.versions.records import VERSION_BYTES, is_identity
 ANSWER_S: Final = 5.0
 KEPT_S: Final = 30.0
 """How long B keeps a copy that nobody asks for."""
-RANGES_PER_CALL: Final = 64
+RANGES_PER_RPC: Final = 64
 ANSWER_BYTES: Final = 128 << 10
 CELLS_LISTED: Final = 16
 """Ranges with so few cells are sent as they are ..."""
 CELLS_LISTED_TO_EMPTY: Final = 256
 """... or with so many, if A has none."""
-UNKNOWN_CALL: Final = b"-ERR unknown call\r\n"
+UNKNOWN_RPC: Final = b"-ERR unknown call\r\n"
 """What nodes of an earlier release answer."""
 TAKE_S: Final = 600.0
 """How long a node may take for one collection. If it dies, the broken link ends the RPC earlier."""
@@ -123,7 +123,7 @@ def sync_collection(
     kinds = [kind for kind in ORDER if kind in theirs.kinds or kind in mine.kinds()]
     ranges = [_range(mine, kind, b"", b"") for kind in kinds]
     while ranges:
-        asked = ranges[:RANGES_PER_CALL]
+        asked = ranges[:RANGES_PER_RPC]
         divisions = yield from ask(DIVIDE, (key, asked))
         if not 0 < len(divisions) <= len(asked):
             raise PeerProtocolError("other ranges than it was asked for")
@@ -271,7 +271,7 @@ class CollectionSyncs:
         if is_replica and (yield from self.sync_collection(peer, key, gives=True)):
             return OK
         answer = (yield TAKE.to([peer], key, timeout_s=TAKE_S))[peer] if peer in local.live.links else None
-        if answer == UNKNOWN_CALL and not is_replica and (yield from self.sync_collection(peer, key, gives=True)):
+        if answer == UNKNOWN_RPC and not is_replica and (yield from self.sync_collection(peer, key, gives=True)):
             return OK
         return answer or b""
 

@@ -53,9 +53,9 @@ BUSY = b"-BUSY it compares itself with another node\r\n"
 NOT_YET = b"-NOTYET its hash trees follow what has changed\r\n"
 ROOTS_S = 60.0
 """How long to wait for the other side's trees to take in its changes. Under load there is little time for that."""
-PARTITIONS_PER_CALL = 16
-LEAVES_PER_CALL = 256
-OFFERS_PER_CALL = 50
+PARTITIONS_PER_RPC = 16
+LEAVES_PER_RPC = 256
+OFFERS_PER_RPC = 50
 REPLY_BYTES_MAX = 128 * 1024
 """The limit of keys or records in one message, unless a single record is longer."""
 YOUNG_KEYS_MAX = 20_000
@@ -147,8 +147,8 @@ class Exchange:
         if theirs:
             found = [partitions[number] for number in differing(unpack_hashes(mine), unpack_hashes(theirs))]
             self.figures.partitions_differed = len(found)
-            for start in range(0, len(found), PARTITIONS_PER_CALL):
-                yield from self._compare(found[start : start + PARTITIONS_PER_CALL])
+            for start in range(0, len(found), PARTITIONS_PER_RPC):
+                yield from self._compare(found[start : start + PARTITIONS_PER_RPC])
             yield from self._repair()
             yield from self._repair_young()
         yield from self._ask(DONE, self.only is None and self.gives)
@@ -209,7 +209,7 @@ class Exchange:
     def _compare_keys(self, leaves: list[Leaf]) -> Generator[Any, Any, list[Leaf]]:
         """Compare the keys of some leaves. Returns the leaves that the answer did not cover."""
         local = self._local
-        listings = yield from self._ask(KEYS, leaves[:LEAVES_PER_CALL])
+        listings = yield from self._ask(KEYS, leaves[:LEAVES_PER_RPC])
         if not 0 < len(listings) <= len(leaves):
             raise ExchangeFailedError("it has sent the keys of other leaves")
         compared, clock = 0, local.coordinator.clock.last
@@ -224,7 +224,7 @@ class Exchange:
                     (self._young if found.is_young(clock) else self._found).append(found)
         self.figures.keys_compared += compared
         yield from self._rest(self._answer_bytes + compared * KEY_COST_BYTES, is_prompt=False)
-        if len(self._found) >= OFFERS_PER_CALL:
+        if len(self._found) >= OFFERS_PER_RPC:
             yield from self._repair()
         if len(self._young) >= YOUNG_KEYS_MAX:
             yield from self._repair_young()
@@ -240,7 +240,7 @@ class Exchange:
     def _repair(self) -> Generator[Any, Any, None]:
         """Exchange the records of the keys that were found to differ."""
         while self._found:
-            found = self._found[:OFFERS_PER_CALL]
+            found = self._found[:OFFERS_PER_RPC]
             used, offers = yield from self._local.when_loaded(
                 [each.key for each in found], partial(self._offers, found)
             )
@@ -374,7 +374,7 @@ class ExchangeServer:
         local = self._local
         self._asked_at = local.turn.now
         count = local.store.ring_size
-        if len(partitions) > PARTITIONS_PER_CALL or not all(0 <= partition < count for partition in partitions):
+        if len(partitions) > PARTITIONS_PER_RPC or not all(0 <= partition < count for partition in partitions):
             request.answer(b"-ERR there are no such partitions\r\n")
             return
         request.answer(
@@ -388,7 +388,7 @@ class ExchangeServer:
         if not leaves or not all(0 <= partition < partitions and 0 <= leaf < count for partition, leaf in leaves):
             request.answer(b"-ERR there are no such leaves\r\n")
             return
-        self._local.operations.start(self._listings(leaves[:LEAVES_PER_CALL]), on_done=request.answer)
+        self._local.operations.start(self._listings(leaves[:LEAVES_PER_RPC]), on_done=request.answer)
 
     def _listings(self, leaves: list[Leaf]) -> Steps:
         local = self._local

@@ -36,7 +36,7 @@ PIECE_ROWS = 150
 """How many rows an answer has at most. That takes one to two milliseconds on both sides."""
 SPARING_ROWS = 40
 """How many it has while there are clients. Their requests wait behind a piece."""
-PARTITIONS_PER_CALL = 256
+PARTITIONS_PER_RPC = 256
 ANSWER_S = 5.0
 RETRY_S = 0.1
 PIECE_S = 2.0
@@ -155,7 +155,7 @@ class PartitionTransfer:
             if source not in local.live.links:
                 return b""
             ring, asked_at = local.cluster.ring, turn.now
-            wanted = Wanted(ring.epoch, ring.cluster, partitions[:PARTITIONS_PER_CALL], next_hash)
+            wanted = Wanted(ring.epoch, ring.cluster, partitions[:PARTITIONS_PER_RPC], next_hash)
             try:
                 piece = yield from backoff.ask(ROWS.to([source], wanted, check=partial(self._check, wanted)))
             except RpcFailedError:

@@ -290,7 +290,7 @@ class Network:
 
 
 def echo_of(frame: bytes) -> bytes:
-    """Return the sections of a frame that may arrive twice. Requests may not, because each one has an effect."""
+    """Return the messages of a frame that may arrive twice. Requests may not, because each one has an effect."""
     kept = [
         frames.pack_message(kind, sequence, body)
         for kind, sequence, body in frames.messages(frame)

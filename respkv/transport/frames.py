@@ -81,7 +81,7 @@ def parts(lengths: list[int], *, bytes_max: int) -> list[range]:
 
 
 def unpack_header(frame: bytes) -> tuple[int, int, int]:
-    """Return (clock, epoch, value_stamp). Raises PeerProtocolError if the frame is too short."""
+    """Return (clock, epoch, config_hash). Raises PeerProtocolError if the frame is too short."""
     if len(frame) < HEADER_BYTES:
         raise PeerProtocolError("short frame")
     return _HEADER.unpack_from(frame)

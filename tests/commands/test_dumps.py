@@ -222,13 +222,13 @@ def test_the_expiry_counts_from_now_or_is_a_date() -> None:
     leader = Leader()
     for payload in payloads[:2]:
         for ttl, words, at_ms in (
-            (1500, [], leader.keys.now_ms + 1500),
+            (1500, [], leader.db.now_ms + 1500),
             (4102444800000, ["ABSTTL"], 4102444800000),
             (0, [], None),
         ):
             assert leader("RESTORE", "k", ttl, payload, "REPLACE", *words) == b"+OK\r\n"
             leader.end_turn()
-            assert leader.keys.expire_at_ms(b"k") == at_ms
+            assert leader.db.expire_at_ms(b"k") == at_ms
         # The sum overflowed, and PEXPIRETIME replied with a number that clients cannot read. Only small times to live
         # were tested.
         leader("RESTORE", "k", 2**63 - 1, payload, "REPLACE")

@@ -72,7 +72,7 @@ def test_many_insertions_at_one_element_need_little_room(side: str) -> None:
         leader("LINSERT", "k", side, "x", number)
     inserted = [b"%d" % number for number in range(2000)]
     order = [b"first", *inserted, b"x", b"last"] if side == "BEFORE" else [b"first", b"x", *reversed(inserted), b"last"]
-    elements = leader.keys.read_list(b"k")
+    elements = leader.db.read_list(b"k")
     assert elements is not None
     assert elements.slice(0, 2003) == order
     assert max(map(len, elements.cells)) < 64

@@ -71,7 +71,7 @@ def test_a_set_that_was_overwritten_in_the_same_turn_stays_away() -> None:
     for words in ([b"SADD", b"k", b"1"], [b"SADD", b"k", b"2"], [b"SET", b"k", b"3"], [b"SET", b"k", b"4"]):
         ask(leader, words, resp=2)
     leader.end_turn()
-    assert leader.keys.string(b"k") == b"4"
+    assert leader.db.string(b"k") == b"4"
 
 
 def filled(count: int) -> Leader:

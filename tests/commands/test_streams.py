@@ -170,7 +170,7 @@ def test_a_group_can_be_created_right_after_persist() -> None:
     other("XADD", "k", "1-1", "f", "v")
     other("EXPIRE", "k", 100)
     other.end_turn()
-    leader.keys.load(b"k", other.keys.whole(b"k"))
+    leader.db.load(b"k", other.db.whole(b"k"))
     leader("XLEN", "k")
     assert leader("PERSIST", "k") == b":1\r\n"
     assert leader("XGROUP", "CREATE", "k", "g", "$") == b"+OK\r\n"

@@ -73,9 +73,9 @@ def test_sort_with_all_options_is_that_of_redis(stock: Path, resp: int) -> None:
 def test_sort_finds_elements_without_a_weight_first() -> None:
     leader = Leader()
     leader("RPUSH", "list", "b", "none", "a")
-    leader.keys.set_string(b"w_a", b"x")
-    leader.keys.set_string(b"w_b", b"")
-    leader.keys.end()
+    leader.db.set_string(b"w_a", b"x")
+    leader.db.set_string(b"w_b", b"")
+    leader.db.end()
     assert leader("SORT", "list", "BY", "w_*", "ALPHA") == b"*3\r\n$4\r\nnone\r\n$1\r\nb\r\n$1\r\na\r\n"
 
 
@@ -87,27 +87,26 @@ def test_the_destination_of_sort_is_one_of_its_keys() -> None:
 
 def test_the_expiry_goes_with_the_value() -> None:
     leader = Leader()
-    keys = leader.keys
-    at_ms = keys.now_ms + 1000
-    keys.set_string(b"string", b"v", at_ms)
+    at_ms = leader.db.now_ms + 1000
+    leader.db.set_string(b"string", b"v", at_ms)
     leader("RPUSH", "list", "a", "b")
-    keys.set_expiry(b"list", at_ms)
-    keys.end()
+    leader.db.set_expiry(b"list", at_ms)
+    leader.db.end()
     for source in (b"string", b"list"):
         assert leader("COPY", source, "copy", "REPLACE") == b":1\r\n"
         assert leader("RENAME", source, "renamed") == b"+OK\r\n"
-        assert [keys.expire_at_ms(key) for key in (b"copy", b"renamed", source)] == [at_ms, at_ms, None]
+        assert [leader.db.expire_at_ms(key) for key in (b"copy", b"renamed", source)] == [at_ms, at_ms, None]
         leader.end_turn()
     leader("SADD", "forever", "a")
     leader("RENAME", "forever", "copy")
-    assert keys.expire_at_ms(b"copy") is None
+    assert leader.db.expire_at_ms(b"copy") is None
     leader.end_turn()
 
 
 def test_a_key_can_be_written_after_its_value_has_expired() -> None:
     leader = Leader()
-    leader.keys.set_string(b"k", b"v", leader.keys.now_ms + 1000)
-    leader.at(leader.keys.now_ms + 2000)
+    leader.db.set_string(b"k", b"v", leader.db.now_ms + 1000)
+    leader.at(leader.db.now_ms + 2000)
     # Housekeeping has removed the value, and has kept its expiry.
     partition = leader.store.partition(b"k")
     leader.store.replace(partition, b"k", leader.store.get(b"k")[:EXPIRED_BYTES])
@@ -148,6 +147,6 @@ def test_encodings_are_those_of_redis(name: str, words: list[str], encoding: str
 def test_idletime_counts_from_the_last_write() -> None:
     leader = Leader()
     leader("SADD", "k", "a")
-    leader.at(leader.keys.now_ms + 7500)
+    leader.at(leader.db.now_ms + 7500)
     assert leader("OBJECT", "IDLETIME", "k") == b":7\r\n"
     assert leader("OBJECT", "IDLETIME", "none", resp=3) == b"_\r\n"

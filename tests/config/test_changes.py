@@ -164,7 +164,7 @@ def test_an_impossible_combination_does_not_block_unrelated_changes() -> None:
 
 
 def test_an_impossible_combination_does_not_hide_a_new_one() -> None:
-    """Only the first problem was looked at. So the node made a shared value that all nodes refuse to read."""
+    """Only the first problem was looked at. So the node made a shared config that all nodes refuse to read."""
     settings = Settings()
     settings.update({"read-quorum": "3"})
     assert "is below proto-max-bulk-len" in refused("proto-max-bulk-len", "512mb", settings=settings, members=2)

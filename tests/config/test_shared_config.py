@@ -53,12 +53,12 @@ def values(draw: st.DrawFn) -> SharedConfig:
         trial.assign(directive, [text])
         if not any(combination_problems(trial)):
             settings = trial
-    value = founding_config(settings, {})
+    config = founding_config(settings, {})
     versions = st.dictionaries(
         st.sampled_from("ab"), st.tuples(st.integers(0, 3), st.sampled_from([b"", b"on", b"off"]))
     )
     return msgspec.structs.replace(
-        value,
+        config,
         stamp=draw(st.integers(0, 3)),
         actor=draw(st.sampled_from(ACTORS)),
         flush_floor=draw(st.integers(0, 3)),
@@ -80,13 +80,13 @@ def test_merging_is_a_join(left: SharedConfig, middle: SharedConfig, right: Shar
 
 
 @given(values(), values())
-def test_merging_takes_the_later_value_and_the_higher_floor(left: SharedConfig, right: SharedConfig) -> None:
+def test_merging_takes_the_later_config_and_the_higher_floor(left: SharedConfig, right: SharedConfig) -> None:
     merged = merge(left, right)
     assert merged.flush_floor == max(left.flush_floor, right.flush_floor)
     assert (merged.stamp, merged.actor) == max((left.stamp, left.actor), (right.stamp, right.actor))
     assert merged.settings in (left.settings, right.settings)
     assert all(
-        merged.users[name] == max(value.users[name] for value in (left, right) if name in value.users)
+        merged.users[name] == max(config.users[name] for config in (left, right) if name in config.users)
         for name in merged.users
     )
 
@@ -124,9 +124,9 @@ def test_any_bytes_are_read_or_refused(data: bytes) -> None:
     ],
 )
 def test_invalid_values_are_refused(damage: dict[str, object], reason: str) -> None:
-    value = SharedConfig(**{**msgspec.structs.asdict(FOUNDING), **damage})
+    config = SharedConfig(**{**msgspec.structs.asdict(FOUNDING), **damage})
     with pytest.raises(PeerProtocolError, match=reason):
-        decode(encode(value))
+        decode(encode(config))
 
 
 def test_values_of_later_releases_are_read() -> None:
@@ -149,16 +149,16 @@ def test_no_quorum_is_larger_than_n() -> None:
 
 
 def test_the_stricter_quorum_is_in_force_until_all_nodes_have_confirmed() -> None:
-    value = changed(FOUNDING, read_quorum="one", write_quorum="all")
-    assert quorums_among(value, 3) == Quorums(3, 2, 3, 0, 0)
-    value = settled(value, stamp=9, actor=ACTORS[0])
-    assert quorums_among(value, 3) == Quorums(3, 1, 3, 0, 0)
+    config = changed(FOUNDING, read_quorum="one", write_quorum="all")
+    assert quorums_among(config, 3) == Quorums(3, 2, 3, 0, 0)
+    config = settled(config, stamp=9, actor=ACTORS[0])
+    assert quorums_among(config, 3) == Quorums(3, 1, 3, 0, 0)
 
-    strict = settled(changed(value, sloppy_quorum="no"), stamp=19, actor=ACTORS[0])
+    strict = settled(changed(config, sloppy_quorum="no"), stamp=19, actor=ACTORS[0])
     sloppy_again = changed(strict, sloppy_quorum="yes")
-    assert [effective_sloppy(each) for each in (value, strict, sloppy_again)] == [True, False, False]
+    assert [effective_sloppy(each) for each in (config, strict, sloppy_again)] == [True, False, False]
     assert effective_sloppy(settled(sloppy_again, stamp=99, actor=ACTORS[0]))
-    assert changed(value, request_timeout="500").transition == ()
+    assert changed(config, request_timeout="500").transition == ()
 
 
 @given(st.lists(RULES, min_size=1, max_size=RULES_MAX), st.integers(1, 6))
@@ -167,18 +167,18 @@ def test_quorums_in_transition_overlap_with_all_earlier_ones(rules: list[dict[st
     for rule in rules:
         history.append(successor(history[-1], rule, stamp=history[-1].stamp + 1, actor=ACTORS[0]))
     now = quorums_among(history[-1], n)
-    for value in history:
-        before = quorums_among(settled(value, stamp=99, actor=ACTORS[0]), n)
+    for config in history:
+        before = quorums_among(settled(config, stamp=99, actor=ACTORS[0]), n)
         assert all(new >= old for new, old in zip(now, before, strict=True))
 
 
 def test_too_many_unconfirmed_changes_are_refused() -> None:
-    value = FOUNDING
+    config = FOUNDING
     for number in range(RULES_MAX):
-        value = changed(value, read_quorum=str(number + 4))
+        config = changed(config, read_quorum=str(number + 4))
     with pytest.raises(OverloadedError, match="not yet confirmed"):
-        changed(value, read_quorum="16")
-    assert changed(value, request_timeout="77").settings["request-timeout"] == "77"
+        changed(config, read_quorum="16")
+    assert changed(config, request_timeout="77").settings["request-timeout"] == "77"
 
 
 def test_the_flush_floor_never_falls() -> None:
@@ -187,23 +187,23 @@ def test_the_flush_floor_never_falls() -> None:
     concurrent = successor(FOUNDING, {"read-quorum": "one"}, stamp=501, actor=ACTORS[1])
     merged = merge(flush, concurrent)
     assert (merged.flush_floor, merged.settings["read-quorum"]) == (500, "one")
-    assert len({fingerprint(value) for value in (flush, concurrent, merged)}) == 3
+    assert len({fingerprint(config) for config in (flush, concurrent, merged)}) == 3
 
 
-def test_the_longest_prefixes_fit_into_the_value() -> None:
+def test_the_longest_prefixes_fit_into_the_config() -> None:
     settings = Settings()
     for prefix in ("x" * (PREFIX_BYTES_MAX + 1), "\u00e9" * PREFIX_BYTES_MAX, "\udcff"):
         with pytest.raises(InvalidArgumentError, match="a prefix m"):
             settings.update({"conflict-resolution-prefix": f"{prefix} lww"})
     settings.update({"conflict-resolution-prefix": " ".join([f"{'x' * PREFIX_BYTES_MAX} siblings"] * 500)})
-    value = founding_config(settings, {})
-    assert decode(encode(value)) == value
+    config = founding_config(settings, {})
+    assert decode(encode(config)) == config
 
 
 def test_a_former_quorum_above_the_default_replication_factor_can_be_read():
     """Peers refused the shared config, and so did the next start of the node that had saved it."""
     settings = Settings()
     settings.update({"replication-factor": "5", "write-quorum": "4"})
-    value = successor(founding_config(settings, {}), {"write-quorum": "3"}, stamp=1 << 60, actor=b"an actor")
-    assert value.transition
-    assert decode(encode(value)) == value
+    config = successor(founding_config(settings, {}), {"write-quorum": "3"}, stamp=1 << 60, actor=b"an actor")
+    assert config.transition
+    assert decode(encode(config)) == config

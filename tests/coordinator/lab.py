@@ -171,7 +171,7 @@ class Gathering:
 
 
 class Bench:
-    """What a node needs to coordinate and to store: no more than the rooms below the coordinator."""
+    """What a node needs to coordinate and to store: no more than the packages below the coordinator."""
 
     def __init__(self, me: str, *, actor: bytes, clock: int) -> None:
         self.turn = Turn()
@@ -452,10 +452,10 @@ class Lab(Bench):
                 owner, pairs = msgspec.msgpack.decode(body, type=tuple[str, list[bytes]])
                 self.out.append(f"log hints {owner[0]} {show_pairs(pairs)}".rstrip())
         sent: dict[str, str] = {}
-        for peer, sections in self.turn.messages.items():
-            for section in sections:
-                for found in frames.messages(bytes(frames.HEADER_BYTES) + section):
-                    text = self._section(*found)
+        for peer, messages in self.turn.messages.items():
+            for message in messages:
+                for found in frames.messages(bytes(frames.HEADER_BYTES) + message):
+                    text = self._describe_message(*found)
                     sent[text] = sent.get(text, "") + peer[0]
         self.out += [f"-> {peers} {text}" for text, peers in sent.items()]
         self.turn.messages.clear()
@@ -464,7 +464,7 @@ class Lab(Bench):
         self.load_queue.requests = []
 
     @staticmethod
-    def _section(kind: int, sequence: int, body: bytes) -> str:
+    def _describe_message(kind: int, sequence: int, body: bytes) -> str:
         head = f"#{sequence} {KINDS[kind]}"
         if kind == frames.FALLBACK_WRITE:
             owners, body = frames.unpack_owners(body)

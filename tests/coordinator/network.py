@@ -105,7 +105,7 @@ class Machine(Bench):
         """Peers that this node has no link to."""
 
     def draw(self) -> None:
-        """Draw the routes anew."""
+        """Recompute the routes."""
         usable = frozenset(self.network.machines) - self.cut
         view = View(me=self.name, usable=usable, stale=frozenset(self.hints.rows), sloppy=self.network.sloppy)
         table = RouteTable(self.network.ring, view=view, quorums=lambda _: self.network.quorum)
@@ -161,9 +161,9 @@ class Machine(Bench):
         self.replica.flush_acks()
         self.turn.number += 1
         header = frames.pack_header(self.clock.last, 1, 0)
-        for peer, sections in self.turn.messages.items():
+        for peer, messages in self.turn.messages.items():
             if peer not in self.cut:
-                self.network.links[self.name, peer].append(header + b"".join(sections))
+                self.network.links[self.name, peer].append(header + b"".join(messages))
         self.turn.messages.clear()
         self.turn.log.clear()
 

@@ -43,9 +43,9 @@ class Bench:
     def sent(self) -> list[tuple[str, int, list[bytes]]]:
         """Return (peer, sequence, [name, argument]) of the calls that were sent in this turn."""
         found = []
-        for peer, sections in self.lab.turn.messages.items():
-            for section in sections:
-                for kind, sequence, body in frames.messages(bytes(frames.HEADER_BYTES) + section):
+        for peer, messages in self.lab.turn.messages.items():
+            for message in messages:
+                for kind, sequence, body in frames.messages(bytes(frames.HEADER_BYTES) + message):
                     assert kind == frames.REQUEST
                     found.append((peer[0], sequence, msgspec.msgpack.decode(body, type=list[bytes])))
         self.lab.turn.messages.clear()
@@ -205,7 +205,7 @@ def test_an_rpc_to_nobody_ends_at_once() -> None:
     assert bench.replies == [b"0"]
 
 
-def test_calls_time_out_in_the_order_of_their_deadlines() -> None:
+def test_rpcs_time_out_in_the_order_of_their_deadlines() -> None:
     bench = Bench()
 
     def ask(timeout_s: float) -> Steps:
@@ -262,14 +262,14 @@ def test_an_operation_resumes_as_soon_as_a_callback_sets_its_result() -> None:
     assert bench.operations.next_due() == math.inf
 
 
-def test_calls_of_other_nodes_are_served() -> None:
+def test_rpcs_of_other_nodes_are_served() -> None:
     bench = Bench()
     bench.operations.rpc.on_request(node_id("c"), 9, msgspec.msgpack.encode([b"count", b"argument"]))
     (call,) = bench.served
     assert (call.source, call.name, call.argument) == (node_id("c"), "count", b"argument")
     call.answer(b"7")
-    (section,) = bench.lab.turn.messages[node_id("c")]
-    assert list(frames.messages(bytes(frames.HEADER_BYTES) + section)) == [(frames.RESULT, 9, b"7")]
+    (message,) = bench.lab.turn.messages[node_id("c")]
+    assert list(frames.messages(bytes(frames.HEADER_BYTES) + message)) == [(frames.RESULT, 9, b"7")]
 
 
 @pytest.mark.parametrize(

@@ -71,7 +71,7 @@ def test_replies_do_not_depend_on_the_leaders_of_the_keys(
             ours, expected = (b"\r\n".join(sorted(reply.split(b"\r\n"))) for reply in (ours, expected))
         assert ours == expected, words
     for name in KEYS:
-        assert clients[0].ask([b"PTTL", name]).startswith(b":-") == (alone.keys.expire_at_ms(name) is None)
+        assert clients[0].ask([b"PTTL", name]).startswith(b":-") == (alone.db.expire_at_ms(name) is None)
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Groups of commands on the leader of their keys."""
+"""Batches of commands on the leader of their keys."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_blind_writes_run_once_if_several_keys_cannot_be_read(monkeypatch: pytes
     assert [job.reply for job in jobs] == [OK] * 2
 
 
-def test_group_fails_once_if_several_of_its_keys_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_fails_once_if_several_of_its_keys_cannot_be_read(monkeypatch: pytest.MonkeyPatch) -> None:
     lab = Lab("abc")
     coordinator = lab.coordinator
     batches: list[Any] = []
@@ -62,7 +62,7 @@ def test_group_fails_once_if_several_of_its_keys_cannot_be_read(monkeypatch: pyt
     assert [(job.ends, job.reply[:9]) for job in jobs] == [(1, b"-NOQUORUM")] * 2
 
 
-def test_group_with_long_replies_runs_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_batch_with_long_replies_runs_in_several_turns(monkeypatch: pytest.MonkeyPatch) -> None:
     """A node that sent 800 replies of LRANGE in one turn was silent for seconds."""
     lab = Lab("abc")
     coordinator = lab.coordinator
@@ -254,8 +254,8 @@ def test_a_key_that_has_left_memory_during_a_sync_is_loaded_before_it_is_written
     assert [job.reply for job in jobs] == [OK, OK]
 
 
-@pytest.mark.parametrize("is_same_group", [False, True])
-def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_same_group: bool) -> None:
+@pytest.mark.parametrize("is_same_batch", [False, True])
+def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_same_batch: bool) -> None:
     """Its large collection was compared up to five more times, and the commands behind it were answered late."""
     large, other = wire_key("k"), wire_key("m")
     keyspace = Lab().executor.keyspace
@@ -272,12 +272,12 @@ def test_replicas_are_not_asked_again_about_a_command_that_has_timed_out(*, is_s
     )
     late.write_by = lab.turn.now + 0.1
     executor.submit(late)
-    if not is_same_group:
+    if not is_same_batch:
         lab.run("wait 0")
     executor.submit(behind)
     lab.run("wait 0")
     lab.coordinator.reads.on_records(
-        node_id("b"), 1, msgspec.msgpack.encode([identity(collection), *[frames.SAME] * is_same_group])
+        node_id("b"), 1, msgspec.msgpack.encode([identity(collection), *[frames.SAME] * is_same_batch])
     )
     lab.run("wait 200")
     lab.out.clear()

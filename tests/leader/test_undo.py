@@ -26,14 +26,14 @@ sequences = st.lists(st.one_of(commands), max_size=8)
 
 def state(leader: Leader) -> object:
     store = leader.store
-    versions = [leader.keys.version(key) for key in KEYS]
+    versions = [leader.db.version(key) for key in KEYS]
     return (
         versions,
         [contents(store.get_whole(key)) for key in KEYS],
         store.key_counts.live[:],
         [set(keys) for keys in store.key_counts.volatile],
-        leader.keys.events,
-        leader.keys.pairs[:],
+        leader.db.events,
+        leader.db.pairs[:],
     )
 
 
@@ -49,7 +49,7 @@ def test_keys_are_what_they_were(cells_max: int, rounds: list[tuple[list[Command
             for words in kept:
                 ask(leader, words, resp=2)
             before = state(leader)
-            undo = leader.keys.new_undo()
+            undo = leader.db.new_undo()
             for words in undone:
                 command = find(words[0])
                 assert command is not None

@@ -16,7 +16,7 @@ from respkv.config import shared_config
 from respkv.config.conf_file import configure
 from respkv.errors import StorageError
 from respkv.migration import format_1
-from respkv.migration.format_1 import DOUBTFUL_EPOCH, PREPARING, SWITCHED, OldRing, OldValue, Resize
+from respkv.migration.format_1 import DOUBTFUL_EPOCH, PREPARING, SWITCHED, OldConfig, OldRing, Resize
 from respkv.migration.steps import migrate
 from respkv.node.membership.addresses import decode_addresses
 from respkv.placement.ring import decode_ring
@@ -94,7 +94,7 @@ def with_all_steps(folder, tmp_path):
     change(
         folder,
         "cluster-value",
-        OldValue,
+        OldConfig,
         settings={"hinted-handoff": "no", "sloppy-quorum": "no"},
         resize=Resize(1, 2, PREPARING),
     )
@@ -163,7 +163,7 @@ def test_nodes_that_are_a_stage_apart_agree_or_the_later_ring_wins(folder, tmp_p
     rings = []
     for n, resize in stages:
         copy = shutil.copytree(folder, tmp_path / f"stage-{len(rings)}")
-        change(copy, "cluster-value", OldValue, settings={"replication-factor": str(n)}, resize=resize)
+        change(copy, "cluster-value", OldConfig, settings={"replication-factor": str(n)}, resize=resize)
         rings.append(ring_after(copy))
     assert [ring.replica_count for ring in rings] == [old_n, old_n, new_n, new_n, new_n]
     assert len({ring.cluster for ring in rings}) == 1
@@ -204,26 +204,26 @@ def test_the_configuration_competes_with_a_value_that_no_command_has_made(folder
         "tombstone-grace": "60",
         "request-timeout": "1000",
     }
-    change(folder, "cluster-value", OldValue, stamp=stamp, actor=bytes(8), settings=settings)
+    change(folder, "cluster-value", OldConfig, stamp=stamp, actor=bytes(8), settings=settings)
     assert ring_after(folder, "--replication-factor", str(configured)).replica_count == in_force
 
 
 def test_the_shared_config_keeps_its_floor_its_marks_and_a_transition(folder):
     rule = {"replication-factor": "4", "write-quorum": "4"}
-    change(folder, "cluster-value", OldValue, flush_floor=99, transition=(rule,), rebuilds={IDS[1]: (8, 3)})
+    change(folder, "cluster-value", OldConfig, flush_floor=99, transition=(rule,), rebuilds={IDS[1]: (8, 3)})
     value = shared_config.decode(migrated(folder)[0]["cluster-value"])
     assert (value.flush_floor, value.transition, value.rebuilds) == (99, (rule,), {IDS[1]: (8, 3)})
 
 
 def test_directives_that_became_shared_or_have_successors_keep_their_effect(folder):
-    change(folder, "cluster-value", OldValue, settings={"failure-detector": "wan", "gossip-fanout": "5"})
+    change(folder, "cluster-value", OldConfig, settings={"failure-detector": "wan", "gossip-fanout": "5"})
     settings = settings_after(folder, "--proto-max-bulk-len", "128mb")
     assert (settings["proto-max-bulk-len"], settings["gossip-interval"]) == (str(128 << 20), "1000")
     assert not {"failure-detector", "gossip-fanout"} & settings.keys()
 
 
 def test_hints_stay_off_until_the_configured_window_changes(folder):
-    change(folder, "cluster-value", OldValue, settings={"hinted-handoff": "no", "sloppy-quorum": "no"})
+    change(folder, "cluster-value", OldConfig, settings={"hinted-handoff": "no", "sloppy-quorum": "no"})
     assert [migrated(folder, "--max-hint-window", "60")[1].max_hint_window for _ in range(2)] == [0, 0]
     assert migrated(folder, "--max-hint-window", "5")[1].max_hint_window == 5
     assert migrated(folder, "--max-hint-window", "60")[1].max_hint_window == 60

@@ -33,9 +33,9 @@ class Sender:
 
     def reads(self) -> bytes:
         """Add a read to the next frame, and return its message."""
-        section = frames.pack_message(frames.READ, 1, b"key")
-        self.turn.messages[PEER].append(section)
-        return section
+        message = frames.pack_message(frames.READ, 1, b"key")
+        self.turn.messages[PEER].append(message)
+        return message
 
 
 def test_requests_wait_for_the_answer_to_the_last_ones_and_travel_together() -> None:
@@ -77,7 +77,7 @@ def test_a_node_that_is_back_keeps_its_answers_until_it_has_a_link(now, is_kept)
     """Otherwise the peer waits for them until its timeout."""
     sender = Sender(is_returning=True)
     sender.links.clear()
-    section = sender.reads()
+    message = sender.reads()
     assert sender.sends(now) == ([], math.inf)
     sender.links.add(PEER)
-    assert sender.sends(now + 0.1)[0] == [section] * is_kept
+    assert sender.sends(now + 0.1)[0] == [message] * is_kept

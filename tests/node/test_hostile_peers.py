@@ -285,7 +285,7 @@ def test_hints_for_wrong_owners_are_refused(owner: str | None) -> None:
     assert feed(world, frames.FALLBACK_WRITE, owners + msgspec.msgpack.encode([KEY, bytes(16) + b"\x01sv"]))
 
 
-def test_cluster_value_of_the_far_future_is_not_adopted() -> None:
+def test_shared_config_of_the_far_future_is_not_adopted() -> None:
     world = World(3)
     node = world.processes[0].node
     for changed in ({"stamp": 1 << 63}, {"flush_floor": 1 << 63}):
@@ -306,7 +306,7 @@ CALLS = {
     "no arguments": ("command", []),
     "empty command": ("command", [2, None, []]),
     "command that is never forwarded": ("command", [2, None, [b"SHUTDOWN"]]),
-    "malformed cluster value": ("value", 5),
+    "malformed shared config": ("value", 5),
     "malformed roots": ("tree-roots", [1]),
     "leaves of partitions out of range": ("tree-leaves", [0, 5000]),
     "leaves of too many partitions": ("tree-leaves", [0] * 5000),

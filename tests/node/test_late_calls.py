@@ -34,9 +34,9 @@ class FaultyWorld(World):
         super().__init__(5, conflict_resolution_prefix="cart: siblings")
 
     def deliver(self, source: str, target: str, frame: bytes) -> None:
-        sections = list(frames.messages(frame))
-        self.inquiries += sum(kind == frames.REQUEST and b"waits" in body for kind, _, body in sections)
-        if (source, target) in self.hushed and all(kind == frames.GOSSIP for kind, _, _ in sections):
+        messages = list(frames.messages(frame))
+        self.inquiries += sum(kind == frames.REQUEST and b"waits" in body for kind, _, body in messages)
+        if (source, target) in self.hushed and all(kind == frames.GOSSIP for kind, _, _ in messages):
             return
         if (source, target) in self.cut:
             self.held.append((source, target, frame))
@@ -310,8 +310,8 @@ class Bench:
 
     def collect(self) -> None:
         """Collect the inquiries that were sent."""
-        for section in self.lab.turn.messages.pop(node_id("b"), []):
-            for kind, inquiry, body in frames.messages(bytes(frames.HEADER_BYTES) + section):
+        for message in self.lab.turn.messages.pop(node_id("b"), []):
+            for kind, inquiry, body in frames.messages(bytes(frames.HEADER_BYTES) + message):
                 assert (kind, msgspec.msgpack.decode(body)) == (frames.REQUEST, [b"waits", b""])
                 self.inquiries.append(inquiry)
 
@@ -349,7 +349,7 @@ def test_only_commands_after_a_silence_wait_and_all_run_in_order(bench: Bench) -
     assert (bench.done, bench.inquiries) == ([1, 3, 4], [])
 
 
-def test_without_an_answer_the_calls_time_out(bench: Bench) -> None:
+def test_without_an_answer_the_rpcs_time_out(bench: Bench) -> None:
     bench.doubt()
     bench.call(1)
     bench.operations.rpc.on_peer_closed(node_id("b"))

@@ -43,8 +43,8 @@ def test_a_node_is_asked_to_be_a_fallback_for_a_new_member_in_the_turn_in_which_
     sender, node = world.nodes[:2]
     ring = node.cluster.ring.with_members([*node.cluster.ring.members, Member("f" * 40)])
     header = frames.pack_header(sender.clock.last, ring.epoch, sender.cluster.config_hash)
-    sections = [(frames.RING, ring.encoded), (frames.FALLBACK_WRITE, frames.pack_owners(("f" * 40,)) + b"\x90")]
-    arrivals = [(turns.PEER_FRAME, sender.me, header + frames.pack_message(kind, 1, body)) for kind, body in sections]
+    messages = [(frames.RING, ring.encoded), (frames.FALLBACK_WRITE, frames.pack_owners(("f" * 40,)) + b"\x90")]
+    arrivals = [(turns.PEER_FRAME, sender.me, header + frames.pack_message(kind, 1, body)) for kind, body in messages]
     assert node.turn(world.now, world.wall_ms, arrivals).peer_closes == []
 
 

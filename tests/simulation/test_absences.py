@@ -355,9 +355,9 @@ def test_no_live_node_is_rebuilt_while_there_are_hints() -> None:
     scene.run(1.5)
     assert scene.ask(first.index, "SET k v") == [b"OK"]
     scene.run(3.0)
-    fallback_peers = [process for process in scene.world.processes if process not in {first, *full}]
+    fallbacks = [process for process in scene.world.processes if process not in {first, *full}]
     replies = []
-    for process in (*fallback_peers, first):
+    for process in (*fallbacks, first):
         replies += scene.ask(full[0].index, f"RESPKV REBUILD {process.me}")
         scene.run(10.0)
     assert all("are not delivered yet; nothing was done" in str(reply) for reply in replies)
@@ -365,7 +365,7 @@ def test_no_live_node_is_rebuilt_while_there_are_hints() -> None:
         process.press(free_bytes=1 << 40)
     settle(scene)
     assert ask_all(scene, "GET k") == [[b"v"]]
-    assert scene.ask(full[0].index, f"RESPKV REBUILD {fallback_peers[0].me}") == [b"OK"]
+    assert scene.ask(full[0].index, f"RESPKV REBUILD {fallbacks[0].me}") == [b"OK"]
 
 
 @pytest.mark.slow

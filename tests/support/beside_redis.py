@@ -53,12 +53,12 @@ def sequences(*commands: st.SearchStrategy[Command]) -> st.SearchStrategy[list[C
 def ask(leader: Leader, words: Command, *, resp: int) -> bytes:
     """Run a command on the keyspace. SET and DEL do not need the rest of a node."""
     if words[0] == b"SET":
-        leader.keys.set_string(words[1], words[2])
-        leader.keys.end()
+        leader.db.set_string(words[1], words[2])
+        leader.db.end()
         return b"+OK\r\n"
     if words[0] == b"DEL":
-        existed = leader.keys.delete(words[1])
-        leader.keys.end()
+        existed = leader.db.delete(words[1])
+        leader.db.end()
         return b":%d\r\n" % existed
     return leader(*words, resp=resp)
 
@@ -98,7 +98,7 @@ def elements(leader: Leader, key: bytes) -> dict[bytes, bytes]:
     """Return the fields and values of a hash, or the members of a set."""
     for kind in (HASH, SET):
         with suppress(WrongTypeError):
-            part = leader.keys.read(key, kind)
+            part = leader.db.read(key, kind)
             return {} if part is None else {name: part.get(name) or b"" for name in part.cells}
     return {}
 

@@ -28,7 +28,7 @@ class Leader:
         self.store = Store(ring_size=16)
         self.replica: dict[bytes, bytes] = {}
         local_actor = LocalActor(actor=ACTOR, store=self.store, clock=self.clock, turn=self.turn)
-        self.keys = Keyspace(
+        self.db = Keyspace(
             store=self.store,
             clock=self.clock,
             turn=self.turn,
@@ -52,17 +52,17 @@ class Leader:
         assert command.run is not None
         if not command.accepts(len(arguments)):
             return ClientError(f"wrong number of arguments for '{command.shown_name}' command").reply()
-        self.keys.resp = resp
+        self.db.resp = resp
         try:
-            reply = command.run(self.keys, arguments)
+            reply = command.run(self.db, arguments)
         except ClientError as error:
             reply = error.reply()
-        self.keys.end()
+        self.db.end()
         return reply
 
     def end_turn(self) -> None:
         """Send the replica what was changed, and check that it holds the same afterwards."""
-        pairs = self.keys.take()
+        pairs = self.db.take()
         for key, record in zip(pairs[::2], pairs[1::2], strict=True):
             self.replica[key] = merge(self.replica.get(key, b""), record)
         for key in set(pairs[::2]):

@@ -12,7 +12,7 @@ from respkv.errors import PeerProtocolError
 from respkv.transport import frames
 from respkv.transport.turn import SEQUENCE_MODULUS, Turn
 
-SECTIONS = st.lists(st.tuples(st.integers(0, 255), st.integers(0, 2**32 - 1), st.binary(max_size=100)), max_size=6)
+MESSAGES = st.lists(st.tuples(st.integers(0, 255), st.integers(0, 2**32 - 1), st.binary(max_size=100)), max_size=6)
 NODES = st.lists(st.binary(min_size=20, max_size=20).map(bytes.hex), max_size=5)
 
 
@@ -21,14 +21,16 @@ def read(frame: bytes) -> list[frames.Message]:
     return list(frames.messages(frame))
 
 
-@given(st.integers(0, 2**64 - 1), st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1), SECTIONS)
-def test_a_frame_is_read_back(clock: int, epoch: int, mark: int, messages: list[tuple[int, int, bytes]]) -> None:
-    frame = frames.pack_header(clock, epoch, mark) + b"".join(frames.pack_message(*message) for message in messages)
-    assert frames.unpack_header(frame) == (clock, epoch, mark)
+@given(st.integers(0, 2**64 - 1), st.integers(0, 2**32 - 1), st.integers(0, 2**64 - 1), MESSAGES)
+def test_a_frame_is_read_back(clock: int, epoch: int, config_hash: int, messages: list[tuple[int, int, bytes]]) -> None:
+    frame = frames.pack_header(clock, epoch, config_hash) + b"".join(
+        frames.pack_message(*message) for message in messages
+    )
+    assert frames.unpack_header(frame) == (clock, epoch, config_hash)
     assert list(frames.messages(frame)) == messages
 
 
-@given(SECTIONS.filter(bool), st.data())
+@given(MESSAGES.filter(bool), st.data())
 def test_a_frame_that_was_cut_is_refused(messages: list[tuple[int, int, bytes]], data: st.DataObject) -> None:
     packed = [frames.pack_message(*message) for message in messages]
     whole = frames.pack_header(1, 2, 3) + b"".join(packed)

@@ -28,8 +28,7 @@ from respkv.config.directive import QUORUM_WORDS
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.config.shared_config import mark_of
 from respkv.coordinator.batches import ReadBatch, WriteBatch
-from respkv.datatypes.causal_context import CausalContext as Seen
-from respkv.datatypes.causal_context import context_of
+from respkv.datatypes.causal_context import CausalContext, context_of
 from respkv.datatypes.collection import merge
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container, write_command
@@ -94,7 +93,7 @@ def respkv_key(request: Request) -> Steps:
     for state in held.values():
         state.record = records.without_expired_value(state.record, now_ms)
     newest = reduce(merge, (state.record for state in held.values()), b"")
-    seen = Seen()
+    seen = CausalContext()
     for state in held.values():
         seen.add(context_of(state.record))
     replicas = []
@@ -109,7 +108,7 @@ def respkv_key(request: Request) -> Steps:
     return bulk(msgspec.json.encode(report))
 
 
-def _lacks_ms(mine: Seen, everything: Seen) -> tuple[int, int] | None:
+def _lacks_ms(mine: CausalContext, everything: CausalContext) -> tuple[int, int] | None:
     """Return between which times the writes happened that a copy has not seen, or None if it has seen everything."""
     lacks = [records.stamp_of(everything.floor)] * 2 if everything.floor > mine.floor else []
     for actor, intervals in everything.intervals.items():
@@ -123,7 +122,7 @@ def _lacks_ms(mine: Seen, everything: Seen) -> tuple[int, int] | None:
     return (milliseconds(min(lacks)), milliseconds(max(lacks))) if lacks else None
 
 
-def _describe(held: KeyState | None, newest: bytes, seen: Seen, *, now_ms: int) -> dict[str, Any]:
+def _describe(held: KeyState | None, newest: bytes, seen: CausalContext, *, now_ms: int) -> dict[str, Any]:
     """Return the fields of `Replica` that depend on what the node has.
 
     `newest` is the merged record of all nodes, and `seen` are the writes that any of them has seen.
@@ -157,7 +156,7 @@ def _describe(held: KeyState | None, newest: bytes, seen: Seen, *, now_ms: int) 
     return fields
 
 
-def describe_seen(seen: Seen) -> list[str]:
+def describe_seen(seen: CausalContext) -> list[str]:
     """Return up to which version of each actor all writes have been seen, the newest first, for people."""
     versions = [records.pack_stamp(intervals[-1]) + actor for actor, intervals in seen.intervals.items()]
     if seen.floor != NO_FLOOR:

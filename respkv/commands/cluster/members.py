@@ -106,11 +106,11 @@ def standings(context: Context) -> dict[NodeId, str]:
         if member.weight:
             found[member.node] = "member" if member.node in holders else "joining"
         else:
-            found[member.node] = "leaving" if member.node in holders or has_leftovers(context, member.node) else "left"
+            found[member.node] = "leaving" if member.node in holders or is_cleaning_up(context, member.node) else "left"
     return found
 
 
-def has_leftovers(context: Context, node: NodeId) -> bool:
+def is_cleaning_up(context: Context, node: NodeId) -> bool:
     """Return whether a live node still hands over hints, or copies of partitions that it does not hold any more."""
     value_of = context.membership.application_value
     has_any = value_of(node, CLEANUP) != f"{context.cluster.ring.epoch}.0" or bool(value_of(node, HINTS))

@@ -13,7 +13,7 @@ import msgspec
 
 from respkv.cluster.published import BYTES
 from respkv.cluster.upgrades import release_of
-from respkv.commands.cluster.members import find_node, has_leftovers, members_by_id
+from respkv.commands.cluster.members import find_node, is_cleaning_up, members_by_id
 from respkv.commands.cluster.reports import Plan, Share
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, founder_problem, host_and_port
 from respkv.engine.context import Context, Request
@@ -76,7 +76,7 @@ def respkv_forget(request: Request) -> Steps:
             raise ClientError(f"{node[:8]} holds data, or is to get some: let it leave first, with RESPKV LEAVE")
         return ring.with_members([member for member in ring.members if member.node != node], is_due=False)
 
-    if has_leftovers(context, node) and node not in context.cluster.ring.active:
+    if is_cleaning_up(context, node) and node not in context.cluster.ring.active:
         raise ClientError(f"{node[:8]} still hands over its last keys; try again in a moment")
     return context.ring_paxos.change(without)
 

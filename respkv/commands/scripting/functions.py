@@ -1,6 +1,6 @@
 """FUNCTION and FCALL: named functions in libraries that all nodes know.
 
-The shared value of the cluster says which libraries exist, and `leader.script_cache` has their texts.
+The shared config of the cluster says which libraries exist, and `leader.script_cache` has their texts.
 
 Clients for Redis Cluster send FUNCTION LOAD and FUNCTION DELETE to each master. So it is no error to repeat on one node
 what was done on another one.

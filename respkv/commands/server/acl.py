@@ -1,6 +1,6 @@
-"""ACL: shows and changes the users of the cluster, and refuses what a user may not do. `users` has the rules.
+"""ACL: shows and changes the users of the cluster. `engine.users` has their rules, and `engine.acl` enforces them.
 
-The shared value of the cluster has the rules of all users, so a change takes effect on all nodes. Each node keeps its
+The shared config of the cluster has the rules of all users, so a change takes effect on all nodes. Each node keeps its
 own log.
 """
 

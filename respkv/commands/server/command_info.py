@@ -114,24 +114,24 @@ def command_getkeys(request: Request) -> bytes:
 @command("COMMAND|GETKEYSANDFLAGS command [arg ...]", flags=_FLAGS, since="7.0.0", categories="connection")
 def command_getkeysandflags(request: Request) -> bytes:
     """Extracts the key names and access flags for an arbitrary command."""
-    line = request.words[2:]
-    entry, keys = _keys_in(line)
-    uses = access_of(entry, line)
+    words = request.words[2:]
+    entry, keys = _keys_in(words)
+    uses = access_of(entry, words)
     encoded = [status_set(_key_flags(entry, use, is_for_all_words=False), request.resp).reply for use in uses]
     flags = [encoded[min(place, len(uses) - 1)] for place in range(len(keys))]
     return array([array([bulk(key), each]) for key, each in zip(keys, flags, strict=True)])
 
 
-def _keys_in(line: list[bytes]) -> tuple[Command, list[bytes]]:
+def _keys_in(words: list[bytes]) -> tuple[Command, list[bytes]]:
     """Return a command and its keys, or raise the error of COMMAND GETKEYS."""
-    entry = find_with_subcommand(line)
+    entry = find_with_subcommand(words)
     if entry is None:
         raise ClientError("Invalid command specified")
     if not entry.keys:
         raise ClientError("The command has no key arguments")
-    if not entry.accepts(len(line)):
+    if not entry.accepts(len(words)):
         raise ClientError("Invalid number of arguments specified for command")
-    keys = entry.keys.of(line)
+    keys = entry.keys.of(words)
     if not keys and "no_mandatory_keys" not in entry.flags:
         raise ClientError("Invalid arguments specified for command")
     return entry, keys

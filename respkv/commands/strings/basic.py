@@ -33,8 +33,8 @@ def get(db: Keyspace, words: list[bytes]) -> bytes:
     return bulk(db.string(words[1]), db.resp)
 
 
-def _where_set(arguments: list[bytes]) -> Where:
-    return Where.HERE if _READING_OPTIONS.isdisjoint(word.upper() for word in arguments[3:]) else Where.LEADER
+def _where_set(words: list[bytes]) -> Where:
+    return Where.HERE if _READING_OPTIONS.isdisjoint(word.upper() for word in words[3:]) else Where.LEADER
 
 
 def _access_of_set(words: list[bytes]) -> str:

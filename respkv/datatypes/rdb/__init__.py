@@ -1,6 +1,6 @@
 """The format of Redis for DUMP, RESTORE and backups. Pure.
 
 `encoding` reads and writes lengths and strings, and `listpacks` the packed forms of small values.
-`values` converts the value of one key, and `streams` that of a stream. `layouts` has the forms of newer servers.
-`files` reads and writes whole files.
+`values` converts the value of one key, and `streams` that of a stream.
+`files` reads and writes whole files, and `layouts` finds where each value in them ends.
 """

@@ -84,7 +84,7 @@ class Topology:
         self._quorums: Callable[[int], Quorums]
         self._stopping: frozenset[NodeId] = frozenset()
         """The live nodes that have published that they stop."""
-        self._transition_mark = 0
+        self._transition_hash = 0
         self._transition_since = 0.0
 
     def set_state(self, *, lacks_data: bool, is_held: bool) -> None:
@@ -160,8 +160,7 @@ class Topology:
         down for long. Live peers are not enough: in a new cluster a node counts only once the others have confirmed
         that they hold no data.
         """
-        # Every node publishes its value's mark. Before it is known, it is not known either whether the peer is being
-        # rebuilt.
+        # Every node publishes the hash of its shared config. Until it is known, the peer may be marked for rebuilding.
         if any(self._membership.application_value(node, published.CONFIG_HASH) is None for node in self._live.usable()):
             return False
         # Clients wait for this, and the next regular update may be a second away.
@@ -178,18 +177,18 @@ class Topology:
         """End a change of the quorum if the node that ran CONFIG SET died or gave up before all nodes had confirmed it.
 
         While the change is open, the stricter of both rules applies. One node ends it once all live nodes have the new
-        value.
+        config.
         """
         cluster, membership = self._cluster, self._membership
-        mark = cluster.config_hash
-        if not cluster.config.transition or mark != self._transition_mark:
-            self._transition_mark, self._transition_since = mark, now
+        config_hash = cluster.config_hash
+        if not cluster.config.transition or config_hash != self._transition_hash:
+            self._transition_hash, self._transition_since = config_hash, now
             return
         live = self._live.usable()
         if now - self._transition_since < TRANSITION_PATIENCE_S or min(live) != cluster.me:
             return
         if all(
-            membership.application_value(node, published.CONFIG_HASH) == f"{mark:016x}"
+            membership.application_value(node, published.CONFIG_HASH) == f"{config_hash:016x}"
             for node in live
             if node != cluster.me
         ):

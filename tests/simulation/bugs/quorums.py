@@ -103,8 +103,8 @@ def replies_overtake() -> list[Patch]:
     drain = Session.drain
 
     def overtake(self: Session) -> None:
-        finished = [cell for cell in self.pending if cell[0] is not None]
-        rest = [cell for cell in self.pending if cell[0] is None]
+        finished = [slot for slot in self.pending if slot[0] is not None]
+        rest = [slot for slot in self.pending if slot[0] is None]
         self.pending.clear()
         self.pending.extend(finished + rest)
         drain(self)
