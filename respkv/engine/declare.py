@@ -21,6 +21,15 @@ from respkv.transport.steps import Steps
 
 AnyHandler = TypeVar("AnyHandler", bound=Handler)
 AnyRun = TypeVar("AnyRun", bound=Run)
+FLAGS = frozenset({
+    "admin", "allow_busy", "blocking", "denyoom", "fast", "loading", "no_async_loading", "no_auth", "no_mandatory_keys",
+    "no_multi", "noscript", "pubsub", "readonly", "skip_monitor", "skip_slowlog", "stale", "write",
+})  # fmt: skip
+GROUPS = frozenset({
+    "bitmap", "cluster", "connection", "generic", "geo", "hash", "hyperloglog", "list", "pubsub", "scripting", "server",
+    "set", "sorted-set", "stream", "string", "transactions",
+})  # fmt: skip
+"""The ACL categories of a command follow from its flags and its group, so a misspelt one would change its rights."""
 
 
 class Facts(TypedDict, total=False):
@@ -90,6 +99,8 @@ def command(
     words = names_count + least
     positions = keys or key_positions(parsed, names_count)
     movable = ["movablekeys"] if positions.count_at or positions.find else []
+    if unknown := (set(flags.split()) - FLAGS) | (set(group.split()) - GROUPS):
+        raise ValueError(f"{name} has an unknown flag or group: {' '.join(sorted(unknown))}")
     if "write" in flags.split() and positions and (access is None or event is None):
         raise TypeError(f"{name} writes keys, so it has to declare `access` and `event`")
     events = None if group == "scripting" else _events_of(name, event)
@@ -142,6 +153,8 @@ def key_command(
     `across` runs it if there is no single leader.
     """
     name = syntax.partition(" ")[0]
+    if across not in {run_without_keys, run_without_leader} and {"write", "readonly"}.isdisjoint(flags.split()):
+        raise ValueError(f"{name} needs the flag write or readonly")
 
     def add(run: AnyRun) -> AnyRun:
         def handler(request: Request) -> bytes | Steps:
@@ -173,6 +186,8 @@ def write_command(
 
     `access` is BOTH if its reply shows what a key held. `event` is the name of its keyspace event, or NO_EVENT.
     """
+    if "write" not in flags.split():
+        raise ValueError(f"{syntax.partition(' ')[0]} needs the flag write")
     return key_command(
         syntax,
         flags=flags,

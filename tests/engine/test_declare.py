@@ -59,6 +59,27 @@ def test_a_write_cannot_be_declared_without_its_rights_and_its_event(facts) -> N
     assert "HGETDEL" not in COMMANDS
 
 
+@pytest.mark.parametrize(
+    ("flags", "group", "problem"),
+    [
+        ("fast", "hash", "needs the flag write"),
+        ("readonly", "hash", "needs the flag write"),
+        ("write fsat", "hash", "unknown flag or group: fsat"),
+        ("write", "hsah", "unknown flag or group: hsah"),
+    ],
+)
+def test_a_write_cannot_be_declared_so_that_its_categories_are_wrong(flags, group, problem):
+    """Without the flag, a user with -@write and a read-only script could run it."""
+    with pytest.raises(ValueError, match=problem):
+        write_command("HGETDEL key field ...", flags=flags, group=group, access=BOTH, event="hdel")(hdel)
+    assert "HGETDEL" not in COMMANDS
+
+
+def test_a_command_on_keys_has_to_say_whether_it_writes():
+    with pytest.raises(ValueError, match="needs the flag write or readonly"):
+        key_command("HGETDEL key field ...", flags="fast", group="hash")(hdel)
+
+
 def test_an_unknown_event_is_refused() -> None:
     with pytest.raises(ValueError, match="hgetdel"):
         write_command("HGETDEL key field ...", flags="write", group="hash", access=BOTH, event="hgetdel")(hdel)
