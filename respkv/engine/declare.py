@@ -22,8 +22,8 @@ from respkv.transport.steps import Steps
 AnyHandler = TypeVar("AnyHandler", bound=Handler)
 AnyRun = TypeVar("AnyRun", bound=Run)
 FLAGS = frozenset({
-    "admin", "allow_busy", "blocking", "denyoom", "fast", "loading", "no_async_loading", "no_auth", "no_mandatory_keys",
-    "no_multi", "noscript", "pubsub", "readonly", "skip_monitor", "skip_slowlog", "stale", "write",
+    "admin", "allow_busy", "blocking", "denyoom", "fast", "loading", "movablekeys", "no_async_loading", "no_auth",
+    "no_mandatory_keys", "no_multi", "noscript", "pubsub", "readonly", "skip_monitor", "skip_slowlog", "stale", "write",
 })  # fmt: skip
 GROUPS = frozenset({
     "bitmap", "cluster", "connection", "generic", "geo", "hash", "hyperloglog", "list", "pubsub", "scripting", "server",
