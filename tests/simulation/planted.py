@@ -21,6 +21,7 @@ from tests.node import test_joining, test_rings
 from tests.repair import test_ring_changes as moves
 from tests.simulation import (
     test_absences,
+    test_anti_entropy,
     test_forgotten_nodes,
     test_handover,
     test_listings,
@@ -57,6 +58,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "both of two vote": test_ring_changes.test_of_two_nodes_a_dead_one_leaves,
     "copied directory votes": rare_rings.test_the_votes_of_a_copied_directory_do_not_count,
     "empty node counts": test_rare_orders.test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing,
+    "exchange gives, never takes": test_anti_entropy.test_only_keys_that_hints_did_not_repair_are_exchanged,
     "fold is an ordinary write": partial(
         test_shortening.test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_a_fold,
         "HINCRBY {} f 10",
