@@ -18,6 +18,7 @@ from hypothesis import strategies as st
 from respkv.engine.table import find
 from tests.support.harness import World, split_replies
 from tests.support.stock import StockConnection, differences, stock_server
+from tools.cluster.harness import free_ports
 
 pytestmark = pytest.mark.stock("redis-server")
 
@@ -191,11 +192,10 @@ packets = st.lists(st.lists(commands, min_size=1, max_size=6), min_size=1, max_s
 
 @pytest.fixture(scope="module")
 def cluster_stock(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
-    with (
-        stock_server(tmp_path_factory.mktemp("redis"), "--cluster-enabled", "yes") as path,
-        StockConnection(path) as client,
-    ):
-        client.ask("CLUSTER ADDSLOTSRANGE 0 16383")
+    # The default cluster port would be the same on all workers.
+    options = ["--cluster-enabled", "yes", "--cluster-port", str(free_ports(1)[0])]
+    with stock_server(tmp_path_factory.mktemp("redis"), *options) as path, StockConnection(path) as client:
+        assert client.ask("CLUSTER ADDSLOTSRANGE 0 16383") == b"+OK\r\n"
         yield path
 
 
