@@ -36,6 +36,21 @@ def secret_problem(text: str) -> str:
     return ""
 
 
+OWN_NAMES = frozenset(("lock", "state", "log", "tables", "tables.new"))
+"""What a node keeps in its directory (see `storage.directory`)."""
+FILE_NAME_BYTES_MAX = 200
+
+
+def dbfilename_problem(text: str) -> str:
+    """Refuse what is no file in `dir`, and the names that the node uses there."""
+    if "/" in text or "\\" in text or text in {"", ".", ".."}:
+        return "dbfilename can't be a path, just a filename"
+    if text.lower() in OWN_NAMES or text.lower().endswith((".set-aside", ".tmp")):
+        return "the node uses this name for its own files"
+    is_long = len(text.encode("utf-8", "surrogateescape")) > FILE_NAME_BYTES_MAX
+    return f"argument may have at most {FILE_NAME_BYTES_MAX} bytes" if is_long else ""
+
+
 POLICIES = ("lww", "siblings")
 REPLICAS_MAX = 16
 PREFIX_BYTES_MAX = 256
@@ -377,6 +392,9 @@ class Persistence:
     dir = Text("./respkv-data", at_start=True, protected=True)
     """The directory for this node's log, tables and small files. The node creates it if needed. Two nodes cannot share
     one."""
+    dbfilename = Text("dump.rdb", at_start=True, protected=True, check=dbfilename_problem)
+    """The name of the file in dir into which SAVE and BGSAVE write the keys of the whole cluster. A start does not load
+    it; `respkv restore` does."""
     appendonly = Choice("yes", choices=("yes",))
     """Always yes: every write is in the log before it is acknowledged."""
     appendfsync = Choice("everysec", choices=("everysec", "always", "no"))

@@ -20,6 +20,7 @@ from respkv.config.settings import Settings
 TEXTS = st.text(st.characters(codec="utf-8", exclude_categories=["Cc", "Cs"]), max_size=20)
 SPECIAL = {
     "ring-size": st.integers(4, 14).map(lambda exponent: str(1 << exponent)),
+    "dbfilename": st.sampled_from(["dump.rdb", "a b", "ä"]),
     "availability-zone": st.text("abcXYZ019-_.", max_size=8),
     "cluster-announce-ip": st.sampled_from(["", "10.0.0.1", "::1", "node-1.example"]),
     "cluster-secret": st.just("")
