@@ -1,7 +1,7 @@
 """The directives that an operator can set, and everything that reads, checks, shows and writes them. Pure.
 
 `directive` has the kinds of directives. `directives` declares and documents them all.
-`legacy` has those of earlier releases.
+`legacy` has those of earlier releases. `command_names` lists the commands that a configuration may name.
 `settings` holds their values on a node, `changes` is CONFIG SET, and `checks` finds impossible combinations.
 `quorums` is the arithmetic of N, R and W.
 `shared_config` is the versioned config that all nodes share. `founders` reads the addresses in `cluster-nodes`.

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 
 from respkv.config import legacy
 from respkv.config.checks import culprit, start_problems
-from respkv.config.directive import AnyDirective, InvalidArgumentError
+from respkv.config.directive import AnyDirective, InvalidArgumentError, RenamedCommands
 from respkv.config.directives import DIRECTIVES, lookup
 from respkv.config.quoting import in_quotes, split_words
 from respkv.config.settings import Settings
@@ -240,6 +240,9 @@ def rewrite(text: str, settings: Settings, *, overridden: AbstractSet[str] = fro
     lines = [_parse(raw) for raw in text.split("\n")]
     outdated: dict[str, list[str]] = {}
     for directive in (*DIRECTIVES, *legacy.IGNORED.values()):
+        if isinstance(directive, RenamedCommands):
+            # Its lines add up, so one that repeats an option or an included file would stop the next start.
+            continue
         # The line of a superseded directive is no valid line of its successor, so the successor replaces it.
         its_lines = [arguments for name, arguments in lines if legacy.SUCCESSORS.get(name, name) == directive.name]
         if not _sets(directive, its_lines, settings) or (directive.name in overridden and not its_lines):

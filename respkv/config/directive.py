@@ -12,8 +12,12 @@ from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, field
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
+from respkv.config.command_names import is_known_command
+from respkv.config.quoting import in_quotes, split_words
+
 INT_MAX = 2**31 - 1
 INT64_MAX = 2**63 - 1
+RENAMES_MAX = 1000
 QUORUM_WORDS = ("one", "quorum", "all")
 USUAL_EVENTS = "g$lshzxetd"
 """The classes of keyspace events for which A stands."""
@@ -213,6 +217,44 @@ class Words(Directive[tuple[str, ...]]):
 
     def words(self, value: tuple[str, ...]) -> list[str]:
         return list(value) or [""]
+
+
+Renamings = tuple[tuple[str, str], ...]
+"""Old and new names of commands, in the order of their lines. Only ASCII letters are in small letters."""
+
+
+class RenamedCommands(Directive[Renamings]):
+    """`rename-command`: an old and a new name. Each line adds to the earlier ones."""
+
+    def parse(self, arguments: list[str], *, current: Renamings | None) -> Renamings:
+        words = [argument.encode("utf-8", "surrogateescape") for argument in arguments]
+        found = split_words(words[0]) if len(words) == 1 else words if len(words) == 2 else None
+        if found is None or len(found) % 2:
+            raise InvalidArgumentError('wrong number of arguments: give a command, and its new name or ""')
+        names = [word.lower().decode("utf-8", "surrogateescape") for word in found]
+        pairs = current or ()
+        for old, new in zip(names[::2], names[1::2], strict=True):
+            if "|" in old:
+                raise InvalidArgumentError("A subcommand cannot be renamed. Take it from users with an ACL rule")
+            if not _is_command_after(pairs, old):
+                raise InvalidArgumentError("No such command in rename-command")
+            if new != old and _is_command_after(pairs, new):
+                raise InvalidArgumentError("Target command name already exists")
+            if len(pairs) == RENAMES_MAX:
+                raise InvalidArgumentError(f"At most {RENAMES_MAX} commands can be renamed")
+            pairs = (*pairs, (old, new))
+        return pairs
+
+    def show(self, value: Renamings) -> str:
+        return " ".join(in_quotes(name.encode("utf-8", "surrogateescape")).decode() for pair in value for name in pair)
+
+
+def _is_command_after(pairs: Renamings, name: str) -> bool:
+    """Return whether a command has this name once the pairs are renamed."""
+    for old, new in reversed(pairs):
+        if name in {old, new}:
+            return bool(name) and name == new
+    return is_known_command(name)
 
 
 class BufferLimit(NamedTuple):

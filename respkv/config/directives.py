@@ -16,6 +16,7 @@ from respkv.config.directive import (
     Memory,
     OutputBufferLimits,
     Quorum,
+    RenamedCommands,
     Text,
     Words,
     YesNo,
@@ -184,6 +185,13 @@ class Security:
     in any more."""
     acllog_max_len = Integer("128", maximum=1_000_000, unit="entries")
     """How many entries ACL LOG keeps. Raise it if entries disappear before anybody reads them."""
+    acl_pubsub_default = Choice("resetchannels", choices=("allchannels", "resetchannels"))
+    """The channels with which a user or a selector begins if its rules are given to this node: none, or all as in Redis
+    6. It does not change existing users."""
+    rename_command = RenamedCommands("", at_start=True, sensitive=True, hidden=True)
+    """A command and its new name, or "" to take it away, as in `rename-command FLUSHALL ""`. Write one line for each
+    command. It holds for the clients of this node and for the scripts that run on it, so give all nodes the same lines.
+    CONFIG GET does not show them, and CONFIG REWRITE leaves them as they are."""
     enable_debug_command = Choice("no", choices=("no", "yes", "local"), at_start=True)
     """Whether clients may use DEBUG; `local` allows it from this machine."""
     unauthenticated_timeout = Integer("60", unit="seconds")

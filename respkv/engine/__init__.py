@@ -2,6 +2,7 @@
 
 `spec`           says what is known of a command; `syntax` reads how its arguments are declared.
 `table`          has all commands; `declare` has the decorators that add them.
+`renames`        has the names that `rename-command` gives them on one node.
 `context`        is what a handler is given: its request, and parts of the node.
 `client`         is a connection, as commands see it; `pause` holds back its commands.
 `read_contexts`  remembers what a connection has read of keys that keep siblings.

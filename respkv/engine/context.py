@@ -20,6 +20,7 @@ from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.engine.client import Client
 from respkv.engine.pause import ClientPause
+from respkv.engine.renames import Renames
 from respkv.engine.spec import Queued
 from respkv.engine.users import Users
 from respkv.ids import NodeId
@@ -84,6 +85,8 @@ class Context:
     """Tells clients when keys change that they have read."""
     clients: dict[int, Any]
     """The connected clients by id. All of them are `Client`."""
+    renames: Renames
+    """The commands by the names that the clients of this node use."""
     users: Users = field(default_factory=Users)
     refusals: list[dict[str, Any]] = field(default_factory=list)
     """The entries of ACL LOG, the newest first."""

@@ -88,6 +88,7 @@ SELECTORS_MAX: Final = 20_000
 """More than a cluster can store. It limits the memory of rules that are being read: a selector can take 30 KB."""
 _ERRORS_SHOWN_MAX: Final = 20
 _ALL: Final = b"*"
+NO_CHANNELS: Final = b"resetchannels"
 _USELESS: Final = (
     "Adding a pattern after the * pattern (or the 'all{0}' flag) is not valid and does not have any effect. "
     "Try 'reset{0}' to start with an empty list of {1}"
@@ -216,22 +217,26 @@ class User:
     """Redis's flag about RESTORE. It has no effect, because payloads are always checked."""
     selectors: list[Selector] = field(default_factory=lambda: [Selector()])
 
-    def with_rules(self, rules: Iterable[bytes]) -> User:
-        """Return the user after further rules. Raises ClientError, which names the wrong one, but no password."""
+    def with_rules(self, rules: Iterable[bytes], *, channels: bytes = NO_CHANNELS) -> User:
+        """Return the user after further rules. Raises ClientError, which names the wrong one, but no password.
+
+        `channels` is the rule with which a new selector begins (`acl-pubsub-default`).
+        """
         user = deepcopy(self)
         for rule in filter(None, _joined(rules)):
             try:
                 if rule.lower() == b"reset":
                     user = User(self.name)
+                    user._apply(channels, channels=channels)
                 else:
-                    user._apply(rule)
+                    user._apply(rule, channels=channels)
             except ClientError as error:
                 raise ClientError(
                     f"Error in ACL SETUSER modifier '{as_text(_PASSWORD.sub(_HIDDEN, rule))}': {error}"
                 ) from None
         return user
 
-    def _apply(self, rule: bytes) -> None:
+    def _apply(self, rule: bytes, *, channels: bytes) -> None:
         match rule.lower():
             case b"on" | b"off" as word:
                 self.is_on = word == b"on"
@@ -247,7 +252,7 @@ class User:
                 if len(self.selectors) >= SELECTORS_MAX:
                     raise ClientError("Too many selectors")
                 self.selectors.append(Selector())
-                for inner in rule[1:-1].split():
+                for inner in [channels, *rule[1:-1].split()]:
                     if inner.endswith(b")"):
                         raise ClientError("Syntax error")
                     self.selectors[-1].apply(inner)
@@ -308,6 +313,11 @@ class User:
     def reads_all(self, command: Command) -> bool:
         """Return whether a command may read every key, as SORT does with BY and GET."""
         return any(selector.reads_all(command) for selector in self.selectors)
+
+
+def new_user(name: bytes, *, channels: bytes) -> User:
+    """Return a user who may do nothing yet. `channels` is the rule that `acl-pubsub-default` names."""
+    return User(name).with_rules([channels])
 
 
 def _joined(rules: Iterable[bytes]) -> list[bytes]:
@@ -395,13 +405,13 @@ class Users:
         return [user for _, user in sorted(self._by_name.items())]
 
 
-def read_file(text: str, *, source: str) -> dict[str, User]:
+def read_file(text: str, *, source: str, channels: bytes = NO_CHANNELS) -> dict[str, User]:
     """Return the users in the text of an ACL file. Raises ClientError with the first errors."""
     lines = text.encode("utf-8", "surrogateescape").splitlines()
-    return read_lines([line.strip().split(b" ") for line in lines], source=source)
+    return read_lines([line.strip().split(b" ") for line in lines], source=source, channels=channels)
 
 
-def read_lines(lines: Iterable[list[bytes]], *, source: str) -> dict[str, User]:
+def read_lines(lines: Iterable[list[bytes]], *, source: str, channels: bytes = NO_CHANNELS) -> dict[str, User]:
     """Return the users in lines like `user NAME RULES`, which are given as words.
 
     Raises ClientError with the first errors.
@@ -418,7 +428,7 @@ def read_lines(lines: Iterable[list[bytes]], *, source: str) -> dict[str, User]:
             name = checked_name(words[0])
             if name in found:
                 raise ClientError(f"Duplicate user '{name}' found")
-            found[name] = User(words[0]).with_rules(words[1:])
+            found[name] = new_user(words[0], channels=channels).with_rules(words[1:], channels=channels)
             selectors_count += len(found[name].selectors)
             if selectors_count > SELECTORS_MAX:
                 raise ClientError("Too many users and selectors")

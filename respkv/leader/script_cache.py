@@ -127,6 +127,8 @@ class Host:
     """See `Executor.check_room`."""
     check_caller: Callable[[bytes, Any, list[bytes]], None]
     """Raises a ClientError if this caller may not run a command."""
+    true_words: Callable[[list[bytes]], list[bytes] | None] | None
+    """See `Renames.true_words`. None if no command is renamed."""
     ask_node: Callable[[list[bytes], int], bytes]
     """Runs a command about the node, such as INFO, with this version of the protocol."""
 

@@ -28,6 +28,7 @@ from respkv.engine.context import Context
 from respkv.engine.forwarding import Forwarding
 from respkv.engine.monitor import show_line
 from respkv.engine.plans.script import host_of
+from respkv.engine.renames import Renames
 from respkv.engine.table import COMMANDS, events_of
 from respkv.leader.executor import Executor
 from respkv.leader.notifications import Notifications
@@ -341,6 +342,7 @@ class Wiring:
         self.context = Context(
             me=self.me,
             settings=self.settings,
+            renames=Renames(self.settings.rename_command),
             cluster=self.cluster,
             ring_paxos=self.ring_paxos,
             upgrades=self.upgrades,

@@ -112,15 +112,17 @@ def _mention_redis_file(folder: Path, logfile: LogFile, me: MemberAddress, *, is
 
 def read_users(start: Start) -> dict[str, bytes]:
     """Return the rules of the users in the configuration. Raises ConfigurationError."""
-    path = start.settings.aclfile
+    path, channels = start.settings.aclfile, start.settings.acl_pubsub_default.encode()
     if path and start.users:
         raise ConfigurationError("users may be in the configuration file or in an aclfile, but not in both")
     try:
         if path:
-            users = read_file(ConfigFile(path).read(), source=path)
+            users = read_file(ConfigFile(path).read(), source=path, channels=channels)
         else:
             users = read_lines(
-                [[word.encode("utf-8", "surrogateescape") for word in words] for words in start.users], source="user"
+                [[word.encode("utf-8", "surrogateescape") for word in words] for words in start.users],
+                source="user",
+                channels=channels,
             )
         return {name: user.rules() for name, user in users.items()}
     except OSError as error:

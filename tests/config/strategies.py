@@ -21,6 +21,7 @@ TEXTS = st.text(st.characters(codec="utf-8", exclude_categories=["Cc", "Cs"]), m
 SPECIAL = {
     "ring-size": st.integers(4, 14).map(lambda exponent: str(1 << exponent)),
     "dbfilename": st.sampled_from(["dump.rdb", "a b", "ä"]),
+    "rename-command": st.just(""),  # CONFIG REWRITE does not write it.
     "availability-zone": st.text("abcXYZ019-_.", max_size=8),
     "cluster-announce-ip": st.sampled_from(["", "10.0.0.1", "::1", "node-1.example"]),
     "cluster-secret": st.just("")

@@ -16,7 +16,7 @@ from respkv.engine.acl import (
 )
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
-from respkv.engine.table import all_entries, find_with_subcommand, wrong_subcommand
+from respkv.engine.table import all_entries, wrong_subcommand
 from respkv.engine.users import (
     CATEGORIES,
     DEFAULT,
@@ -25,6 +25,7 @@ from respkv.engine.users import (
     User,
     categories_of,
     checked_name,
+    new_user,
     read_file,
 )
 from respkv.errors import ArgumentCountError, ClientError, as_text
@@ -61,8 +62,9 @@ def acl_setuser(request: Request) -> Steps:
     """Creates and modifies an ACL user and its rules."""
     name, *rules = request.words[2:]
     text = checked_name(name)
-    user = request.context.users.get(name) or User(name)
-    return _change(request, {text: user.with_rules(rules)})
+    channels = request.context.settings.acl_pubsub_default.encode()
+    user = request.context.users.get(name) or new_user(name, channels=channels)
+    return _change(request, {text: user.with_rules(rules, channels=channels)})
 
 
 @command("ACL|DELUSER username ...", flags=_ADMIN, since="6.0.0")
@@ -154,7 +156,7 @@ def acl_genpass(request: Request) -> bytes:
 def acl_dryrun(request: Request) -> bytes:
     """Simulates the execution of a command by a user, without executing the command."""
     name, *words = request.words[2:]
-    user, entry = request.context.users.get(name), find_with_subcommand(words)
+    user, entry = request.context.users.get(name), request.context.renames.find(words)
     if user is None:
         raise ClientError(f"User '{as_text(name)}' not found")
     if entry is None:
@@ -200,7 +202,7 @@ def acl_load(request: Request) -> Steps:
     """Replaces the users of the cluster by those in the ACL file of this node."""
     file, context = _file(request), request.context
     try:
-        users = read_file(file.read(), source=file.path.name)
+        users = read_file(file.read(), source=file.path.name, channels=context.settings.acl_pubsub_default.encode())
     except OSError as error:
         raise ClientError(f"Error loading ACLs, opening file '{file.path}': {error.strerror}") from None
     except ClientError as error:

@@ -8,7 +8,7 @@ from respkv.engine.declare import command, help_subcommand
 from respkv.engine.plans.script import ask_node
 from respkv.engine.spec import BOTH, EITHER, READ, WRITE, Command
 from respkv.engine.syntax import Argument, arguments_of
-from respkv.engine.table import COMMANDS, all_entries, find_shown, find_with_subcommand, text_of
+from respkv.engine.table import text_of
 from respkv.engine.users import access_of, categories_of
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.resp.glob import matches
@@ -34,15 +34,15 @@ def command_(request: Request) -> bytes:
     reply: bytes = request.context.cached(
         f"commands {request.resp}",
         scope,
-        lambda: encode([_describe(entry, request) for entry in COMMANDS.values()], request.resp),
+        lambda: encode([_describe(entry, request) for entry in request.context.renames.listed()], request.resp),
     )
     return reply
 
 
 @command("COMMAND|COUNT", flags=_FLAGS, since="2.8.13", categories="connection")
-def command_count(_: Request) -> bytes:
+def command_count(request: Request) -> bytes:
     """Returns a count of commands."""
-    return integer(len(COMMANDS))
+    return integer(len(request.context.renames.listed()))
 
 
 @command(
@@ -54,7 +54,8 @@ def command_count(_: Request) -> bytes:
 )
 def command_list(request: Request) -> bytes:
     """Returns a list of command names."""
-    found, words = list(all_entries()), request.words[2:]
+    found = [each for entry in request.context.renames.listed() for each in (entry, *entry.subcommands.values())]
+    words = request.words[2:]
     if words:
         if len(words) != 3 or words[0].upper() != b"FILTERBY":
             raise SyntaxProblemError
@@ -80,7 +81,7 @@ def command_info(request: Request) -> bytes:
         return command_(request)
 
     def describe(word: bytes) -> bytes | None:
-        entry = find_shown(word)
+        entry = request.context.renames.find_shown(word)
         return None if entry is None else encode(_describe(entry, request), request.resp)
 
     found = request.context.limits.budget().look_up(map(bytes.lower, request.words[2:]), describe)
@@ -96,7 +97,8 @@ def command_info(request: Request) -> bytes:
 )
 def command_docs(request: Request) -> bytes:
     """Returns documentary information about one, multiple or all commands."""
-    found = [find_shown(word) for word in request.words[2:]] if len(request.words) > 2 else list(COMMANDS.values())
+    renames = request.context.renames
+    found = [renames.find_shown(word) for word in request.words[2:]] or list(renames.listed())
     entries = {entry.shown_name: entry for entry in found if entry is not None}
     names = [entry.shown_name for entry in found if entry is not None]
     pages = request.context.limits.budget().look_up(
@@ -108,23 +110,23 @@ def command_docs(request: Request) -> bytes:
 @command("COMMAND|GETKEYS command [arg ...]", flags=_FLAGS, since="2.8.13", categories="connection")
 def command_getkeys(request: Request) -> bytes:
     """Extracts the key names from an arbitrary command."""
-    return bulks(_keys_in(request.words[2:])[1])
+    return bulks(_keys_in(request)[1])
 
 
 @command("COMMAND|GETKEYSANDFLAGS command [arg ...]", flags=_FLAGS, since="7.0.0", categories="connection")
 def command_getkeysandflags(request: Request) -> bytes:
     """Extracts the key names and access flags for an arbitrary command."""
-    words = request.words[2:]
-    entry, keys = _keys_in(words)
-    uses = access_of(entry, words)
+    entry, keys = _keys_in(request)
+    uses = access_of(entry, request.words[2:])
     encoded = [status_set(_key_flags(entry, use, is_for_all_words=False), request.resp).reply for use in uses]
     flags = [encoded[min(place, len(uses) - 1)] for place in range(len(keys))]
     return array([array([bulk(key), each]) for key, each in zip(keys, flags, strict=True)])
 
 
-def _keys_in(words: list[bytes]) -> tuple[Command, list[bytes]]:
+def _keys_in(request: Request) -> tuple[Command, list[bytes]]:
     """Return a command and its keys, or raise the error of COMMAND GETKEYS."""
-    entry = find_with_subcommand(words)
+    words = request.words[2:]
+    entry = request.context.renames.find(words)
     if entry is None:
         raise ClientError("Invalid command specified")
     if not entry.keys:

@@ -42,6 +42,7 @@ follows."""
 RESERVED_S: Final = 5.0
 """How long the keys of a script that takes long stay reserved if the node of its client is silent."""
 _TOO_LONG: Final = f"it took longer than {FIXED_S_MAX * 1000:.0f} ms"
+_UNKNOWN: Final = "Unknown Redis command called from script"
 SHOWN_BYTES_MAX: Final = 1 << 20
 """MONITOR shows the calls of a script until their lines have this length. They wait in memory until the script has
 ended."""
@@ -79,6 +80,7 @@ def host_of(context: Context) -> Host:
         receivers=context.subscriptions.receivers,
         check_room=context.executor.check_room,
         check_caller=partial(check_in_script, context),
+        true_words=context.renames.true_words if context.renames.is_used else None,
         ask_node=partial(_answer, context),
     )
 
@@ -105,7 +107,7 @@ def _allow(words: list[bytes]) -> _Allowed:
     """Look up a command. Raises ClientError if scripts may not run it."""
     command = find_with_subcommand(words)
     if command is None:
-        raise ClientError("Unknown Redis command called from script")
+        raise ClientError(_UNKNOWN)
     if not command.accepts(len(words)):
         raise ClientError("Wrong number of args calling Redis command from script")
     if command.lists_keys:
@@ -214,6 +216,12 @@ class ScriptRun(Caller):
             self._undo.run()
 
     def call(self, words: list[bytes], resp: int) -> bytes:
+        true_words = self._scripts.host.true_words
+        if true_words is not None:
+            translated = true_words(words)
+            if translated is None:
+                raise ClientError(_UNKNOWN)
+            words = translated
         allowed = _ALLOWED.get(words[0]) or _allow(words)
         if not allowed.words_min <= len(words) <= allowed.words_max:
             raise ClientError("Wrong number of args calling Redis command from script")

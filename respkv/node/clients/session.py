@@ -56,6 +56,7 @@ class Session(Client):
         "_joined_count",
         "_postponed",
         "_schedule",
+        "_table",
         "_unsent_bytes",
         "_window",
         "begin_by",
@@ -69,6 +70,8 @@ class Session(Client):
         super().__init__(client_id, address=address, local_address=local_address, now=dispatcher.context.turn.now)
         self._dispatcher = dispatcher
         self._schedule, self.reader = dispatcher.schedule, reader
+        self._table = TABLE if reader is None else dispatcher.context.renames.unchanged
+        """The commands whose names need no translation. Those of a transaction were translated when it queued them."""
         self._is_batch = False
         """Whether all pending commands have arrived together."""
         self._is_held = False
@@ -138,7 +141,7 @@ class Session(Client):
         """Begin commands until one has to wait, and return how many have begun."""
         dispatcher, schedule = self._dispatcher, self._schedule
         coordinator, in_flight_max = dispatcher.coordinator, 0 if self._is_held or self._postponed else self._window
-        out, pending, busy, table = self.out, self.pending, self.busy, TABLE
+        out, pending, busy, table = self.out, self.pending, self.busy, self._table
         may_be_plain = dispatcher.runs_plain and not schedule.is_starting
         long_bytes_max = schedule.long_bytes_max()
         in_memory = coordinator.load_queue.is_unneeded()
@@ -186,7 +189,7 @@ class Session(Client):
                 quick += 1
                 position += 1
                 continue
-            if not self._begin(command or find(words[0]), words, long_bytes_max=long_bytes_max):
+            if not self._begin(command, words, long_bytes_max=long_bytes_max):
                 break
             self.update_fast_path()
             position += 1
@@ -194,6 +197,10 @@ class Session(Client):
         if sets or gets or quick:
             self._end_run(command, sets, gets, quick)
         return position
+
+    def _look_up(self, words: list[bytes]) -> tuple[Command | None, list[bytes]]:
+        """Return a command that is renamed or written in mixed case, and the words with its true name."""
+        return (find(words[0]), words) if self.reader is None else self._dispatcher.context.renames.look_up(words)
 
     def _run_now(self, command: Command, words: list[bytes]) -> bool:
         """Begin a command on one key without the checks of the general path. Returns False if it needs them."""
@@ -341,6 +348,7 @@ class Session(Client):
         if self.closing:
             return True
         dispatcher, schedule = self._dispatcher, self._schedule
+        command, words = self._look_up(words) if command is None else (command, words)
         if command is None and words[0].upper() in CROSS_PROTOCOL_WORDS:
             dispatcher.context.statistics.protocol_errors_total += 1
             self._close("it sent POST or Host:, which is how web pages attack servers through a browser")
