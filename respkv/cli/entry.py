@@ -14,7 +14,7 @@ from typing import Final
 HELP_WORDS = frozenset({"--help", "-h"})
 EXIT_REFUSED = 1
 
-_BEFORE_PASSWORDS: Final = r"(?<=\0)(?:-a|--pass|--requirepass|--cluster-secret|--tls-key-file-pass)[\0= ]?"
+_BEFORE_PASSWORDS: Final = r"(?<=\0)(?:-a|--pass|--requirepass|--cluster-secret|--tls-(?:client-)?key-file-pass)[\0= ]?"
 _BEFORE_USER_PASSWORDS: Final = r"(?<=[\0 ])>"
 _BEFORE_LOGINS: Final = r"(?<=\0)(?:rediss?|unix)://(?=[^\0]*@)|[?&](?:ssl_)?password="
 _PASSWORDS: Final = re.compile(rf"({_BEFORE_PASSWORDS}|{_BEFORE_USER_PASSWORDS}|{_BEFORE_LOGINS})[^\0]+")

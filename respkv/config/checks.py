@@ -31,16 +31,24 @@ def combination_problems(settings: Settings, *, members: int | None = None) -> I
         )
     if settings.handoff_rate_min > settings.handoff_rate_max:
         yield f"handoff-rate-min {settings.handoff_rate_min} is above handoff-rate-max {settings.handoff_rate_max}"
-    if settings.tls_port or settings.tls_cluster:
-        if not settings.tls_cert_file or not settings.tls_key_file:
-            yield f"{'tls-port' if settings.tls_port else 'tls-cluster'} needs tls-cert-file and tls-key-file"
-        if (
-            not settings.tls_ca_cert_file
-            and not settings.tls_ca_cert_dir
-            and (settings.tls_cluster or settings.tls_auth_clients != "no")
-        ):
-            wanted_by = "tls-cluster yes" if settings.tls_cluster else f"tls-auth-clients {settings.tls_auth_clients}"
-            yield f"{wanted_by} needs tls-ca-cert-file or tls-ca-cert-dir"
+    yield from _tls_problems(settings)
+
+
+def _tls_problems(settings: Settings) -> Iterator[str]:
+    if settings.tls_protocols and {"tlsv1.2", "tlsv1.3"}.isdisjoint(map(str.lower, settings.tls_protocols)):
+        yield "tls-protocols must name TLSv1.2 or TLSv1.3, because older versions are never used"
+    if not settings.tls_port and not settings.encrypts_links:
+        return
+    for_links = "tls-cluster" if settings.tls_cluster else "tls-replication"
+    if not settings.tls_cert_file or not settings.tls_key_file:
+        yield f"{'tls-port' if settings.tls_port else for_links} needs tls-cert-file and tls-key-file"
+    if bool(settings.tls_client_cert_file) != bool(settings.tls_client_key_file):
+        yield "tls-client-cert-file and tls-client-key-file must be set together"
+    if not settings.tls_ca_cert_file and not settings.tls_ca_cert_dir:
+        if settings.encrypts_links:
+            yield f"{for_links} yes needs tls-ca-cert-file or tls-ca-cert-dir"
+        elif settings.tls_auth_clients != "no":
+            yield f"tls-auth-clients {settings.tls_auth_clients} needs tls-ca-cert-file or tls-ca-cert-dir"
 
 
 def quorum_problems(quorums: Quorums) -> list[str]:
@@ -70,6 +78,11 @@ def start_problems(settings: Settings) -> Iterator[str]:
     for one, other in combinations(ports, 2):
         if ports[one] == ports[other] != 0:
             yield f"{one} and {other} are both {ports[one]}"
+    if not settings.has_tcp_ports:
+        if settings.cluster_nodes or settings.cluster_port:
+            wanted_by = "cluster-nodes" if settings.cluster_nodes else "cluster-port"
+            yield f"{wanted_by} needs a port or a tls-port: with port 0 and a unixsocket the node opens no TCP port"
+        return
     for address in settings.bind:
         if not _can_be_looked_up(address):
             yield f"bind {address} is no IP address or host name"

@@ -140,6 +140,20 @@ class Memory(Integer):
         return [show_memory(value)]
 
 
+class Permissions(Directive[int]):
+    """The permissions of a file, in octal."""
+
+    def parse_word(self, text: str) -> int:
+        if not text or not set(text) <= set("01234567"):
+            raise InvalidArgumentError("argument couldn't be parsed as an octal number")
+        if int(text, 8) > 0o777:
+            raise InvalidArgumentError("argument must be between 0 and 777 inclusive")
+        return int(text, 8)
+
+    def show(self, value: int) -> str:
+        return f"{value:o}"
+
+
 @dataclass(eq=False)
 class Choice(Directive[str]):
     """One of a few words."""

@@ -15,6 +15,7 @@ from respkv.config.directive import (
     Integer,
     Memory,
     OutputBufferLimits,
+    Permissions,
     Quorum,
     RenamedCommands,
     Text,
@@ -52,6 +53,11 @@ def dbfilename_problem(text: str) -> str:
     return f"argument may have at most {FILE_NAME_BYTES_MAX} bytes" if is_long else ""
 
 
+def tls_protocol_problem(word: str) -> str:
+    is_known = word.lower() in {"tlsv1", "tlsv1.1", "tlsv1.2", "tlsv1.3"}
+    return "" if is_known else "argument(s) must be one of the following: TLSv1, TLSv1.1, TLSv1.2, TLSv1.3"
+
+
 POLICIES = ("lww", "siblings")
 REPLICAS_MAX = 16
 PREFIX_BYTES_MAX = 256
@@ -81,8 +87,15 @@ class Network:
     A node refuses to listen beyond the loopback interface without a cluster-secret.
     """
     port = Integer("6379", maximum=65535, at_start=True)
-    """The port for clients without TLS. 0: none if tls-port is set, and otherwise a free port, which the node writes to
-    its log."""
+    """The port for clients without TLS. 0: none if tls-port or unixsocket is set, and otherwise a free port, which
+    the node writes to its log."""
+    unixsocket = Text("", at_start=True)
+    """The path of a Unix socket for clients; a relative one is inside dir. Empty: none. With `port 0` and no tls-port
+    the node opens no TCP port at all, and cannot have other nodes."""
+    unixsocketperm = Permissions("0", at_start=True)
+    """The permissions of that socket, in octal, such as 770. Clients need the right to write. 0: the umask decides."""
+    unixsocketgroup = Text("", at_start=True)
+    """The group that owns that socket. Empty: the group of the process."""
     tcp_backlog = Integer("511", minimum=1, unit="connections", at_start=True)
     """How many connections may wait to be accepted. Raise it, together with net.core.somaxconn, if many clients connect
     at once."""
@@ -114,6 +127,12 @@ class Tls:
     tls_key_file_pass = Text("", sensitive=True, hidden=True)
     """The passphrase of the private key, if it has one. Write it into this file and not on the command line, which
     other users of the machine can see. CONFIG GET does not show it."""
+    tls_client_cert_file = Text("")
+    """The certificate that this node shows when it connects to other nodes. Empty: tls-cert-file."""
+    tls_client_key_file = Text("")
+    """The private key of that certificate."""
+    tls_client_key_file_pass = Text("", sensitive=True, hidden=True)
+    """The passphrase of that key, if it has one. CONFIG GET does not show it."""
     tls_ca_cert_file = Text("")
     """The certificates of the CAs that sign those of clients and nodes, in PEM format."""
     tls_ca_cert_dir = Text("")
@@ -125,6 +144,23 @@ class Tls:
     tls_cluster = YesNo("no", at_start=True)
     """Whether nodes talk to each other with TLS. Both sides show their certificate, whatever tls-auth-clients says. It
     must be the same on all nodes, so restart all of them together to change it."""
+    tls_replication = YesNo("no", at_start=True)
+    """`yes` has the effect of `tls-cluster yes`, because replicas get their data over the links between nodes."""
+    tls_protocols = Words("", check=tls_protocol_problem)
+    """The versions that clients and nodes may use: TLSv1.2, TLSv1.3 or both. Empty: both. TLSv1 and TLSv1.1 may be
+    named in addition, but are never used."""
+    tls_ciphers = Text("")
+    """The ciphers for TLS 1.2, in the syntax of `openssl ciphers`. Empty: those that Python enables."""
+    tls_ciphersuites = Text("")
+    """The cipher suites that are allowed for TLS 1.3, with colons between them. Python cannot turn one off, so a list
+    is refused if it lacks one that OpenSSL enables. docs/security.md shows how to configure OpenSSL."""
+    tls_prefer_server_ciphers = YesNo("no")
+    """Whether the node's order of ciphers decides, instead of the client's."""
+    tls_dh_params_file = Text("")
+    """Diffie-Hellman parameters in PEM format. Only the DHE ciphers of TLS 1.2 need them."""
+    tls_auto_reload_interval = Integer("0", unit="seconds")
+    """How often all these files are read again. 0: only by CONFIG SET. If they cannot be used, the node logs a warning
+    and keeps its certificates. Lower it if certificates are renewed shortly before they expire."""
 
 
 class ClientLimits:
@@ -420,6 +456,20 @@ class Persistence:
     it on the command line, for a single start."""
 
 
+class Process:
+    """The process."""
+
+    daemonize = YesNo("no", at_start=True)
+    """Whether the node goes into the background. The command returns when the node listens, or with the reason and the
+    exit code of a failed start. Set logfile too, or the log is discarded. A supervised node stays in the foreground."""
+    pidfile = Text("", at_start=True)
+    """A file that holds the process id while the node runs; a relative path is inside dir. Empty: none. If it cannot be
+    written, the node logs a warning."""
+    supervised = Choice("no", choices=("upstart", "systemd", "auto", "no"), at_start=True)
+    """The supervisor that is told when the node listens. `systemd` is for units with Type=notify, and `upstart` for
+    jobs with `expect stop`. `auto` chooses by the environment."""
+
+
 class Reports:
     """Log and observation."""
 
@@ -431,6 +481,8 @@ class Reports:
     """Whether to write to the system log as well."""
     syslog_ident = Text("respkv", at_start=True)
     """The name of this node in the system log."""
+    syslog_facility = Choice("user", choices=("user", *(f"local{number}" for number in range(8))), at_start=True)
+    """The facility of its lines in the system log."""
     slowlog_log_slower_than = Integer("10000", minimum=-1, maximum=INT64_MAX, unit="microseconds")
     """Commands that take longer than this are kept in SLOWLOG. Unlike in Redis, this includes the time spent waiting
     for other nodes. If many plain GETs and SETs are slow together, only the first few are kept. 0 keeps all other
@@ -459,8 +511,6 @@ class Compatibility:
 
     databases = Integer("1", minimum=1, maximum=1, at_start=True)
     """Always 1, as in Redis Cluster."""
-    daemonize = Choice("no", choices=("no",), at_start=True)
-    """Always no: a node runs in the foreground, under a supervisor of your choice."""
 
 
 class AllGroups(
@@ -476,6 +526,7 @@ class AllGroups(
     AntiEntropy,
     MemoryUse,
     Persistence,
+    Process,
     Reports,
     Compatibility,
 ):

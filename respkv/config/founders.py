@@ -75,6 +75,15 @@ def founder_problem(text: str) -> str:
     return ""
 
 
+def unix_address(path: str) -> str:
+    """Return the address of a client of the Unix socket, as Redis shows it. No client of TCP has port 0."""
+    return f"{path}:0"
+
+
+def is_unix_address(address: str) -> bool:
+    return address.endswith(":0")
+
+
 def is_loopback(address: str) -> bool:
     """Return whether only this machine can reach an address of `bind`."""
     bare = address.removeprefix("-")

@@ -86,6 +86,16 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
         return self.port or self.tls_port
 
     @property
+    def has_tcp_ports(self) -> bool:
+        """False if the node listens only on its Unix socket."""
+        return bool(self.client_port or not self.unixsocket)
+
+    @property
+    def encrypts_links(self) -> bool:
+        """Whether nodes talk to each other with TLS."""
+        return self.tls_cluster or self.tls_replication
+
+    @property
     def peer_port(self) -> int:
         """The port for other nodes. 0: the system chooses one."""
         return self.cluster_port or (self.client_port and self.client_port + CLUSTER_PORT_OFFSET)

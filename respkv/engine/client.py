@@ -7,6 +7,7 @@ from collections.abc import Callable
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from respkv.config.founders import is_unix_address
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import ReplyQueue
 from respkv.engine.read_contexts import CausalContexts
@@ -223,7 +224,8 @@ class Client(ReplyQueue):
 
     def is_allowed(self, choice: str) -> bool:
         """Return whether a directive that is `no`, `yes` or `local` allows something to this client."""
-        return choice == "yes" or (choice == "local" and self.address.startswith(_LOOPBACK))
+        is_local = self.address.startswith(_LOOPBACK) or is_unix_address(self.address)
+        return choice == "yes" or (choice == "local" and is_local)
 
     def set_user(self, user: User, *, authenticated: bool = True) -> None:
         """Run the next commands as this user. Without authentication, only commands that need no password."""
@@ -276,6 +278,7 @@ def _flags_of(client: Client) -> str:
         "b": client.unblock is not None,
         "x": client.transaction is not None,
         "c": client.closing,
+        "U": is_unix_address(client.address),
         "r": client.readonly,
         "t": client.tracking is not None,
         "B": client.tracking is not None and client.tracking.is_broadcast,

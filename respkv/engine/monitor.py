@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from respkv.config.founders import is_unix_address
 from respkv.config.quoting import in_quotes
 from respkv.engine.client import Client
 from respkv.engine.context import Context
@@ -17,9 +18,9 @@ WORD_BYTES_MAX: Final = 16 << 10
 def show(context: Context, client: Client, command: Command, words: list[bytes]) -> None:
     """Show a command of a client, unless only administrators may run it."""
     if "admin" not in command.flags:
-        show_line(
-            context, line_of(without_secrets(words), source=client.address.encode(), wall_ms=context.turn.wall_ms)
-        )
+        address = client.address
+        source = f"unix:{address.removesuffix(':0')}" if is_unix_address(address) else address
+        show_line(context, line_of(without_secrets(words), source=source.encode(), wall_ms=context.turn.wall_ms))
 
 
 def line_of(words: list[bytes], *, source: bytes, wall_ms: int) -> bytes:

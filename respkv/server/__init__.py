@@ -1,10 +1,12 @@
 """The process around a node: sockets, files, signals. This is the only package that waits.
 
 `main`          runs a node as a process.
+`supervision`   goes into the background, writes the pid file, and reports to systemd.
 `start`         reads the directory of a node and writes what `node.startup` decides.
 `reactor`       runs the turns of the node.
 `sockets`       watches all sockets, from one epoll object.
 `clients`       has the connections of clients, with their limits.
+`unix_socket`   listens on the Unix socket, and removes its file.
 `peers`         has the connections between nodes; `links` dials them, and `names` looks up their hosts.
 `tls`           reads certificates and encrypts connections; `tls_port` accepts them.
 `disk`          writes, syncs and reads what the node wants.

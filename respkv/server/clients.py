@@ -28,6 +28,9 @@ HOARDING_CHECKS: Final = 8
 
 def unacknowledged_bytes(connection: socket.socket) -> int:
     """Return how many sent bytes the other side has not acknowledged yet."""
+    if connection.family == socket.AF_UNIX:
+        # What was sent is in the queue of the other side. The call below would count the kernel's overhead for it.
+        return 0
     (size,) = struct.unpack("i", fcntl.ioctl(connection, termios.TIOCOUTQ, bytes(4)))
     return int(size)
 
@@ -242,9 +245,8 @@ class Clients:
         channel = ClientChannel(self, accepted, client_id=self._last_id)
         self.by_id[channel.client_id] = channel
         self.sockets.add(channel)
-        self.sockets.arrivals.append(
-            (turns.CLIENT_OPENED, channel.client_id, address, host_and_port(*accepted.getsockname()[:2]))
-        )
+        local_address = address if accepted.family == socket.AF_UNIX else host_and_port(*accepted.getsockname()[:2])
+        self.sockets.arrivals.append((turns.CLIENT_OPENED, channel.client_id, address, local_address))
 
     def close(self, channel: ClientChannel) -> None:
         if self.by_id.pop(channel.client_id, None) is not None:

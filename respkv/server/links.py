@@ -207,7 +207,7 @@ class _Target:
         """Do the handshakes of TLS and of the nodes, except for the proof. The connection is closed if that fails."""
         peers, node = self._peers, self._peers.sockets.node
         try:
-            if peers.sockets.settings.tls_cluster:
+            if peers.sockets.settings.encrypts_links:
                 connection = encrypted = TlsSocket(connection, peers.certificates.contexts.links, is_server=False)
                 while not encrypted.shake_hands():
                     await trio.lowlevel.wait_readable(encrypted)

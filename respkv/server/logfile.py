@@ -19,10 +19,20 @@ WINDOW_S = 10.0
 KINDS_MAX = 1000
 
 
+class SystemLog(logging.handlers.SysLogHandler):
+    """The system log. As with syslog(3), lines are dropped while no daemon listens."""
+
+    def mapPriority(self, levelName: str) -> str:  # noqa: N802, N803
+        return {"DEBUG": "debug", "INFO": "info", "WARNING": "notice"}.get(levelName, "warning")
+
+    def handleError(self, record: logging.LogRecord) -> None:  # noqa: N802
+        """The default prints a traceback for each line."""
+
+
 class LogFile:
     """Writes lines. After a few lines within ten seconds that differ only in digits, further ones are only counted."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, *, syslog_path: str = "/dev/log") -> None:
         """Raise ConfigurationError if the file cannot be opened."""
         self._settings = settings
         self._logger = logging.getLogger("respkv")
@@ -38,7 +48,7 @@ class LogFile:
         handler.setFormatter(logging.Formatter("%(message)s"))
         self._logger.addHandler(handler)
         if settings.syslog_enabled:
-            syslog = logging.handlers.SysLogHandler(address="/dev/log")
+            syslog = SystemLog(syslog_path, SystemLog.facility_names[settings.syslog_facility])
             syslog.ident = f"{settings.syslog_ident}[{os.getpid()}]: "
             self._logger.addHandler(syslog)
         self._window_started = time.monotonic()

@@ -16,6 +16,7 @@ import signal
 import socket
 import sys
 import traceback
+from collections.abc import Callable
 from pathlib import Path
 
 import trio
@@ -37,8 +38,10 @@ from respkv.server.peers import Peers
 from respkv.server.reactor import Reactor
 from respkv.server.sockets import Sockets
 from respkv.server.start import build
-from respkv.server.tls import Certificates
+from respkv.server.supervision import Supervision, daemonize, find_supervisor, pid_file
+from respkv.server.tls import Certificates, reload_certificates
 from respkv.server.tls_port import CLIENTS_PER_HANDSHAKE, TlsPort
+from respkv.server.unix_socket import unix_listeners
 from respkv.storage.directory import DataDirectory
 from respkv.storage.files import make_directory
 
@@ -60,30 +63,34 @@ def run_server(arguments: list[str]) -> int:
     """Run a node with the command-line arguments of redis-server, and return its exit code."""
     try:
         start = configure(arguments, read=read_files)
-        logfile = LogFile(start.settings)
+        settings = start.settings
+        parent_pipe = daemonize() if settings.daemonize and find_supervisor(settings) == "no" else None
+        logfile = LogFile(settings)
     except (ConfigurationError, OSError) as error:
         # There is no log file yet, because its name is one of the settings.
         sys.stderr.write(printable_lines(f"respkv: {error}\n"))
         return EXIT_REFUSED
     # Like redis-server, outlive the terminal.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    supervision = Supervision(settings, logfile.write, parent_pipe=parent_pipe)
     try:
-        while (code := _run(start, logfile)) == turns.START_AGAIN:
+        while (code := _run(start, logfile, supervision)) == turns.START_AGAIN:
             # Free the memory of the last node before the next one needs it.
             gc.unfreeze()
             gc.collect()
+        supervision.report_stopping()
         return code
     except (ConfigurationError, OSError) as error:
-        logfile.write("warning", f"cannot start: {error}")
+        supervision.report_failure(f"cannot start: {error}")
         return EXIT_REFUSED
     except DamageError as error:
-        logfile.write("warning", f"damaged data, not starting: {error}")
+        supervision.report_failure(f"damaged data, not starting: {error}")
         return EXIT_DAMAGE
     except StorageError as error:
-        logfile.write("warning", f"the disk failed, stopping without a retry: {error}")
+        supervision.report_failure(f"the disk failed, stopping without a retry: {error}")
         return EXIT_DISK
     except Exception:
-        logfile.write("warning", f"a bug, stopping: {traceback.format_exc()}")
+        supervision.report_failure(f"a bug, stopping: {traceback.format_exc()}")
         return EXIT_BUG
     finally:
         logfile.close()
@@ -149,7 +156,7 @@ def _share_one_heap() -> None:
         ctypes.CDLL(None).mallopt(_M_ARENA_MAX, 1)
 
 
-def _run(start: Start, logfile: LogFile) -> int:
+def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
     settings = start.settings
     secret = settings.cluster_secret.encode("utf-8", "surrogateescape") or NO_SECRET
     _share_one_heap()
@@ -158,33 +165,50 @@ def _run(start: Start, logfile: LogFile) -> int:
         settings.maxclients = clients_max
         logfile.write("warning", f"the limit on open files is low: maxclients is now {clients_max}")
     certificates = Certificates(settings)
-    client_listeners = _listen(settings, settings.port) if settings.port or not settings.tls_port else []
+    has_plain_port = settings.port or not (settings.tls_port or settings.unixsocket)
+    client_listeners = _listen(settings, settings.port) if has_plain_port else []
     tls_listeners = _listen(settings, settings.tls_port) if settings.tls_port else []
-    port = (client_listeners or tls_listeners)[0].getsockname()[1]
-    peer_listeners = _listen(settings, settings.peer_port)
-    me = settings.announced_address(port=port, cluster_port=peer_listeners[0].getsockname()[1])
+    peer_listeners = _listen(settings, settings.peer_port) if settings.has_tcp_ports else []
+    port = _port_of(client_listeners or tls_listeners)
+    me = settings.announced_address(port=port, cluster_port=_port_of(peer_listeners))
     directory = DataDirectory(_usable(Path(settings.dir)))
     startup_bytes = process_facts()["rss_bytes"]
-    try:
+    with contextlib.ExitStack() as stack:
+        stack.callback(directory.close)
+        client_listeners += stack.enter_context(unix_listeners(settings))
+        stack.enter_context(pid_file(settings, logfile.write))
+        supervision.report_loading()
         migrate(directory, settings, given=start.given, log=logfile.write)
         node, log, tables = build(start, logfile, directory, me)
         facts = node.context.facts
         facts.update(
             process_facts(), rss_startup_bytes=startup_bytes, certificates=certificates, clients_max=clients_max
         )
+        facts["supervisor"] = supervision.supervisor
         sockets = Sockets(node=node, settings=settings, on_event=logfile.write)
         disk = Disk(log=log, tables=tables, directory=directory.path, post=sockets.post)
         reactor = Reactor(sockets, Clients(sockets), Peers(sockets, secret=secret, certificates=certificates), disk)
         _open_ports(reactor, certificates, clients=client_listeners, tls_clients=tls_listeners, nodes=peer_listeners)
         take_over_collector()
-        tls = f" and with TLS on {settings.tls_port}" if settings.port and settings.tls_port else ""
-        where = f"clients on port {port}{tls}, nodes on {me.cluster_port}; data in {directory.path}"
+        where = f"{_describe_ports(settings, port=port, cluster_port=me.cluster_port)}; data in {directory.path}"
         logfile.write("notice", f"node {node.me[:8]} ({facts['code']} code) serves {where}")
-        _serve(reactor, Origin(source_host=settings.bind[0].removeprefix("-"), announced_host=me.host))
+        origin = Origin(source_host=settings.bind[0].removeprefix("-"), announced_host=me.host)
+        _serve(reactor, origin, on_ready=supervision.report_ready)
         logfile.write("notice", "stopped")
         return reactor.exit_code or EXIT_STOPPED
-    finally:
-        directory.close()
+
+
+def _port_of(listeners: list[socket.socket]) -> int:
+    return int(listeners[0].getsockname()[1]) if listeners else 0
+
+
+def _describe_ports(settings: Settings, *, port: int, cluster_port: int) -> str:
+    path = Path(settings.dir, settings.unixsocket)
+    if not settings.has_tcp_ports:
+        return f"clients only on {path}"
+    tls = f" and with TLS on {settings.tls_port}" if settings.port and settings.tls_port else ""
+    unix = f" and on {path}" if settings.unixsocket else ""
+    return f"clients on port {port}{tls}{unix}, nodes on {cluster_port}"
 
 
 def _open_ports(
@@ -202,17 +226,17 @@ def _open_ports(
     for listeners, accept in (
         (clients, accept_client),
         (tls_clients, client_port.accept),
-        (nodes, node_port.accept if sockets.settings.tls_cluster else accept_node),
+        (nodes, node_port.accept if sockets.settings.encrypts_links else accept_node),
     ):
         for listener in listeners:
             sockets.listen(listener, accept)
 
 
-def _serve(reactor: Reactor, origin: Origin) -> None:
+def _serve(reactor: Reactor, origin: Origin, *, on_ready: Callable[[], None]) -> None:
     """Run the node until it stops. If the disk fails, raise its first error: closing the files may cause others."""
     failures: list[BaseException] = []
     try:
-        trio.run(_shells, reactor, origin)
+        trio.run(_shells, reactor, origin, on_ready)
     except* StorageError as group:
         failures.append(_first_of(group))
     finally:
@@ -233,7 +257,7 @@ def _first_of(error: BaseException) -> BaseException:
     return error
 
 
-async def _shells(reactor: Reactor, origin: Origin) -> None:
+async def _shells(reactor: Reactor, origin: Origin, on_ready: Callable[[], None]) -> None:
     """Run all tasks of a node until the reactor stops or a task fails."""
     async with trio.open_nursery() as nursery:
         await nursery.start(reactor.disk.run)
@@ -241,6 +265,10 @@ async def _shells(reactor: Reactor, origin: Origin) -> None:
         nursery.start_soon(keep_links, reactor.peers, origin)
         nursery.start_soon(keep_house, reactor)
         nursery.start_soon(collect_garbage)
+        nursery.start_soon(
+            reload_certificates, reactor.peers.certificates, reactor.sockets.settings, reactor.sockets.on_event
+        )
+        on_ready()
         await reactor.run()
         nursery.cancel_scope.cancel()
 

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
-from respkv.config.founders import host_and_port
+from respkv.config.founders import host_and_port, unix_address
 from respkv.config.settings import Settings
 from respkv.node import turns
 from respkv.node.node import Node
@@ -60,6 +60,9 @@ class ListenerChannel(Channel):
                 self._sockets.modify(self, 0)
                 return
             accepted.setblocking(False)
+            if accepted.family == socket.AF_UNIX:
+                self._accept(accepted, unix_address(self._sockets.settings.unixsocket))
+                continue
             accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             keep_alive(accepted, self._sockets.settings.tcp_keepalive)
             self._accept(accepted, host_and_port(*address[:2]))

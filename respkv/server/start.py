@@ -16,7 +16,7 @@ import msgspec
 
 import respkv
 from respkv import compilation
-from respkv.cluster.state import NODE_FILE, VOTES_FILE
+from respkv.cluster.state import NODE_FILE, RING_FILE, VOTES_FILE
 from respkv.commands.legacy.fields import note_ignored
 from respkv.commands.server.configuration import DAMAGES_FILE
 from respkv.config.conf_file import Start
@@ -28,6 +28,7 @@ from respkv.ids import new_node_id
 from respkv.node.node import Node
 from respkv.node.restore import Restoration
 from respkv.node.startup import Startup
+from respkv.placement.ring import decode_ring
 from respkv.server.config_file import ConfigFile
 from respkv.server.logfile import LogFile
 from respkv.storage.directory import DataDirectory, Recovery
@@ -44,6 +45,8 @@ def build(
     """Return the node, its log and its tables."""
     settings = start.settings
     users, rng = read_users(start), random.SystemRandom()
+    if not settings.has_tcp_ports:
+        _refuse_other_members(directory)
     if NODE_FILE not in directory.small_files and (owner := directory.find_owner()):
         # Only the small file is lost. A new id would not fit to the data.
         directory.keep(NODE_FILE, owner.hex().encode())
@@ -95,6 +98,14 @@ def build(
     log = recovery.open_log()
     node.context.facts["damages"] = _remember_damages(directory, damages)
     return node, log, recovery.tables
+
+
+def _refuse_other_members(directory: DataDirectory) -> None:
+    saved = directory.small_files.get(RING_FILE)
+    if saved and len(decode_ring(saved).members) > 1:
+        raise ConfigurationError(
+            "this node belongs to a cluster, but with port 0 and a unixsocket it opens no TCP port: set a port"
+        )
 
 
 def _mention_redis_file(folder: Path, logfile: LogFile, me: MemberAddress, *, is_tls: bool) -> None:

@@ -9,7 +9,10 @@ from __future__ import annotations
 import contextlib
 import socket
 import ssl
+from collections.abc import Callable
 from typing import Any, NamedTuple
+
+import trio
 
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
@@ -21,6 +24,7 @@ HANDSHAKE_READ_BYTES = 1 << 14
 UNSENT_ANSWERS_BYTES_MAX = 1 << 16
 """OpenSSL queues an answer to each change of keys. Above this limit the connection is closed, or such changes could
 fill the memory."""
+RELOAD_CHECK_S = 1.0
 VERIFY_MODES = {"yes": ssl.CERT_REQUIRED, "optional": ssl.CERT_OPTIONAL, "no": ssl.CERT_NONE}
 
 
@@ -54,23 +58,30 @@ class Certificates:
         )
 
 
+async def reload_certificates(certificates: Certificates, settings: Settings, log: Callable[[str, str], None]) -> None:
+    """Read the files again every `tls-auto-reload-interval`, which CONFIG SET may change."""
+    read_at = trio.current_time()
+    while True:
+        await trio.sleep(RELOAD_CHECK_S)
+        if 0 < settings.tls_auto_reload_interval <= trio.current_time() - read_at:
+            read_at = trio.current_time()
+            try:
+                certificates.contexts = certificates.read(settings)
+            except ConfigurationError as error:
+                log("warning", f"keeping the certificates in force: {error}")
+
+
 def _context(settings: Settings, protocol: int, verify_mode: ssl.VerifyMode) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     # Like Redis, nodes accept every certificate of the CA, because addresses change. They also prove that they know
     # cluster-secret.
     context.check_hostname = False
     context.verify_mode = verify_mode
-    if not settings.tls_port and not settings.tls_cluster:
+    if not settings.tls_port and not settings.encrypts_links:
         return context
-    # Without a password OpenSSL would ask for it on the terminal, and wait.
-    password = settings.tls_key_file_pass.encode("utf-8", "surrogateescape")
-    try:
-        context.load_cert_chain(settings.tls_cert_file, settings.tls_key_file, password)
-    except (OSError, ValueError) as error:
-        raise ConfigurationError(
-            f"cannot use tls-cert-file {settings.tls_cert_file} with tls-key-file {settings.tls_key_file}: "
-            f"{reason_of(error)}"
-        ) from None
+    _choose_protocols(context, settings)
+    _choose_ciphers(context, settings)
+    _load_certificate(context, settings)
     file, folder = settings.tls_ca_cert_file, settings.tls_ca_cert_dir
     if file or folder:
         try:
@@ -81,6 +92,53 @@ def _context(settings: Settings, protocol: int, verify_mode: ssl.VerifyMode) -> 
                 f"{reason_of(error)}"
             ) from None
     return context
+
+
+def _choose_protocols(context: ssl.SSLContext, settings: Settings) -> None:
+    """Python's contexts begin with TLS 1.2 and 1.3."""
+    allowed = {name.lower() for name in settings.tls_protocols}
+    if allowed and "tlsv1.2" not in allowed:
+        context.minimum_version = ssl.TLSVersion.TLSv1_3
+    if allowed and "tlsv1.3" not in allowed:
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+
+
+def _choose_ciphers(context: ssl.SSLContext, settings: Settings) -> None:
+    if not settings.tls_prefer_server_ciphers:
+        context.options &= ~ssl.OP_CIPHER_SERVER_PREFERENCE
+    if settings.tls_ciphers:
+        try:
+            context.set_ciphers(settings.tls_ciphers)
+        except (ssl.SSLError, ValueError):
+            raise ConfigurationError(f"tls-ciphers {settings.tls_ciphers} selects no cipher of TLS 1.2") from None
+    if settings.tls_ciphersuites and context.maximum_version != ssl.TLSVersion.TLSv1_2:
+        allowed = {name.strip() for name in settings.tls_ciphersuites.split(":")}
+        enabled = [cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] == "TLSv1.3"]
+        if unwanted := [name for name in enabled if name not in allowed]:
+            raise ConfigurationError(
+                f"tls-ciphersuites cannot be enforced, because Python cannot turn off {' and '.join(unwanted)}: "
+                "set Ciphersuites in the file that OPENSSL_CONF names, as docs/security.md shows"
+            )
+    if settings.tls_dh_params_file:
+        try:
+            context.load_dh_params(settings.tls_dh_params_file)
+        except OSError as error:
+            raise ConfigurationError(
+                f"cannot use tls-dh-params-file {settings.tls_dh_params_file}: {reason_of(error)}"
+            ) from None
+
+
+def _load_certificate(context: ssl.SSLContext, settings: Settings) -> None:
+    is_for_links = context.protocol == ssl.PROTOCOL_TLS_CLIENT and settings.tls_client_cert_file
+    prefix = "tls-client" if is_for_links else "tls"
+    file, key, password = (settings.show(f"{prefix}-{name}") for name in ("cert-file", "key-file", "key-file-pass"))
+    try:
+        # Without a password OpenSSL would ask for it on the terminal, and wait.
+        context.load_cert_chain(file, key, password.encode("utf-8", "surrogateescape"))
+    except (OSError, ValueError) as error:
+        raise ConfigurationError(
+            f"cannot use {prefix}-cert-file {file} with {prefix}-key-file {key}: {reason_of(error)}"
+        ) from None
 
 
 def reason_of(error: Exception) -> str:

@@ -31,6 +31,8 @@ SPECIAL = {
         st.builds("{}:{}".format, st.sampled_from(["10.0.0.1", "node-1.example", "[::1]"]), st.integers(1, 55535)),
         max_size=4,
     ).map(" ".join),
+    "unixsocketperm": st.integers(0, 0o777).map("{:o}".format),
+    "tls-protocols": st.sampled_from(["", "TLSv1.2", "tlsv1.3", "TLSv1.1 TLSv1.2 TLSv1.3"]),
     "notify-keyspace-events": st.text("AKEg$lshzxetdmn", max_size=8),
     "conflict-resolution-prefix": st.lists(
         st.builds("{} {}".format, st.sampled_from(["cart:", "a=b", "\u00e9"]), st.sampled_from(["lww", "siblings"])),

@@ -88,7 +88,7 @@ def _server(context: Context) -> Fields:
         "monotonic_clock": "POSIX clock_gettime",
         "multiplexing_api": "epoll",
         "process_id": facts.get("process_id", 0),
-        "process_supervised": "no",
+        "process_supervised": facts.get("supervisor", "no"),
         "run_id": _run_id(context),
         "tcp_port": facts.get("tcp_port", context.settings.client_port),
         "server_time_usec": turn.wall_ms * 1000,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ipaddress
 from typing import Final
 
+from respkv.config.founders import is_unix_address
 from respkv.node.clients.dispatch import DISMISSED, Dispatcher
 from respkv.node.clients.session import Session
 from respkv.node.turns import Departures
@@ -205,7 +206,9 @@ def _is_between_requests(session: Session) -> bool:
 
 
 def _is_local(address: str) -> bool:
-    """Return whether the HOST:PORT of a client is on this machine."""
+    """Return whether the address of a client is on this machine."""
+    if is_unix_address(address):
+        return True
     host = address.rpartition(":")[0].strip("[]")
     try:
         return ipaddress.ip_address(host.partition("%")[0]).is_loopback
