@@ -100,11 +100,17 @@ def explained(address: Address) -> Iterator[None]:
     except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
         raise UnreachableError(f"no answer from {address}: {error}") from None
     except redis.ResponseError as error:
-        raise UnreachableError(f"{address} answered: {error}") from None
+        raise UnreachableError(f"{address} answered: {refusal_of(error)}") from None
     except msgspec.DecodeError as error:
         raise UnreachableError(
             f"{address} sent a reply of another form ({error}): is it respkv, and of this version?"
         ) from None
+
+
+def refusal_of(error: Exception) -> str:
+    """Return the text of a server's error, with the likely cause if it lacks the command."""
+    unknown, found, _ = str(error).partition(", with args beginning with")
+    return f"{unknown}. This tool needs it; see whether rename-command has taken it away" if found else str(error)
 
 
 def report_of(client: Any, form: type[T], *words: str | bytes) -> T:

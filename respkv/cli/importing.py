@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final
 import redis
 import typer
 
-from respkv.cli.connection import LOOPBACK, Address, UnreachableError, connect, pairs_of
+from respkv.cli.connection import LOOPBACK, Address, UnreachableError, connect, pairs_of, refusal_of
 from respkv.cli.output import RefusedError, progress_bar
 from respkv.cli.redis_masters import Masters
 from respkv.cli.redis_node import RedisNode, is_unknown
@@ -148,13 +148,14 @@ def _libraries_of(nodes: list[RedisNode], tally: Tally) -> list[bytes]:
         (libraries,) = node.ask([b"FUNCTION", b"LIST", b"WITHCODE"])
         if not isinstance(libraries, Exception):
             sources |= {dict(zip(each[::2], each[1::2], strict=True))[b"library_code"]: None for each in libraries}
-        elif not is_unknown(libraries) and not _has_no_libraries(node):
+        elif _libraries_count(node) not in ({"0", None} if is_unknown(libraries) else {"0"}):
             advice = "The user needs +function|list; --match '*' copies only the keys"
-            tally.fail(b"function libraries", f"the source answered: {libraries}. {advice}")
+            tally.fail(b"function libraries", f"the source answered: {refusal_of(libraries)}. {advice}")
             break
     return list(sources)
 
 
-def _has_no_libraries(node: RedisNode) -> bool:
+def _libraries_count(node: RedisNode) -> str | None:
+    """Return what INFO says, or None. A server that has libraries lacks FUNCTION only if it was renamed."""
     (info,) = node.ask([b"INFO", b"memory"])
-    return isinstance(info, bytes) and pairs_of(info).get("number_of_libraries") == "0"
+    return pairs_of(info).get("number_of_libraries") if isinstance(info, bytes) else None

@@ -6,9 +6,11 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from respkv.cli.redis_node import Command, RedisNode, batched
+from respkv.cli.connection import refusal_of
+from respkv.cli.redis_node import Command, RedisNode, batched, is_unknown
 from respkv.cli.redis_source import PIECE_BYTES, Item, Large, LeftOutError
 from respkv.cli.tally import Tally
+from respkv.config.settings import Settings
 from respkv.datatypes.rdb.files import dumped_library
 from respkv.datatypes.rdb.values import why_incomplete, why_refused
 from respkv.errors import MalformedDumpError
@@ -22,6 +24,12 @@ WRITES: Final = {LIST: b"RPUSH", SET: b"SADD", HASH: b"HSET", SORTED_SET: b"ZADD
 _LIBRARY_NAME: Final = re.compile(rb"#!.*?\bname=(\S+)")
 
 
+def _payload_bytes_max(cluster: RedisNode) -> int:
+    """Return `proto-max-bulk-len`, or its default if CONFIG is renamed, as it often is."""
+    question = (b"CONFIG", b"GET", b"proto-max-bulk-len")
+    return Settings().proto_max_bulk_len if is_unknown(*cluster.ask(question)) else int(cluster.demand(*question)[1])
+
+
 class Writer:
     """Writes into a cluster, and notes what it has refused."""
 
@@ -29,7 +37,7 @@ class Writer:
         self._cluster = cluster
         self._tally = tally
         self._is_expiry_absolute = is_expiry_absolute
-        self._payload_bytes_max = int(cluster.demand(b"CONFIG", b"GET", b"proto-max-bulk-len")[1])
+        self._payload_bytes_max = _payload_bytes_max(cluster)
 
     def write(self, items: Iterable[Item | Large]) -> None:
         """Write a batch of keys. All but large collections take one round trip together."""
@@ -51,7 +59,7 @@ class Writer:
             elif str(reply) == MalformedDumpError.text:
                 self._tally.fail(item.key, why_refused(item.payload))
             else:
-                self._tally.fail(item.key, f"the cluster answered: {reply}")
+                self._tally.fail(item.key, f"the cluster answered: {refusal_of(reply)}")
 
     def write_library(self, source: bytes) -> bool:
         """Load a library of functions, and return whether the cluster has accepted it."""
@@ -59,7 +67,8 @@ class Writer:
         if isinstance(reply, Exception):
             name = _LIBRARY_NAME.match(source)
             self._tally.fail(
-                b"the function library " + (name[1] if name else b"without a name"), f"the cluster answered: {reply}"
+                b"the function library " + (name[1] if name else b"without a name"),
+                f"the cluster answered: {refusal_of(reply)}",
             )
         return not isinstance(reply, Exception)
 
@@ -87,4 +96,4 @@ class Writer:
     def _need(self, command: Command) -> None:
         (reply,) = self._cluster.ask(command)
         if isinstance(reply, Exception):
-            raise LeftOutError(f"the cluster answered: {reply}")
+            raise LeftOutError(f"the cluster answered: {refusal_of(reply)}")

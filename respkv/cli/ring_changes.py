@@ -16,7 +16,7 @@ import typer
 from rich.console import RenderableType
 from rich.text import Text
 
-from respkv.cli.connection import LOOPBACK, Address, connect, explained, report_of
+from respkv.cli.connection import LOOPBACK, Address, connect, explained, refusal_of, report_of
 from respkv.cli.output import EXIT_OK, RefusedError, new_table, own_command, print_parts, say, warning
 from respkv.cli.status import progress
 from respkv.cli.units import show_bytes, show_share
@@ -55,7 +55,7 @@ def run_change(
                 raise RefusedError("nothing was changed")
             client.execute_command("RESPKV", *proposal.command)
         except redis.ResponseError as error:
-            raise RefusedError(error) from None
+            raise RefusedError(refusal_of(error)) from None
     host = "" if address.host == LOOPBACK else f" -h {address.host}"
     say(proposal.done.format(status=f"{own_command()} status{host} -p {address.port}"))
     return EXIT_OK
