@@ -144,7 +144,7 @@ def test_a_daemon_listens_when_the_command_returns(folder: Path) -> None:
             info = wire.ask("INFO", "server").decode().split()
         assert {f"process_id:{pid}", "tcp_port:0", "process_supervised:no"} <= set(info)
         wait_until("the node takes writes", lambda: answers(path))
-        descriptors = {str(each.readlink()) for each in Path(f"/proc/{pid}/fd").iterdir() if each.name in "012"}
+        descriptors = {str(Path(f"/proc/{pid}/fd/{number}").readlink()) for number in range(3)}
         assert descriptors == {os.devnull}
 
         second = run(folder, *arguments, "--logfile", "respkv.log")

@@ -221,6 +221,36 @@ def test_certificates_are_read_again(secure: Cluster, authority: Authority) -> N
     assert "passphrase" not in f"{shown}{refusal}{node.log()}".replace("tls-key-file-pass", "")
 
 
+def test_restrictions_and_renewals_reach_new_connections(tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "ca")
+    for name in ("node", "link"):
+        authority.issue(name)
+    files = {"cert": "node.crt", "key": "node.key", "ca-cert": "ca.crt", "client-cert": "link.crt"}
+    directives = [f"--tls-{name}-file {authority.path(file)}" for name, file in files.items()]
+    directives += ["--tls-client-key-file", authority.path("link.key"), "--tls-replication", "yes"]
+    context = authority.context("link")
+
+    def seen(port: int) -> tuple[str, str]:
+        with secure_wire(port, context) as wire:
+            return wire.socket.version(), wire.socket.getpeercert()["serialNumber"]
+
+    with running_cluster(tmp_path, count=2, directives=directives, start=False) as cluster:
+        node = cluster[0]
+        node.arguments += ["--tls-port", str(*free_ports(1))]
+        cluster.start()
+        ports = tls_port(node), node.cluster_port
+        version, serial = seen(ports[0])
+        assert version == "TLSv1.3"
+        assert is_error(node.ask("CONFIG", "SET", "tls-ciphersuites", "TLS_AES_256_GCM_SHA384"), "ERR CONFIG SET")
+        assert node.ask("CONFIG", "SET", "tls-protocols", "TLSv1.2", "tls-auto-reload-interval", 1) == b"OK"
+        assert {seen(port) for port in ports} == {("TLSv1.2", serial)}
+        Path(authority.path("node.crt")).unlink()
+        wait_until("the missing file is logged", lambda: "keeping the certificates in force" in node.log())
+        assert seen(ports[0]) == ("TLSv1.2", serial)
+        authority.issue("node")
+        wait_until("the new certificate is used", lambda: seen(ports[0])[1] != serial)
+
+
 @pytest.mark.slow
 def test_silent_connections_keep_nobody_out(secure: Cluster, authority: Authority) -> None:
     node, context = secure[1], authority.context("client")

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import contextlib
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -53,3 +54,24 @@ def test_any_text_is_one_line_without_control_characters(tmp_path: Path, text: s
     with opened(tmp_path / "log") as logfile:
         logfile.write("warning", text)
     assert (tmp_path / "log").read_bytes().decode().partition(" # ")[2] == written + "\n"
+
+
+def test_the_system_log_gets_facility_and_priority_and_may_be_missing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)  # The path of a socket has to be short.
+    settings = Settings()
+    settings.update({"syslog-enabled": "yes", "syslog-ident": "cache", "syslog-facility": "local3"})
+    with (
+        contextlib.closing(LogFile(settings, syslog_path="syslog")) as logfile,
+        socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon,
+    ):
+        logfile.write("warning", "nobody listens")
+        daemon.bind("syslog")
+        daemon.setblocking(False)
+        for level, priority in (("notice", 19 * 8 + 5), ("warning", 19 * 8 + 4)):
+            logfile.write(level, "a line")
+            line = daemon.recv(4096)
+            assert line.startswith(b"<%d>cache[" % priority)
+            assert line.endswith(b"a line\0")
+    assert capsys.readouterr().err == ""
