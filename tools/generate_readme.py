@@ -5,9 +5,11 @@ A table stands between the lines `<!-- generated: NAME -->` and `<!-- end of NAM
 
 from __future__ import annotations
 
+import inspect
 import re
 import sys
-from collections.abc import Callable
+import textwrap
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -15,7 +17,7 @@ sys.path.insert(0, str(ROOT))
 
 import respkv.commands.registry  # noqa: E402, F401 - fills the table
 from respkv.cli.console.exposition import exposition  # noqa: E402
-from respkv.config import legacy  # noqa: E402
+from respkv.config import legacy, redis_directives  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
 from respkv.engine.table import COMMANDS  # noqa: E402
 from tools.generate_conf import documentation, range_of, title_of  # noqa: E402
@@ -74,6 +76,37 @@ def earlier_directives_table() -> str:
     return _table("directive | successor", [*rows, f"{', '.join(f'`{name}`' for name in legacy.IGNORED)} | no effect"])
 
 
+def working_directives_of_redis() -> str:
+    """Return a paragraph with the directives of Redis that work."""
+    return textwrap.fill(_names(sorted(redis_directives.WORKING)) + ".", 120, break_on_hyphens=False)
+
+
+def directives_without_meaning_table() -> str:
+    """Return the directives of Redis that are accepted and change nothing, grouped by the reason."""
+    rows = [f"`{name}` | {reason}" for name, reason in redis_directives.WITHOUT_EFFECT.items()]
+    for group in redis_directives.GROUPS_WITHOUT_MEANING:
+        names = _names(each.name for each in redis_directives.declared_in(group))
+        rows.append(f"{names} | {' '.join((inspect.getdoc(group) or '').split()).removesuffix('.')}")
+    return _table("directives | why they change nothing", rows)
+
+
+def refused_directives_table() -> str:
+    """Return the directives of Redis that are refused, with the values that are accepted all the same."""
+    by_check: dict[redis_directives.Only, list[str]] = {}
+    for directive in redis_directives.declared_in(redis_directives.Restricted):
+        assert isinstance(directive.check, redis_directives.Only)
+        by_check.setdefault(directive.check, []).append(directive.name)
+    rows = [f"`{name}` | never | {reason}" for name, reason in redis_directives.REFUSED.items()]
+    for only, names in by_check.items():
+        values = ", ".join(value or '""' for value in only.values)
+        rows.append(f"{_names(names)} | {values} | {only.reason}")
+    return _table("directives | accepted | why, and what to use instead", rows)
+
+
+def _names(names: Iterable[str]) -> str:
+    return ", ".join(f"`{name}`" for name in names)
+
+
 def metrics_table() -> str:
     """Return the metrics for Prometheus, with their types and help texts."""
     families = re.findall(r"^# HELP (\w+) (.*)\.\n# TYPE \w+ (\w+)$", exposition([], {}).decode(), re.MULTILINE)
@@ -104,6 +137,9 @@ TABLES: dict[str, Callable[[], str]] = {
     "directives of the cluster": cluster_directives_table,
     "directives of a node": node_directives_tables,
     "directives of earlier releases": earlier_directives_table,
+    "working directives of Redis": working_directives_of_redis,
+    "directives without meaning": directives_without_meaning_table,
+    "refused directives": refused_directives_table,
     "metrics": metrics_table,
 }
 

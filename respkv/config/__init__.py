@@ -2,6 +2,7 @@
 
 `directive` has the kinds of directives. `directives` declares and documents them all.
 `legacy` has those of earlier releases. `command_names` lists the commands that a configuration may name.
+`redis_directives` says of each directive of Redis whether it works, has no meaning here, or is refused.
 `settings` holds their values on a node, `changes` is CONFIG SET, and `checks` finds impossible combinations.
 `quorums` is the arithmetic of N, R and W.
 `shared_config` is the versioned config that all nodes share. `founders` reads the addresses in `cluster-nodes`.

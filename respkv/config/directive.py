@@ -80,6 +80,10 @@ class Directive(Generic[T]):
             raise InvalidArgumentError(reason)
         return value
 
+    def parse_line(self, arguments: list[str], *, current: T) -> T:
+        """Like `parse`, for a line of a file or an option."""
+        return self.parse(arguments, current=current)
+
     def parse_word(self, text: str) -> T:
         raise NotImplementedError
 
@@ -213,6 +217,12 @@ class Words(Directive[tuple[str, ...]]):
     maximum: int = 1000
     item_words: int = 1
     """How many words make an item."""
+    adds_up: bool = False
+    """A line adds its words to those of earlier lines, unless it has none. CONFIG SET replaces them."""
+
+    def parse_line(self, arguments: list[str], *, current: tuple[str, ...]) -> tuple[str, ...]:
+        earlier = current if self.adds_up and any(arguments) else ()
+        return self.parse([*earlier, *arguments], current=current)
 
     def parse(self, arguments: list[str], *, current: tuple[str, ...]) -> tuple[str, ...]:
         del current

@@ -5,7 +5,9 @@ The string below each directive is its documentation: `tools/generate_conf.py` c
 
 from __future__ import annotations
 
-from respkv.config import legacy
+import re
+
+from respkv.config import legacy, redis_directives
 from respkv.config.directive import (
     INT64_MAX,
     AnyDirective,
@@ -56,6 +58,16 @@ def dbfilename_problem(text: str) -> str:
 def tls_protocol_problem(word: str) -> str:
     is_known = word.lower() in {"tlsv1", "tlsv1.1", "tlsv1.2", "tlsv1.3"}
     return "" if is_known else "argument(s) must be one of the following: TLSv1, TLSv1.1, TLSv1.2, TLSv1.3"
+
+
+def save_point_problem(item: str) -> str:
+    return "" if re.fullmatch("[1-9][0-9]{0,17} [0-9]{1,18}", item) else "Invalid save parameters"
+
+
+def percentile_problem(word: str) -> str:
+    if re.fullmatch(r"[0-9]{1,3}(\.[0-9]{1,12})?", word) and float(word) <= 100:
+        return ""
+    return "latency-tracking-info-percentiles parameters should sit between [0.0,100.0]"
 
 
 POLICIES = ("lww", "siblings")
@@ -439,14 +451,14 @@ class Persistence:
     dbfilename = Text("dump.rdb", at_start=True, protected=True, check=dbfilename_problem)
     """The name of the file in dir into which SAVE and BGSAVE write the keys of the whole cluster. A start does not load
     it; `respkv restore` does."""
-    appendonly = Choice("yes", choices=("yes",))
-    """Always yes: every write is in the log before it is acknowledged."""
+    appendonly = YesNo("yes")
+    """No effect: every write is in the log before it is acknowledged, also with `no`."""
     appendfsync = Choice("everysec", choices=("everysec", "always", "no"))
     """When the log is synced to disk. `always`: before writes are acknowledged; they survive a power failure.
     `everysec`: every second; acknowledged writes survive a killed process, but a power failure may lose the last
     second. `no`: when the system decides."""
-    save = Choice("", choices=("",))
-    """Always empty: there are no snapshots. The log and the tables hold everything."""
+    save = Words("", item_words=2, adds_up=True, check=save_point_problem)
+    """No effect: no snapshots are scheduled, because the log and the tables hold everything."""
     min_free_disk = Memory("256mb")
     """Writes are refused when the disk has less free space than this, so that the node can still close its files in
     order. Space that RocksDB needs to rewrite its tables (as much as they take, at most 1600mb) and for the contents of
@@ -483,14 +495,23 @@ class Reports:
     """The name of this node in the system log."""
     syslog_facility = Choice("user", choices=("user", *(f"local{number}" for number in range(8))), at_start=True)
     """The facility of its lines in the system log."""
-    slowlog_log_slower_than = Integer("10000", minimum=-1, maximum=INT64_MAX, unit="microseconds")
+    hide_user_data_from_log = YesNo("no")
+    """Whether the log leaves out the names of keys, and the messages of internal errors, which may quote values. What
+    scripts write with redis.log is logged in any case."""
+    slowlog_log_slower_than = Integer(
+        "10000", alias="commandlog-execution-slower-than", minimum=-1, maximum=INT64_MAX, unit="microseconds"
+    )
     """Commands that take longer than this are kept in SLOWLOG. Unlike in Redis, this includes the time spent waiting
     for other nodes. If many plain GETs and SETs are slow together, only the first few are kept. 0 keeps all other
     commands; -1 keeps none. Lower it to see more."""
-    slowlog_max_len = Integer("128", maximum=1_000_000, unit="entries")
+    slowlog_max_len = Integer("128", alias="commandlog-slow-execution-max-len", maximum=1_000_000, unit="entries")
     """How many entries SLOWLOG keeps. Raise it if entries disappear before anybody reads them."""
     latency_monitor_threshold = Integer("0", maximum=INT64_MAX, unit="milliseconds")
     """Events that take at least this long are kept for LATENCY. 0 keeps none. Raise it to keep only the worst."""
+    latency_tracking = YesNo("yes")
+    """Whether INFO latencystats and LATENCY HISTOGRAM show the latencies of commands. They are measured in any case."""
+    latency_tracking_info_percentiles = Words("50 99 99.9", maximum=100, check=percentile_problem)
+    """The percentiles that INFO latencystats shows."""
     notify_keyspace_events = EventClasses("", is_shared=True)
     """The events of keys that are published to subscribers: K (as __keyspace@0__:KEY) or E (as __keyevent@0__:EVENT) or
     both, and the classes of events: g (del, expire, rename and the like), $ (strings), l (lists), s (sets), h (hashes),
@@ -543,8 +564,11 @@ BY_NAME: dict[str, AnyDirective] = {each.name: each for each in DIRECTIVES} | {
 }
 """Each directive under its name and under its alias."""
 
-ACCEPTED = BY_NAME | legacy.BY_NAME
-"""Each directive that a node accepts, also those of earlier releases, by name and alias."""
+ACCEPTED = BY_NAME | legacy.BY_NAME | redis_directives.BY_NAME
+"""Each directive that a node accepts, also those of earlier releases and of Redis, by name and alias."""
+
+STORED: tuple[AnyDirective, ...] = (*DIRECTIVES, *legacy.IGNORED.values(), *redis_directives.DECLARED)
+"""The directives that have a value of their own in `Settings`."""
 
 SHARED: tuple[AnyDirective, ...] = tuple(each for each in DIRECTIVES if each.is_shared)
 """The directives that have the same value on all nodes."""

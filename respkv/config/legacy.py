@@ -24,7 +24,6 @@ class Ignored:
     client_in_flight_max = Integer("256", minimum=1, maximum=1_000_000)
     commit_log_segment_size = Memory("64mb", minimum=1024**2, maximum=16 * 1024**3)
     coordinator_in_flight_max = Integer("100000", minimum=100, maximum=100_000_000)
-    enable_protected_configs = Choice("no", choices=("no", "yes", "local"), at_start=True)
     gossip_fanout = Integer("3", minimum=1, maximum=100)
     handoff_latency_target = Integer("20", minimum=1, maximum=60_000)
     loop_lag_threshold = Integer("50", minimum=1, maximum=60_000)

@@ -11,13 +11,13 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from respkv.config.directive import AnyDirective
-from respkv.config.directives import ACCEPTED, DIRECTIVES, AllGroups, lookup
+from respkv.config.directives import ACCEPTED, STORED, AllGroups, lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, is_loopback, is_wildcard, parse_founder
-from respkv.config.legacy import IGNORED, SupersededValues
+from respkv.config.legacy import SupersededValues
 from respkv.errors import ConfigurationError
 
 _GLOB_CHARACTERS = frozenset(b"*?[")
-_DEFAULTS = {each.attribute: each.parse([each.default], current=None) for each in (*DIRECTIVES, *IGNORED.values())}
+_DEFAULTS = {each.attribute: each.parse([each.default], current=None) for each in STORED}
 
 
 class Settings(SupersededValues, AllGroups):  # The groups tell the type checker which attributes there are.
@@ -43,8 +43,12 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
         return getattr(self, directive.attribute)
 
     def assign(self, directive: AnyDirective, arguments: list[str]) -> None:
-        """Set one directive from the arguments of a line. Raises `InvalidArgumentError`."""
+        """Set one directive from its arguments. Raises `InvalidArgumentError`."""
         setattr(self, directive.attribute, directive.parse(arguments, current=self.value(directive)))
+
+    def assign_line(self, directive: AnyDirective, arguments: list[str]) -> None:
+        """Like `assign`, for a line of a file or an option."""
+        setattr(self, directive.attribute, directive.parse_line(arguments, current=self.value(directive)))
 
     def update(self, changed: Mapping[str, str]) -> None:
         """Carry out changes that were checked: names of directives, and what CONFIG GET prints."""

@@ -63,7 +63,8 @@ def is_sendable(turn: Turn, peer: NodeId, key: bytes, record: bytes) -> bool:
     """
     size, size_max = len(key) + len(record), turn.record_bytes_max
     if size > size_max:
-        text = f"cannot send {key[:100]!r} to {peer[:8]}: it has {size} bytes, and the limit is {size_max}"
+        shown = "a key" if turn.hides_user_data else repr(key[:100])
+        text = f"cannot send {shown} to {peer[:8]}: it has {size} bytes, and the limit is {size_max}"
         turn.events.append(("warning", f"{text}: resolve its siblings, or write it again"))
     return size <= size_max
 

@@ -22,6 +22,7 @@ class Turn:
         "events",
         "frame_bytes_max",
         "held",
+        "hides_user_data",
         "late_s",
         "log",
         "long_bytes_max",
@@ -57,6 +58,8 @@ class Turn:
         it."""
         self.events: list[tuple[str, str]] = []
         """(level, text) for the log file."""
+        self.hides_user_data = False
+        """`hide-user-data-from-log`: events must not quote keys or values."""
         self.sequence = 0
         self.sync_each_turn = False
         """`appendfsync always`: nothing of a turn is acknowledged before its log is durable."""
@@ -98,6 +101,7 @@ class Turn:
 
     def apply_settings(self, settings: Settings) -> None:
         self.sync_each_turn = settings.appendfsync == "always"
+        self.hides_user_data = settings.hide_user_data_from_log
         self.frame_bytes_max = bounds.frame_bytes_max(settings.proto_max_bulk_len)
         self.long_bytes_max = bounds.long_bytes_max(settings.peer_queue_limit, settings.proto_max_bulk_len)
         self.record_bytes_max = min(self.frame_bytes_max, self.long_bytes_max) - 2 * bounds.LONG_BYTES

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from respkv.node.clients.command_stats import report_bug
 from respkv.server.config_file import ConfigFile
 from tests.support.harness import Connection, World
 
@@ -13,7 +14,7 @@ def shown(client: Connection, *names: str) -> dict[str, str]:
 
 def test_get_supports_patterns_and_aliases_and_hides_secrets() -> None:
     client = World(1, requirepass="", cluster_secret="0123456789abcdef").connect()
-    assert shown(client, "maxmemory*") == {
+    assert shown(client, "maxmemory", "maxmemory-[pc]*") == {
         "maxmemory": "0",
         "maxmemory-policy": "noeviction",
         "maxmemory-clients": "1073741824",
@@ -55,3 +56,19 @@ def test_rewrite_keeps_comments(tmp_path: Path) -> None:
     assert path.stat().st_mode & 0o777 == 0o640
     path.unlink()
     assert str(client("CONFIG", "REWRITE")) == "ERR Rewriting config file: No such file or directory"
+
+
+def test_config_set_logs_a_directive_without_meaning_once() -> None:
+    world = World(1)
+    client = world.connect()
+    for words in (["appendonly", "yes"], ["hz", "20", "appendonly", "no"], ["hz", "30"]):
+        assert client("CONFIG", "SET", *words) == b"OK"
+    notices = [text.partition(": ")[2] for _, text in world.processes[0].events if "no meaning" in text]
+    assert notices == ["appendonly (the log stays on), hz"]
+    assert shown(client, "hz") == {"hz": "30"}
+
+
+def test_an_internal_error_is_logged_without_its_message_if_user_data_is_hidden() -> None:
+    context = World(1, hide_user_data_from_log="yes").processes[0].node.context
+    report_bug(context.statistics, context.turn, KeyError(b"private"))
+    assert context.turn.events[-1] == ("warning", "internal error: KeyError")

@@ -1,8 +1,5 @@
 from __future__ import annotations
 
-from collections.abc import Callable
-from fnmatch import fnmatchcase
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -11,8 +8,6 @@ from respkv.config.checks import start_problems
 from respkv.config.conf_file import (
     GENERATED,
     INCLUDE_DEPTH_MAX,
-    Reader,
-    Start,
     configure,
     line_for,
     lines_of,
@@ -24,6 +19,7 @@ from respkv.config.conf_file import (
 from respkv.config.directives import BY_NAME, DIRECTIVES
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError
+from tests.config.reading import folder, refused, started
 from tests.config.strategies import changed_settings
 from tools.generate_conf import CONF
 
@@ -88,30 +84,6 @@ def test_lines_are_written_as_an_operator_would(name: str, arguments: list[str],
     assert line_for(name, BY_NAME[name].words(settings.value(BY_NAME[name]))) == line
 
 
-def folder(**files: str) -> Reader:
-    """A reader of these files. `a_conf` stands for a.conf, and `dash` for standard input."""
-    texts = {"-" if name == "dash" else name.replace("_", "."): text for name, text in files.items()}
-
-    def read(path: str) -> list[tuple[str, str]]:
-        if "*" in path:
-            return [(name, text) for name, text in sorted(texts.items()) if fnmatchcase(name, path)]
-        if path not in texts:
-            raise FileNotFoundError(2, "No such file or directory", path)
-        return [(path, texts[path])]
-
-    return read
-
-
-def started(*arguments: str, read: Callable[[str], list[tuple[str, str]]] | Reader | None = None) -> Start:
-    return configure(list(arguments), read=read or folder())
-
-
-def refused(*arguments: str, read: Reader | None = None) -> str:
-    with pytest.raises(ConfigurationError) as caught:
-        configure(list(arguments), read=read or folder())
-    return str(caught.value)
-
-
 def test_options_replace_lines_of_the_file() -> None:
     start = started("a.conf", "--port", "2", read=folder(a_conf="port 1\ntimeout 5\n"))
     assert (start.settings.port, start.settings.timeout, start.conf_file) == (2, 5, "a.conf")
@@ -171,7 +143,7 @@ def test_included_files_are_read_in_place() -> None:
 )
 def test_errors_show_the_line_of_the_file(line: str, reason: str) -> None:
     assert (
-        refused("a.conf", read=folder(a_conf=f"# first\n{line}\nport zz"))
+        refused("a.conf", read=folder(a_conf=f"# first\n{line}\nport 1"))
         == f"Reading a.conf, at line 2\n>>> '{line}'\n{reason}"
     )
 
@@ -181,7 +153,7 @@ def test_errors_show_the_line_of_the_file(line: str, reason: str) -> None:
     [
         (["--port", "zz"], 'port "zz"', "argument couldn't be parsed into an integer"),
         (["--port", "7997", "--foo"], "foo", "Bad directive or wrong number of arguments"),
-        (["--port", "7997", "foo", "--timeout", "x"], 'port "7997" "foo"', "wrong number of arguments"),
+        (["--port", "7997", "foo", "--timeout", "1"], 'port "7997" "foo"', "wrong number of arguments"),
         (["--port"], "port", "wrong number of arguments"),
         (["--port=7997"], "port=(hidden)", "Bad directive or wrong number of arguments"),
         (
@@ -191,7 +163,7 @@ def test_errors_show_the_line_of_the_file(line: str, reason: str) -> None:
         ),
         (["-p", "8"], "-p", "Bad directive or wrong number of arguments"),
         (["--"], "--", "Bad directive or wrong number of arguments"),
-        (["--save", "3600", "1"], 'save "3600" "1"', "wrong number of arguments"),
+        (["--save", "3600"], 'save "3600"', "wrong number of arguments"),
     ],
 )
 def test_errors_show_the_option(arguments: list[str], text: str, reason: str) -> None:
@@ -202,7 +174,9 @@ def test_missing_files_are_named() -> None:
     reason = "Fatal error, can't open config file '{}': No such file or directory"
     assert refused("nofile.conf") == reason.format("nofile.conf")
     assert refused("port", "7997") == reason.format("port")
-    assert refused("a.conf", read=folder(a_conf="include nope.conf")) == reason.format("nope.conf")
+    assert refused("a.conf", read=folder(a_conf="include nope.conf")) == (
+        f"Reading a.conf, at line 1\n>>> 'include nope.conf'\n{reason.format('nope.conf')}"
+    )
 
 
 def test_errors_do_not_show_a_password() -> None:

@@ -65,7 +65,7 @@ REFUSED_HERE = [
     *[("dbfilename", text, "the node uses this name for its own files") for text in ("lock", "log.set-aside")],
     ("dbfilename", "a" * 201, "argument may have at most 200 bytes"),
     ("bind", "", "wrong number of arguments"),
-    ("save", "3600 1", 'argument(s) must be one of the following: ""'),
+    ("save", "3600 often", "Invalid save parameters"),
     ("cluster-nodes", "127.0.0.1", "argument must be HOST:PORT[@CLUSTER-PORT][/ZONE]"),
     ("client-output-buffer-limit", "normal 1 1 1kb", LIMIT),
 ]
@@ -197,7 +197,7 @@ def test_config_get_returns_exact_names_as_they_were_asked_for() -> None:
 
 
 def test_config_get_finds_names_and_aliases_by_pattern() -> None:
-    found = Settings().matching([b"*QUORUM*", b"read-quorum", b"*-val*"], matches=matches)
+    found = Settings().matching([b"*QUORUM*", b"read-quorum", b"*n-val*"], matches=matches)
     names = [
         b"read-quorum",
         b"write-quorum",

@@ -6,6 +6,7 @@ import math
 
 import pytest
 
+from respkv.config.settings import Settings
 from respkv.repair.handoff import (
     ANSWER_S,
     BATCH_BYTES_MAX,
@@ -338,6 +339,17 @@ def test_a_late_answer_counts_while_the_record_is_loaded_again() -> None:
 
 
 # --- hints that are not sent
+
+
+def test_the_log_names_no_key_if_user_data_is_hidden() -> None:
+    holder, settings = Holder(is_replica=True), Settings()
+    settings.update({"hide-user-data-from-log": "yes"})
+    holder.turn.apply_settings(settings)
+    holder.hold(B, private=b"x" * 1000)
+    holder.turn.record_bytes_max = 100
+    holder.tick()
+    ((_, text),) = holder.turn.events
+    assert text.startswith(f"cannot send a key to {B[:8]}")
 
 
 def test_a_record_that_does_not_fit_into_a_frame_is_reported_and_does_not_delay_others() -> None:

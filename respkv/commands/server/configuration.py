@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import fields
 from typing import Any
 
@@ -9,7 +10,8 @@ from respkv.commands.legacy.fields import note_ignored
 from respkv.config import changes
 from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
-from respkv.config.directives import lookup
+from respkv.config.directives import BY_NAME, lookup
+from respkv.config.redis_directives import WITHOUT_EFFECT, WITHOUT_MEANING
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
@@ -68,9 +70,25 @@ def config_set(request: Request) -> Steps:
     if reply == OK:
         context.changed_directives.update(staged.cluster, staged.node)
         note_ignored(context, staged.node)
+        note_without_meaning(context, staged.node)
         if contexts is not None:
             context.facts["certificates"].contexts = contexts
     return reply
+
+
+def note_without_meaning(context: Context, given: Iterable[str]) -> None:
+    """Log in one line which of the given directives of Redis change nothing. Each is named once in a node's life."""
+    noted: set[str] = context.facts.setdefault("directives_without_meaning", set())
+    new = set(given) - noted
+    # Their defaults say what a node does, and conf/respkv.conf has them.
+    misleading = [
+        name for name in WITHOUT_EFFECT if name in new and context.settings.show(name) != BY_NAME[name].default
+    ]
+    others = sorted(new & WITHOUT_MEANING.keys())
+    if misleading or others:
+        noted.update(misleading, others)
+        listed = ", ".join([*(f"{name} ({WITHOUT_EFFECT[name]})" for name in misleading), *others])
+        context.turn.events.append(("notice", f"directives of Redis are accepted, but have no meaning here: {listed}"))
 
 
 def _read_certificates(context: Context, staged: Staged) -> Any:

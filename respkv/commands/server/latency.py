@@ -26,6 +26,8 @@ def histograms(context: Context) -> Iterator[tuple[Command, LatencyHistogram]]:
 
     Plain GETs and SETs are not timed one by one. For them, return the latencies of all reads and writes with a quorum.
     """
+    if not context.settings.latency_tracking:
+        return
     with_quorum = {
         "GET": context.coordinator.statistics.read_latencies,
         "SET": context.coordinator.statistics.write_latencies,

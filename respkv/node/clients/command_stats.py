@@ -136,6 +136,10 @@ class CommandStats:
 def report_bug(statistics: NodeStatistics, turn: Turn, error: Exception) -> bytes:
     """Count and log an exception that no code expects, and return the reply for the client."""
     statistics.internal_errors_total += 1
-    text = "".join(traceback.format_exception(error))[-TRACEBACK_CHARACTERS_MAX:]
+    if turn.hides_user_data:
+        lines = [*traceback.format_tb(error.__traceback__), type(error).__name__]
+    else:
+        lines = traceback.format_exception(error)
+    text = "".join(lines)[-TRACEBACK_CHARACTERS_MAX:]
     turn.events.append(("warning", f"internal error: {text}"))
     return INTERNAL_ERROR
