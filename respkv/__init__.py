@@ -18,11 +18,11 @@ Imports go down only. Packages on one line do not import each other.
 `versions` | `resp` | `transport` | `placement`
                          clocks and merging | the protocol | frames between nodes | slots and who holds them
 `config`                 directives
-`formats`                the numbers of the formats of data and messages
+`formats` | `databases`  the numbers of the formats of data and messages | the stored names of keys
 `errors` | `ids` | `metrics` | `compilation`
                          errors with their replies | ids of nodes and actors | counters and histograms | mypyc
 """
 
 from __future__ import annotations
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"

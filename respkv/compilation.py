@@ -28,7 +28,7 @@ from typing import Final
 PACKAGE: Final = Path(__file__).resolve().parent
 _HOT_BY_PACKAGE: Final = {
     "config": "quorums",
-    "placement": "slots",
+    "placement": "slots layout",
     "versions": "clock policy records",
     "resp": "numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
@@ -61,6 +61,7 @@ _HOT_BY_PACKAGE: Final = {
 """From the lowest layer up. The server must import the last module, because `describe` looks at it."""
 HOT: Final = (
     "respkv.metrics",
+    "respkv.databases",
     *(f"respkv.{package}.{name}" for package, names in _HOT_BY_PACKAGE.items() for name in names.split()),
 )
 """Every module that a plain SET or GET passes through, and those whose classes inherit from theirs, because mypyc

@@ -26,10 +26,13 @@ FORMATS: Final = {
     1: Format(release="0.1.0", handshake=1),
     2: Format(release="0.1.0", handshake=8),
     3: Format(release="0.2.0", handshake=9),
+    4: Format(release="0.3.0", handshake=10),
 }
 NEWEST: Final = max(FORMATS)
 BASE: Final = 2
-"""The format of new clusters and of migrated directories. A node that publishes no format reads this one."""
+"""The format of migrated directories. A node that publishes no format reads this one."""
+DATABASES: Final = 4
+"""The first format in which the ring places databases."""
 
 
 def check_readable(number: int, *, where: str, newest: int = NEWEST) -> None:

@@ -13,7 +13,7 @@ Rule 6: a node uses no ring of a newer format before its directory is marked. Th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -89,7 +89,7 @@ class ClusterState:
         self._save = save
         self.config = config
         # This node's next timestamps are later, even if its wall clock was set back.
-        clock.absorb(max(config.stamp, config.flush_floor - 1))
+        clock.absorb(max(config.stamp, shared_config.highest_floor(config) - 1))
         self.config_hash = shared_config.fingerprint(config)
         self.live_peers = live_peers
         self._on_change, self._on_removed, self._start_again = on_change, on_removed, start_again
@@ -111,6 +111,11 @@ class ClusterState:
     def is_founded(self) -> bool:
         """Whether this node belongs to a cluster. Until then it is fresh."""
         return self.ring.epoch > 0
+
+    @property
+    def is_spread(self) -> bool:
+        """Whether database 0 is spread over the ring. A fresh node expects what it is configured for."""
+        return self.ring.is_spread if self.is_founded else self.settings.cluster_enabled == "yes"
 
     @property
     def members(self) -> set[NodeId]:
@@ -140,7 +145,7 @@ class ClusterState:
         self.config = merged
         self.config_hash = shared_config.fingerprint(merged)
         # The floor of FLUSHALL is ahead of the clock. Writes after it must not lie below it.
-        self.clock.absorb(max(merged.stamp, merged.flush_floor - 1))
+        self.clock.absorb(max(merged.stamp, shared_config.highest_floor(merged) - 1))
         self.settings.update(shared_config.shared_settings(merged))
         self._config_file.write(shared_config.encode(merged))
         self._on_change()
@@ -181,7 +186,7 @@ class ClusterState:
     def _checked(self, config: SharedConfig) -> SharedConfig:
         stamps = [stamp for marks in config.rebuilds.values() for stamp in marks]
         stamps += [stamp for versions in (config.libraries, config.users) for stamp, _ in versions.values()]
-        if max(config.stamp, config.flush_floor, *stamps) > highest_credible(self.turn.wall_ms):
+        if max(config.stamp, shared_config.highest_floor(config), *stamps) > highest_credible(self.turn.wall_ms):
             raise PeerProtocolError("cluster value of the far future")
         return config
 
@@ -232,12 +237,14 @@ class ClusterState:
             )
         )
 
-    def flush_all(self) -> Steps:
-        """Raise the timestamp below which all records count as deleted, on all live nodes."""
+    def flush(self, databases: Sequence[int]) -> Steps:
+        """Raise the timestamp below which the records of some databases count as deleted, on all live nodes."""
         floor = self.clock.next() + (FLUSH_LEAD_MS << 16)
         return (
             yield from self.spread(
-                lambda config: shared_config.flushed(config, floor, stamp=self.clock.next(), actor=self.actor)
+                lambda config: shared_config.flushed(
+                    config, databases, floor, stamp=self.clock.next(), actor=self.actor
+                )
             )
         )
 
@@ -278,9 +285,6 @@ class ClusterState:
     def found(self, ring: Ring, config: SharedConfig) -> None:
         """Begin a cluster, unless this node is about to belong to one."""
         if self.first_ring is None:
-            if len(ring.members) == 1:
-                # A node that has lost its ring may still have data of a newer format.
-                ring = msgspec.structs.replace(ring, format=self.directory_format)
             self._save_first(ring, lambda: self._begin(ring, config))
 
     def _save_first(self, ring: Ring, use: Callable[[], None]) -> None:

@@ -11,6 +11,7 @@ from typing import Final
 from respkv.commands.shared.elements import elements_of, list_of
 from respkv.commands.streams.basic import read_stream, write_stream
 from respkv.commands.streams.reads import find_group_to_read
+from respkv.databases import prefix_of
 from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.consumer_groups import Group
@@ -200,7 +201,7 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
     watched, lines = _decode_transaction(words[-1])
     if any(has_changed((version, existed), (db.version(key), db.exists(key))) for key, version, existed in watched):
         return NULL_2
-    scripts = db.scripts
+    scripts, db.prefix = db.scripts, prefix_of(words[2])
     for line in lines:
         command = find(line[0])
         if command is not None and command.load_script is not None:

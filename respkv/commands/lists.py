@@ -8,6 +8,7 @@ from typing import Final
 
 from respkv.commands.shared.elements import index_range, list_of, remove
 from respkv.commands.shared.options import options_in, parse_choice
+from respkv.databases import shown
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.blocking import block_on_move, parse_pop, parse_timeout, pop_across
@@ -96,7 +97,7 @@ def blpop(db: Keyspace, words: list[bytes]) -> bytes:
     for key in words[1:-1]:
         elements = db.write_existing_list(key)
         if elements is not None:
-            return bulks([key, elements.pop(left=words[0].upper() == b"BLPOP")])
+            return bulks([shown(key), elements.pop(left=words[0].upper() == b"BLPOP")])
     return null_array(db.resp)
 
 
@@ -128,7 +129,7 @@ def lmpop(db: Keyspace, words: list[bytes]) -> bytes:
     names, is_last, count = parse_pop(words, b"LEFT", b"RIGHT")
     for key in names:
         if db.read_list(key) is not None:
-            return array([bulk(key), bulks(_pop_many(db, key, count, left=not is_last))])
+            return array([bulk(shown(key)), bulks(_pop_many(db, key, count, left=not is_last))])
     return null_array(db.resp)
 
 

@@ -13,6 +13,7 @@ from respkv.engine.plans.transaction import (
     execute_unless_changed,
     together,
     watched_in,
+    with_stored_names,
 )
 from respkv.engine.spec import EITHER
 from respkv.errors import ClientError, TransactionAbortedError
@@ -51,18 +52,19 @@ def exec_(request: Request) -> bytes | Steps:
     client.end_transaction()
     if has_failed:
         raise TransactionAbortedError
+    named = with_stored_names(request.context, client.prefix, queued)
     if client.tracking is not None:
         tracking = request.context.tracking
-        for entry, words in queued:
+        for entry, words in named:
             tracking.follow(client, entry.keys.of(words), reads=entry.is_tracked, writes=entry.is_write)
         tracking.end_exception(client)
     is_write = any(command.is_write for command, _ in queued)
-    keys = together(request, queued, watched)
+    keys = together(request, named, watched)
     if keys:
         request.quorum = client.quorum_of(request.context, is_write=is_write)
         for entry, words in queued if request.context.monitors else ():
             show(request.context, client, entry, words)
-        return execute_together(request, queued, watched, keys)
+        return execute_together(request, named, watched, keys)
     if watched:
         request.quorum = client.quorum_of(request.context, is_write=is_write)
         steps = execute_unless_changed(request, queued, watched)
@@ -90,7 +92,7 @@ def watch(request: Request) -> Steps:
     found = yield Read(keys, keep=heading)
     for key, record in zip(keys, found, strict=True):
         # If a key is watched twice, the version of the first WATCH counts.
-        client.watched.setdefault(key, watched_in(record, request))
+        client.watched.setdefault(key, watched_in(key, record, request))
     return OK
 
 

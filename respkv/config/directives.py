@@ -303,8 +303,9 @@ class Cluster:
     other node. Cluster clients then find new nodes, and leave those that are cut off. Set it on all nodes if all your
     clients are cluster clients. Other clients do not follow -MOVED, unless they send RESPKV REDIRECT NO first. With
     `no`, every node answers for every key."""
-    cluster_enabled = Choice("yes", choices=("yes",), at_start=True)
-    """Always yes: a single node is a cluster of one."""
+    cluster_enabled = Choice("yes", choices=("yes", "no"), at_start=True)
+    """With `no`, database 0 behaves like one Redis, as the others do, and clients see a standalone server. The nodes
+    still form a cluster. It only counts when the cluster is founded."""
 
 
 class QuorumRules:
@@ -530,8 +531,8 @@ class Compatibility:
     Directives of Redis that have only one value here. They exist for tools that read or set them.
     """
 
-    databases = Integer("1", minimum=1, maximum=1, at_start=True)
-    """Always 1, as in Redis Cluster."""
+    databases = Integer("16", minimum=1, maximum=16, unit="databases", at_start=True)
+    """How many databases the clients of this node may select. Lower it to keep them out of the last ones."""
 
 
 class AllGroups(

@@ -1,14 +1,15 @@
-"""The config that all nodes share: directives, the stamp of the last FLUSHALL, users, and changes in progress.
+"""The config that all nodes share: directives, the stamps of the last flushes, users, and changes in progress.
 
 Rule 1: Configs are totally ordered, and merging takes the greater one. Nodes that have seen the same configs hold
 the same one.
-Rule 2: The flush floor, the marks for rebuilding, the libraries and the users are merged, whichever config wins.
+Rule 2: The flush floors, the marks for rebuilding, the libraries and the users are merged, whichever config wins.
 Rule 3: Until all nodes have confirmed a new quorum, the stricter of the old and the new one is in force.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
+from itertools import zip_longest
 
 import msgspec
 import xxhash
@@ -18,6 +19,7 @@ from respkv.config.directive import InvalidArgumentError
 from respkv.config.directives import BY_NAME, REPLICAS_MAX, SHARED
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.config.settings import Settings
+from respkv.databases import DATABASES
 from respkv.errors import ConfigurationError, OverloadedError, PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
 
@@ -44,7 +46,7 @@ class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
     settings: dict[str, str]
     """By name, as CONFIG GET shows them. Names that this release does not know are kept for nodes that know them."""
     flush_floor: int = 0
-    """Records with a smaller stamp do not exist."""
+    """Records of database 0 with a smaller stamp do not exist."""
     transition: tuple[dict[str, str], ...] = ()
     """Earlier quorums that some nodes may still use, oldest first."""
     rebuilds: dict[str, tuple[int, int]] = {}
@@ -56,6 +58,8 @@ class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
     users: dict[str, tuple[int, bytes]] = {}
     """For each user: the stamp of the last change, and the rules (see `engine.users`), or nothing if the user was
     deleted."""
+    floors: tuple[int, ...] = ()
+    """The flush floors of databases 1, 2 and so on. It is left out while it is empty, as in earlier formats."""
 
 
 _Versions = dict[str, tuple[int, bytes]]
@@ -85,7 +89,7 @@ def config_before_joining() -> SharedConfig:
 
 def encode(config: SharedConfig) -> bytes:
     """Return the config as bytes. Equal configs give equal bytes."""
-    return _encoder.encode(config)
+    return _encoder.encode(config if config.floors else msgspec.structs.astuple(config)[:-1])
 
 
 def decode(data: bytes) -> SharedConfig:
@@ -111,7 +115,7 @@ def fingerprint(config: SharedConfig) -> int:
 
 
 def merge(left: SharedConfig, right: SharedConfig) -> SharedConfig:
-    """Return the greater config, with the higher flush floor and the later version of each mark, library and user."""
+    """Return the greater config, with the higher flush floors and the later version of each mark, library and user."""
     greater = max(left, right, key=_rank)
     floor = max(left.flush_floor, right.flush_floor)
     rebuilds = dict(left.rebuilds)
@@ -119,7 +123,10 @@ def merge(left: SharedConfig, right: SharedConfig) -> SharedConfig:
         held = rebuilds.get(node, (0, 0))
         rebuilds[node] = max(stamps[0], held[0]), max(stamps[1], held[1])
     libraries, users = _latest(left.libraries, right.libraries), _latest(left.users, right.users)
-    merged = msgspec.structs.replace(greater, flush_floor=floor, rebuilds=rebuilds, libraries=libraries, users=users)
+    floors = tuple(map(max, zip_longest(left.floors, right.floors, fillvalue=0)))
+    merged = msgspec.structs.replace(
+        greater, flush_floor=floor, rebuilds=rebuilds, libraries=libraries, users=users, floors=floors
+    )
     return greater if merged == greater else merged
 
 
@@ -205,10 +212,25 @@ def settled(config: SharedConfig, *, stamp: int, actor: bytes) -> SharedConfig:
     return msgspec.structs.replace(config, stamp=stamp, actor=actor, transition=())
 
 
-def flushed(config: SharedConfig, floor: int, *, stamp: int, actor: bytes) -> SharedConfig:
-    """Return the config after FLUSHALL, which deletes all records with a stamp below `floor`."""
+def flushed(config: SharedConfig, databases: Collection[int], floor: int, *, stamp: int, actor: bytes) -> SharedConfig:
+    """Return the config after a flush, which deletes all records of some databases with a stamp below `floor`."""
     assert stamp > config.stamp
-    return msgspec.structs.replace(config, stamp=stamp, actor=actor, flush_floor=max(floor, config.flush_floor))
+    first, *others = [floor if number in databases else 0 for number in range(max(databases) + 1)]
+    raised = msgspec.structs.replace(config, stamp=stamp, actor=actor, flush_floor=first, floors=tuple(others))
+    return merge(config, raised)
+
+
+def _floors(config: SharedConfig) -> dict[int, int]:
+    return dict(enumerate((config.flush_floor, *config.floors)))
+
+
+def floors_in(config: SharedConfig) -> dict[int, bytes]:
+    """Return the floor of each database that was flushed, as the first bytes of records."""
+    return {database: floor.to_bytes(8) for database, floor in _floors(config).items() if floor}
+
+
+def highest_floor(config: SharedConfig) -> int:
+    return max(_floors(config).values())
 
 
 def shared_settings(config: SharedConfig) -> dict[str, str]:
@@ -240,7 +262,7 @@ def effective_sloppy(config: SharedConfig) -> bool:
 
 def _rank(config: SharedConfig) -> tuple[int, bytes, bytes]:
     # Nodes with different configuration files have founding configs of the same stamp. The bytes decide between those.
-    # Flush floor, marks, libraries and users are left out, because merging changes them.
+    # Flush floors, marks, libraries and users are left out, because merging changes them.
     return config.stamp, config.actor, _encoder.encode((config.settings, config.transition))
 
 
@@ -257,8 +279,10 @@ def _resolve(settings: Mapping[str, str], n: int) -> Quorums:
 
 
 def _problem(config: SharedConfig) -> str:
-    if not 0 <= config.stamp <= _STAMP_MAX or not 0 <= config.flush_floor <= _STAMP_MAX:
+    if not 0 <= config.stamp <= _STAMP_MAX or not all(0 <= floor <= _STAMP_MAX for floor in _floors(config).values()):
         return "stamp out of range"
+    if len(config.floors) >= DATABASES:
+        return "flush floor of no database"
     if len(config.actor) != ACTOR_BYTES:
         return "actor of the wrong length"
     if len(config.transition) > RULES_MAX:

@@ -19,7 +19,6 @@ from respkv.coordinator.request_stats import NEVER_SLOW, RequestStats
 from respkv.coordinator.routes import RouteTable
 from respkv.coordinator.writes import Writes
 from respkv.ids import NodeId
-from respkv.placement.slots import key_slot
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
@@ -131,7 +130,7 @@ class Coordinator:
         """Return whether a request need not wait for the disk: the key is in memory, or this node does not hold it."""
         if self.load_queue.is_unneeded():
             return True
-        partition = key_slot(key) >> self.store.shift
+        partition = self.store.partition(key)
         route = self.table.routes[partition]
         return not (route.local_read or route.local_write) or self.load_queue.is_clear(key, partition)
 

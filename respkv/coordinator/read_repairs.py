@@ -26,7 +26,6 @@ from respkv.coordinator.routes import RouteTable
 from respkv.datatypes.collection import merge
 from respkv.errors import QuorumTimeoutError
 from respkv.ids import NodeId
-from respkv.placement.slots import key_slot
 from respkv.storage.log_format import LOG_WRITES
 from respkv.storage.store import Store
 from respkv.transport import frames
@@ -53,7 +52,7 @@ class ReadRepairs:
         take_in: TakeIn,
     ) -> None:
         self._me = me
-        self._shift = store.shift
+        self._layout = store.layout
         self._turn = turn
         self._request_stats = request_stats
         self._deadlines = deadlines
@@ -227,7 +226,7 @@ class ReadRepairs:
         """Send the newest records to as many further primaries as needed, first to those that were not asked yet."""
         if not repair.readers:
             return
-        route = self.table.routes[key_slot(repair.readers[0][0]) >> self._shift]
+        route = self.table.routes[self._layout.partition(repair.readers[0][0])]
         further = [peer for peer in route.read_peers if peer in repair.primary_set and peer not in repair.told]
         further.sort(key=lambda peer: peer in repair.asked)
         lacking = repair.needed - repair.holders_count - len(repair.sent)

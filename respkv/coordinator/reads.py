@@ -27,7 +27,6 @@ from respkv.datatypes.collection import merge
 from respkv.datatypes.packed import value_in
 from respkv.errors import ClientError, NoQuorumError, OverloadedError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
-from respkv.placement.slots import key_slot
 from respkv.resp.writer import bulk
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
@@ -67,7 +66,7 @@ class Reads:
         self._me = me
         self._load_queue = load_queue
         self._store = store
-        self._shift = store.shift
+        self._layout = store.layout
         self._turn = turn
         self._request_stats = request_stats
         self._deadlines = deadlines
@@ -92,14 +91,14 @@ class Reads:
 
         Returns the reply, or None if it follows in one of the connection's reply slots.
         """
-        partition = key_slot(key) >> self._shift
+        partition = self._layout.partition(key)
         route: Route = self.routes[partition]
         if route.local_read:
             # `Store.held`, repeated here because every GET needs it.
             store = self._store
             shard: dict[bytes, bytes] = store.shards[partition]
             record = shard.get(key, ABSENT)
-            if store.floor and record < store.floor:
+            if store.has_floor and record < store.floors[partition]:
                 record = ABSENT
             if route.instant_read:
                 if len(record) > LONG_VALUE_BYTES:
@@ -112,7 +111,7 @@ class Reads:
                     and record[TYPE_AT] == STRING
                     and is_visible(record, self._turn.wall_ms)
                 ):
-                    elements = store.packed(record)
+                    elements = store.packed(partition, record)
                     return bulk(store.open(partition, key).string() if elements is None else value_in(elements))
                 return self._request_stats.reply(record, conn)
             if record and record[FORM_AT] == COLLECTION:
@@ -136,7 +135,7 @@ class Reads:
 
         It gets a batch of its own, so that the answer is not too long again.
         """
-        route = self.routes[key_slot(key) >> self._shift]
+        route = self.routes[self._layout.partition(key)]
         try:
             batch = self._open_alone(route, route.quorum)
         except NoQuorumError as error:
@@ -153,7 +152,7 @@ class Reads:
         self.check(keys, quorum)
         batches: dict[int, ReadBatch] = {}
         for index, key in enumerate(keys):
-            route = self.routes[key_slot(key) >> self._shift]
+            route = self.routes[self._layout.partition(key)]
             record = self._store.get(key) if route.local_read else ABSENT
             if quorum is None and route.instant_read:
                 if len(record) > LONG_VALUE_BYTES:
@@ -204,7 +203,7 @@ class Reads:
 
     def check(self, keys: list[bytes], quorum: Quorums | None) -> None:
         """Raise NoQuorumError unless all these keys can be read now."""
-        for partition in {key_slot(key) >> self._shift for key in keys}:
+        for partition in {self._layout.partition(key) for key in keys}:
             self.check_partition(partition, quorum)
 
     def check_partition(self, partition: int, quorum: Quorums | None) -> None:
@@ -261,7 +260,7 @@ class Reads:
     def _ask_again(self, withdrawn: ReadBatch) -> None:
         parts: dict[Route, ReadBatch] = {}
         for key, reply_slot, conn in zip(withdrawn.keys, withdrawn.reply_slots, withdrawn.conns, strict=True):
-            route = self.routes[key_slot(key) >> self._shift]
+            route = self.routes[self._layout.partition(key)]
             if route not in parts:
                 quorum = route.quorum_after(withdrawn.route, withdrawn.quorum)
                 try:
@@ -343,7 +342,7 @@ class Reads:
 
     def _candidates(self, batch: ReadBatch) -> tuple[NodeId, ...]:
         """Return the nodes that can be asked, best first. Routes may have changed since the batch was sent."""
-        route = self.routes[key_slot(batch.keys[0]) >> self._shift]
+        route = self.routes[self._layout.partition(batch.keys[0])]
         return (batch.asks_all and route.consulted) or route.read_peers
 
     def speculate(self, batch: ReadBatch) -> None:

@@ -21,7 +21,6 @@ from respkv.coordinator.routes import RouteTable
 from respkv.datatypes.validity import is_answer, is_well_formed
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
-from respkv.placement.slots import key_slot
 from respkv.resp.writer import OK
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
@@ -135,8 +134,8 @@ class Replica:
         self._acknowledge(peer, sequence, pairs, newer)
 
     def _partitions(self, keys: list[bytes]) -> list[int]:
-        shift = self._store.shift
-        return [key_slot(key) >> shift for key in keys]
+        layout = self._store.layout
+        return [layout.partition(key) for key in keys]
 
     def _late(self, pairs: list[bytes]) -> list[int]:
         """Return which records may be older than a deletion that this node has dropped since: their keys are absent.

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from respkv.config.quorums import Quorums, joint_quorums
 from respkv.ids import NodeId
-from respkv.placement.ring import Placement, Ring
+from respkv.placement.ring import NOWHERE, Placement, Ring
 
 if TYPE_CHECKING:
     from respkv.coordinator.batches import ReadBatch, WriteBatch
@@ -260,16 +260,18 @@ class RouteTable:
         self.sloppy = view.sloppy
         self.usable = view.usable - view.rebuilding
         """Nodes whose acknowledgements and answers count."""
-        self._placements = placements = ring.placements
-        preferences: list[tuple[NodeId, ...]] = [()] * ring.size
+        self._placements = ring.placements
+        placements = [*ring.placements_of_sets, NOWHERE]
+        preferences: list[tuple[NodeId, ...]] = [()] * len(placements)
         # Only replicas that are away need fallbacks. Preference lists take a while to work out, and only matter if
         # there is a choice.
         if not view.usable.issuperset(ring.holders):
             spares = view.usable.intersection([member.node for member in ring.members if member.weight])
-            for partition, placement in enumerate(placements):
+            for number, placement in enumerate(placements):
                 if not view.usable.issuperset(placement.stored):
                     others = spares.difference(placement.counting)
-                    preferences[partition] = ring.preference_list(partition) if len(others) > 1 else tuple(others)
+                    partition = ring.layout.partitions_of_set(number).start
+                    preferences[number] = ring.preference_list(partition) if len(others) > 1 else tuple(others)
         self._partition_routes: dict[object, PartitionRoute] = {}
         kept = self._keep(former) if former is not None else {}
         shared = {partition_route.sharing: partition_route.route for partition_route in kept.values()}
@@ -286,13 +288,16 @@ class RouteTable:
                 )
                 by_object[key] = self._partition_routes[value] = partition_route
             found.append(partition_route)
-        self.routes = [each.route for each in found]
-        self.first_live = [each.leader for each in found]
+        nowhere = found.pop()
+        self.placed_routes = list(dict.fromkeys([each.route for each in found]))
+        """The different routes of the partitions that have a replica set."""
+        self.routes: list[Route] = ring.by_partition([each.route for each in found], missing=nowhere.route)
+        self.first_live: list[NodeId] = ring.by_partition([each.leader for each in found], missing=nowhere.leader)
         """The first live primary of each partition. It leads commands that read before they write, and clients see it
         as the master."""
-        self.places = [each.place for each in found]
+        self.places: list[int] = ring.by_partition([each.place for each in found], missing=0)
         """For each partition the place of this node among its primaries, or 0."""
-        self.holds = [each.holds for each in found]
+        self.holds: list[bool] = ring.by_partition([each.holds for each in found], missing=False)
         """For each partition whether this node is one of its primaries."""
 
     def _keep(self, former: RouteTable) -> dict[object, PartitionRoute]:

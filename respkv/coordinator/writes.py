@@ -25,7 +25,6 @@ from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import refusal
 from respkv.errors import ClockSkewError, OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
-from respkv.placement.slots import key_slot
 from respkv.resp.writer import OK
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
@@ -60,7 +59,7 @@ class Writes:
         self._me = me
         self._local_actor = local_actor
         self._store = store
-        self._shift = store.shift
+        self._layout = store.layout
         self._load_queue = load_queue
         self._clock = clock
         self._turn = turn
@@ -103,7 +102,7 @@ class Writes:
         Returns the reply, or None if it follows in one of the connection's reply slots. The caller has checked that the
         key is in memory if that matters (`Coordinator.is_ready`).
         """
-        partition = key_slot(key) >> self._shift
+        partition = self._layout.partition(key)
         route: Route = self.routes[partition]
         batch: WriteBatch | None = route.writing
         if batch is None:
@@ -131,7 +130,7 @@ class Writes:
 
     def write(self, operation: Writing, pairs: list[tuple[bytes, bytes]], quorum: Quorums | None) -> list[WriteBatch]:
         """Write records for an operation. Returns their batches. The operation hears of each that is not `instant`."""
-        partitions = [key_slot(key) >> self._shift for key, _ in pairs]
+        partitions = [self._layout.partition(key) for key, _ in pairs]
         self._check_all(partitions, quorum)
         batches: dict[int, WriteBatch] = {}
         local: list[int] = []
@@ -179,7 +178,7 @@ class Writes:
             self._add(shared, None, pairs, size)
             return
         for place in range(0, len(pairs), 2):
-            route = self.routes[key_slot(pairs[place]) >> self._shift]
+            route = self.routes[self._layout.partition(pairs[place])]
             self._add(route, None, pairs[place : place + 2], len(pairs[place + 1]))
 
     def lead(
@@ -189,7 +188,7 @@ class Writes:
 
         The batch has its quorum only once those in `after` have theirs: the commands have seen those changes, too.
         """
-        route = self.routes[key_slot(pairs[0]) >> self._shift]
+        route = self.routes[self._layout.partition(pairs[0])]
         batch = self._add(route, quorum, pairs, bytes_in(pairs))
         if not batch.instant:
             batch.operations.append(operation)
@@ -200,7 +199,7 @@ class Writes:
 
     def check(self, keys: list[bytes], quorum: Quorums | None) -> None:
         """Raise a ClientError unless all these keys can be written now."""
-        self._check_all([key_slot(key) >> self._shift for key in keys], quorum)
+        self._check_all([self._layout.partition(key) for key in keys], quorum)
 
     def check_partition(self, partition: int, quorum: Quorums | None) -> None:
         route = self.routes[partition]
@@ -423,7 +422,7 @@ class Writes:
             batch.tally.waive()
             parts: dict[Route, WriteBatch] = {}
             for place in range(0, len(batch.items), 2):
-                present = self.routes[key_slot(batch.items[place]) >> self._shift]
+                present = self.routes[self._layout.partition(batch.items[place])]
                 if present not in parts:
                     part = parts[present] = WriteBatch(present, present.quorum_after(route, quorum))
                     part.open, part.sent_at = batch.open, batch.sent_at

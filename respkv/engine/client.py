@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from respkv.config.founders import is_unix_address
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import ReplyQueue
+from respkv.databases import SPREAD, database_of
 from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.spec import Command, Queued
 from respkv.engine.users import DEFAULT_USER, User
@@ -56,6 +57,7 @@ class Client(ReplyQueue):
         "name",
         "out",
         "out_bytes",
+        "prefix",
         "quorum",
         "readonly",
         "reply_mode",
@@ -81,10 +83,11 @@ class Client(ReplyQueue):
         self.address, self.local_address = address, local_address
         self.created = self.last_active = now
         self.last_command = "NULL"
-        self.name = b""
-        self.lib_name = self.lib_version = b""
+        self.name = self.lib_name = self.lib_version = b""
+        self.prefix = SPREAD
+        """What stands before the stored keys of its database (see `databases`)."""
         self.resp = 2
-        self.authenticated = False
+        self.authenticated = self.readonly = False
         self.user = DEFAULT_USER
         self.is_restricted = False
         """Whether there is anything that the user may not do. Then each command is checked."""
@@ -92,7 +95,6 @@ class Client(ReplyQueue):
         """`on`, `off`, or `skip` (for the next reply only)."""
         self.silent = False
         """Whether the reply of the current command is suppressed."""
-        self.readonly = False
         self.takes_redirects = True
         """False after RESPKV REDIRECT NO."""
         self.quorum: Quorums | None = None
@@ -132,6 +134,10 @@ class Client(ReplyQueue):
     def unfinished_bytes(self) -> int:
         """The received bytes of a command that is not complete yet."""
         return 0
+
+    @property
+    def database(self) -> int:
+        return database_of(self.prefix)
 
     @property
     def is_only_subscriber(self) -> bool:
@@ -247,7 +253,7 @@ def describe(client: Client, *, now: float) -> str:
         "age": int(now - client.created),
         "idle": int(now - client.last_active),
         "flags": _flags_of(client),
-        "db": 0,
+        "db": client.database,
         **{name: sum(each == kind for each, _ in client.topics) for kind, name in enumerate(("sub", "psub", "ssub"))},
         "multi": -1 if queued is None else len(queued),
         "qbuf": waiting_bytes,

@@ -18,11 +18,13 @@ from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
+from respkv.databases import DATABASES, SPREAD, prefix_for
 from respkv.engine.client import Client
 from respkv.engine.pause import ClientPause
 from respkv.engine.renames import Renames
 from respkv.engine.spec import Queued
 from respkv.engine.users import Users
+from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.leader.executor import Executor
 from respkv.leader.limits import Limits
@@ -32,6 +34,7 @@ from respkv.pubsub.messages import Messages
 from respkv.pubsub.subscriptions import Subscriptions
 from respkv.pubsub.tracking import Tracking
 from respkv.repair.handoff import Handoff
+from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import null
 from respkv.storage.hints import HintBook
 from respkv.storage.store import Store
@@ -139,6 +142,17 @@ class Context:
     def limits(self) -> Limits:
         return self.executor.keyspace.limits
 
+    def prefix_for(self, database: int) -> bytes:
+        return prefix_for(database, is_spread=self.cluster.is_spread)
+
+    def parse_database(self, word: bytes) -> int:
+        """Return the number of a database that clients of this node may use. Raises ClientError."""
+        number, count = parse_integer(word), self.settings.databases
+        if not 0 <= number < count:
+            hint = f": the configuration of this node says `databases {count}`" * (0 <= number < DATABASES)
+            raise ClientError(f"DB index is out of range{hint}")
+        return number
+
     def cached(self, name: str, inputs: object, compute: Callable[[], Any]) -> Any:
         """Return the result of `compute`. It is called again only when the inputs have changed."""
         found = self.cache.get(name)
@@ -150,7 +164,7 @@ class Context:
 class Request:
     """A command that is being run."""
 
-    __slots__ = ("client", "context", "may_wait", "quorum", "resp", "words")
+    __slots__ = ("client", "context", "may_wait", "prefix", "quorum", "resp", "words")
 
     def __init__(
         self, context: Context, words: list[bytes], *, client: Client | None, resp: int, quorum: Quorums | None
@@ -159,6 +173,8 @@ class Request:
         self.context = context
         self.words = words
         self.client = client
+        self.prefix = SPREAD if client is None else client.prefix
+        """Of the client's database. `words` have the stored names of keys."""
         self.resp = resp
         self.quorum = quorum
         self.may_wait = True

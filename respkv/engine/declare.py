@@ -59,6 +59,7 @@ class Facts(TypedDict, total=False):
     only_takes: bool
     keeps_caching: bool
     runs_queued: bool
+    selects: bool
 
 
 def _events_of(name: str, event: str | KeyEvents | None) -> KeyEvents:
@@ -98,7 +99,7 @@ def command(
     names_count = 1 + len(bar)
     words = names_count + least
     positions = keys or key_positions(parsed, names_count)
-    movable = ["movablekeys"] if positions.count_at or positions.find else []
+    movable = ["movablekeys"] if positions.count_at or positions.find_places else []
     if unknown := (set(flags.split()) - FLAGS) | (set(group.split()) - GROUPS):
         raise ValueError(f"{name} has an unknown flag or group: {' '.join(sorted(unknown))}")
     if "write" in flags.split() and positions and (access is None or event is None):

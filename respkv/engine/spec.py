@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from respkv.databases import is_marked, stored
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.leader.notifications import KeyEvents
 from respkv.metrics import LatencyHistogram
@@ -53,26 +54,35 @@ class KeyPositions:
     count_at: int = 0
     """The position of an argument that says how many more keys follow it, or 0."""
     find: Callable[[list[bytes]], list[bytes]] | None = None
-    """Finds keys that stand elsewhere."""
+    """Finds the keys of an internal command that has another one inside."""
+    find_places: Callable[[list[bytes]], Sequence[int]] | None = None
+    """Finds the positions of keys that stand elsewhere."""
 
     def __bool__(self) -> bool:
-        return bool(self.first or self.count_at or self.find)
+        return bool(self.first or self.count_at or self.find or self.find_places)
 
     def of(self, words: list[bytes]) -> list[bytes]:
         """Return the keys among the words, or none if their number is wrong."""
         if self is FIRST:
             return [words[1]] if len(words) > 1 else []
-        found: list[bytes] = []
+        found = [words[place] for place in self.places(words)]
+        return found if self.find is None else found + self.find(words)
+
+    def places(self, words: list[bytes]) -> list[int]:
+        """Return the positions of the keys, or none if their number is wrong."""
+        found: list[int] = []
+        if self.first:
+            last = min(self.last, len(words) - 1) if self.last >= 0 else len(words) + self.last
+            found.extend(range(self.first, last + 1, self.step))
         if self.count_at:
             start, word = self.count_at + 1, words[self.count_at]
             count = int(word) if word.isdigit() and len(word) < 10 else 0
             if not 0 < count <= len(words) - start:
                 return []
-            found = words[start : start + count]
-        if self.first:
-            last = self.last if self.last >= 0 else len(words) + self.last
-            found = words[self.first : last + 1 : self.step] + found
-        return found if self.find is None else found + self.find(words)
+            found.extend(range(start, start + count))
+        if self.find_places is not None:
+            found.extend(self.find_places(words))
+        return found
 
 
 FIRST: Final = KeyPositions(1, 1, 1)
@@ -167,6 +177,8 @@ class Command:
     """Whether CLIENT CACHING still holds for the command after it."""
     runs_queued: bool = False
     """Whether it runs the commands that MULTI has queued."""
+    selects: bool = False
+    """Whether it changes the database of the commands after it."""
     subcommands: dict[bytes, Command] = field(default_factory=dict)
     statistics: CommandStatistics = field(default_factory=CommandStatistics)
     shown_name: str = field(init=False)
@@ -204,6 +216,17 @@ class Command:
     def is_blind(self, words: list[bytes]) -> bool:
         """Return whether it writes without reading its keys first."""
         return self.quick is None and self.is_write and self.where_of(words) is Where.HERE
+
+    def with_stored_names(self, prefix: bytes, words: list[bytes]) -> list[bytes]:
+        """Return a client's words with the stored names of its keys. Shard channels belong to all databases."""
+        if self.keys is FIRST and not len(prefix) and not is_marked(words[1]):
+            return words
+        named = words
+        for place in self.keys.places(words) if self.group != "pubsub" else ():
+            if len(prefix) or is_marked(words[place]):
+                named = words.copy() if named is words else named
+                named[place] = stored(prefix, words[place])
+        return named
 
     def accepts(self, count: int) -> bool:
         return count == self.arity if self.arity >= 0 else count >= -self.arity

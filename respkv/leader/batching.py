@@ -1,7 +1,7 @@
 """The commands that a leader runs together. Pure.
 
-Commands on one partition wait in a queue. Those in queues with the same replicas form a batch, which has one version
-check and one write.
+Commands on one partition, or on one database that is together, wait in a queue. Those in queues with the same
+replicas form a batch, which has one version check and one write.
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from respkv.coordinator.routes import Route
 from respkv.errors import ClientError, QuorumTimeoutError
 from respkv.leader.events import Event
 from respkv.leader.jobs import Job
+from respkv.placement.layout import Layout
 from respkv.pubsub.messages import Message
 from respkv.versions.records import is_identity
 
@@ -23,6 +24,7 @@ class CommandBatch:
 
     __slots__ = (
         "_doubtful",
+        "_layout",
         "_publish",
         "_writes_left",
         "jobs",
@@ -39,6 +41,7 @@ class CommandBatch:
         queues: list[PartitionQueue],
         quorum: Quorums | None,
         *,
+        layout: Layout,
         routes: list[Route],
         doubtful: set[bytes],
         publish: Callable[[list[Event | Message]], None],
@@ -47,6 +50,7 @@ class CommandBatch:
 
         `doubtful` has the keys of a write that is failing.
         """
+        self._layout = layout
         self._doubtful = doubtful
         self._publish = publish
         self._writes_left = 1
@@ -65,7 +69,10 @@ class CommandBatch:
         self._list_keys()
 
     def _list_keys(self) -> None:
-        places = {key: job.partition for job in self.jobs for key in job.keys}
+        places: dict[bytes, int] = {}
+        for job in self.jobs:
+            for key in job.keys:
+                places[key] = job.partition if len(job.keys) == 1 else self._layout.partition(key)
         self.keys, self.partitions = list(places), list(places.values())
 
     def failed(self, error: ClientError) -> None:
@@ -97,12 +104,19 @@ class CommandBatch:
             return [self]
         jobs: dict[int, list[Job]] = {queue.partition: [] for queue in self.queues}
         for job in self.jobs:
-            jobs[job.partition].append(job)
+            jobs[self._layout.home(job.partition)].append(job)
         batches = []
         for queue in self.queues:
             later, queue.waiting = queue.waiting, jobs[queue.partition]
             batches.append(
-                CommandBatch([queue], self.quorum, routes=self.routes, doubtful=self._doubtful, publish=self._publish)
+                CommandBatch(
+                    [queue],
+                    self.quorum,
+                    layout=self._layout,
+                    routes=self.routes,
+                    doubtful=self._doubtful,
+                    publish=self._publish,
+                )
             )
             queue.waiting = later
         return batches
@@ -180,7 +194,7 @@ class VersionCheck:
 
 
 class PartitionQueue:
-    """The commands on one partition."""
+    """The commands on the partitions with one home, which is `partition`."""
 
     __slots__ = ("batch", "is_alone", "is_ready", "last", "partition", "waiting")
 
@@ -202,3 +216,12 @@ class PartitionQueue:
         While commands wait, the queue is ready or has a batch.
         """
         return not self.is_ready and self.batch is None and (self.last is None or not self.last.open)
+
+
+def queues_of(layout: Layout) -> list[PartitionQueue]:
+    """Return a queue for each partition. Those with the same home share one."""
+    queues: list[PartitionQueue] = []
+    for partition in range(layout.count):
+        home = layout.home(partition)
+        queues.append(PartitionQueue(home) if home == partition else queues[home])
+    return queues

@@ -44,7 +44,7 @@ from respkv.errors import (
     QuorumTimeoutError,
 )
 from respkv.ids import NodeId
-from respkv.leader.batching import CommandBatch, PartitionQueue, VersionCheck
+from respkv.leader.batching import CommandBatch, PartitionQueue, VersionCheck, queues_of
 from respkv.leader.blocked import BlockedCommands
 from respkv.leader.events import Event
 from respkv.leader.internal_names import ELSEWHERE, WAIT
@@ -113,7 +113,7 @@ class Executor:
         by the owner."""
         self.repair: Callable[[dict[bytes, Inequality]], None] = lambda _: None
         """Makes such copies equal while commands go on. Set by the owner."""
-        self._queues = [PartitionQueue(partition) for partition in range(store.ring_size)]
+        self._queues = queues_of(store.layout)
         self._routes: list[Route] = []
         self._epoch = 0
         self._has_new_routes = False
@@ -136,7 +136,7 @@ class Executor:
 
     def __len__(self) -> int:
         """Return the number of partitions on which commands wait."""
-        return sum(bool(queue.waiting or queue.batch) for queue in self._queues)
+        return sum(bool(queue.waiting or queue.batch) for queue in set(self._queues))
 
     def is_idle(self, partition: int) -> bool:
         """Return whether all commands on a partition have run, and their writes have a quorum."""
@@ -253,7 +253,7 @@ class Executor:
         """Run commands that have waited before those that have arrived after them."""
         by_partition: dict[int, list[Job]] = {}
         for job in jobs:
-            by_partition.setdefault(job.partition, []).append(job)
+            by_partition.setdefault(self._queues[job.partition].partition, []).append(job)
         for partition, resumed in by_partition.items():
             queue = self._queues[partition]
             queue.waiting[:0] = resumed
@@ -270,7 +270,14 @@ class Executor:
         # All batches are formed before one runs, because that may add commands to the other queues.
         batches = [
             (
-                CommandBatch(queues, quorum, routes=self._routes, doubtful=self._writes.doubtful, publish=self.publish),
+                CommandBatch(
+                    queues,
+                    quorum,
+                    layout=self._store.layout,
+                    routes=self._routes,
+                    doubtful=self._writes.doubtful,
+                    publish=self.publish,
+                ),
                 is_confirmed,
             )
             for (_, quorum, _, is_confirmed), queues in shared.items()
@@ -302,7 +309,7 @@ class Executor:
             is_alone = is_alone or job.is_blind != is_blind or len(job.script) > 0
             has_quorum = has_quorum or job.quorum is not None
             is_cold = is_cold or (
-                may_be_cold and not all(self._load_queue.is_clear(key, queue.partition) for key in job.keys)
+                may_be_cold and not all(self._load_queue.is_clear(key, self._store.partition(key)) for key in job.keys)
             )
         quorum = strictest({job.quorum for job in jobs}, route.quorum) if has_quorum else None
         return (

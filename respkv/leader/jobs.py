@@ -91,12 +91,12 @@ class Job:
         resp: int,
         quorum: Quorums | None,
     ) -> None:
-        """`keys` are in one partition."""
+        """`keys` are together: they have the same home (see `placement.layout`)."""
         self.run = run
         self.words = words
         self.keys = keys
         self.partition = 0
-        """The partition of its keys. Set on the way to their leader."""
+        """The partition of its first key. Set on the way to their leader."""
         self.is_write = is_write
         self.is_blind = is_blind
         """Whether it writes without reading, as SET does. It runs even if too few replicas answer."""

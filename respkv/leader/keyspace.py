@@ -26,7 +26,6 @@ from respkv.leader.events import Event, Observer
 from respkv.leader.limits import Limits
 from respkv.leader.script_cache import Scripts
 from respkv.leader.undo import Undo
-from respkv.placement.slots import key_slot
 from respkv.pubsub.messages import Message
 from respkv.resp.numbers import INTEGER_MIN, parse_integer
 from respkv.resp.writer import null
@@ -42,7 +41,6 @@ from respkv.versions.records import (
     HEADER_BYTES,
     LIST,
     NEVER,
-    NO_FLOOR,
     SORTED_SET,
     STRING,
     TIME_IN_EXPIRY_AT,
@@ -82,6 +80,8 @@ class Keyspace:
         """`asked` as a set, because scripts may have thousands. The first script of a command makes it."""
         self.has_fragments = False
         """Whether this node is only a fallback for these keys, so that it may lack elements of collections."""
+        self.prefix = b""
+        """The prefix of the database, inside a script or a transaction. Other commands can tell it by their keys."""
         self.resp = 2
         self.seen: bytes | None = None
         """What the client has read of a key that keeps siblings. Its SET replaces only that."""
@@ -237,7 +237,7 @@ class Keyspace:
         """
         if key in self._outdated and records.is_collection(self._store.get(key)):
             self._store.update(self.partition(key), key, self.collections[key])
-        return max(records.identity(self._store.get(key)), self._store.floor)
+        return max(records.identity(self._store.get(key)), self._store.floors[self.partition(key)])
 
     def replica(self, key: bytes) -> int:
         """Return the place of this node among the replicas of a key. The first one usually leads."""
@@ -317,7 +317,7 @@ class Keyspace:
             return None
         if record[TYPE_AT] != STRING:
             raise WrongTypeError
-        elements = self._store.packed(record)
+        elements = self._store.packed(partition, record)
         return self._store.open(partition, key).string() if elements is None else value_in(elements)
 
     def string_read(self, key: bytes) -> bytes | None:
@@ -360,7 +360,7 @@ class Keyspace:
         if total.bit_length() > 63 and total != INTEGER_MIN:
             raise ClientError("increment or decrement would overflow")
         if elements is not None and (value is not None or not record):
-            floor = records.flushed_floor(self._store.floor) if self._store.floor else NO_FLOOR
+            floor = self._store.lowest_version(partition)
             made = incremented(
                 record, elements, self._version(partition, record), amount=amount, result=total, floor=floor
             )
@@ -378,7 +378,7 @@ class Keyspace:
         """
         if key in self.collections or (len(self.pairs) > 5 and self.pairs[-6] == key) or self.keeps_siblings(key):
             return None
-        return self._store.packed(record) if records.is_collection(record) else b""
+        return self._store.packed(self.partition(key), record) if records.is_collection(record) else b""
 
     def keeps_siblings(self, key: bytes) -> bool:
         """Return whether concurrent writes of a string are all kept (`conflict-resolution`)."""
@@ -420,7 +420,7 @@ class Keyspace:
 
     def partition(self, key: bytes) -> int:
         if key != self.located:
-            self.located, self.located_in = key, key_slot(key) >> self._store.shift
+            self.located, self.located_in = key, self._store.partition(key)
         return self.located_in
 
     def _has(self, record: bytes, kind: int) -> bool:

@@ -119,8 +119,8 @@ class Host:
     """The open collections, to tell which are large."""
     monitors: Sequence[object]
     """The clients that use MONITOR."""
-    partition: Callable[[bytes], int]
-    """Returns the partition of a key."""
+    home_of: Callable[[bytes], int]
+    """Returns the same for all keys that are together."""
     receivers: Callable[[int, bytes], int]
     """Returns how many clients receive a message to a channel of this kind."""
     check_room: Callable[[Any, list[bytes]], None]

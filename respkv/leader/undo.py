@@ -68,7 +68,7 @@ class Undo:
             return
         store, opened = self._store, None
         record = store.held(partition, key)
-        if is_collection(record) and not store.is_packed(record):
+        if is_collection(record) and not store.is_packed(partition, record):
             collection = store.open(partition, key)
             opened = collection, collection.mark()
         self._kept[key] = record, opened, self._collections.get(key)

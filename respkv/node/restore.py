@@ -10,14 +10,14 @@ it.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 import msgspec
 
 from respkv.datatypes.validity import is_well_formed
 from respkv.errors import DamageError
 from respkv.ids import NodeId, is_node_id
-from respkv.storage.freeze import HINTS_PARTITION, REAPED_PARTITION, SECTIONS_PARTITION
+from respkv.storage.freeze import HINTS_PARTITION, PARTITIONS_MAX, REAPED_PARTITION, from_tables
 from respkv.storage.hints import HintBook
 from respkv.storage.log_format import (
     LOG_CHECKPOINT,
@@ -56,10 +56,10 @@ class Restoration:
     """The memory of a node that starts. Call `replay`, then `read_tables`, then `owe_tail`."""
 
     def __init__(
-        self, *, ring_size: int, flush_floor: int, hints_bytes_max: int, memory_bytes_max: int, now: float
+        self, *, ring_size: int, floors: Mapping[int, bytes], hints_bytes_max: int, memory_bytes_max: int, now: float
     ) -> None:
-        """`flush_floor` is the stamp of the last FLUSHALL, or 0."""
-        self.store = Store(ring_size=ring_size, floor=flush_floor.to_bytes(8) if flush_floor else b"")
+        """`floors` has the stamp of the last flush of each database that was flushed."""
+        self.store = Store(ring_size=ring_size, floors=floors)
         self.store.bound(memory_bytes_max)
         self.hints = HintBook(bytes_max=hints_bytes_max)
         self.clock = HybridClock()
@@ -131,17 +131,18 @@ class Restoration:
         warm, forgotten, memory_bytes_max = self.store.warm, self._forgotten, self._memory_bytes_max
         newest = ABSENT
         divided: dict[tuple[int, bytes], bytes] = {}
-        for partition, key, record in rows:
+        for number, key, record in rows:
             self.rows_count += 1
-            if partition == HINTS_PARTITION:
+            if number == HINTS_PARTITION:
                 self.hints.read_row(key, self._now)
                 continue
-            if partition == REAPED_PARTITION:
+            if number == REAPED_PARTITION:
                 self._raise_reaped(record)
                 continue
-            if partition >= SECTIONS_PARTITION:
-                number, name = section_of(key)
-                self._sections.setdefault((partition - SECTIONS_PARTITION, name), {})[number] = record
+            partition, is_section = (number, False) if number < PARTITIONS_MAX else from_tables(number)
+            if is_section:
+                section, name = section_of(key)
+                self._sections.setdefault((partition, name), {})[section] = record
                 continue
             newest = max(newest, pack_stamp(newest_stamp_of(record)))
             if key in forgotten:
@@ -157,7 +158,7 @@ class Restoration:
         """Read large collections, given the records that refer to their rows."""
         for (partition, key), record in divided.items():
             rows = self._sections.get((partition, key), {})
-            collection = read_sections(record, rows) if record >= self.store.floor else None
+            collection = read_sections(record, rows) if record >= self.store.floors[partition] else None
             if collection is not None:
                 self.store.warm_divided(partition, key, collection, set(rows))
             elif key not in self.store.records(partition):

@@ -18,7 +18,7 @@ from respkv.commands.legacy.fields import publish_ring_hash
 from respkv.commands.server.basic import SYNC, SYNCED
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
-from respkv.config.shared_config import SharedConfig, libraries_in
+from respkv.config.shared_config import SharedConfig, floors_in, libraries_in
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
@@ -324,7 +324,14 @@ class Wiring:
         self.addresses = Addresses(
             me, saved=saved, listed=listed, cluster=cluster, live=live, membership=self.membership, save_file=self._save
         )
-        self.founding = Founding(me, cluster, listed=self.addresses.founders, config=config, has_keys=self._has_keys)
+        self.founding = Founding(
+            me,
+            cluster,
+            listed=self.addresses.founders,
+            config=config,
+            has_keys=self._has_keys,
+            newest_format=self.upgrades.newest,
+        )
         self.joining = Joining(
             me,
             addresses=self.addresses,
@@ -577,9 +584,8 @@ class Wiring:
         if self.scripts.use_libraries(libraries):
             self._fetch_scripts([*libraries.values()], lambda: None)
         follow_users(self.context)
-        floor = cluster.config.flush_floor.to_bytes(8)
-        if cluster.config.flush_floor and floor > self.store.floor:
-            self.flush.raise_floor(floor)
+        if risen := self.flush.raise_floors(floors_in(cluster.config)):
             self.tracking.forget_all()
-            self._out.purge_below = floor
+            self._out.purge_below = (self._out.purge_below or {}) | risen
+        self.admission.follow_ring()
         self.topology.plan_recompute()

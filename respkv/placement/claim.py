@@ -289,3 +289,13 @@ def first_sets(
                 held[place] += 1 / shares[place]
         sets.append(tuple(chosen))
     return Plan(sets, nodes, replica_count=replica_count, rng=rng).complete()
+
+
+def in_turns(sets: Sets) -> tuple[tuple[int, ...], ...]:
+    """Reorder new replica sets so that their owners take turns. Programs use the first few databases."""
+    seen: Counter[int] = Counter()
+    turns = []
+    for replicas in sets:
+        turns.append((seen[replicas[0]], replicas))
+        seen[replicas[0]] += 1
+    return tuple(replicas for _, replicas in sorted(turns))

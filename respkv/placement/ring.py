@@ -10,6 +10,9 @@ A partition moves from its present replica set to the next one in stages. Each s
     BOTH   Reads and writes need a quorum of both sets, while the new replicas compare their data with the present ones.
 
 After that, the next set is the only one.
+
+A database that is together has one replica set for all its partitions (see `layout`). These sets follow those of the
+spread partitions, and move in the same stages.
 """
 
 from __future__ import annotations
@@ -20,15 +23,18 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache, cached_property, lru_cache
 from itertools import chain, islice
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
 from respkv import formats
+from respkv.databases import DATABASES
 from respkv.errors import ConfigurationError
 from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId, is_node_id
-from respkv.placement.claim import first_sets
+from respkv.placement.claim import first_sets, in_turns
+from respkv.placement.layout import Layout
 
+T = TypeVar("T")
 RING_SIZE_MIN = 16
 RING_SIZE_MAX = 16384
 EPOCH_MAX = 2**32 - 1
@@ -74,6 +80,10 @@ class Placement(NamedTuple):
     """The sizes of the replica sets of which a quorum is needed."""
 
 
+NOWHERE = Placement((), (), (), (0,))
+"""The placement of partitions that have no replica set."""
+
+
 class Ring(msgspec.Struct, frozen=True, dict=True):
     """The members in the order in which they joined, and the replica set of each partition."""
 
@@ -83,18 +93,49 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     """Identifies the cluster. Nodes of different clusters do not talk to each other."""
     members: tuple[Member, ...]
     sets: tuple[ReplicaSet, ...]
+    """Of each spread partition, and then of each database that is together."""
     stage: int = 0
     """Of the change in progress; 0 if there is none."""
     moves: tuple[tuple[int, ReplicaSet], ...] = ()
-    """The partitions that move, in order, with their next replica sets."""
+    """The numbers of the replica sets that move, in order, with the next ones."""
     is_due: bool = False
     """Whether the members have changed since the partitions were last divided among them."""
     format: int = formats.BASE
     """The format of what the members store and send. It never goes down: see `cluster.upgrades`."""
+    together_count: int = 0
+    """How many databases are together: none before `formats.DATABASES`, then all but database 0, or all."""
 
     @property
     def size(self) -> int:
-        return len(self.sets)
+        """The number of spread partitions."""
+        return len(self.sets) - self.together_count
+
+    @property
+    def is_spread(self) -> bool:
+        """Whether database 0 is spread over the ring. The first ring decides this."""
+        return self.together_count < DATABASES
+
+    @cached_property
+    def layout(self) -> Layout:
+        return Layout(self.size)
+
+    @property
+    def partitions(self) -> range:
+        """The partitions that have a replica set."""
+        return range(self.size + self.together_count * self.layout.width)
+
+    def by_partition(self, values: list[T], *, missing: T) -> list[T]:
+        """Return a value for each partition of the layout, given one for each replica set."""
+        layout, found = self.layout, values[: self.size]
+        for value in values[self.size :]:
+            found += [value] * layout.width
+        return found + [missing] * (layout.count - len(found))
+
+    def gained_by(self, node: NodeId) -> list[int]:
+        """Return the partitions that move to a node."""
+        place = self.places.get(node)
+        gained = [number for number, following in self.moves if place in following and place not in self.sets[number]]
+        return [partition for number in gained for partition in self.layout.partitions_of_set(number)]
 
     @property
     def replica_count(self) -> int:
@@ -162,6 +203,10 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def placements(self) -> list[Placement]:
         """Where the reads and writes of each partition go. Partitions with the same replica sets share an object."""
+        return self.by_partition(self.placements_of_sets, missing=NOWHERE)
+
+    @cached_property
+    def placements_of_sets(self) -> list[Placement]:
         place = cache(self._place)
         steady = {replicas: place(replicas, (), 0) for replicas in self.different_sets}
         moving = {}
@@ -177,8 +222,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     def groups(self) -> list[tuple[Placement, list[int]]]:
         """The different placements, each with its partitions."""
         groups: defaultdict[int, list[int]] = defaultdict(list)
-        for partition, placement in enumerate(self.placements):
-            groups[id(placement)].append(partition)
+        for number, placement in enumerate(self.placements_of_sets):
+            groups[id(placement)] += self.layout.partitions_of_set(number)
         return [(self.placements[partitions[0]], partitions) for partitions in groups.values()]
 
     def _place(self, replicas: ReplicaSet, added: ReplicaSet, next_size: int) -> Placement:
@@ -199,13 +244,14 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
         These are the owners of the following partitions. So the load of a failed node is spread over all others.
         """
-        known = self._preference_lists.get(partition)
+        number = self.layout.set_number(partition)
+        known = self._preference_lists.get(number)
         if known is None:
-            replicas = self.sets[partition]
-            following = self._owners[partition + 1 : partition + 1 + OWNERS_MAX]
+            replicas = self.sets[number] if number < len(self.sets) else ()
+            following = self._owners[number % self.size + 1 : number % self.size + 1 + OWNERS_MAX]
             places = dict.fromkeys((*replicas, *following, *self._staying))
             places.pop(NOBODY, None)
-            known = self._preference_lists[partition] = self.names(tuple(islice(places, len(replicas) + FALLBACKS_MAX)))
+            known = self._preference_lists[number] = self.names(tuple(islice(places, len(replicas) + FALLBACKS_MAX)))
         return known
 
     @cached_property
@@ -223,7 +269,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             replicas: replicas[0] if replicas and self.members[replicas[0]].weight else NOBODY
             for replicas in self.different_sets
         }
-        return [owners[replicas] for replicas in self.sets] * 2
+        return [owners[replicas] for replicas in self.sets[: self.size]] * 2
 
     @cached_property
     def _staying(self) -> list[int]:
@@ -233,7 +279,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def copied_counts(self) -> Mapping[NodeId, int]:
-        """The number of partitions that each newcomer gets."""
+        """The number of replica sets that each newcomer joins."""
         return Counter(
             self.members[place].node
             for partition, following in self.moves
@@ -243,24 +289,27 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def owned_counts(self) -> Mapping[NodeId, int]:
-        """The number of partitions that each member owns."""
-        counts = Counter(replicas[0] for replicas in self.sets if replicas)
+        """The number of spread partitions that each member owns."""
+        counts = Counter(replicas[0] for replicas in self.sets[: self.size] if replicas)
         return {member.node: counts[place] for place, member in enumerate(self.members)}
 
     @cached_property
     def encoded(self) -> bytes:
         """The ring as bytes. Those of equal rings are equal."""
-        return self._encode_with(*([] if self.format == formats.BASE else [self.format]))
+        return self._encode_with(mark=0)
 
     def marked(self, number: int) -> bytes:
         """Return the ring as bytes for a directory of some format.
 
         Releases that do not read this format refuse them.
         """
-        return self.encoded if number <= self.format else self._encode_with(self.format, number)
+        return self.encoded if number <= self.format else self._encode_with(mark=number)
 
-    def _encode_with(self, *optional: int) -> bytes:
-        """Encode the fields of `_Packed`, and of its optional ones only these."""
+    def _encode_with(self, *, mark: int) -> bytes:
+        """Encode the fields of `_Packed`. Optional ones at the end are left out, so that earlier releases read it."""
+        optional = [self.format, mark, self.together_count]
+        while optional and optional[-1] == _OPTIONAL_DEFAULTS[len(optional) - 1]:
+            optional.pop()
         moves = [(partition, *following) for partition, following in self.moves]
         change = (self.stage, len(moves), _pack(moves), self.is_due)
         return _encode((self.epoch, self.cluster, self.members, self.size, _pack(self.sets), *change, *optional))
@@ -321,7 +370,21 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return start.with_members(members)
 
     def with_format(self, number: int) -> Ring:
-        return self._next(format=number)
+        """Return the next ring in another format. The first one with databases places them on the present holders."""
+        following = self._next(format=number)
+        if number < formats.DATABASES or self.together_count:
+            return following
+        holders = sorted(set().union(*self.different_sets))
+        staying = [place for place in holders if self.members[place].weight] or holders
+        return following.with_databases(staying, count=DATABASES - 1)
+
+    def with_databases(self, places: Sequence[int], *, count: int) -> Ring:
+        """Return this ring with replica sets for `count` databases, on the members at these places."""
+        nodes = [(self.members[place].zone, self.members[place].weight or 1) for place in places]
+        sets = in_turns(first_sets(nodes, ring_size=count, replica_count=self.replica_count))
+        added = tuple(tuple(places[index] for index in replicas) for replicas in sets)
+        is_due = self.is_due or len(added[0]) < self.replica_count
+        return msgspec.structs.replace(self, sets=self.sets + added, together_count=count, is_due=is_due)
 
     def with_disks(self, disks: Mapping[NodeId, str]) -> Ring:
         """Return this ring with the names of the directories of some nodes."""
@@ -406,8 +469,10 @@ class _Packed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     format: int = formats.BASE
     mark: int = 0
     """Only in a file: the newer format that the next ring may have."""
+    together_count: int = 0
 
 
+_OPTIONAL_DEFAULTS = (formats.BASE, 0, 0)
 _encode = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(_Packed)
 
@@ -441,11 +506,15 @@ def decode_ring(data: bytes) -> Ring:
     packed = _decode_packed(data)
     if not formats.BASE <= packed.format <= formats.NEWEST:
         raise msgspec.ValidationError(f"ring of format {packed.format}")
-    if not RING_SIZE_MIN <= packed.size <= RING_SIZE_MAX or not 0 <= packed.moves_count <= packed.size:
+    if packed.together_count not in ({DATABASES - 1, DATABASES} if packed.format >= formats.DATABASES else {0}):
+        raise msgspec.ValidationError(f"ring of format {packed.format} with {packed.together_count} databases")
+    count = packed.size + packed.together_count
+    if not RING_SIZE_MIN <= packed.size <= RING_SIZE_MAX or not 0 <= packed.moves_count <= count:
         raise msgspec.ValidationError(f"ring of {packed.size} partitions")
     moves = tuple((row[0], row[1:]) for row in _unpack(packed.moves, count=packed.moves_count) if row)
-    sets = _unpack(packed.sets, count=packed.size)
-    ring = Ring(packed.epoch, packed.cluster, packed.members, sets, packed.stage, moves, packed.is_due, packed.format)
+    sets = _unpack(packed.sets, count=count)
+    change = packed.stage, moves, packed.is_due
+    ring = Ring(packed.epoch, packed.cluster, packed.members, sets, *change, packed.format, packed.together_count)
     problem = _problem(ring)
     if problem:
         raise msgspec.ValidationError(problem)
@@ -485,7 +554,7 @@ def _problem(ring: Ring) -> str:
     if any(len(set(replicas)) != len(replicas) or bool(replicas) != bool(ring.epoch) for replicas in different):
         return "ring with an impossible replica set"
     moved = [partition for partition, _ in ring.moves]
-    if moved != sorted(set(moved)) or max(moved, default=0) >= size or not 0 <= ring.stage <= BOTH:
+    if moved != sorted(set(moved)) or max(moved, default=0) >= len(ring.sets) or not 0 <= ring.stage <= BOTH:
         return "ring with an impossible change"
     return "" if bool(moved) == bool(ring.stage) else "ring with a change of nothing"
 
@@ -495,8 +564,15 @@ def unfounded_ring(me: Member, *, ring_size: int) -> Ring:
     return Ring(0, NO_CLUSTER, (me,), ((),) * ring_size)
 
 
-def first_ring(members: Sequence[Member], *, ring_size: int, replica_count: int = 3) -> Ring:
-    """Return the first ring of a cluster."""
+def first_ring(
+    members: Sequence[Member],
+    *,
+    ring_size: int,
+    replica_count: int = 3,
+    format_in_use: int = formats.BASE,
+    is_spread: bool = True,
+) -> Ring:
+    """Return the first ring of a cluster. `is_spread` is about database 0, in a format with databases."""
     ordered = tuple(sorted(members))
     if len({member.node for member in ordered}) != len(ordered):
         msg = "two founding members have the same id"
@@ -508,4 +584,7 @@ def first_ring(members: Sequence[Member], *, ring_size: int, replica_count: int 
     sets = first_sets(
         [(member.zone, member.weight) for member in ordered], ring_size=ring_size, replica_count=replica_count
     )
-    return Ring(1, cluster, ordered, sets)
+    ring = Ring(1, cluster, ordered, sets, format=format_in_use)
+    if format_in_use < formats.DATABASES:
+        return ring
+    return ring.with_databases(range(len(ordered)), count=DATABASES - is_spread)

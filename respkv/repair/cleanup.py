@@ -74,7 +74,7 @@ class Cleanup:
         store = local.store
         found = [
             number
-            for number, held in enumerate(local.replica.holds)
+            for number, held in zip(local.table.ring.partitions, local.replica.holds, strict=False)
             if not held and self._cleared.get(number) != epoch and (store.records(number) or not store.resident)
         ]
         if found:

@@ -373,7 +373,7 @@ class ExchangeServer:
     def _leaves(self, request: RpcRequest, partitions: list[int]) -> None:
         local = self._local
         self._asked_at = local.turn.now
-        count = local.store.ring_size
+        count = local.store.layout.count
         if len(partitions) > PARTITIONS_PER_RPC or not all(0 <= partition < count for partition in partitions):
             request.answer(b"-ERR there are no such partitions\r\n")
             return
@@ -384,7 +384,7 @@ class ExchangeServer:
     def _keys(self, request: RpcRequest, leaves: list[Leaf]) -> None:
         store = self._local.store
         self._asked_at = self._local.turn.now
-        partitions, count = store.ring_size, 1 << store.trees.leaf_bits
+        partitions, count = store.layout.count, 1 << store.trees.leaf_bits
         if not leaves or not all(0 <= partition < partitions and 0 <= leaf < count for partition, leaf in leaves):
             request.answer(b"-ERR there are no such leaves\r\n")
             return

@@ -60,10 +60,7 @@ class Moving:
         self._is_done = self._is_ending = False
         self._local.membership.publish(MOVES, "")
         if ring.stage == COPY:
-            me = ring.places.get(self._local.me)
-            gained = [
-                partition for partition, following in ring.moves if me in following and me not in ring.sets[partition]
-            ]
+            gained = ring.gained_by(self._local.me)
             # If some data is there already, comparing it is cheaper than copying everything again.
             self._transfer = PartitionTransfer(
                 self._local, [each for each in gained if not self._local.store.size(each)], sources_needed=1

@@ -222,7 +222,7 @@ class TransferServer:
         local = self._local
         ring, table = local.cluster.ring, local.table
         if (
-            not all(0 <= partition < ring.size for partition in wanted.partitions)
+            not all(partition in ring.partitions for partition in wanted.partitions)
             or not 0 <= wanted.first_hash <= HASH_MAX
         ):
             raise PeerProtocolError("an impossible position to copy from")

@@ -262,7 +262,7 @@ class Reaper:
         table, members = self._local.table, set(self.members())
         leaders = [
             next((node for node in table.primaries(number) if node in members), None)
-            for number in range(len(table.holds))
+            for number in table.ring.partitions
         ]
         return [number for number, leader in enumerate(leaders) if leader == self._local.me]
 
@@ -304,7 +304,7 @@ class Reaper:
             cold = [
                 (key, record)
                 for key, record in rows
-                if key not in shard and record >= store.floor and is_reapable(record)
+                if key not in shard and record >= store.floors[partition] and is_reapable(record)
             ]
             ripe = [key for key, record in cold if self._decide(record, age_ms) != KEEP]
             has_left_some |= len(ripe) < len(cold)

@@ -192,7 +192,7 @@ class Rebuild:
             # A node that lost everything learns from the others which partitions it holds.
             self._cancel()
             self._epoch = ring.epoch
-            held = [partition for partition in range(ring.size) if self._local.me in table.primaries(partition)]
+            held = [partition for partition in ring.partitions if self._local.me in table.primaries(partition)]
             self._transfer = PartitionTransfer(
                 self._local, held, sources_needed=sources_needed(self._local.coordinator.quorum)
             )

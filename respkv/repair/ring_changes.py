@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 
 import msgspec
 
@@ -35,6 +35,7 @@ from respkv.repair.local_node import LocalNode
 from respkv.repair.moving import is_done
 from respkv.resp.writer import OK
 from respkv.transport.steps import Rest, Steps
+from respkv.transport.turn import Turn
 
 TURN_TO_DECIDE_S = 0.5
 """How often a node finds out whether it is its turn to decide."""
@@ -45,10 +46,20 @@ ABSENCE_MAX_S = 10.0
 RETRY_S = 1.0
 
 
-def plan_of(ring: Ring, replica_count: int) -> Plan:
-    """Return the plan for the next replica sets. Equal arguments give the same plan on every node."""
+def next_sets(ring: Ring, replica_count: int, turn: Turn) -> Generator[Rest, None, tuple[ReplicaSet, ...]]:
+    """Work out the next replica sets in small steps. Equal arguments give the same ones on every node.
+
+    Databases have a plan of their own, because each may hold as much as all spread partitions.
+    """
     members = [Candidate(member.zone, member.weight) for member in ring.members]
-    return Plan(ring.sets, members, replica_count=replica_count, rng=random.Random(ring.epoch))
+    found: tuple[ReplicaSet, ...] = ()
+    for sets in filter(None, (ring.sets[: ring.size], ring.sets[ring.size :])):
+        plan = Plan(sets, members, replica_count=replica_count, rng=random.Random(ring.epoch))
+        yield Rest(turn.now)
+        for _ in plan.steps():
+            yield Rest(turn.now)
+        found += plan.result()
+    return found
 
 
 class RingChanges:
@@ -164,11 +175,7 @@ class RingChanges:
 
     def _plan(self, ring: Ring) -> Steps:
         """Work out the next replica sets in small steps, and begin to move partitions."""
-        plan = plan_of(ring, self.replica_count(ring))
-        yield Rest(self._local.turn.now)
-        for _ in plan.steps():
-            yield Rest(self._local.turn.now)
-        sets = plan.result()
+        sets = yield from next_sets(ring, self.replica_count(ring), self._local.turn)
         yield Rest(self._local.turn.now)
         following = ring.moving_to(sets)
         yield Rest(self._local.turn.now)

@@ -162,7 +162,7 @@ class RowReader:
 
     def _merged(self, partition: int, rows: Rows, next_hash: int | None) -> Rows:
         """Merge the records of each key below a hash. A record in memory already includes what the tables have."""
-        shard, floor = self._store.records(partition), self._store.floor
+        shard, floor = self._store.records(partition), self._store.floors[partition]
         merged: dict[bytes, bytes] = {}
         places: dict[bytes, int] = {}
         for key, record in rows:

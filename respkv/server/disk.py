@@ -119,7 +119,9 @@ class Disk:
         """The segment below which the log is deleted."""
         self._freezes: _Queue[tuple[Freeze, int]] = _Queue()
         """(freeze, the first segment of the log that it does not cover)."""
-        self._purges: _Queue[bytes] = _Queue()
+        self._purges: _Queue[dict[range, bytes]] = _Queue()
+        self._floors: dict[range, bytes] = {}
+        """The latest stamp below which some partitions are to be purged."""
         """The stamp below which rows are deleted."""
         self._loads: _Queue[tuple[trio.Event, int, list[tuple[int, bytes]]]] = _Queue()
         """(end of the read, token, keys)."""
@@ -156,8 +158,10 @@ class Disk:
         for save in departures.saves:
             self._begin(self._saves, save)
         if departures.purge_below is not None:
+            waiting = {partitions: stamp for job in self._purges.jobs for partitions, stamp in job.items()}
             self._purges.jobs.clear()
-            self._begin(self._purges, departures.purge_below)
+            self._floors |= departures.purge_below
+            self._begin(self._purges, waiting | departures.purge_below)
 
     def _begin(self, queue: _Queue[T], job: T) -> None:
         self._is_quiet = False
@@ -256,15 +260,16 @@ class Disk:
         await trio.lowlevel.checkpoint()
         return took_s
 
-    async def _purge(self, stamp: bytes) -> None:
-        """Delete the rows below a stamp, unless a later purge takes over."""
-        first: bytes | None = b""
-        while first is not None and not self._purges.jobs:
-            following = self._tables.purge_below(stamp, first=first, rows_max=BATCH_ROWS)
-            if following == first:
-                await trio.sleep(STALL_PAUSE_S)
-            first = following
-            await trio.lowlevel.checkpoint()
+    async def _purge(self, floors: dict[range, bytes]) -> None:
+        """Delete the rows of some partitions below a stamp, unless a later purge takes over."""
+        for partitions, stamp in floors.items():
+            first: bytes | None = b""
+            while first is not None and self._floors[partitions] == stamp:
+                following = self._tables.purge_below(stamp, partitions, first=first, rows_max=BATCH_ROWS)
+                if following == first:
+                    await trio.sleep(STALL_PAUSE_S)
+                first = following
+                await trio.lowlevel.checkpoint()
         # Deletions free no space before they are flushed, and while the disk is full no writes arrive that would cause
         # a flush.
         await trio.to_thread.run_sync(self._tables.flush, limiter=self._threads)

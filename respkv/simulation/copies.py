@@ -46,7 +46,7 @@ def held_record(process: Process, key: bytes) -> bytes:
     else:
         # The key was removed from memory, and will be removed from the tables with the next flush.
         record = ABSENT if node.store.is_on_its_way(partition, key) else process.disk.row(partition, key) or ABSENT
-    return record if record >= node.store.floor else ABSENT
+    return record if record >= node.store.floors[partition] else ABSENT
 
 
 def _settled(record: bytes) -> bytes:
@@ -136,7 +136,7 @@ def check_trees(world: World) -> Iterator[str]:
         trees, store = node.store.trees, node.store
         while not store.update_trees(store.changes.count()):
             pass
-        roots = [0] * store.ring_size
+        roots = [0] * store.layout.count
         for key in all_keys(world):
             record = held_record(process, key)
             if record:

@@ -176,9 +176,9 @@ class Disk:
         self._unflushed.append((key, record))
         _put(self._visible, key, record)
 
-    def _purge(self, floor: bytes) -> None:
+    def _purge(self, floors: dict[range, bytes]) -> None:
         for key, record in sorted(self._visible.items()):
-            if record[:STAMP_BYTES] < floor and key[0] < PARTITIONS_MAX:
+            if any(key[0] in partitions and record[:STAMP_BYTES] < floor for partitions, floor in floors.items()):
                 self._write(key, None)
 
     def _write_batch(self, batches: Iterator[list[Row]], end: int) -> None:

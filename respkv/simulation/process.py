@@ -159,9 +159,11 @@ class Process(Machine):
         if damages:
             disk.files.pop(COMPLETE_NAME, None)
             disk.files[DAMAGE_KNOWN_NAME] = "\n".join(damages).encode()
-        return startup.build_node(
+        node = startup.build_node(
             restoration, files=disk.files, damages=damages, listed=self._listed, rng=self._rng, now=now, wall_ms=wall_ms
         )
+        node.founding.newest_format = min(self.newest_format, self._scenario.first_format)
+        return node
 
     def kill(
         self, *, power_lost: bool = False, wiped: bool = False, emptied: bool = False, damaged: bool = False

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 
+from respkv import formats
 from respkv.config.directives import BY_NAME
 from respkv.config.quorums import Quorums, configured_quorums
 from respkv.config.settings import Settings
@@ -25,6 +26,8 @@ class Scenario:
     seed: int
     nodes: int = 3
     ring_size: int = 16
+    first_format: int = formats.NEWEST
+    """The cluster is founded as by a release that reads no newer format."""
     directives: dict[str, str] = field(default_factory=dict)
     skew_ms: float = 0.0
     """Wall clocks start up to this much fast or slow."""

@@ -11,7 +11,7 @@ from respkv.config.founders import MemberAddress
 from respkv.config.shared_config import marked_nodes
 from respkv.ids import NodeId
 from respkv.node.node import Node
-from respkv.placement.slots import key_slot
+from respkv.placement.layout import Layout
 from respkv.simulation.history import History
 from respkv.simulation.network import Network
 from respkv.simulation.process import Process
@@ -180,7 +180,7 @@ class World:
 
     def primaries(self, key: bytes) -> list[Process]:
         """Return the processes that hold a key, in the order of its preference list."""
-        return self.primaries_of(key_slot(key) * self.scenario.ring_size >> 14)
+        return self.primaries_of(Layout(self.scenario.ring_size).partition(key))
 
     def primaries_of(self, partition: int) -> list[Process]:
         ring = max((node.cluster.ring for _, node in self.nodes()), key=lambda ring: ring.epoch)

@@ -6,13 +6,15 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 Row = tuple[int, bytes, bytes | None]
-"""(partition, key, record), or None to delete the row."""
+"""(number of the partition in the tables, key, record), or None to delete the row."""
 
 PARTITIONS_MAX: Final = 1 << 14
-"""No ring has more partitions. Rows with the partition numbers below are no records of keys."""
+"""No ring has more spread partitions."""
 SECTIONS_PARTITION: Final = PARTITIONS_MAX
 """Added to the partition of a large collection, it gives the partition of the rows with its cells. See
 `section_rows`."""
+FURTHER_PARTITION: Final = 2 * PARTITIONS_MAX
+"""The tables number the partitions from `PARTITIONS_MAX` on from here. Those are databases of the largest ring."""
 REAPED_PARTITION: Final = 0xFFFD
 """Its only row is the stamp below which tombstones were deleted."""
 HINTS_PARTITION: Final = 0xFFFE
@@ -23,6 +25,17 @@ BATCH_ROWS: Final = 250
 BATCH_BYTES: Final = 128 << 10
 """The tables are read and written in batches, each of which ends at one of these limits. It takes about a quarter of a
 millisecond."""
+
+
+def in_tables(partition: int) -> int:
+    """Return the number that a partition has in the tables."""
+    return partition if partition < PARTITIONS_MAX else partition - PARTITIONS_MAX + FURTHER_PARTITION
+
+
+def from_tables(number: int) -> tuple[int, bool]:
+    """Return the partition that a number in the tables stands for, and whether the row is a section."""
+    block, within = divmod(number, PARTITIONS_MAX)
+    return within + PARTITIONS_MAX * (block >> 1), bool(block & 1)
 
 
 class Freeze:
@@ -80,4 +93,4 @@ class Freeze:
                 record = self._get(key) or None
                 if record is None and self._lists_deleted:
                     self.deleted.append((partition, key))
-                yield partition, key, record
+                yield in_tables(partition), key, record

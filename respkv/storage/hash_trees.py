@@ -20,13 +20,14 @@ from typing import Final
 
 from xxhash import xxh64_intdigest
 
+from respkv.placement.layout import Layout
 from respkv.versions.records import identity
 
 HASH_BITS: Final = 64
 HASH_MAX: Final = 2**HASH_BITS - 1
 """The highest hash of a key. Partitions are read in the order of these hashes."""
 LEAVES_BITS: Final = 17
-"""All trees together have this many leaves (1 MiB), within the limits for a single tree."""
+"""The trees of the spread partitions together have this many leaves (1 MiB), within the limits for a single tree."""
 LEAF_BITS_MIN, LEAF_BITS_MAX = 6, 10
 """A tree with fewer leaves would not narrow down a difference. More leaves would not fit into a frame."""
 
@@ -45,8 +46,9 @@ class HashTrees:
         self.leaf_bits = min(max(LEAVES_BITS - (ring_size.bit_length() - 1), LEAF_BITS_MIN), LEAF_BITS_MAX)
         self.shift = HASH_BITS - self.leaf_bits
         """The first bits of a key's hash are the number of its leaf."""
-        self.roots = array("Q", bytes(8 * ring_size))
-        self._leaves: list[array[int] | None] = [None] * ring_size
+        count = Layout(ring_size).count
+        self.roots = array("Q", bytes(8 * count))
+        self._leaves: list[array[int] | None] = [None] * count
         self.spoilt: set[int] = set()
         """Partitions whose trees cannot be relied on until all their leaves were read."""
         self.spoils_total = 0

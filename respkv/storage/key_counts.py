@@ -57,19 +57,19 @@ class KeyCounts:
         "volatile_total",
     )
 
-    def __init__(self, *, ring_size: int) -> None:
-        self.live: list[int] = [0] * ring_size
+    def __init__(self, *, partitions_count: int) -> None:
+        self.live: list[int] = [0] * partitions_count
         """The number of keys with a value, including those that are only in the tables."""
-        self.conflicted: list[int] = [0] * ring_size
+        self.conflicted: list[int] = [0] * partitions_count
         """The number of keys with several values."""
-        self.volatile: list[dict[bytes, Slot]] = [{} for _ in range(ring_size)]
+        self.volatile: list[dict[bytes, Slot]] = [{} for _ in range(partitions_count)]
         """Keys in memory that expire, with their places in `timetable`."""
         self.timetable = Timetable()
         self.cold_timetable = ColdTimetable()
-        self.reapable: list[dict[bytes, int]] = [{} for _ in range(ring_size)]
+        self.reapable: list[dict[bytes, int]] = [{} for _ in range(partitions_count)]
         """Keys in memory that can be deleted or shortened once all replicas have them, and since when at the earliest
         (unix ms)."""
-        self.reapable_dropped: list[int] = [0] * ring_size
+        self.reapable_dropped: list[int] = [0] * partitions_count
         """About how many more of them are only in the tables."""
         self.unscanned: set[int] = set()
         """Partitions whose tables may have such keys."""
@@ -159,14 +159,14 @@ class KeyCounts:
         elif partition not in self.unscanned:
             self.reapable_dropped[partition] = 0
 
-    def forget_values(self) -> None:
-        """Begin to count values anew after FLUSHALL."""
-        self.live = [0] * len(self.live)
-        self.conflicted = [0] * len(self.live)
+    def forget_values(self, partitions: Iterable[int]) -> None:
+        """Begin to count the values of some partitions anew after a flush."""
+        for partition in partitions:
+            self.live[partition] = self.conflicted[partition] = 0
 
     def clear(self) -> None:
         """Note that the store is empty."""
-        self.forget_values()
+        self.forget_values(range(len(self.live)))
         self.volatile = [{} for _ in self.live]
         self.timetable = Timetable()
         self.cold_timetable.clear()

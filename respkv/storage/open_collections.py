@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from respkv.datatypes import sections
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.packed import SMALL_CELLS_MAX
-from respkv.storage.freeze import Row
+from respkv.storage.freeze import Row, in_tables
 from respkv.storage.garbage import Garbage
 from respkv.storage.section_rows import delete_sections, write_sections
 from respkv.versions.records import is_collection
@@ -161,8 +161,8 @@ class OpenCollections:
         collection = self._open.get(key)
         if record and collection is not None and collection.is_divided():
             self._measure(collection, 0)
-            return write_sections(partition, key, collection, self.rows.setdefault(key, set()))
-        return self._without_sections(partition, key, record) if key in self.rows else None
+            return write_sections(in_tables(partition), key, collection, self.rows.setdefault(key, set()))
+        return self._without_sections(in_tables(partition), key, record) if key in self.rows else None
 
     def _without_sections(self, partition: int, key: bytes, record: bytes | None) -> Iterator[Row]:
         if record is not None:

@@ -16,11 +16,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import chain, islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from respkv.datatypes.collection import Collection, open_record, without_flushed
 from respkv.datatypes.packed import ALIKE, merged, replaces
-from respkv.placement.slots import key_slot, partition_shift
+from respkv.placement.layout import Layout
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
 from respkv.storage.garbage import FREED_PER_TURN, Garbage
 from respkv.storage.hash_trees import HashTrees
@@ -52,27 +52,39 @@ ENTRY_OVERHEAD_BYTES: Final = 33 + 33 + 100
 """What a key costs besides its own bytes and those of its record: two object headers and a share of the dictionary."""
 
 
+class Flushed(NamedTuple):
+    """What a flush has done to a store."""
+
+    floors: dict[range, bytes]
+    """The partitions whose floor has risen, with the new one."""
+    is_empty: bool
+    """Whether the store has no records left."""
+
+
 class Store:
     """Records by partition and key, with counts of live keys."""
 
-    def __init__(self, *, ring_size: int, floor: bytes = ABSENT) -> None:
-        """An empty store. `floor` is the stamp of the last FLUSHALL."""
-        self.ring_size = ring_size
-        self.shift = partition_shift(ring_size)
-        self.floor = floor
-        """Records below this stamp (8 bytes) do not exist: FLUSHALL removed them. Memory may hold some until
-        `sweep`."""
+    def __init__(self, *, ring_size: int, floors: Mapping[int, bytes] | None = None) -> None:
+        """An empty store. `floors` has the stamp of the last flush of each database that was flushed."""
+        self.layout = Layout(ring_size)
+        count = self.layout.count
+        self.floors: list[bytes] = [ABSENT] * count
+        """For each partition a stamp (8 bytes), or nothing. Records below it do not exist: FLUSHDB or FLUSHALL removed
+        them. Memory may hold some until `sweep`."""
+        self.has_floor = False
+        """Whether any partition has one."""
+        self._set_floors(floors or {})
         self.resident = True
         """Whether all records are in memory. If so, a key that is not in memory does not exist."""
-        self.shards: list[dict[bytes, bytes]] = [{} for _ in range(ring_size)]
+        self.shards: list[dict[bytes, bytes]] = [{} for _ in range(count)]
         self.garbage = Garbage()
         self.elements = OpenCollections(self.garbage)
         self.newest = ABSENT
         """The record with the latest stamp that was ever in memory."""
-        self.key_counts = KeyCounts(ring_size=ring_size)
+        self.key_counts = KeyCounts(partitions_count=count)
         self.counting: int | None = None
         """The partition whose keys in the tables are being counted. Until that is done its records stay in memory."""
-        self.dirty: list[dict[bytes, None]] = [{} for _ in range(ring_size)]
+        self.dirty: list[dict[bytes, None]] = [{} for _ in range(count)]
         """Keys that were written since the last freeze, by partition."""
         self.dirty_above = ABSENT
         """Keys with records above this are in `dirty` already. A comparison is cheaper than adding the key again."""
@@ -89,41 +101,47 @@ class Store:
         """In how many partitions it says so of the keys that were deleted before there was a limit."""
         self._record_bytes = 0
         """What the dictionaries take."""
-        self.removals: list[int] = [0] * ring_size
+        self.removals: list[int] = [0] * count
         """How often keys were removed from each dictionary. As long as this stays the same, new keys are only
         appended."""
         self.merges_total = 0
-        self._victim = 0
+        self._victim = count - 1
         self._absent: deque[tuple[int, bytes]] = deque()
         """Keys that the tables did not have when they were loaded, or do not have any more, oldest first."""
         self._partitions_dropped: set[int] = set()
 
     def partition(self, key: bytes) -> int:
-        return key_slot(key) >> self.shift
+        return self.layout.partition(key)
 
     def get(self, key: bytes) -> bytes:
         """The record of a key that is in memory or known to be absent. Of a collection, this is its identity."""
-        record = self.held(key_slot(key) >> self.shift, key)
+        record = self.held(self.layout.partition(key), key)
         return record[: context_end(record)] if is_collection(record) else record
 
     def held(self, partition: int, key: bytes) -> bytes:
         """What the dictionaries hold of a key. It has the elements of a collection unless that is open."""
         record = self.shards[partition].get(key, ABSENT)
-        return ABSENT if len(self.floor) and record < self.floor else record
+        return ABSENT if self.has_floor and record < self.floors[partition] else record
 
-    def packed(self, record: bytes) -> bytes | None:
+    def packed(self, partition: int, record: bytes) -> bytes | None:
         """The elements of a collection, given what `held` returns.
 
         None if it is open, or has to be opened because of FLUSHALL.
         """
-        return record[context_end(record) :] if self.is_packed(record) else None
+        return record[context_end(record) :] if self.is_packed(partition, record) else None
 
-    def is_packed(self, record: bytes) -> bool:
-        return len(record) > context_end(record) and not (self.floor and floor_of(record) < flushed_floor(self.floor))
+    def is_packed(self, partition: int, record: bytes) -> bool:
+        floor = self.floors[partition]
+        return len(record) > context_end(record) and not (floor and floor_of(record) < flushed_floor(floor))
+
+    def lowest_version(self, partition: int) -> bytes:
+        """The floor of collections that have seen everything before the last flush."""
+        floor = self.floors[partition]
+        return flushed_floor(floor) if floor else NO_FLOOR
 
     def rows(self, partition: int, keys: Iterable[bytes]) -> list[tuple[bytes, bytes]]:
         """Those of some keys that are in memory and exist, each with what `held` returns."""
-        shard, floor = self.shards[partition], self.floor
+        shard, floor = self.shards[partition], self.floors[partition]
         return [(key, record) for key in keys if (record := shard.get(key, ABSENT)) and record >= floor]
 
     def hold(self, records: dict[bytes, bytes]) -> None:
@@ -136,7 +154,7 @@ class Store:
         return [record[: context_end(record)] if is_collection(record) else record for record in records]
 
     def records(self, partition: int) -> Mapping[bytes, bytes]:
-        """What the dictionary of a partition holds. Some records may lie below `floor`."""
+        """What the dictionary of a partition holds. Some records may lie below its floor."""
         return self.shards[partition]
 
     @property
@@ -152,28 +170,28 @@ class Store:
 
     def merge(self, partition: int, key: bytes, record: bytes) -> bool:
         """Merge a record into a key. Returns whether the key already has another version that wins over it."""
-        old = self.shards[partition].get(key)
+        old, floor = self.shards[partition].get(key), self.floors[partition]
         if old is None or record > old:
-            if record < self.floor:
+            if record < floor:
                 return True
-            if not old or old[FORM_AT] != VALUE or record[FORM_AT] != VALUE or old < self.floor:
+            if not old or old[FORM_AT] != VALUE or record[FORM_AT] != VALUE or old < floor:
                 likeness = 0
                 if record[FORM_AT] > PLAIN_FORM_MAX or (old and old[FORM_AT] > PLAIN_FORM_MAX):
-                    likeness = 0 if self.floor else replaces(old or ABSENT, record)
+                    likeness = 0 if floor else replaces(old or ABSENT, record)
                     if not likeness or is_identity(old or ABSENT):
                         return self._merge_other(partition, key, record)
                     self.merges_total += 1
                 if likeness != ALIKE:
-                    self.key_counts.replace(partition, key, old or ABSENT, record, floor=self.floor)
+                    self.key_counts.replace(partition, key, old or ABSENT, record, floor=floor)
             self._put(partition, key, old, record)
             return False
         if old[FORM_AT] > PLAIN_FORM_MAX or record[FORM_AT] > PLAIN_FORM_MAX:
             return self._merge_other(partition, key, record)
-        return old != record or record < self.floor
+        return old != record or record < floor
 
     def merge_pairs(self, pairs: list[bytes]) -> list[int]:
         """Merge [key, record, key, record, ...]. Returns the numbers of the pairs that lose to another version."""
-        return self.merge_many([key_slot(key) >> self.shift for key in pairs[::2]], pairs)
+        return self.merge_many([self.layout.partition(key) for key in pairs[::2]], pairs)
 
     def merge_many(self, partitions: list[int], pairs: list[bytes]) -> list[int]:
         return [
@@ -190,7 +208,7 @@ class Store:
         old = self.shards[partition].get(key, ABSENT)
         if is_collection(record) or is_collection(old):
             self.merges_total += 1
-            now = self._merge_packed(old, record)
+            now = self._merge_packed(partition, old, record)
             if now is not None:
                 self.replace(partition, key, now)
                 return False
@@ -201,21 +219,17 @@ class Store:
             if not was_open:  # Commands of this turn may go on to change it.
                 self.elements.close(key, self.add_packed)
         else:
-            now = without_flushed(merge(old, record), self.floor)
+            now = without_flushed(merge(old, record), self.floors[partition])
             if now != old:
                 self.replace(partition, key, now)
         return is_plain(record) and now[:VERSION_BYTES] != record[:VERSION_BYTES]
 
-    def _merge_packed(self, old: bytes, delta: bytes) -> bytes | None:
+    def _merge_packed(self, partition: int, old: bytes, delta: bytes) -> bytes | None:
         """Merge a delta into a packed collection, or into nothing. Returns None if the collection has to be opened."""
-        if old and (old < self.floor or not is_collection(old)):
+        if old and (old < self.floors[partition] or not is_collection(old)):
             return None
-        elements = self.packed(old) if old else b""
-        return (
-            None
-            if elements is None
-            else merged(old, elements, delta, floor=flushed_floor(self.floor) if self.floor else NO_FLOOR)
-        )
+        elements = self.packed(partition, old) if old else b""
+        return None if elements is None else merged(old, elements, delta, floor=self.lowest_version(partition))
 
     # --- collections
 
@@ -232,13 +246,13 @@ class Store:
                 packed_bytes = len(record) - context_end(record)
                 self._record_bytes -= packed_bytes
                 self.elements.hold(key, collection, packed_bytes=packed_bytes)
-        if self.floor and collection.context.floor < flushed_floor(self.floor):
-            collection.flush(self.floor)
+        if self.floors[partition] and collection.context.floor < flushed_floor(self.floors[partition]):
+            collection.flush(self.floors[partition])
         return collection
 
     def add_packed(self, key: bytes, elements: bytes) -> None:
         """Keep the elements of a collection that was closed."""
-        self.shards[key_slot(key) >> self.shift][key] += elements
+        self.shards[self.layout.partition(key)][key] += elements
         self._record_bytes += len(elements)
 
     def update(self, partition: int, key: bytes, collection: Collection) -> bytes:
@@ -249,7 +263,7 @@ class Store:
             self.elements.replace(key, collection)
         else:
             self.elements.forget(key)
-            record = record if record >= self.floor else ABSENT
+            record = record if record >= self.floors[partition] else ABSENT
         if record != self.shards[partition].get(key, ABSENT):
             self.replace(partition, key, record)
         return record
@@ -272,7 +286,7 @@ class Store:
         """
         old = self.shards[partition].get(key)
         if not is_alike:
-            self.key_counts.replace(partition, key, old or ABSENT, record, floor=self.floor)
+            self.key_counts.replace(partition, key, old or ABSENT, record, floor=self.floors[partition])
         self._put(partition, key, old, record)
 
     def _put(self, partition: int, key: bytes, old: bytes | None, record: bytes) -> None:
@@ -281,7 +295,7 @@ class Store:
             self.dirty[partition][key] = None
         self.newest = max(self.newest, record)
         if old is None or old <= self.changes.above:
-            self.changes.note(key, old if old and old >= self.floor else ABSENT)
+            self.changes.note(key, old if old and old >= self.floors[partition] else ABSENT)
         self._record_bytes += len(record) - (len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES)
 
     def forget(self, partition: int, key: bytes, *, by_all: bool = False, in_tables: bool = False) -> None:
@@ -295,11 +309,11 @@ class Store:
         if old is None and self.resident and not in_tables:
             return
         self.elements.forget(key)
-        self.changes.note(key, old if old and old >= self.floor else ABSENT)
+        self.changes.note(key, old if old and old >= self.floors[partition] else ABSENT)
         if old:
             if not by_all:
                 self._partitions_dropped.add(partition)
-            self.key_counts.replace(partition, key, old, ABSENT, floor=self.floor)
+            self.key_counts.replace(partition, key, old, ABSENT, floor=self.floors[partition])
         # Without this entry the key would be loaded from the tables again, if records may leave memory.
         shard[key] = ABSENT
         self._record_bytes -= len(old) if old is not None else -len(key) - ENTRY_OVERHEAD_BYTES
@@ -330,7 +344,7 @@ class Store:
         """The partitions and names of the keys that have to be loaded from the tables."""
         if self.resident:
             return []
-        located = [(key_slot(key) >> self.shift, key) for key in keys]
+        located = [(self.layout.partition(key), key) for key in keys]
         return [(partition, key) for partition, key in located if key not in self.shards[partition]]
 
     def loaded(self, partition: int, key: bytes, record: bytes | None) -> None:
@@ -338,11 +352,11 @@ class Store:
         shard = self.shards[partition]
         if key in shard:
             return
-        if record is None or record < self.floor:
+        if record is None or record < self.floors[partition]:
             record = ABSENT
             self._absent.append((partition, key))
-        elif self.floor:
-            record = without_flushed(record, self.floor)
+        elif self.floors[partition]:
+            record = without_flushed(record, self.floors[partition])
         shard[key] = record
         self._came_unchanged(record)
         self._record_bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
@@ -361,9 +375,9 @@ class Store:
 
         Keep it in memory if there is room.
         """
-        if record < self.floor:
+        if record < self.floors[partition]:
             return
-        record = without_flushed(record, self.floor)
+        record = without_flushed(record, self.floors[partition])
         shard = self.shards[partition]
         if key in shard:
             self._merge_other(partition, key, record)
@@ -376,12 +390,12 @@ class Store:
             return
         shard[key] = record
         self._record_bytes += len(key) + len(record) + ENTRY_OVERHEAD_BYTES
-        self.key_counts.replace(partition, key, ABSENT, record, floor=self.floor)
+        self.key_counts.replace(partition, key, ABSENT, record, floor=self.floors[partition])
 
     def warm_divided(self, partition: int, key: bytes, collection: Collection, rows: set[int]) -> None:
         """Count and keep a large collection when the node starts. `rows` are the numbers of its rows."""
         self.elements.rows[key] = rows
-        collection.flush(self.floor)
+        collection.flush(self.floors[partition])
         if key in self.shards[partition]:
             # The log has told more about it.
             collection.merge(self.open(partition, key))
@@ -405,18 +419,27 @@ class Store:
         Returns how many.
         """
         evicted = 0
-        if self.resident and self._checked_count < self.ring_size:
-            first, self._checked_count = self._checked_count, min(self._checked_count + partitions_max, self.ring_size)
-            for partition in range(first, self._checked_count):
-                for key in [*self.dirty[partition], *(self.frozen.keys[partition] if self.frozen is not None else ())]:
-                    self.loaded(partition, key, None)
-            partitions_max = partitions_max if self._checked_count == self.ring_size else 0
+        while self.resident and self._checked_count < self.layout.count and partitions_max:
+            partition, self._checked_count = self._checked_count, self._checked_count + 1
+            keys = [*self.dirty[partition], *(self.frozen.keys[partition] if self.frozen is not None else ())]
+            for key in keys:
+                self.loaded(partition, key, None)
+            partitions_max -= bool(keys)
         for _ in range(partitions_max):
             if self.used_bytes <= memory_bytes_max or evicted >= FREED_PER_TURN:
                 break
-            partition, self._victim = self._victim, (self._victim + 1) % len(self.shards)
+            partition = self._victim = self.next_filled(self._victim)
             evicted += self.evict_keys(partition, self.shards[partition], keep=keep, count_max=FREED_PER_TURN - evicted)
         return evicted
+
+    def next_filled(self, partition: int) -> int:
+        """Return the next partition with records in memory, if there is one. Most databases are unused."""
+        shards = self.shards
+        for _ in range(len(shards)):
+            partition = (partition + 1) % len(shards)
+            if shards[partition]:
+                break
+        return partition
 
     def evict_keys(
         self, partition: int, keys: Iterable[bytes], *, keep: Container[bytes], count_max: int = FREED_PER_TURN
@@ -453,7 +476,7 @@ class Store:
     def _remove(self, partition: int, key: bytes) -> None:
         record = self.shards[partition].pop(key)
         self.elements.forget(key)
-        now = identity(record) if record >= self.floor else ABSENT
+        now = identity(record) if record >= self.floors[partition] else ABSENT
         self.changes.settle(partition, key, now)
         self._record_bytes -= len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         self.removals[partition] += 1
@@ -504,44 +527,62 @@ class Store:
                 # The hash trees need no update, because the identity stays the same.
                 self.shards[partition][key] = new
                 self.dirty[partition][key] = None
-                self.key_counts.replace(partition, key, old, new, floor=self.floor)
+                self.key_counts.replace(partition, key, old, new, floor=self.floors[partition])
                 self._record_bytes += len(new) - len(old)
                 expired.append(key)
         return expired
 
-    def raise_floor(self, floor: bytes, *, highest: bytes) -> bool:
-        """Let no record below `floor` exist any more.
+    def _set_floors(self, floors: Mapping[int, bytes]) -> dict[range, bytes]:
+        """Return the partitions whose floor has risen, with the new one."""
+        risen: dict[range, bytes] = {}
+        for database, floor in floors.items():
+            for partitions in self.layout.ranges_of(database):
+                if floor > self.floors[partitions.start]:
+                    risen[partitions] = floor
+                    self.floors[partitions.start : partitions.stop] = [floor] * len(partitions)
+                    self.has_floor = True
+        return risen
 
-        Returns whether nothing is left, given the highest stamp that was ever stored here. If something may be left,
-        the caller sweeps every partition. Until then the counts lack what was above the floor already.
+    def raise_floors(self, floors: Mapping[int, bytes], *, highest: bytes) -> Flushed:
+        """Let no record below the floor of its database exist any more.
+
+        `highest` is the highest stamp that was ever stored here. Unless the store is empty afterwards, the caller
+        sweeps the partitions whose floor has risen. Until then the counts lack what was above the floor already.
         """
-        if floor <= self.floor:
-            return False
-        self.floor = floor
-        self.counting = None
+        risen = self._set_floors(floors)
+        if not risen:
+            return Flushed(risen, is_empty=False)
+        flushed = {partition for partitions in risen for partition in partitions}
+        if self.counting in flushed:
+            self.counting = None
         for key in self.elements.rows:
             # The next freeze deletes the rows of large collections that are gone.
             self.dirty[self.partition(key)][key] = None
-        if highest >= floor:
-            self.key_counts.forget_values()
-            self.trees.spoil(range(self.ring_size))
-            return False
+        if not all(highest < floor or self.is_unused(partition) for partition, floor in enumerate(self.floors)):
+            self.key_counts.forget_values(flushed)
+            self.trees.spoil(flushed)
+            return Flushed(risen, is_empty=False)
+        self.counting = None
         self.key_counts.clear()
         self.garbage.add_dictionaries(self.shards)
-        self.shards = [{} for _ in range(self.ring_size)]
+        self.shards = [{} for _ in self.floors]
         self._record_bytes = 0
         self.changes.clear()
         self.trees.clear()
         self.elements.clear()
         self.resident = True
-        return True
+        return Flushed(risen, is_empty=True)
+
+    def is_unused(self, partition: int) -> bool:
+        """Return whether a partition has no record, neither in memory nor in the tables."""
+        return not (self.shards[partition] or self.trees.roots[partition] or partition in self.trees.spoilt)
 
     def sweep(self, partition: int, elsewhere: Iterable[bytes] = ()) -> None:
         """Remove what lies below the floor, and count the rest.
 
         `elsewhere` are keys with a value in the tables. They count, too.
         """
-        shard, floor = self.shards[partition], self.floor
+        shard, floor = self.shards[partition], self.floors[partition]
         # Keys that are known to be absent stay in memory, because the tables may still have old records of them.
         kept: dict[bytes, bytes] = {}
         for key, record in shard.items():
@@ -559,4 +600,5 @@ class Store:
         self.shards[partition] = kept
         self.trees.spoil((partition,))
         self.key_counts.recount(partition, kept, elsewhere, is_whole=self.resident)
-        self.counting = None
+        if self.counting == partition:
+            self.counting = None

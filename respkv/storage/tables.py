@@ -33,7 +33,7 @@ from xxhash import xxh64_digest
 
 from respkv.errors import DamageError, StorageError
 from respkv.storage.files import make_directory
-from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, PARTITIONS_MAX, Row
+from respkv.storage.freeze import BATCH_BYTES, META_PARTITION, Row, in_tables
 from respkv.versions.records import STAMP_BYTES
 
 _PREFIX = struct.Struct(">HQ")
@@ -88,7 +88,7 @@ class Tables:
     def get_many(self, keys: Sequence[tuple[int, bytes]]) -> list[bytes | None]:
         """Read the records of (partition, key) pairs. Call it in a thread, because it waits for the disk."""
         with _explained("read from the tables"):
-            found = self._rocksdb.get([row_key(partition, key) for partition, key in keys])
+            found = self._rocksdb.get([row_key(in_tables(partition), key) for partition, key in keys])
         return cast("list[bytes | None]", found)
 
     def write(self, batch: Sequence[Row]) -> bool:
@@ -111,7 +111,8 @@ class Tables:
         """
         rows: list[tuple[bytes, bytes]] = []
         size, last_prefix = 0, b""
-        for key, record in self._walk(_PREFIX.pack(partition, first_hash), end=_PARTITION.pack(partition + 1)):
+        number = in_tables(partition)
+        for key, record in self._walk(_PREFIX.pack(number, first_hash), end=_PARTITION.pack(number + 1)):
             prefix = key[:_PREFIX_BYTES]
             if (len(rows) >= rows_max or size >= BATCH_BYTES) and prefix != last_prefix:
                 return rows, _PREFIX.unpack(prefix)[1]
@@ -128,14 +129,15 @@ class Tables:
         for key, record in self._walk(b"", end=_PARTITION.pack(META_PARTITION)):
             yield (key[0] << 8) | key[1], key[_PREFIX_BYTES:], record
 
-    def purge_below(self, stamp: bytes, *, first: bytes = b"", rows_max: int) -> bytes | None:
-        """Check some rows, and delete those with stamps below this one.
+    def purge_below(self, stamp: bytes, partitions: range, *, first: bytes = b"", rows_max: int) -> bytes | None:
+        """Check some rows of these partitions, and delete those with stamps below this one.
 
         Returns the row to continue with, or None at the end. Checking and deleting happen in one step, so that no newer
         record can come in between. If RocksDB takes no writes now, `first` is returned.
         """
         assert len(stamp) == STAMP_BYTES
-        rows = self._walk(first, end=_PARTITION.pack(PARTITIONS_MAX))
+        start, end = _PARTITION.pack(in_tables(partitions[0])), _PARTITION.pack(in_tables(partitions[-1]) + 1)
+        rows = self._walk(first or start, end=end)
         doomed = [(key, None) for key, record in islice(rows, rows_max) if record[:STAMP_BYTES] < stamp]
         next_key = next((key for key, _ in rows), None)
         return next_key if not doomed or self.write_raw(doomed) else first

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from respkv.databases import shown
+
 SIBLINGS_WORD: Final = "siblings"
 
 
@@ -26,8 +28,9 @@ class ConflictPolicy:
         """Whether any key keeps siblings."""
 
     def keeps_siblings(self, key: bytes) -> bool:
-        """Whether all concurrent writes of a key are kept."""
+        """Whether all concurrent writes of a key are kept. The prefixes apply in all databases."""
+        name = shown(key)
         for prefix, keeps in self._prefixes:
-            if key.startswith(prefix):
+            if name.startswith(prefix):
                 return keeps
         return self._default

@@ -50,7 +50,7 @@ def test_nodes_leave_by_a_plan_and_can_be_forgotten(capsys: pytest.CaptureFixtur
     lines = shown(proposal, capsys)
     assert lines[0] == ["Node", "Address", "Holds", "Afterwards"]
     assert [line[3] for line in lines[1:5]].count("100.0%") == 3
-    assert lines[-1][:5] == ["48", "copies", "of", "partitions", "are"]
+    assert lines[-1][:5] == ["60", "copies", "of", "partitions", "are"]
     client.execute_command("RESPKV", *proposal.command)
     world.run(0.2)
     assert cancel(client).command == ["CANCEL"]

@@ -21,7 +21,7 @@ def test_get_supports_patterns_and_aliases_and_hides_secrets() -> None:
     }
     assert shown(client, "save", "appendonly") == {"save": "", "appendonly": "yes"}
     assert shown(client, "R", "n-val") == {"R": "quorum", "n-val": "1"}
-    assert shown(client, "databases") == {"databases": "1"}
+    assert shown(client, "databases") == {"databases": "16"}
     assert shown(client, "nosuch") == {}
     assert shown(client, "cluster-secret") == {"cluster-secret": ""}
     assert len(shown(client, "*")) > 60

@@ -182,8 +182,8 @@ def test_too_many_unconfirmed_changes_are_refused() -> None:
 
 
 def test_the_flush_floor_never_falls() -> None:
-    flush = flushed(FOUNDING, 500, stamp=501, actor=ACTORS[0])
-    assert flushed(flush, 400, stamp=502, actor=ACTORS[1]).flush_floor == 500
+    flush = flushed(FOUNDING, [0], 500, stamp=501, actor=ACTORS[0])
+    assert flushed(flush, [0], 400, stamp=502, actor=ACTORS[1]).flush_floor == 500
     concurrent = successor(FOUNDING, {"read-quorum": "one"}, stamp=501, actor=ACTORS[1])
     merged = merge(flush, concurrent)
     assert (merged.flush_floor, merged.settings["read-quorum"]) == (500, "one")

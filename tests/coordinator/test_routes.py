@@ -46,7 +46,7 @@ def test_routes_keep_their_rules(drawn: tuple[RouteTable, View, Quorums]) -> Non
     table, view, quorum = drawn
     me = view.me
     members = len(table.ring.members)
-    for partition, route in enumerate(table.routes):
+    for partition, route in enumerate(table.routes[: table.ring.size]):
         preference = table.ring.preference_list(partition)
         primaries = set(preference[: min(quorum.n, members)])
         assert route.primary_set == primaries
@@ -112,7 +112,7 @@ def content(table: RouteTable) -> list[object]:
 
     Each route is named by its first partition.
     """
-    first = {route: partition for partition, route in reversed(list(enumerate(table.routes)))}
+    first = {route: partition for partition, route in reversed(list(enumerate(table.routes[: table.ring.size])))}
     values = [[getattr(route, name) for name in Route.__slots__] for route in table.routes]
     told = [[frozenset(value) if isinstance(value, tuple) else value for value in each] for each in values]
     return [told, [first[route] for route in table.routes], table.first_live, table.places, table.holds]
@@ -153,7 +153,7 @@ def test_partitions_with_the_same_replicas_share_a_route() -> None:
     table = RouteTable(
         ring, view=View(me=NODES[0], usable=frozenset(NODES[:3])), quorums=lambda _: Quorums(3, 2, 2, 0, 0)
     )
-    assert len({id(route) for route in table.routes}) == 1
+    assert len(table.placed_routes) == 1
 
 
 def test_fallbacks_that_rebuild_their_data_are_passed_over() -> None:
@@ -161,7 +161,7 @@ def test_fallbacks_that_rebuild_their_data_are_passed_over() -> None:
     for away, rebuilds in itertools.permutations(NODES[1:], 2):
         view = View(me=NODES[0], usable=frozenset(NODES) - {away}, rebuilding=frozenset({rebuilds}))
         table = RouteTable(ring, view=view, quorums=lambda _: Quorums(3, 2, 2, 0, 0))
-        for partition, route in enumerate(table.routes):
+        for partition, route in enumerate(table.routes[: table.ring.size]):
             able = [node for node in table.ring.preference_list(partition)[3:] if node not in {away, rebuilds}]
             hint_holders = [peer for peer, _ in route.fallback_peers] + [view.me] * bool(route.local_owners)
             assert hint_holders == able[: len(hint_holders)]
@@ -172,7 +172,7 @@ def test_fallbacks_of_nodes_that_have_been_away_for_too_long_are_still_read() ->
     for away in itertools.combinations(NODES[1:5], 2):
         view = View(me=NODES[0], usable=frozenset(NODES[:5]) - set(away), forgotten=frozenset(away))
         table = RouteTable(ring, view=view, quorums=lambda _: Quorums(3, 2, 2, 0, 0))
-        for partition, route in enumerate(table.routes):
+        for partition, route in enumerate(table.routes[: table.ring.size]):
             preference = table.ring.preference_list(partition)
             gone = len(route.primary_set & set(away))
             assert route.write_up == 3 - gone

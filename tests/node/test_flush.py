@@ -26,7 +26,7 @@ def next_floor(world: World) -> int:
 
 
 def flush(node: Node, floor: int) -> None:
-    node.cluster.adopt(shared_config.flushed(node.cluster.config, floor, stamp=node.clock.next(), actor=bytes(8)))
+    node.cluster.adopt(shared_config.flushed(node.cluster.config, [0], floor, stamp=node.clock.next(), actor=bytes(8)))
 
 
 def test_no_turn_visits_all_records() -> None:
@@ -120,6 +120,6 @@ def test_records_stay_in_memory_while_their_partition_is_counted() -> None:
     process.flush_to_tables()
     client("GET", "k")
     store.begin_count(store.partition(b"k"))
-    assert store.evict(0, keep={}, partitions_max=store.ring_size) == 0
+    assert store.evict(0, keep={}, partitions_max=store.layout.count) == 0
     store.counting = None
-    assert store.evict(0, keep={}, partitions_max=store.ring_size) == 1
+    assert store.evict(0, keep={}, partitions_max=store.layout.count) == 1

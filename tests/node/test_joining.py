@@ -93,7 +93,7 @@ def start_after_leaving(addresses: bytes) -> tuple[Startup, Node]:
     settings = Settings()
     settings.update({"read-quorum": "1"})
     value = shared_config.flushed(
-        shared_config.founding_config(settings, {}), 5 << 60, stamp=5 << 60, actor=b"an actor"
+        shared_config.founding_config(settings, {}), [0], 5 << 60, stamp=5 << 60, actor=b"an actor"
     )
     about = {SHARED_CONFIG_FILE: shared_config.encode(value), VOTES_FILE: b"old votes", COMPLETE_NAME: b"1"}
     files = {RING_FILE: b"", ADDRESSES_FILE: addresses, **about}

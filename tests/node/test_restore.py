@@ -38,7 +38,11 @@ class Start:
         self, log: list[Entry], rows: list[Row] | None = None, *, memory_bytes_max: int = 0, flush_floor: int = 0
     ) -> None:
         self.restored = Restoration(
-            ring_size=16, flush_floor=flush_floor, hints_bytes_max=0, memory_bytes_max=memory_bytes_max, now=0.0
+            ring_size=16,
+            floors={0: flush_floor.to_bytes(8)} if flush_floor else {},
+            hints_bytes_max=0,
+            memory_bytes_max=memory_bytes_max,
+            now=0.0,
         )
         self.store, self.hints, self.clock = self.restored.store, self.restored.hints, self.restored.clock
         self.restored.replay((kind, body, index + 1) for index, (kind, body) in enumerate(log))

@@ -298,9 +298,9 @@ async def test_purge_deletes_old_records_in_the_background(tmp_path: Path) -> No
                 (number % 9, b"%d" % number, number.to_bytes(8, "big")) for number in range(start, start + 500)
             ]
             assert run.tables.write(batch)
-        run.obey(purge_below=(1_000).to_bytes(8, "big"))
+        run.obey(purge_below={range(1 << 14): (1_000).to_bytes(8, "big")})
         await trio.lowlevel.checkpoint()
-        run.obey(purge_below=(4_000).to_bytes(8, "big"))
+        run.obey(purge_below={range(1 << 14): (4_000).to_bytes(8, "big")})
         with trio.fail_after(PATIENCE_S):
             while len(list(run.tables.rows())) > 1_000:
                 await trio.lowlevel.checkpoint()
@@ -316,7 +316,7 @@ async def test_purge_frees_disk_space(tmp_path: Path) -> None:
         )
         await run.inbox.wait_for(FLUSHED)
         assert run.tables.size_bytes() > 300_000
-        run.obey(purge_below=(90).to_bytes(8, "big"))
+        run.obey(purge_below={range(1 << 14): (90).to_bytes(8, "big")})
         with trio.fail_after(PATIENCE_S):
             while run.tables.size_bytes() > 50_000:
                 await trio.lowlevel.checkpoint()

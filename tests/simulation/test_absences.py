@@ -298,7 +298,7 @@ def test_nobody_is_marked_while_another_replica_lacks_data() -> None:
     scene = Scene(nodes=3, directives=FIVE)
     scene.cut(*both_ways(0, 2))
     assert scene.ask(1, "SET k v") == [b"OK"]
-    scene.wait_for_rest()
+    scene.run(0.1)
     store = scene.node(2).store
     store.forget(store.partition(b"k"), b"k")
     scene.process(1).kill()

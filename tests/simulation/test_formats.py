@@ -34,7 +34,7 @@ def restart(scene, index, *, newest_format):
 
 
 def test_a_cluster_stays_in_format_2_until_a_feature_wants_more_and_then_keeps_format_3():
-    scene = Scene()
+    scene = Scene(first_format=2)
     scene.ask(0, "SET k v")
     scene.run(20.0)
     assert in_use(scene) == marks(scene) == [2, 2, 2]
@@ -52,7 +52,7 @@ def test_a_cluster_stays_in_format_2_until_a_feature_wants_more_and_then_keeps_f
 
 
 def test_a_command_names_the_nodes_that_are_behind_or_away_and_nothing_is_marked():
-    scene = Scene(nodes=4)
+    scene = Scene(first_format=2, nodes=4)
     restart(scene, 1, newest_format=2)
     scene.process(2).kill()
     scene.run(6.0)
@@ -77,7 +77,7 @@ def test_a_command_names_the_nodes_that_are_behind_or_away_and_nothing_is_marked
 
 
 def test_a_node_that_has_gone_back_stops_the_switch_although_gossip_does_not_know_it(monkeypatch):
-    scene = Scene()
+    scene = Scene(first_format=2)
     restart(scene, 2, newest_format=2)
     scene.wait_for_rest()
     monkeypatch.setattr(scene.node(0).upgrades, "obstacle", lambda _: "")
@@ -92,7 +92,7 @@ def test_a_node_that_has_gone_back_stops_the_switch_although_gossip_does_not_kno
 
 
 def test_marks_are_removed_if_the_node_that_began_the_switch_dies():
-    scene = Scene(**SLOW_DISKS)
+    scene = Scene(first_format=2, **SLOW_DISKS)
     scene.send(0, "RESPKV FORMAT 3")
     scene.wait_until(lambda: scene.node(1).cluster.directory_format == 3, step_s=STEP_S)
     scene.process(0).kill()
@@ -106,7 +106,7 @@ def test_marks_are_removed_if_the_node_that_began_the_switch_dies():
 @pytest.mark.parametrize("seed", range(12))
 def test_no_node_uses_format_3_unless_all_directories_are_marked(seed):
     """A node crashes at some point of the switch, and goes back if its directory allows that."""
-    scene, rng = Scene(seed=seed, **SLOW_DISKS), random.Random(seed)
+    scene, rng = Scene(first_format=2, seed=seed, **SLOW_DISKS), random.Random(seed)
 
     def run(seconds, *, step_s):
         for _ in range(round(seconds / step_s)):
@@ -126,7 +126,7 @@ def test_no_node_uses_format_3_unless_all_directories_are_marked(seed):
 
 
 def test_a_node_that_misses_the_new_ring_learns_it_later():
-    scene = Scene(**SLOW_DISKS)
+    scene = Scene(first_format=2, **SLOW_DISKS)
     reader = scene.send(0, "RESPKV FORMAT 3")
     scene.wait_until(lambda: scene.node(0).ring_paxos.votes.epoch == 2, step_s=STEP_S)
     scene.cut(*both_ways(2, 0, 1), breaks=True)
@@ -138,7 +138,7 @@ def test_a_node_that_misses_the_new_ring_learns_it_later():
 
 
 def test_a_fresh_node_is_marked_before_it_uses_the_ring_and_is_free_again_after_it_has_left():
-    scene = Scene(nodes=4, newcomers=1, **SLOW_DISKS)
+    scene = Scene(first_format=2, nodes=4, newcomers=1, **SLOW_DISKS)
     assert scene.ask(0, "SET k v", "RESPKV FORMAT 3") == [b"OK", b"OK"]
     newcomer = scene.process(3)
     newcomer.start()
@@ -154,7 +154,7 @@ def test_a_fresh_node_is_marked_before_it_uses_the_ring_and_is_free_again_after_
 
 
 def test_a_forgotten_node_is_marked_before_it_is_a_member_again():
-    scene = Scene(**SLOW_DISKS)
+    scene = Scene(first_format=2, **SLOW_DISKS)
     old = scene.process(2)
     old.kill()
     scene.run(6.0)
@@ -168,7 +168,7 @@ def test_a_forgotten_node_is_marked_before_it_is_a_member_again():
 
 
 def test_a_node_of_an_earlier_release_that_asks_to_join_during_the_switch_is_not_added():
-    scene = Scene(nodes=4, newcomers=1)
+    scene = Scene(first_format=2, nodes=4, newcomers=1)
     restart(scene, 3, newest_format=2)
     scene.wait_until(lambda: any(node.joining._newcomers._waiting() for _, node in scene.world.nodes()), step_s=STEP_S)
     assert scene.ask(0, "RESPKV FORMAT 3") == [b"OK"]

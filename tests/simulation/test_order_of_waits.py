@@ -130,12 +130,13 @@ def test_a_node_that_returns_does_not_delay_the_waits_of_others() -> None:
     scene = Scene(nodes=5)
     key = scene.key_of(primary=0, without=4)
     scene.cut(*both_ways(4, 0, 1, 2, 3), breaks=True)
-    scene.run(3.0)
+    scene.run(9.0)
     assert scene.ask(1, f"RPUSH {key} 0") == [1]
     scene.mend(*both_ways(4, 0), breaks=True)
     scene.wait_until(lambda: scene.process(4).me in scene.node(0).coordinator.table.usable, step_s=0.01)
     client = scene.send(1, f"BLPOP {key} 0")
-    scene.run(0.1)
+    # The nodes never agree, so collecting would take four seconds. One version check may time out on the new link.
+    scene.run(1.5)
     assert last_of(client.replies) == ELEMENTS[0]
 
 
@@ -152,7 +153,7 @@ def test_waits_keep_their_order_if_the_replicas_do_not_answer_for_a_moment() -> 
     scene.run(0.2)
     scene.mend(*silent, breaks=True)
     second = scene.send(index, f"BLPOP {key} 0")
-    scene.run(2.0)
+    scene.wait_until(lambda: first.replies[0] and second.replies[0], within_s=6.0)
     assert [last_of(first.replies), last_of(second.replies)] == ELEMENTS[:2]
 
 

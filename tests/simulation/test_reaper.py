@@ -92,7 +92,8 @@ def test_deleted_and_expired_collections_leave_memory_and_tables() -> None:
 
 
 def test_contexts_forget_old_leaders() -> None:
-    scene = Scene(directives=GRACE)
+    """Later formats also fold the numbers, and settle them once more."""
+    scene = Scene(first_format=2, directives=GRACE)
     writes = ("INCR {k}c", "HINCRBY {k}h n 2", "ZINCRBY {k}z 3 a", "RPUSH {k}l v")
     for count in range(1, 5):
         assert scene.ask(1, *writes) == [count, 2 * count, b"%d" % (3 * count), count]
@@ -264,7 +265,7 @@ def test_short_pauses_do_not_stop_reaping() -> None:
     for _ in range(10):
         scene.process(2).stop(4.0)
         scene.wait_until(lambda: scene.node(0).reaper.unrest == "a node is away", within_s=4.0, step_s=0.1)
-        scene.run(5.0)
+        scene.run(7.0)
     assert all(is_gone(scene, key) for key in keys)
 
 

@@ -104,7 +104,7 @@ def test_replicas_collapse_numbers_together_with_a_leader_of_the_first_release(m
 @pytest.mark.parametrize(("in_use", "totals_count"), [(2, RESTARTS), (3, TOTALS_MAX - 1)])
 def test_a_number_at_rest_is_folded_only_if_format_3_is_in_use(in_use: int, totals_count: int) -> None:
     """Its last change came before its totals were old enough for a fold."""
-    scene = Scene(directives={"tombstone-grace": "30"})
+    scene = Scene(first_format=2, directives={"tombstone-grace": "30"})
     key = scene.key_of(primary=0)
     scene.wait_until(lambda: scene.node(0).upgrades.want(in_use))
     count_in_lives(scene, f"HINCRBY {key} f 1", lives=RESTARTS)

@@ -55,7 +55,7 @@ def test_busy_keys_stay_short(cells_max: int, monkeypatch: pytest.MonkeyPatch) -
 
 
 def test_only_many_totals_begin_the_switch_to_format_3() -> None:
-    scene = Scene(directives={"tombstone-grace": "2"})
+    scene = Scene(first_format=2, directives={"tombstone-grace": "2"})
     key = scene.key_of(primary=0)
     count_in_lives(scene, f"HINCRBY {key} f 1", lives=TOTALS_BEFORE_SWITCH_MAX - 1)
     scene.ask(0, f"HINCRBY {key} f 1")
@@ -70,7 +70,7 @@ def test_only_many_totals_begin_the_switch_to_format_3() -> None:
 
 
 def test_nothing_is_folded_while_a_node_reads_only_format_2() -> None:
-    scene = Scene(directives={"tombstone-grace": "2"})
+    scene = Scene(first_format=2, directives={"tombstone-grace": "2"})
     key = scene.key_of(primary=0)
     scene.process(2).newest_format = 2
     restart(scene, 2)
@@ -92,7 +92,7 @@ def cut_off_while_folding(scene: Scene, command: str, *, stall_ms: int = 0) -> l
     def stall(shortening: Shortening, count: int, seen: Seen) -> None:
         check(shortening, count, seen)
         local = shortening._local
-        if local.upgrades.in_use == 3:
+        if local.upgrades.in_use >= 3:
             answers.append(seen)
             if len(answers) == 3:
                 scene.cut(*cut, breaks=True)

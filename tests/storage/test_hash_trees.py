@@ -53,7 +53,7 @@ def content(store: Store) -> dict[bytes, bytes]:
         key: identity(record)
         for shard in store.shards
         for key, record in shard.items()
-        if record >= store.floor and record
+        if record >= store.floors[0] and record
     }
 
 
@@ -107,11 +107,11 @@ def test_deleted_and_flushed_records_leave_the_trees(
     for key in forgotten:
         store.forget(store.partition(key), key)
     assert_right(store)
-    if store.raise_floor(pack_stamp(floor), highest=pack_stamp(6)):
+    if store.raise_floors({0: pack_stamp(floor)}, highest=pack_stamp(6)).is_empty:
         fill(store, second, at_once=True)
         assert_right(store)
     else:
-        assert store.trees.spoilt == set(range(RING_SIZE))
+        assert store.trees.spoilt == {*range(RING_SIZE), *store.layout.together(0)}
 
 
 def write(store: Store, *keys: bytes, stamp: int = 5) -> None:

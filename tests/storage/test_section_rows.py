@@ -50,7 +50,7 @@ class Leader:
 def restored(log: list[list[bytes]], table: Table, *, memory_bytes_max: int = 0) -> Store:
     """Start a node with this log and these tables."""
     restoration = Restoration(
-        ring_size=16, flush_floor=0, hints_bytes_max=1 << 20, memory_bytes_max=memory_bytes_max, now=0.0
+        ring_size=16, floors={}, hints_bytes_max=1 << 20, memory_bytes_max=memory_bytes_max, now=0.0
     )
     restoration.replay([(LOG_WRITES, writes(*pairs)[1], number) for number, pairs in enumerate(log)])
     restoration.read_tables([(partition, key, record) for (partition, key), record in sorted(table.items())])
@@ -122,7 +122,7 @@ def test_flushall_deletes_the_rows_of_a_large_collection_even_if_newer_writes_ha
     written = {(partition, key) for batch in store.freeze([]).batches() for partition, key, _ in batch}
     store.flushed()
     assert len(written) > 4
-    assert not store.raise_floor(pack_stamp(leader.stamp + 1), highest=pack_stamp(leader.stamp + 2))
+    assert not store.raise_floors({0: pack_stamp(leader.stamp + 1)}, highest=pack_stamp(leader.stamp + 2)).is_empty
     for partition in range(16):
         store.sweep(partition)
     assert {

@@ -76,7 +76,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         partition = self.store.partition(key)
         held = self.store.get(key)
         newer = self.store.merge(partition, key, record)
-        if record >= self.store.floor:
+        if record >= self.store.floors[0]:
             assert newer == (held > record)
             self.model[key] = max(self.model.get(key, ABSENT), record)
         else:
@@ -92,7 +92,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         assert self.store.merge_many([self.store.partition(key) for key in keys], pairs) == []
         assert self.store.merge_pairs(pairs) == []
         for key, record in zip(pairs[::2], pairs[1::2], strict=True):
-            if record >= self.store.floor:
+            if record >= self.store.floors[0]:
                 self.model[key] = max(self.model.get(key, ABSENT), record)
 
     @rule(key=NAMES)
@@ -155,10 +155,11 @@ class StoreAgainstModel(RuleBasedStateMachine):
         highest = pack_stamp(self.stamp)
         if not knows and highest < floor:
             highest = pack_stamp(self.stamp + 5)
-        before = self.store.floor
-        emptied = self.store.raise_floor(floor, highest=highest)
+        before = self.store.floors[0]
+        was_unused = all(map(self.store.is_unused, range(RING_SIZE)))
+        emptied = self.store.raise_floors({0: floor}, highest=highest).is_empty
         if floor > before:
-            assert emptied == (highest < floor)
+            assert emptied == (highest < floor or was_unused)
             self.model = {key: record for key, record in self.model.items() if record >= floor}
             self.uncounted = [self.held(partition) for partition in range(RING_SIZE)]
         self.stamp = max(self.stamp, int.from_bytes(floor))
@@ -166,7 +167,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
     @rule(partition=st.integers(0, RING_SIZE - 1))
     def sweep(self, partition: int) -> None:
         in_tables = [
-            key for key, record in self.tables.items() if record >= self.store.floor and records.holds_value(record)
+            key for key, record in self.tables.items() if record >= self.store.floors[0] and records.holds_value(record)
         ]
         there = [key for key in in_tables if self.store.partition(key) == partition]
         self.store.sweep(partition, () if self.store.resident else there)
@@ -175,14 +176,14 @@ class StoreAgainstModel(RuleBasedStateMachine):
     @rule()
     def purge(self) -> None:
         """Delete flushed rows from the tables, some time later."""
-        self.tables = {key: record for key, record in self.tables.items() if record >= self.store.floor}
+        self.tables = {key: record for key, record in self.tables.items() if record >= self.store.floors[0]}
         self.store.garbage.free_some()
 
     def stored(self, key: bytes) -> bytes:
         """The record of a key in memory or in the tables."""
         in_tables = ABSENT if self.store.resident else self.tables.get(key, ABSENT)
         record = self.store.shards[self.store.partition(key)].get(key, in_tables)
-        return record if record >= self.store.floor else ABSENT
+        return record if record >= self.store.floors[0] else ABSENT
 
     def held(self, partition: int) -> int:
         return sum(records.holds_value(self.stored(key)) for key in KEYS if self.store.partition(key) == partition)
@@ -197,13 +198,13 @@ class StoreAgainstModel(RuleBasedStateMachine):
             if in_memory is not None:
                 held_bytes += len(key) + len(in_memory) + ENTRY_OVERHEAD_BYTES
                 if in_memory != in_tables:
-                    is_below = in_memory < store.floor and in_tables < store.floor
+                    is_below = in_memory < store.floors[0] and in_tables < store.floors[0]
                     assert (
                         store.is_on_its_way(store.partition(key), key)
-                        or (not in_memory and in_tables < store.floor)
+                        or (not in_memory and in_tables < store.floors[0])
                         or is_below
                     )
-            elif in_tables >= store.floor and store.resident and in_tables:
+            elif in_tables >= store.floors[0] and store.resident and in_tables:
                 assert store.is_on_its_way(store.partition(key), key)
             assert self.alive(self.stored(key)) == self.alive(self.model.get(key, ABSENT)), key
         assert store.used_bytes == held_bytes
@@ -309,7 +310,7 @@ def test_deleted_copies_leave_nothing_in_memory() -> None:
 
 
 def test_a_start_counts_all_records_and_keeps_those_that_fit() -> None:
-    store = Store(ring_size=RING_SIZE, floor=pack_stamp(3))
+    store = Store(ring_size=RING_SIZE, floors={0: pack_stamp(3)})
     store.bound(3000)
     newer = records.string(b"log", stamp=9, actor=ACTOR)
     store.merge_pairs([b"key:1", newer, b"key:2", records.string(b"log", stamp=4, actor=ACTOR)])
@@ -357,7 +358,7 @@ def test_a_late_write_from_before_flushall_is_refused() -> None:
     store = Store(ring_size=RING_SIZE)
     old = records.string(b"v", stamp=5, actor=ACTOR)
     store.merge_pairs([b"k", old])
-    assert store.raise_floor(pack_stamp(6), highest=pack_stamp(5))
+    assert store.raise_floors({0: pack_stamp(6)}, highest=pack_stamp(5)).is_empty
     assert store.get(b"k") == ABSENT
     # The coordinator is told that the write has lost. If the client still waits, it writes again with a new stamp.
     assert store.merge_pairs([b"k", old]) == [0]
@@ -365,7 +366,7 @@ def test_a_late_write_from_before_flushall_is_refused() -> None:
     store.loaded(store.partition(b"k"), b"k", old)
     assert store.get(b"k") == ABSENT
     assert store.merge_pairs([b"k", records.string(b"v", stamp=7, actor=ACTOR)]) == []
-    assert not store.raise_floor(pack_stamp(6), highest=pack_stamp(9))
+    assert not store.raise_floors({0: pack_stamp(6)}, highest=pack_stamp(9)).is_empty
     assert records.stamp_of(store.get(b"k")) == 7
 
 
@@ -375,7 +376,7 @@ def test_the_memory_of_flushed_siblings_is_free() -> None:
     for stamp, actor in ((5, b"actor-aa"), (7, b"actor-bb")):
         store.merge_pairs([b"k", successor(ABSENT, ABSENT, records.string(b"v" * 100, stamp=stamp, actor=actor))])
     assert records.siblings_count(store.get(b"k")) == 2
-    store.raise_floor(pack_stamp(6), highest=pack_stamp(7))
+    store.raise_floors({0: pack_stamp(6)}, highest=pack_stamp(7))
     store.sweep(store.partition(b"k"))
     assert records.siblings_count(store.get(b"k")) == 1
     assert store.used_bytes == len(b"k") + len(store.get(b"k")) + ENTRY_OVERHEAD_BYTES
@@ -391,7 +392,7 @@ def test_a_limit_that_is_set_later_evicts_only_some_records_at_once(monkeypatch:
     store.flushed()
     store.forget(store.partition(keys[0]), keys[0], by_all=True)
     store.bound(1)
-    assert [store.evict(0, keep={}, partitions_max=RING_SIZE // 2) for _ in range(3)] == [0, 100, 100]
+    assert [store.evict(0, keep={}, partitions_max=RING_SIZE // 2) for _ in range(3)] == [100, 100, 100]
     assert store.cold(keys[:1]) == [], "the tables still have it"
 
 

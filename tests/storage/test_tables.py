@@ -134,7 +134,7 @@ def test_a_purge_deletes_only_records_below_the_stamp(tables: Tables, rows_max: 
     assert tables.write_watermark(stamp(1))
     first: bytes | None = b""
     while first is not None:
-        following = tables.purge_below(stamp(200), first=first, rows_max=rows_max)
+        following = tables.purge_below(stamp(200), range(1 << 14), first=first, rows_max=rows_max)
         assert following != first
         first = following
     left = list(tables.rows())
@@ -264,7 +264,7 @@ def test_every_way_of_reading_reports_a_damaged_block(tmp_path: Path) -> None:
     with pytest.raises(DamageError, match="Corruption"):
         sum(len(read_pages(tables, partition, limit=30)) for partition in range(200))
     with pytest.raises(DamageError, match="Corruption"):
-        tables.purge_below(stamp(0), rows_max=1 << 30)
+        tables.purge_below(stamp(0), range(1 << 14), rows_max=1 << 30)
     tables.close()
 
 

@@ -15,6 +15,7 @@ from typing import Any
 import hiredis
 from xxhash import xxh64_intdigest
 
+from respkv import formats
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.config.shared_config import founding_config
@@ -172,7 +173,13 @@ class World:
             name.replace("_", "-"): text for name, text in directives.items()
         }
         members = [Member(address.node) for address in self.addresses]
-        self.ring = first_ring(members, ring_size=ring_size, replica_count=int(named["replication-factor"]))
+        self.ring = first_ring(
+            members,
+            ring_size=ring_size,
+            replica_count=int(named["replication-factor"]),
+            format_in_use=formats.NEWEST,
+            is_spread=named.get("cluster-enabled") != "no",
+        )
         self.processes = [Process(self, address, named) for address in self.addresses]
         self.by_node = {process.address.node: process for process in self.processes}
         for process in self.processes:

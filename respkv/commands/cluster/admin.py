@@ -84,7 +84,7 @@ def respkv_key(request: Request) -> Steps:
     context, key = request.context, request.words[2]
     table, members, now_ms = context.coordinator.table, members_by_id(context), context.turn.wall_ms
     slot, ports = key_slot(key), ports_for(request, members)
-    partition = slot >> context.store.shift
+    partition = context.store.partition(key)
     preference = table.ring.preference_list(partition)
     up = context.membership.up()
     reachable = [node for node in preference if node in up]
@@ -405,13 +405,13 @@ def _parse_repair(context: Context, words: list[bytes]) -> RepairRequest:
             wanted.node = find_node(context, word)
         else:
             wanted.partition = parse_integer(word)
-            if not 0 <= wanted.partition < context.cluster.ring.size:
-                raise ClientError(f"PARTITION must be between 0 and {context.cluster.ring.size - 1}")
+            if wanted.partition not in context.cluster.ring.partitions:
+                raise ClientError(f"PARTITION must be between 0 and {context.cluster.ring.partitions[-1]}")
     return wanted
 
 
 def _replicas_to_compare(context: Context, wanted: RepairRequest) -> set[NodeId]:
     table = context.coordinator.table
-    partitions = range(context.cluster.ring.size) if wanted.partition is None else [wanted.partition]
+    partitions = context.cluster.ring.partitions if wanted.partition is None else [wanted.partition]
     groups = {frozenset(table.primaries(partition)) for partition in partitions}
     return {node for group in groups if wanted.node is None or wanted.node in group for node in group}

@@ -43,17 +43,17 @@ def cluster_info(request: Request) -> bytes:
     context = request.context
     ring, table = context.cluster.ring, context.coordinator.table
     slots_count = SLOT_COUNT if ring.epoch else 0
-    width = slots_count // len(table.routes)
-    unserved = [partition for partition, route in enumerate(table.routes) if not route.has_quorum()]
-    served = len(table.routes) - len(unserved)
+    width = slots_count // ring.size
+    unserved = [partition for partition, route in enumerate(table.routes[: ring.size]) if not route.has_quorum()]
+    served = ring.size - len(unserved)
     dead = sum(table.usable.isdisjoint(table.primaries(partition)) for partition in unserved)
     statistics = context.membership.statistics
     traffic = (statistics.gossip, statistics.broadcast)
     fields = {
-        "cluster_state": "ok" if ring.epoch and served == len(table.routes) else "fail",
+        "cluster_state": "ok" if ring.epoch and served == ring.size else "fail",
         "cluster_slots_assigned": slots_count,
         "cluster_slots_ok": served * width,
-        "cluster_slots_pfail": (len(table.routes) - served - dead) * width,
+        "cluster_slots_pfail": (ring.size - served - dead) * width,
         "cluster_slots_fail": dead * width,
         "cluster_known_nodes": len(ring.members),
         "cluster_size": sum(owned > 0 for owned in ring.owned_counts.values()),
@@ -175,7 +175,7 @@ def _encode_slots(context: Context, places: list[tuple[NodeId, str, int]], resp:
     }
     live = [
         (master, *(node for node in table.primaries(partition) if node != master and node in table.usable))
-        for partition, master in enumerate(table.first_live)
+        for partition, master in enumerate(table.first_live[: table.ring.size])
     ]
     introductions: dict[
         NodeId, bytes
@@ -193,7 +193,7 @@ def _encode_slots(context: Context, places: list[tuple[NodeId, str, int]], resp:
 def _slots_of_masters(context: Context) -> defaultdict[NodeId, list[tuple[int, int]]]:
     """Return the slots of which each node is the master: the first and the last of each range."""
     slots: defaultdict[NodeId, list[tuple[int, int]]] = defaultdict(list)
-    for first, last, master in _join(context.coordinator.table.first_live):
+    for first, last, master in _join(context.coordinator.table.first_live[: context.store.layout.ring_size]):
         slots[master].append((first, last))
     return slots
 

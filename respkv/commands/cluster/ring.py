@@ -21,10 +21,10 @@ from respkv.engine.declare import command
 from respkv.errors import ClientError, OverloadedError, SyntaxProblemError
 from respkv.ids import NodeId
 from respkv.placement.ring import Ring
-from respkv.repair.ring_changes import plan_of
+from respkv.repair.ring_changes import next_sets
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, bulk, encode
-from respkv.transport.steps import Rest, Steps
+from respkv.transport.steps import Steps
 
 _PLAN = "[PLAN | EPOCH epoch:integer]"
 _ADMIN = "admin loading stale"
@@ -189,10 +189,7 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
 def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = frozenset()) -> Steps:
     present = context.cluster.ring
     count = min(context.settings.replication_factor, sum(member.weight > 0 for member in wanted.members))
-    plan = plan_of(wanted, count)
-    for _ in plan.steps():
-        yield Rest(context.turn.now)
-    planned = msgspec.structs.replace(wanted, sets=plan.result())
+    planned = msgspec.structs.replace(wanted, sets=(yield from next_sets(wanted, count, context.turn)))
     before, after = _holdings(wanted), _holdings(planned)
     copies = sum(len(set(new) - set(old)) for old, new in zip(wanted.sets, planned.sets, strict=True))
     members = members_by_id(context)
@@ -200,7 +197,7 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
     zones = [member.zone for member in wanted.members]
     report = Plan(
         epoch=present.epoch,
-        partitions=wanted.size,
+        partitions=len(wanted.sets),
         lost=sum(lost.issuperset(present.names(replicas)) for replicas in present.sets),
         copies=copies,
         bytes=stored * copies // max(sum(before.values()), 1),
@@ -224,7 +221,7 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
 
 
 def _holdings(ring: Ring) -> Counter[int]:
-    """Return how many partitions each member holds, by its place."""
+    """Return how many partitions each member holds, by its place. A database that is together counts as one."""
     return Counter(place for replicas in ring.sets for place in replicas)
 
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from respkv import formats
 from respkv.commands.connection.client import check_name
 from respkv.commands.connection.tracking import stop_tracking
 from respkv.commands.shared.options import options_in
+from respkv.databases import database_of
 from respkv.engine.acl import note_refusal
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command, keyless_command
@@ -16,6 +18,7 @@ from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError, a
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, PONG, RESET, bulk, bulks, encode
+from respkv.transport.steps import Steps
 
 HELLO_VERSION = "7.4.0"
 """redis-py caches replies only if HELLO says that the server has this version. Tools that ask which commands there are
@@ -158,6 +161,7 @@ def reset(request: Request) -> bytes:
     stop_tracking(request)
     client.contexts = CausalContexts()
     client.name = b""
+    client.prefix = request.context.prefix_for(0)
     client.resp = 2
     client.set_reply_mode("on")
     client.readonly = False
@@ -168,11 +172,27 @@ def reset(request: Request) -> bytes:
     return RESET
 
 
-@keyless_command("SELECT index:integer", flags="loading stale fast", group="connection")
-def select(_: Keyspace, words: list[bytes]) -> bytes:
-    """Changes the selected database. There is only one."""
-    if parse_integer(words[1]):
-        raise ClientError("SELECT is not allowed in cluster mode")
+@command("SELECT index:integer", flags="loading stale fast", group="connection", waits=True, selects=True)
+def select(request: Request) -> bytes | Steps:
+    """Changes the selected database."""
+    context = request.context
+    database = context.parse_database(request.words[1])
+    if database and context.cluster.is_founded and context.upgrades.in_use < formats.DATABASES:
+        return _select_after_switch(request, database)
+    request.connection.prefix = context.prefix_for(database)
+    return OK
+
+
+def _select_after_switch(request: Request, database: int) -> Steps:
+    yield from request.context.upgrades.require(formats.DATABASES, f"database {database}")
+    request.connection.prefix = request.context.prefix_for(database)
+    return OK
+
+
+@at_leader("SELECT")
+def _select_at_leader(db: Keyspace, words: list[bytes]) -> bytes:
+    if parse_integer(words[1]) != database_of(db.prefix):
+        raise ClientError("a script cannot select another database, because that has another leader")
     return OK
 
 

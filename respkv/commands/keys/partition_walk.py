@@ -40,12 +40,18 @@ _KINDS = {b"+%b\r\n" % name.encode(): kind for kind, name in TYPE_NAMES.items()}
 """Types by the reply to TYPE."""
 
 
-def partitions_in_scope(context: Context) -> Sequence[int]:
-    """Return the partitions that commands on all keys cover on this node: see `scan-scope`."""
+def partitions_in_scope(request: Request) -> Sequence[int]:
+    """Return the partitions that a command on all keys covers."""
+    context = request.context
+    return context.store.layout.partitions_behind(request.prefix) if request.prefix else spread_in_scope(context)
+
+
+def spread_in_scope(context: Context) -> Sequence[int]:
+    """Return the partitions of the spread database that this node answers for: see `scan-scope`."""
     table = context.coordinator.table
     if context.settings.scan_scope == "primary":
-        return [partition for partition, node in enumerate(table.first_live) if node == context.me]
-    return range(len(table.first_live))
+        return [partition for partition in range(table.ring.size) if table.first_live[partition] == context.me]
+    return range(table.ring.size)
 
 
 def shares_of(groups: Groups) -> dict[NodeId, list[int]]:

@@ -1,14 +1,18 @@
-"""Commands on all keys. They cover the whole cluster, or the part that this node leads: see `scan-scope`."""
+"""Commands on all keys of a database. Of the spread one they may cover only what this node leads: see `scan-scope`."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import partial
 from itertools import islice
 
+from respkv import formats
 from respkv.commands.keys.key_counts import ask_counts, count_keys
 from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS
-from respkv.commands.keys.partition_walk import WINDOW_MAX, Walk, partitions_in_scope
+from respkv.commands.keys.partition_walk import WINDOW_MAX, Walk, partitions_in_scope, spread_in_scope
 from respkv.commands.shared.options import parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan
+from respkv.databases import DATABASES, database_of, shown
 from respkv.datatypes.names import CURSOR_BITS
 from respkv.engine.context import Request
 from respkv.engine.declare import command
@@ -37,14 +41,14 @@ def keys(request: Request) -> Steps:
     """Returns all key names that match a pattern."""
     context = request.context
     walk = Walk(request, pattern=parse_pattern(request.words[1]))
-    pending = dict.fromkeys(partitions_in_scope(context), 0)
+    pending = dict.fromkeys(partitions_in_scope(request), 0)
     size_max = context.settings.client_output_buffer_limit.normal.hard_bytes
     count = size = 0
     parts: list[bytes] = []
     while pending:
         for piece in (yield from walk.next_pieces(pending)):
             count += len(piece.keys)
-            parts.append(b"".join([bulk(key) for key in piece.keys]))
+            parts.append(b"".join([bulk(shown(key)) for key in piece.keys]))
             size += len(parts[-1])
         if 0 < size_max < size:
             raise OverloadedError("the reply would be longer than client-output-buffer-limit allows; use SCAN")
@@ -63,15 +67,16 @@ def keys(request: Request) -> Steps:
 def scan(request: Request) -> Steps:
     """Iterates over the key names in the database.
 
-    The cursor is a position: the partition, and the first bits of the hash in it.
+    The cursor is a position: the partition within the database, and the first bits of the hash in it.
     """
     context = request.context
     cursor = parse_cursor(request.words[1])
     pattern, wanted_count, kind = parse_scan(request.words[2:], of_keys=True)
     hash_bits = CURSOR_BITS - (context.cluster.ring.size.bit_length() - 1)
-    first, prefix = cursor >> hash_bits, cursor & (1 << hash_bits) - 1
+    base = context.store.layout.partitions_behind(request.prefix).start
+    first, prefix = base + (cursor >> hash_bits), cursor & (1 << hash_bits) - 1
     walk = Walk(request, pattern=pattern, kind=kind)
-    left = {number: 0 for number in partitions_in_scope(context) if number >= first}
+    left = {number: 0 for number in partitions_in_scope(request) if number >= first}
     if first in left:
         left[first] = prefix << 64 - hash_bits
     parts: list[bytes] = []
@@ -87,7 +92,7 @@ def scan(request: Request) -> Steps:
             piece = pieces.get(number)
             if piece is None:
                 break
-            parts.append(b"".join([bulk(key) for key in piece.keys]))
+            parts.append(b"".join([bulk(shown(key)) for key in piece.keys]))
             count += len(piece.keys)
             found_bytes += len(parts[-1])
             looked_at += piece.looked_at
@@ -100,7 +105,7 @@ def scan(request: Request) -> Steps:
     cursor = 0
     if left:
         number, first_hash = next(iter(left.items()))
-        cursor = number << hash_bits | first_hash >> 64 - hash_bits
+        cursor = number - base << hash_bits | first_hash >> 64 - hash_bits
     return array([bulk(b"%d" % cursor), b"*%d\r\n" % count + b"".join(parts)])
 
 
@@ -115,7 +120,7 @@ def scan(request: Request) -> Steps:
 )
 def dbsize(request: Request) -> Steps:
     """Returns the number of keys in the database."""
-    return integer((yield from count_keys(Walk(request), partitions_in_scope(request.context))))
+    return integer((yield from count_keys(Walk(request), partitions_in_scope(request))))
 
 
 @command(
@@ -129,7 +134,7 @@ def dbsize(request: Request) -> Steps:
 def randomkey(request: Request) -> Steps:
     """Returns a random key name from the database."""
     walk, rng = Walk(request), request.context.rng
-    counts = yield from ask_counts(walk, partitions_in_scope(request.context))
+    counts = yield from ask_counts(walk, partitions_in_scope(request))
     weights = {
         number: max(counted.counts) / len(group)
         for group, counted in counts.items()
@@ -147,37 +152,42 @@ def randomkey(request: Request) -> Steps:
     while not (found := [key for piece in pieces for key in piece.keys]) and pending:
         pieces = yield from walk.next_pieces(pending, limit=limit)
         limit = min(2 * limit, PIECE_ROWS_MAX)
-    return bulk(rng.choice(found)) if found else request.nil
+    return bulk(shown(rng.choice(found))) if found else request.nil
 
 
-@command(
-    "FLUSHDB [ASYNC | SYNC]",
+_flush_command = partial(
+    command,
     flags="write",
     group="server",
     categories="dangerous keyspace",
     tips="request_policy:all_shards response_policy:all_succeeded",
     covers_cluster=True,
 )
-@command(
-    "FLUSHALL [ASYNC | SYNC]",
-    flags="write",
-    group="server",
-    categories="dangerous keyspace",
-    tips="request_policy:all_shards response_policy:all_succeeded",
-    covers_cluster=True,
-)
+
+
+@_flush_command("FLUSHALL [ASYNC | SYNC]")
 def flushall(request: Request) -> Steps:
-    """Removes all keys. There is only one database."""
+    """Removes all keys from all databases."""
+    return _flush(request, range(DATABASES if request.context.upgrades.in_use >= formats.DATABASES else 1))
+
+
+@_flush_command("FLUSHDB [ASYNC | SYNC]")
+def flushdb(request: Request) -> Steps:
+    """Removes all keys from the current database."""
+    return _flush(request, [database_of(request.prefix)])
+
+
+def _flush(request: Request, databases: Sequence[int]) -> Steps:
     parse_mode(request.words[1:], (b"SYNC", b"ASYNC"))
-    context = request.context
-    pending = dict.fromkeys(partitions_in_scope(context), 0)
-    if len(pending) == context.cluster.ring.size:
-        return (yield from context.cluster.flush_all())
-    # A flush of the cluster removes everything. To remove a part of the keys, delete each of them.
-    walk = Walk(request)
-    while pending:
-        pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
-        found = [key for piece in pieces for key in piece.keys]
-        if found:
-            yield Write([(key, request.tombstone()) for key in found])
-    return OK
+    cluster = request.context.cluster
+    pending = dict.fromkeys(spread_in_scope(request.context), 0)
+    if 0 in databases and cluster.is_spread and len(pending) < cluster.ring.size:
+        # A floor removes everything. To remove a part of the keys, delete each of them.
+        walk = Walk(request)
+        while pending:
+            pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
+            found = [key for piece in pieces for key in piece.keys]
+            if found:
+                yield Write([(key, request.tombstone()) for key in found])
+        databases = databases[1:]
+    return (yield from cluster.flush(databases)) if databases else OK

@@ -55,13 +55,17 @@ class _Options:
                     (self.destination,) = arguments
 
 
-def _destination(words: list[bytes]) -> list[bytes]:
-    """Return the key after STORE."""
+def _destination(words: list[bytes]) -> list[int]:
+    """Return the position of the key after the last STORE."""
+    found: list[int] = []
+    place = 2
     try:
-        destination = _Options(words[2:], can_store=True).destination
+        for option, arguments in options_in(words[2:], _OPTIONS | {b"STORE": 1}):
+            found = [place + 1] if option == b"STORE" else found
+            place += 1 + len(arguments)
     except ClientError:
         return []
-    return [] if destination is None else [destination]
+    return found
 
 
 def _where(words: list[bytes]) -> Where:
@@ -77,7 +81,7 @@ def _where(words: list[bytes]) -> Where:
     f"SORT {_SORT} [STORE destination:key]",
     where=_where,
     flags="write denyoom",
-    keys=KeyPositions(1, 1, 1, find=_destination),
+    keys=KeyPositions(1, 1, 1, find_places=_destination),
     group="generic",
     access=(READ, WRITE),
     event=KeyEvents("sortstore", only_del=True),

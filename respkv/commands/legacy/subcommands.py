@@ -41,7 +41,7 @@ def _places(request: Request) -> dict[NodeId, tuple[str, str]]:
 def respkv_preflist(request: Request) -> bytes:
     """Returns the preference list of a key: id, address, role and state of each node."""
     table, places = request.context.coordinator.table, _places(request)
-    partition = key_slot(request.words[2]) >> request.context.store.shift
+    partition = request.context.store.partition(request.words[2])
     primaries = table.primaries(partition)
     nodes = dict.fromkeys((*primaries, *table.ring.preference_list(partition)))
     return encode(
@@ -106,7 +106,7 @@ def cluster_countkeysinslot(request: Request) -> Steps:
     slot = parse_integer(request.words[2])
     if not 0 <= slot < SLOT_COUNT:
         raise ClientError("Invalid slot")
-    walk, pending, count = Walk(request), {slot >> request.context.store.shift: 0}, 0
+    walk, pending, count = Walk(request), {slot * request.context.store.layout.ring_size // SLOT_COUNT: 0}, 0
     while pending:
         count += len((yield from _next_keys(walk, pending, slot)))
     return integer(count)
@@ -120,7 +120,7 @@ def cluster_getkeysinslot(request: Request) -> Steps:
     slot, count = map(parse_integer, request.words[2:])
     if not 0 <= slot < SLOT_COUNT or count < 0:
         raise ClientError("Invalid slot or number of keys")
-    walk, pending, size = Walk(request), {slot >> request.context.store.shift: 0}, 0
+    walk, pending, size = Walk(request), {slot * request.context.store.layout.ring_size // SLOT_COUNT: 0}, 0
     found: list[bytes] = []
     while pending and len(found) < count:
         keys = (yield from _next_keys(walk, pending, slot))[: count - len(found)]

@@ -178,7 +178,7 @@ def _key_specifications(entry: Command, resp: int) -> list[dict[str, object]]:
         )
     if keys.count_at:
         places.append((keys.count_at, "keynum", {"keynumidx": 0, "firstkey": 1, "keystep": 1}))
-    if keys.find:
+    if keys.find_places:
         places.append((0, "unknown", {}))
     return [
         {

@@ -9,6 +9,7 @@ from typing import Final
 from respkv.commands.shared.elements import random_name, random_names, remove_named, sorted_set_of
 from respkv.commands.shared.options import leading_flags, parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
+from respkv.databases import shown
 from respkv.datatypes.parts import score_of
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.blocking import parse_pop, parse_timeout, pop_across
@@ -237,7 +238,7 @@ def bzpopmin(db: Keyspace, words: list[bytes]) -> bytes:
         members = db.write_existing_sorted_set(key)
         if members is not None:
             ((score, name),) = members.pop(1, is_last=words[0].upper() == b"BZPOPMAX")
-            return array([bulk(key), bulk(name), double(score, db.resp)])
+            return array([bulk(shown(key)), bulk(name), double(score, db.resp)])
     return null_array(db.resp)
 
 
@@ -269,7 +270,9 @@ def zmpop(db: Keyspace, words: list[bytes]) -> bytes:
     for key in names:
         if db.read_sorted_set(key) is not None:
             found = db.write_sorted_set(key).pop(count, is_last=is_last)
-            return array([bulk(key), array([array([bulk(name), double(score, db.resp)]) for score, name in found])])
+            return array(
+                [bulk(shown(key)), array([array([bulk(name), double(score, db.resp)]) for score, name in found])]
+            )
     return null_array(db.resp)
 
 

@@ -241,20 +241,24 @@ def geosearchstore(db: Keyspace, words: list[bytes]) -> bytes:
 # --- the older forms
 
 
-def _destination(words: list[bytes]) -> list[bytes]:
-    """Return the key after the last STORE or STOREDIST."""
-    found: list[bytes] = []
+def _destination(words: list[bytes]) -> list[int]:
+    """Return the position of the key after the last STORE or STOREDIST."""
+    found: list[int] = []
     place = 5
     while place < len(words) - 1:
         if words[place].upper() in _TARGETS:
             place += 1
-            found = [words[place]]
+            found = [place]
         place += 1
     return found
 
 
 _storing = partial(
-    write_command, flags="write denyoom", keys=KeyPositions(1, 1, 1, find=_destination), group="geo", since="3.2.0"
+    write_command,
+    flags="write denyoom",
+    keys=KeyPositions(1, 1, 1, find_places=_destination),
+    group="geo",
+    since="3.2.0",
 )
 
 

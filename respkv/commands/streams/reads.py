@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from respkv.commands.shared.options import options_in
 from respkv.commands.streams.basic import encode_entries, parse_id, read_stream, write_stream
+from respkv.databases import shown
 from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group
 from respkv.datatypes.entry_ids import LAST_ID, NO_ID, format_id
 from respkv.engine.context import Request
@@ -71,9 +72,9 @@ def _split_at_streams(words: list[bytes]) -> tuple[list[bytes], list[bytes]]:
     return words[1:place], words[place + 1 :]
 
 
-def _keys_of(words: list[bytes]) -> list[bytes]:
-    _, keys_and_ids = _split_at_streams(words)
-    return keys_and_ids[: len(keys_and_ids) // 2]
+def _places_of_keys(words: list[bytes]) -> range:
+    count = len(_split_at_streams(words)[1])
+    return range(len(words) - count, len(words) - count + count // 2)
 
 
 def parse_reading(words: list[bytes]) -> Reading:
@@ -186,7 +187,7 @@ def _refuse_block(words: list[bytes]) -> None:
 _reading = partial(
     key_command,
     script_check=_refuse_block,
-    keys=KeyPositions(find=_keys_of),
+    keys=KeyPositions(find_places=_places_of_keys),
     group="stream",
     since="5.0.0",
     across=read_streams,
@@ -205,7 +206,7 @@ def xread(db: Keyspace, words: list[bytes]) -> bytes:
         entries = read_stream(db, key)
         new = [] if entries is None else entries.entries(start + b"\0", LAST_ID, count=reading.count)
         if new:
-            found.append((bulk(key), array(_encoded(new, budget))))
+            found.append((bulk(shown(key)), array(_encoded(new, budget))))
     return encode_streams(found, db.resp)
 
 
@@ -280,10 +281,10 @@ def _read_as_group(db: Keyspace, reading: Reading, budget: Budget | None) -> byt
                 budget.spend(len(new) * copied_bytes)
             note_consumer(db, key, group, reading.consumer, is_active=bool(new) and reading.is_pending)
             if new:
-                found.append((bulk(key), array(_encoded(new, budget))))
+                found.append((bulk(shown(key)), array(_encoded(new, budget))))
         else:
             note_consumer(db, key, group, reading.consumer, is_active=False)
-            found.append((bulk(key), _history(db, group, reading, parse_id(word), budget=budget)))
+            found.append((bulk(shown(key)), _history(db, group, reading, parse_id(word), budget=budget)))
     return encode_streams(found, db.resp)
 
 
@@ -303,7 +304,9 @@ def find_group(db: Keyspace, key: bytes, name: bytes, *, suffix: str = "") -> Gr
     """Return a group that exists. `suffix` ends the text of the error otherwise."""
     entries = read_stream(db, key)
     if entries is None or not Group(entries, name).exists():
-        raise ClientError(f"No such key '{as_text(key)}' or consumer group '{as_text(name)}'{suffix}", code="NOGROUP")
+        raise ClientError(
+            f"No such key '{as_text(shown(key))}' or consumer group '{as_text(name)}'{suffix}", code="NOGROUP"
+        )
     return Group(entries, name)
 
 

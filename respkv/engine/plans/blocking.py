@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from respkv.coordinator.rpc import TIMED_OUT, TOO_LATE
+from respkv.databases import prefix_of, stored
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import finish_move, new_token, release, reserving
 from respkv.engine.plans.scratch import check_words
@@ -166,10 +167,10 @@ class Blocked:
 
 def block_on_move(request: Request, *, look: list[bytes], give: Callable[[bytes], list[bytes]]) -> Steps:
     """Wait until the source has an element, and move it. See `move_across` for `look` and `give`."""
-    words, partition = request.words, request.context.coordinator.store.partition
+    words, home_of = request.words, request.context.store.layout.home_of
     source, destination = words[1:3]
     blocked, token = Blocked(request, parse_timeout(words[-1])), new_token(request)
-    if partition(source) == partition(destination):
+    if home_of(source) == home_of(destination):
         _, reply = yield from blocked.find([blocked.new_wait({source: words}, LIST, token)])
         return reply
     wait = blocked.new_wait({source: [*reserving(request, source, token, name=MOVE), *look]}, LIST, token)
@@ -215,7 +216,7 @@ def pop_across(request: Request, command: Command) -> Steps:
 def shared_out(request: Request, commands: Commands) -> list[Commands]:
     shares: dict[int, Commands] = {}
     for key, words in commands.items():
-        shares.setdefault(request.context.coordinator.store.partition(key), {})[key] = words
+        shares.setdefault(request.context.store.layout.home_of(key), {})[key] = words
     return list(shares.values())
 
 
@@ -246,7 +247,8 @@ def take_first(
 
 def _giving_back(reply: bytes, words: list[bytes], *, place: int, kind: int) -> list[bytes]:
     """Return the command that puts back what was taken for a client that is gone."""
-    key, *taken = blobs_in(reply)
+    name, *taken = blobs_in(reply)
+    key = stored(prefix_of(words[place]), name)
     if kind == SORTED_SET:
         return [
             b"ZADD",

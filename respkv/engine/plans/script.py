@@ -1,6 +1,6 @@
 """Runs the commands of a script on the leader of its keys, all within one turn.
 
-Rule 1: All keys of a script are in one partition. So its changes leave in one write, and all replicas get all of them.
+Rule 1: All keys of a script are together. So its changes leave in one write, and all replicas get all of them.
 Rule 2: A key that was not declared is treated like the others: what the script has written is undone, and it starts
 again once the replicas were asked about the key. In a transaction it cannot start again, and sees what this node holds.
 Rule 3: Until it starts again, such a script goes on, to find out which keys it needs. Nobody sees the result.
@@ -15,6 +15,7 @@ import sys
 from functools import partial
 from typing import Final
 
+from respkv.databases import SPREAD, prefix_of, shown
 from respkv.engine.acl import check_in_script
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
@@ -76,7 +77,7 @@ def host_of(context: Context) -> Host:
         settings=context.settings,
         elements=context.store.elements,
         monitors=context.monitors,
-        partition=context.store.partition,
+        home_of=context.store.layout.home_of,
         receivers=context.subscriptions.receivers,
         check_room=context.executor.check_room,
         check_caller=partial(check_in_script, context),
@@ -163,6 +164,7 @@ class ScriptRun(Caller):
                 # Other commands may wait for one of the keys.
                 raise NotReadyError
             asked = declared[:1]
+        self._prefix = db.prefix = prefix_of(asked[0]) if asked else SPREAD
         self._ready = asked
         """The keys that the script may use."""
         if db.usable is None:
@@ -176,7 +178,7 @@ class ScriptRun(Caller):
         """Return the reply of a script. Raises NotReadyError if it has to run again."""
         resp = self._db.resp
         try:
-            reply = self._scripts.machine.run(script, declared, arguments, self, resp=resp)
+            reply = self._scripts.machine.run(script, [shown(key) for key in declared], arguments, self, resp=resp)
             if not self._needed:
                 return reply
         except NotReadyError:
@@ -228,7 +230,10 @@ class ScriptRun(Caller):
         if self._scripts.caller:
             self._scripts.host.check_caller(self._scripts.caller, allowed.command, words)
         db, known = self._db, self._known
+        called, words = words, allowed.command.with_stored_names(self._prefix, words)
         named = [words[1]] if allowed.has_one_key else allowed.command.keys.of(words)
+        if self._prefix and allowed.command.group == "pubsub":
+            named = []  # Shard channels belong to all databases.
         for key in named:
             if key not in known:
                 self._admit(key)
@@ -242,7 +247,7 @@ class ScriptRun(Caller):
             raise _EndedError(_TOO_LONG)
         db.resp = resp
         if self._showable_bytes > 0:
-            self._show(words)
+            self._show(called)
         try:
             reply = db.call(allowed.run, words, named)
         finally:
@@ -269,7 +274,7 @@ class ScriptRun(Caller):
             # It has declared no keys. The first one decides where it runs.
             self._needed.append(key)
             raise NotReadyError
-        if self._scripts.host.partition(key) != self._scripts.host.partition(ready[0]):
+        if self._scripts.host.home_of(key) != self._scripts.host.home_of(ready[0]):
             raise CrossSlotError
         self._admitted_bytes += len(key) + PART_BYTES
         if self._admitted_bytes > WRITTEN_BYTES_MAX:
@@ -280,8 +285,8 @@ class ScriptRun(Caller):
                 self._needed.append(key)
                 self._is_cold = self._is_cold or is_cold
             elif is_cold or key in db.reserved or db.has_fragments:
-                shown = key.decode("utf-8", "replace")
-                raise _EndedError(f"it uses the key '{shown}', which it has not declared and which is not in memory")
+                name = shown(key).decode("utf-8", "replace")
+                raise _EndedError(f"it uses the key '{name}', which it has not declared and which is not in memory")
         ready.append(key)
         self._known.add(key)
 
@@ -324,12 +329,15 @@ def with_rights(client: Client | None, command: Command, words: list[bytes]) -> 
 def run_without_leader(request: Request, command: Command) -> Steps:
     """Run a script that declares no keys, or refuse one whose keys are in several partitions.
 
-    It runs here until it uses a key. Then it starts again on the leader of that key.
+    It runs on the leader of a database that is together. In the spread one it runs here until it uses a key, and then
+    starts again on the leader of that key.
     """
     if command.keys.of(request.words):
         raise CrossSlotError
     command, words = with_rights(request.client, command, request.words)
     assert command.run is not None
+    if request.prefix:
+        return (yield from _run_at(request, request.prefix, words))
     db = request.context.executor.keyspace
     while True:
         db.begin([], resp=request.resp)
@@ -340,15 +348,19 @@ def run_without_leader(request: Request, command: Command) -> Steps:
             return reply
         except NotReadyError as needed:
             if needed.keys:
-                key = needed.keys[0]
-                (reply,) = yield Lead([[AT_KEY, key, *words]], request.resp)
-                if reply.startswith(TAKES_LONG):
-                    # It runs again in a thread, and may use other keys then.
-                    release(request, key, *blobs_in(reply))
-                    return TAKES_LONG + bulk(new_token(request))
-                return bytes(reply)
+                return (yield from _run_at(request, needed.keys[0], words))
             wanted = needed.script
         if wanted:
             yield from db.scripts.texts.require(wanted)
         else:
             yield Pause(request.context.turn.now)
+
+
+def _run_at(request: Request, key: bytes, words: list[bytes]) -> Steps:
+    """Run a script that declares no keys on the leader of a key."""
+    (reply,) = yield Lead([[AT_KEY, key, *words]], request.resp)
+    if reply.startswith(TAKES_LONG):
+        # It runs again in a thread, and may use other keys then.
+        release(request, key, *blobs_in(reply))
+        return TAKES_LONG + bulk(new_token(request))
+    return bytes(reply)

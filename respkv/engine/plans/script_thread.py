@@ -92,8 +92,8 @@ class _LongScript:
         self._command = command
         self._token = token
         self._started = request.context.turn.now
-        self.keys = list(dict.fromkeys(command.keys.of(request.words)))
-        """All are in one partition."""
+        self.keys = list(dict.fromkeys(command.keys.of(request.words) or filter(None, [request.prefix])))
+        """All are together. The first one tells the script its database."""
         self._last: _Run | None = None
         self._log_at = self._started + min(request.context.settings.lua_time_limit / 1000, LOG_INTERVAL_S)
         self._name = ""

@@ -1,6 +1,6 @@
 """Run the commands of a transaction.
 
-If all keys of a transaction are in one partition, it runs as one step on their leader, like a script: isolated, and
+If all keys of a transaction are together, it runs as one step on their leader, like a script: isolated, and
 with a single write. `together` decides that.
 
 Otherwise EXEC checks the quorums of all keys first, then starts all commands in one turn, in order for each key, and
@@ -13,11 +13,13 @@ between the check and the commands goes unnoticed.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
-from respkv.engine.context import Request
+from respkv.databases import database_of
+from respkv.engine.context import Context, Request
 from respkv.engine.plans.quorum_read import heading
 from respkv.engine.plans.script import for_caller
 from respkv.engine.spec import Queued, Where
@@ -39,19 +41,38 @@ TOO_LONG: Final = ClientError(
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
+def with_stored_names(context: Context, prefix: bytes, queued: Queued) -> Queued:
+    """Return queued commands with the stored names of their keys. `prefix` holds until the first SELECT."""
+    named = []
+    for entry, words in queued:
+        if entry.selects:
+            with suppress(ClientError):
+                prefix = context.prefix_for(context.parse_database(words[1]))
+        named.append((entry, entry.with_stored_names(prefix, words)))
+    return named
+
+
 def together(request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -> list[bytes]:
-    """Return the keys of a transaction if it can run as one step on their leader, or nothing if it cannot."""
-    coordinator = request.context.coordinator
+    """Return the keys of a transaction if it can run as one step on their leader, or nothing if it cannot.
+
+    `queued` has the stored names of the keys.
+    """
+    coordinator, prefix = request.context.coordinator, request.prefix
     if len(queued) > TOGETHER_MAX:
         return []
     keys = dict.fromkeys(watched)
     for entry, words in queued:
         found = entry.keys.of(words)
+        if prefix and entry.group in {"scripting", "pubsub"} and (not found or entry.group == "pubsub"):
+            # It needs no key of its own to find the leader of the database.
+            found = [prefix]
         if entry.run is None or (entry.keys and not found) or entry.where_of(words) is Where.COPIES:
+            return []
+        if entry.selects and words[1] != b"%d" % database_of(prefix):
             return []
         keys.update(dict.fromkeys(found))
     are_plain = not any(map(coordinator.local_actor.policy.keeps_siblings, keys))
-    return [*keys] if are_plain and len(set(map(coordinator.store.partition, keys))) == 1 else []
+    return [*keys] if are_plain and len(set(map(coordinator.store.layout.home_of, keys))) == 1 else []
 
 
 def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, Watched], keys: list[bytes]) -> Steps:
@@ -86,7 +107,9 @@ def execute_apart(request: Request, queued: Queued) -> Steps:
 
 def execute_unless_changed(request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -> Steps:
     found = yield Read(list(watched), keep=heading)
-    if any(has_changed(watched[key], watched_in(record, request)) for key, record in zip(watched, found, strict=True)):
+    if any(
+        has_changed(watched[key], watched_in(key, record, request)) for key, record in zip(watched, found, strict=True)
+    ):
         return null_array(request.resp)
     return (yield from execute_apart(request, queued)) if queued else EMPTY_ARRAY
 
@@ -100,5 +123,6 @@ def has_changed(before: Watched, after: Watched) -> bool:
     return before != after if existed or exists else new > old
 
 
-def watched_in(record: bytes, request: Request) -> Watched:
-    return max(identity(record), request.context.store.floor), is_visible(record, request.now_ms)
+def watched_in(key: bytes, record: bytes, request: Request) -> Watched:
+    store = request.context.store
+    return max(identity(record), store.floors[store.partition(key)]), is_visible(record, request.now_ms)

@@ -41,7 +41,7 @@ class Admission:
         """Whether the node is stopping, and closes each client between two commands."""
         self.kept_open: set[int] = set()
         """Clients that have sent SHUTDOWN. Scripts take the end of such a connection for the end of the process."""
-        self._is_dismissing = False
+        self._is_dismissing = self._has_followed_ring = False
 
     def open(self, out: Departures, client_id: int, address: str, *, local_address: str) -> None:
         """Accept a new client, or tell it why not."""
@@ -61,6 +61,19 @@ class Admission:
         )
         session.set_user(users.default, authenticated=users.is_open)
         self.clients[client_id] = session
+
+    def follow_ring(self) -> None:
+        """Correct what clients have selected before this node had a ring."""
+        context = self._dispatcher.context
+        ring = context.cluster.ring
+        if self._has_followed_ring or not ring.epoch:
+            return
+        self._has_followed_ring = True
+        for session in list(self.clients.values()):
+            if session.database and not ring.together_count:
+                # Its next SELECT switches the format, or tells why not.
+                context.close_client(session.id)
+            session.prefix = context.prefix_for(session.database)
 
     def _refusal(self, address: str) -> bytes | None:
         settings = self._settings

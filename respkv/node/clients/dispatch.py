@@ -18,7 +18,6 @@ from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.redirects import as_cluster_down, is_cut_off
 from respkv.node.clients.schedule import Schedule
 from respkv.node.clients.session import Session
-from respkv.placement.slots import key_slot
 from respkv.resp.writer import OK
 from respkv.transport.steps import Lead, Steps, Write
 
@@ -148,14 +147,14 @@ class Dispatcher:
         return dict.fromkeys(keys, write if command.is_write else READS)
 
     def _are_together(self, keys: list[bytes]) -> bool:
-        """Return whether all keys are in one partition."""
-        shift = self.coordinator.store.shift
-        return len(keys) == 1 or len({key_slot(key) >> shift for key in keys}) == 1
+        """Return whether all keys have the same home."""
+        layout = self.coordinator.store.layout
+        return len(keys) == 1 or len({layout.home_of(key) for key in keys}) == 1
 
     def lead(
         self, command: Command, words: list[bytes], keys: list[bytes], session: Session, *, quorum: Quorums | None
     ) -> ClientJob:
-        """Run a command on the leader of its keys, which are in one partition."""
+        """Run a command on the leader of its keys, which are together."""
         job = ClientJob(self, command, words, keys=keys, session=session, quorum=quorum)
         self.forwarding.start(job)
         return job
@@ -168,7 +167,7 @@ class Dispatcher:
         shares: dict[Any, list[bytes]] = {}
         for place in range(1, len(words), step):
             key = words[place]
-            share: Any = key if step > 1 else key_slot(key) >> self.coordinator.store.shift
+            share: Any = key if step > 1 else self.coordinator.store.layout.home_of(key)
             shares.setdefault(share, [words[0]]).extend(words[place : place + step])
         return joined((yield Lead(list(shares.values()))))
 

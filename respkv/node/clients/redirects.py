@@ -16,12 +16,15 @@ from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.engine.spec import Command
 from respkv.errors import ClientError, ClusterDownError, MovedError, NoQuorumError
-from respkv.placement.slots import key_slot
+from respkv.placement.slots import SLOT_COUNT, key_slot
 
 
 def is_redirected(context: Context, client: Client) -> bool:
-    """Return whether a client gets MOVED and CLUSTERDOWN. The commands of an EXEC that has begun never do."""
-    return context.settings.cluster_redirect and client.takes_redirects and not client.is_admitted
+    """Return whether a client gets MOVED and CLUSTERDOWN. The commands of an EXEC that has begun never do.
+
+    Nor does a database that is together, because it has no slots.
+    """
+    return context.settings.cluster_redirect and client.takes_redirects and not client.is_admitted and not client.prefix
 
 
 def is_cut_off(context: Context) -> bool:
@@ -51,14 +54,14 @@ def check_place(context: Context, client: Client, command: Command, words: list[
     """Raise MovedError if another node should run a command, or ClusterDownError if another should return the map."""
     table = context.coordinator.table
     # The map of such a node gives all slots to itself. A client that took it would forget the other nodes.
-    if command.returns_map and is_cut_off(context) and not any(route.has_quorum() for route in table.routes):
+    if command.returns_map and is_cut_off(context) and not any(route.has_quorum() for route in table.placed_routes):
         raise ClusterDownError
     # Every node serves all shard channels, and has no copy of any.
     slots = {key_slot(key) for key in command.keys.of(words)} if command.group != "pubsub" else set()
     if len(slots) != 1:
         return
     slot = slots.pop()
-    partition = slot >> context.store.shift
+    partition = slot * table.ring.size // SLOT_COUNT
     if table.holds[partition] or _continues_transaction(client):
         return
     leader = table.first_live[partition]

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
 from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, ReplySlot
+from respkv.databases import stored
 from respkv.engine.acl import check
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
@@ -68,6 +69,7 @@ class Session(Client):
     ) -> None:
         """`reader` is None for transactions, whose commands are parsed already."""
         super().__init__(client_id, address=address, local_address=local_address, now=dispatcher.context.turn.now)
+        self.prefix = dispatcher.context.prefix_for(0)
         self._dispatcher = dispatcher
         self._schedule, self.reader = dispatcher.schedule, reader
         self._table = TABLE if reader is None else dispatcher.context.renames.unchanged
@@ -157,12 +159,10 @@ class Session(Client):
                 break
             if self.has_fast_path and may_be_plain and (command is SET or command is GET) and not self._barrier:
                 is_set = command is SET
-                if (
-                    len(words) == (3 if is_set else 2)
-                    and (in_memory or coordinator.is_ready(words[1]))
-                    and (all_plain or dispatcher.is_plain(words[1]))
-                ):
-                    key, user = words[1], BLIND_WRITES if is_set else READS
+                is_simple = len(words) == (3 if is_set else 2)
+                key = stored(self.prefix, words[1]) if is_simple else b""
+                if is_simple and (in_memory or coordinator.is_ready(key)) and (all_plain or dispatcher.is_plain(key)):
+                    user = BLIND_WRITES if is_set else READS
                     if pending and busy.get(key, user) != user:
                         break
                     try:
@@ -212,6 +212,7 @@ class Session(Client):
             or not command.quick
         ):
             return False
+        words = command.with_stored_names(self.prefix, words)
         job = self._joinable
         if job is not None:
             if self.pending and self.pending[-1] is job.waiting.reply_slot and job.join(words):
@@ -373,8 +374,9 @@ class Session(Client):
             schedule.is_starting and command.needs_others and schedule.must_wait_for_start(self, now=context.turn.now)
         ):
             return False
-        keys = command.keys.of(words)
-        if self.pending and self._must_wait(command, words, keys):
+        named = command.with_stored_names(self.prefix, words)
+        keys = command.keys.of(named)
+        if self.pending and self._must_wait(command, named, keys):
             return False
         if dispatcher.coordinator.request_stats.long_bytes > long_bytes_max and any(
             schedule.must_wait_for_room(self, key) for key in keys
@@ -385,7 +387,7 @@ class Session(Client):
             self.silent = False
         context.statistics.commands_total += 1
         try:
-            self._carry_out(command, words, keys)
+            self._carry_out(command, named, keys)
         except ClientError as error:
             command.statistics.calls += 1
             self.reply(dispatcher.command_stats.failed(command, error))

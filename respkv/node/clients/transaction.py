@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.engine.client import Client
-from respkv.engine.plans.transaction import TOO_LONG
+from respkv.engine.plans.transaction import TOO_LONG, with_stored_names
 from respkv.engine.spec import Command, Queued
 from respkv.engine.table import find_with_subcommand
 from respkv.errors import OverloadedError
@@ -46,9 +46,10 @@ class Transaction(Session):
         return self._client
 
     def _follow_client(self) -> None:
-        """Use the client's user, protocol version and quorum, which the commands of the transaction can change."""
+        """Use the client's user, database, protocol and quorum, which the commands of the transaction can change."""
         if self.user is not self.subject.user or not self.authenticated:
             self.set_user(self.subject.user)
+        self.prefix = self.subject.prefix
         self.resp = self.subject.resp
         self.quorum = self.subject.quorum
         self.readonly = self.subject.readonly
@@ -57,6 +58,7 @@ class Transaction(Session):
         """Begin commands until one has to wait, and return how many have begun."""
         begun = 0
         for words in commands:
+            self.prefix = self.subject.prefix  # A SELECT may have ended since.
             is_skipped = (
                 self._left_bytes < 0
                 and (command := find_with_subcommand(words)) is not None
@@ -119,7 +121,9 @@ def run_transaction(
     if dispatcher.overloaded:
         raise OverloadedError(dispatcher.overloaded)
     context, coordinator = dispatcher.context, dispatcher.coordinator
-    lines = [(command, words, command.keys.of(words)) for command, words in queued]
+    lines = [
+        (command, words, command.keys.of(words)) for command, words in with_stored_names(context, client.prefix, queued)
+    ]
     written = [key for command, _, keys in lines if command.is_write for key in keys]
     updated = [key for command, line, keys in lines if command.is_write and not command.is_blind(line) for key in keys]
     read = [key for command, _, keys in lines if not command.is_write for key in keys]

@@ -5,7 +5,7 @@ A node without a cluster asks every node that it reaches, and `found_with` judge
 Rule 1: a node that has a ring adds the others. So nobody founds a cluster who has heard of one.
 Rule 2: all nodes of `cluster-nodes` have to answer, be empty, and have the same list. One that is away may hold the
 data of an older cluster, whose other disks were lost.
-Rule 3: the one with the lowest id founds the cluster for all of them.
+Rule 3: the one with the lowest id founds the cluster for all of them, in the newest format that all of them read.
 Rule 4: a node that was told of no others may have lost its disk, while those that have joined it go on. Beyond a single
 machine, only RESPKV FOUND begins a cluster of one node.
 """
@@ -69,6 +69,7 @@ class Founding:
         listed: Sequence[MemberAddress],
         config: SharedConfig,
         has_keys: Callable[[], bool],
+        newest_format: int,
     ) -> None:
         """It may found one with the `listed` nodes, and the settings in `config`."""
         self._me = me
@@ -76,6 +77,7 @@ class Founding:
         self._listed = listed
         self._config = config
         self._has_keys = has_keys
+        self.newest_format = newest_format
         self.not_before = cluster.turn.now + (LISTEN_S if is_loopback(me.host) else LISTEN_FAR_S)
         self._heard_until = -math.inf
 
@@ -95,6 +97,7 @@ class Founding:
         ):
             return ""
         places = sorted(f"{address.host}:{address.cluster_port}" for address in self._listed)
+        places += [] if self._cluster.is_spread else ["cluster-enabled no"]
         return hashlib.sha1("\n".join(places).encode(), usedforsecurity=False).hexdigest()
 
     def found_with(self, answers: Mapping[NodeId, Application]) -> None:
@@ -123,12 +126,12 @@ class Founding:
             if answer.founders != digest:
                 raise NotYetError(
                     f"{host_and_port(address.host, address.port)} has other addresses in cluster-nodes, "
-                    "or was told to wait"
+                    "differs in cluster-enabled, or was told to wait"
                 )
             members.append(Member(node, answer.zone))
         if me.node != min(member.node for member in members):
             raise NotYetError("another node is about to found the cluster")
-        self._found(members)
+        self._found(members, [found[address.place][1].newest_format for address in others])
 
     def found_alone(self) -> None:
         """Begin a cluster with this node.
@@ -139,11 +142,15 @@ class Founding:
             raise ClientError("this node belongs to a cluster already")
         if self._cluster.turn.now < self._heard_until:
             raise ClientError("there is a cluster, which this node is about to join")
-        self._found([Member(self._me.node, self._me.zone)])
+        self._found([Member(self._me.node, self._me.zone)], [])
 
-    def _found(self, members: Sequence[Member]) -> None:
+    def _found(self, members: Sequence[Member], other_formats: Sequence[int]) -> None:
         cluster = self._cluster
-        cluster.found(
-            first_ring(members, ring_size=cluster.ring.size, replica_count=cluster.settings.replication_factor),
-            self._config,
+        ring = first_ring(
+            members,
+            ring_size=cluster.ring.size,
+            replica_count=cluster.settings.replication_factor,
+            format_in_use=max(min([self.newest_format, *other_formats]), formats.BASE),
+            is_spread=cluster.is_spread,
         )
+        cluster.found(ring, self._config)

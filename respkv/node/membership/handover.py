@@ -275,7 +275,8 @@ class Handover:
         request.answer(UNFINISHED.encode_answer(self._unfinished(request.source)))
 
     def _led_by(self, node: NodeId) -> set[int]:
-        return {partition for partition, leader in enumerate(self._coordinator.table.first_live) if leader == node}
+        table = self._coordinator.table
+        return {partition for partition in table.ring.partitions if table.first_live[partition] == node}
 
     def _unfinished(self, leader: NodeId) -> Unfinished:
         """Return what this node still does in the partitions of a leader."""

@@ -165,7 +165,7 @@ class Topology:
             return False
         # Clients wait for this, and the next regular update may be a second away.
         self.recompute()
-        now, routes = self._turn.now, self._coordinator.table.routes
+        now, routes = self._turn.now, self._coordinator.table.placed_routes
         if not any(route.has_quorum() for route in routes):
             self._serves_since = math.inf
             return False
@@ -274,7 +274,7 @@ class Topology:
             pass
         self._executor.use_routes(table)
         coordinator.use_routes(table)
-        self._takeovers.use_leaders(table.first_live, view, self._turn.now)
+        self._takeovers.use_leaders(table.first_live[: len(table.ring.partitions)], view, self._turn.now)
         # Only a new leader that takes over in order (see `handover`) passes releases on to this node.
         self._waits.shorten_reservations(
             lambda key, _: self._executor.leader_of(key) != view.me,

@@ -29,6 +29,7 @@ from respkv.commands.keys.listings import (
     Role,
     ScanRequest,
 )
+from respkv.databases import shown
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.repair.local_node import CHANGES_PER_CHECK, LocalNode
 from respkv.repair.rows import Rows
@@ -111,7 +112,9 @@ class Scans:
             if rows_left <= 0 or bytes_left <= 0:
                 break
             rows, next_hash = yield from self._local.rows.fetch(partition, first_hash, rows_left)
-            matching = rows if wanted.pattern is None else [row for row in rows if matches(wanted.pattern, row[0])]
+            matching = (
+                rows if wanted.pattern is None else [row for row in rows if matches(wanted.pattern, shown(row[0]))]
+            )
             keys = [key for key, _ in matching]
             found.append((Piece(partition, next_hash, len(rows), keys), matching))
             rows_left -= len(rows)

@@ -133,9 +133,9 @@ class SizeEstimate:
         store, visited = self._store, 0
         if not store.keys_count():
             return 0
-        for _ in range(store.ring_size):
+        for _ in range(store.layout.count):
             records = store.records(self._partition)
-            self._partition = (self._partition + 1) % store.ring_size
+            self._partition = (self._partition + 1) % store.layout.count
             for (key, record), _ in zip(records.items(), range(KEYS_PER_SAMPLE), strict=False):
                 visited += 1
                 if holds_value(record):

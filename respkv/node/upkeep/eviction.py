@@ -70,7 +70,7 @@ class Eviction:
         store, keep, count = self._store, self._needed_keys(), 0
         ripe_ms = self._turn.wall_ms - 1000 * self._settings.tombstone_grace
         for _ in range(PARTITIONS_PER_STEP):
-            partition = self._partition = (self._partition + 1) % store.ring_size
+            partition = self._partition = store.next_filled(self._partition)
             shard, newest = (
                 store.records(partition),
                 islice(reversed(store.key_counts.reapable[partition].items()), TOMBSTONES_PER_PARTITION),

@@ -246,7 +246,9 @@ class Expiry:
         if left_out_ms == NEVER_MS:
             return NEVER_MS
         rows = (
-            self._store.keys_count() + sum(self._key_counts.reapable_dropped) + COST_OF_A_SCAN * self._store.ring_size
+            self._store.keys_count()
+            + sum(self._key_counts.reapable_dropped)
+            + COST_OF_A_SCAN * self._store.layout.ring_size
         )
         return left_out_ms - SWEEP_LEAD_MS - int(1000 * CYCLE_S * rows / ROWS_PER_CYCLE)
 
@@ -254,8 +256,8 @@ class Expiry:
         """Read all rows of the tables, `ROWS_PER_CYCLE` in each cycle, or faster if many of them are urgent."""
         cold = self._key_counts.cold_timetable
         left_out_ms, budget = cold.begin_refill(), ROWS_PER_CYCLE
-        for partition in range(self._store.ring_size):
-            first_hash: int | None = 0
+        for partition in range(self._store.layout.count):
+            first_hash = None if self._store.is_unused(partition) else 0
             while first_hash is not None:
                 # Keys that are found faster than they can be loaded would only overflow the timetable.
                 while budget <= 0 or cold.first_ms() < self._wall_ms() - 1000 * CYCLE_S:
@@ -275,7 +277,7 @@ class Expiry:
         can_delete = self._leads(partition) and not self._may_miss_writes(partition)
         urgent_count = 0
         for key, record in rows:
-            if key in shard or record < self._store.floor or not will_expire(record):
+            if key in shard or record < self._store.floors[partition] or not will_expire(record):
                 continue
             at_ms = first_expiry_ms(record)
             if at_ms <= wall_ms and is_collection(record) and not can_delete:

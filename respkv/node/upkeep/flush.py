@@ -1,9 +1,10 @@
-"""Carry out FLUSHALL inside one node. Pure.
+"""Carry out FLUSHDB and FLUSHALL inside one node. Pure.
 
-FLUSHALL sets a floor: records with a stamp below it are invisible at once, and leave memory during the next turns.
+A flush sets the floor of a database: its records with a stamp below that are invisible at once, and leave memory during
+the next turns.
 
-Rule 1: no turn visits all records. A node without records above the floor drops its dictionaries as a whole. One that
-learned of the floor late, and has taken newer writes, sweeps one partition after another.
+Rule 1: no turn visits all records. A node without records above the floors drops its dictionaries as a whole. One that
+has keys of other databases, or has taken newer writes, sweeps one partition after another.
 Rule 2: keys above the floor that are only in the tables have to be counted again, so each partition of the tables is
 read once.
 """
@@ -11,6 +12,7 @@ read once.
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 
 from respkv.coordinator.operations import Operations
 from respkv.datatypes.collection import without_flushed
@@ -37,52 +39,68 @@ class Flush:
         self._store = coordinator.store
         self._hints = hints
         self._rows = rows
-        self._partition: int | None = None
-        """The next partition to sweep."""
+        self._unswept: dict[int, None] = {}
+        self._uncounted: dict[int, None] = {}
+        """Partitions that were swept, and whose tables may have keys above the floor."""
+        self._is_counting = False
 
-    def raise_floor(self, floor: bytes) -> None:
-        """Hide all records below `floor`, and begin to remove them."""
-        store = self._store
-        is_empty = store.raise_floor(floor, highest=self._clock.last.to_bytes(8))
-        if is_empty:
+    def raise_floors(self, floors: Mapping[int, bytes]) -> dict[range, bytes]:
+        """Hide the records of databases below their floors, and begin to remove them. Returns those that have risen."""
+        flushed = self._store.raise_floors(floors, highest=self._clock.last.to_bytes(8))
+        if flushed.is_empty:
             self._hints.forget_all()
-        self._partition = None if is_empty else 0
+            self._unswept.clear()
+            self._uncounted.clear()
+        else:
+            for partitions in flushed.floors:
+                for partition in partitions:
+                    self._unswept[partition] = None
+                    self._uncounted.pop(partition, None)
+        return flushed.floors
 
     def tick(self) -> None:
         store = self._store
         store.garbage.free_some()
         left = SWEPT_PER_TURN
-        while self._partition is not None and left > 0:
-            left -= len(store.records(self._partition)) + COST_OF_A_PARTITION
-            store.sweep(self._partition)
-            self._partition += 1
-            if self._partition == store.ring_size:
-                self._partition = None
-                if not store.resident:
-                    self._operations.start(self._count())
+        while self._unswept and left > 0:
+            partition, _ = self._unswept.popitem()
+            left -= len(store.records(partition)) + COST_OF_A_PARTITION
+            store.sweep(partition)
+            if not store.resident:
+                self._uncounted[partition] = None
+        if self._uncounted and not self._unswept and not self._is_counting:
+            self._is_counting = True
+            self._operations.start(self._count())
 
     def is_under_way(self) -> bool:
-        return self._partition is not None or self._store.counting is not None
+        return bool(self._unswept) or self._is_counting
 
     def next_due(self) -> float:
-        return math.inf if self._store.garbage.is_empty() and self._partition is None else self._turn.now
+        return math.inf if self._store.garbage.is_empty() and not self._unswept else self._turn.now
 
     def _count(self) -> Steps:
-        """Count the keys above the floor that are only in the tables, unless the floor rises meanwhile."""
-        store, floor = self._store, self._store.floor
-        for partition in range(store.ring_size):
-            store.begin_count(partition)
-            found: list[bytes] = []
-            first_hash: int | None = 0
-            while first_hash is not None:
-                rows, first_hash = yield from self._rows.fetch_tables(partition, first_hash, ROWS_PER_SCAN)
-                if store.floor != floor:
-                    return b""
-                # Large collections are always in memory.
-                found += [
-                    key
-                    for key, record in rows
-                    if not refers_to_rows(record) and holds_value(without_flushed(record, floor))
-                ]
-            store.sweep(partition, found)
+        try:
+            while self._uncounted:
+                yield from self._count_partition(self._uncounted.popitem()[0])
+        finally:
+            self._is_counting = False
+        return b""
+
+    def _count_partition(self, partition: int) -> Steps:
+        """Count the keys above the floor that are only in the tables, unless there is another flush meanwhile."""
+        store, floor = self._store, self._store.floors[partition]
+        store.begin_count(partition)
+        found: list[bytes] = []
+        first_hash: int | None = 0
+        while first_hash is not None:
+            rows, first_hash = yield from self._rows.fetch_tables(partition, first_hash, ROWS_PER_SCAN)
+            if store.counting != partition:
+                return b""
+            # Large collections are always in memory.
+            found += [
+                key
+                for key, record in rows
+                if not refers_to_rows(record) and holds_value(without_flushed(record, floor))
+            ]
+        store.sweep(partition, found)
         return b""

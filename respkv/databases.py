@@ -1,0 +1,62 @@
+"""The names under which the keys of databases are stored. Pure.
+
+The keys of a database are either *spread* over the ring by their slots, or *together*: they have the same replicas and
+the same leader. Only database 0 can be spread, and its keys are stored as clients name them. A key of a database that
+is together is stored behind a prefix: `MARK`, and the number of the database.
+
+Rule 1: Sessions and scripts add the prefix once, after the check of rights. All code behind them sees stored names, and
+calls `shown` for each one that it gives to a client.
+Rule 2: A key of the spread database that begins with `MARK` is escaped, so that no bytes reach another database.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+DATABASES: Final = 16
+MARK: Final = b"\xf7\x9c\x1e\xd4\x83\xb6\x0b\xe9"
+"""Random bytes. No text in UTF-8 has the first one, so comparing it is nearly always enough."""
+_FIRST_BYTE: Final = 0xF7
+NUMBER_AT: Final = 8
+PREFIX_BYTES: Final = 9
+ESCAPED: Final = 0xFF
+"""Stands in the place of the number in an escaped key."""
+SPREAD: Final = b""
+"""The prefix of the spread database."""
+_ESCAPE: Final = MARK + bytes((ESCAPED,))
+
+
+def prefix_for(database: int, *, is_spread: bool) -> bytes:
+    """Return the prefix of a database. `is_spread` tells how the cluster keeps database 0."""
+    return SPREAD if is_spread and not database else MARK + bytes((database,))
+
+
+def is_marked(key: bytes) -> bool:
+    return len(key) >= NUMBER_AT and key[0] == _FIRST_BYTE and key.startswith(MARK)
+
+
+def stored(prefix: bytes, key: bytes) -> bytes:
+    """Return the name under which a client's key is stored."""
+    if len(prefix):
+        return prefix + key
+    return _ESCAPE + key if is_marked(key) else key
+
+
+def shown(key: bytes) -> bytes:
+    """Return the name by which clients know a stored key."""
+    return key[PREFIX_BYTES:] if is_marked(key) else key
+
+
+def is_together(key: bytes) -> bool:
+    """Return whether a stored key belongs to a database that is together."""
+    return is_marked(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] < DATABASES
+
+
+def prefix_of(key: bytes) -> bytes:
+    """Return the prefix of the database of a stored key. A prefix is also the stored name of the empty key."""
+    return key[:PREFIX_BYTES] if is_together(key) else SPREAD
+
+
+def database_of(key: bytes) -> int:
+    """Return the number of the database of a stored key, or of a prefix."""
+    return key[NUMBER_AT] if is_together(key) else 0
