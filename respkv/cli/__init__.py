@@ -11,6 +11,7 @@
 `repair`        compares replicas and shows the progress
 `importing`     copies the keys of a running Redis into the cluster
 `backups`       writes all keys into a file, and reads it again
+`snapshot`      is the process in which a node does that for SAVE and BGSAVE
 `compilation`   compiles the hot files
 `extras`        says whether optional libraries are installed, and how to add them
 `units`         formats bytes, counts, shares and durations
@@ -18,6 +19,7 @@
 
 `importing` and `backups` copy keys. Their parts:
 `redis_masters`  finds the servers that hold all keys together, and follows slots that move
+`redis_databases` finds the databases of a source, and checks those of the cluster
 `redis_source`   reads the keys of one server, each with its expiry
 `redis_target`   writes keys and functions into the cluster
 `redis_node`     sends batches of commands, and retries those that were refused

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import mmap
 import struct
+from collections import Counter
 from collections.abc import Iterable, Iterator
+from itertools import groupby
 from pathlib import Path
 from typing import Annotated, Final, cast
 
@@ -16,6 +18,7 @@ import typer
 
 from respkv.cli.connection import Address, UnreachableError
 from respkv.cli.output import RefusedError, progress_bar
+from respkv.cli.redis_databases import IntoOption, check_target, find_databases, show_databases
 from respkv.cli.redis_masters import Masters
 from respkv.cli.redis_node import RedisNode, batched
 from respkv.cli.redis_source import BATCH_BYTES_MAX, Item, Large, LeftOutError
@@ -38,7 +41,7 @@ def run_backup(
     address: Address,
     path: Annotated[Path, typer.Argument(metavar="FILE", help="It is replaced once the new one is complete.")],
 ) -> int:
-    """Write all keys of the running cluster, with their expiry, and its functions into a file.
+    """Write the keys of all databases of the running cluster, with their expiry, and its functions into a file.
 
     Redis and its tools can read it, too. Each key is read with the quorum of the cluster. Keys that change meanwhile
     are in the file as they were at some moment during the backup. Sets, hashes and sorted sets over 4 MB are read in
@@ -52,35 +55,63 @@ def run_backup(
     """
     if path.exists() and not path.is_file():
         raise RefusedError(f"cannot write {path}: it exists, and is not a regular file")
-    node, tally = RedisNode(address), Tally("saved")
-    masters = Masters(node)
+    tally = Tally("saved")
+    warnings = write_backup(RedisNode(address), path.resolve(), tally)
+    return tally.report(f"in {path} ({show_bytes(path.stat().st_size)})", *warnings)
+
+
+def write_backup(node: RedisNode, path: Path, tally: Tally, *, saved_by: str = "") -> list[str]:
+    """Replace a file, and return warnings. Raises RefusedError or UnreachableError if the file stays as it was.
+
+    For SAVE, `saved_by` is the id of the node. It answers for all keys then, whatever its `scan-scope` is.
+    """
+    first = Masters(node, is_whole=bool(saved_by))
+    numbers = find_databases(first.nodes)
+    if numbers is None:
+        tally.fail_in_part(b"keys of other databases, if any", "the user may not ask for them. Give it +select +dbsize")
+    databases = {0: first} | {
+        number: Masters(node.in_database(number), is_whole=bool(saved_by)) for number in numbers or () if number
+    }
     long_keys: list[bytes] = []
-    with progress_bar("saving", total=masters.count()) as show:
+    with progress_bar("saving", total=sum(masters.count() for masters in databases.values())) as show:
 
         def records() -> Iterator[bytes]:
+            if saved_by:
+                yield files.packed_author(saved_by)
             yield files.packed_libraries(node.demand(b"FUNCTION", b"DUMP"))
-            for items in masters.read(None, tally, expiry=b"PEXPIRETIME"):
-                for item in items:
-                    if whole := _whole(item, tally):
-                        yield files.packed_entry(*whole)
-                        tally.count += 1
-                    if isinstance(item, Item) and len(item.payload) > PAYLOAD_BYTES_DEFAULT_MAX:
-                        long_keys.append(item.key)
+            for number, masters in databases.items():
+                tally.enter(number)
+                yield files.packed_database(number)
+                for items in masters.read(None, tally, expiry=b"PEXPIRETIME"):
+                    yield _packed(items, tally)
+                    long_keys.extend(item.key for item in items if _is_too_long(item))
+                    if tally.has_gaps:
+                        break
+                    show(advance=len(items), said=f"{tally.count} keys")
                 if tally.has_gaps:
-                    break
-                show(advance=len(items), said=f"{tally.count} keys")
-            if tally.has_gaps:
-                raise RefusedError(f"the backup has failed, and {path} was not changed. {'; '.join(tally.failures())}")
+                    failures = "; ".join(tally.failures())
+                    raise RefusedError(f"the backup has failed, and {path} was not changed. {failures}")
 
         try:
-            replace_file(path.resolve(), files.packed_file(records()))
+            replace_file(path, files.packed_file(records()))
         except OSError as error:
             raise RefusedError(f"cannot write {path}: {error.strerror}") from None
     warning = (
         f"warning: {show_keys(long_keys, len(long_keys))} can only be restored after `{RAISE_LIMITS}`: "
         "too long for the default limits"
     )
-    return tally.report(f"in {path} ({show_bytes(path.stat().st_size)})", *([warning] if long_keys else []))
+    return [warning] if long_keys else []
+
+
+def _packed(items: list[Item | Large], tally: Tally) -> bytes:
+    """Return the records of a batch of keys, and count them."""
+    records = [files.packed_entry(*whole) for item in items if (whole := _whole(item, tally))]
+    tally.count += len(records)
+    return b"".join(records)
+
+
+def _is_too_long(item: Item | Large) -> bool:
+    return isinstance(item, Item) and len(item.payload) > PAYLOAD_BYTES_DEFAULT_MAX
 
 
 def _whole(item: Item | Large, tally: Tally) -> Item | None:
@@ -111,13 +142,18 @@ def run_restore(
     ],
     *,
     may_replace: Annotated[
-        bool, typer.Option("--replace", help="Allow it in a cluster that holds keys. Those in the file replace them.")
+        bool, typer.Option("--replace", help="Allow it in databases that hold keys. Those in the file replace them.")
     ] = False,
+    database: Annotated[
+        int | None,
+        typer.Option(min=0, help="Only this database of the file.", show_default="all"),
+    ] = None,
+    into: IntoOption = None,
 ) -> int:
-    """Write the keys of a file into the running cluster. It has to be empty, because deleted keys would return.
+    """Write the keys of a file into the running cluster, each into the database of the same number.
 
-    Restored keys are new writes: nodes that were away, and return with older data, do not undo them. The command can be
-    run again.
+    These databases have to be empty, because deleted keys would return. Restored keys are new writes: nodes that were
+    away, and return with older data, do not undo them. The command can be run again.
     What respkv cannot hold, such as the values of modules and hashes whose fields expire, is named, and the rest is
     restored.
 
@@ -125,24 +161,18 @@ def run_restore(
     answer.
     """
     cluster, tally = RedisNode(address), Tally("restored")
-    held_count = Masters(cluster).count()
-    if held_count and not may_replace:
-        raise RefusedError(
-            f"the cluster holds {held_count} keys. Keys that were deleted since the backup would return, "
-            "and others would become "
-            "older. `--replace` accepts that; FLUSHALL deletes everything first."
-        )
-    writer = Writer(cluster, tally, is_expiry_absolute=True)
+    cluster.demand(b"DBSIZE")  # A wrong address is noticed before a long file is read.
     try:
         if not path.stat().st_size:
             raise RefusedError(f"{path}: the file is empty")
         with path.open("rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:
             file = files.File(cast("bytes", data))
+            targets = _choose_targets(file, database=database, into=into)
+            check_target(cluster, targets.values(), advice="`--database N --into M` restores one database into another")
+            if not may_replace:
+                _check_empty(cluster, targets.values())
             with progress_bar("restoring", total=len(data)) as show:
-                for items in batched(
-                    _items(file.records(), writer, tally), lambda item: len(item.payload), BATCH_BYTES_MAX
-                ):
-                    writer.write(_in_pieces(items, tally))
+                for _ in _restore(file, cluster, targets, tally):
                     show(completed=file.position, said=f"{tally.count} keys")
     except OSError as error:
         raise RefusedError(f"cannot read {path}: {error.strerror}") from None
@@ -154,20 +184,53 @@ def run_restore(
     return tally.report(f"from {path}")
 
 
+def _choose_targets(file: files.File, *, database: int | None, into: int | None) -> dict[int, int]:
+    """Return, for each database of the file that is restored, the one that gets its keys."""
+    counts = Counter(record.database for record in file.records() if isinstance(record, files.Entry))
+    held = f"the file has keys in these databases: {show_databases(counts) or 'none'}"
+    if database is not None and database not in counts:
+        raise RefusedError(f"there is nothing to restore from database {database}; {held}")
+    numbers = list(counts) if database is None else [database]
+    if into is not None and len(numbers) > 1:
+        raise RefusedError(f"{held}. --into takes one of them: name it with --database")
+    return {number: number if into is None else into for number in numbers}
+
+
+def _check_empty(cluster: RedisNode, numbers: Iterable[int]) -> None:
+    counts = {number: count for number in numbers if (count := Masters(cluster.in_database(number)).count())}
+    if counts:
+        raise RefusedError(
+            f"the cluster holds {sum(counts.values())} keys in the databases to restore: {show_databases(counts)}. "
+            "Keys that were deleted since the backup would return, and others would become older. "
+            "`--replace` accepts that; FLUSHDB deletes the keys of a database first."
+        )
+
+
+def _restore(file: files.File, cluster: RedisNode, targets: dict[int, int], tally: Tally) -> Iterator[None]:
+    """Write the libraries of a file and the keys of some databases. Yields after each batch."""
+    writers = {
+        number: Writer(cluster.in_database(number), tally, is_expiry_absolute=True) for number in {0, *targets.values()}
+    }
+    for number, records in groupby(
+        file.records(), lambda each: each.database if isinstance(each, files.Entry) else None
+    ):
+        tally.enter(number or 0)
+        if number is None or number in targets:
+            writer = writers[0 if number is None else targets[number]]
+            for items in batched(_items(records, writer, tally), lambda item: len(item.payload), BATCH_BYTES_MAX):
+                writer.write(_in_pieces(items, tally))
+                yield
+
+
 def _items(
     records: Iterable[files.Entry | files.Library | files.Omission], writer: Writer, tally: Tally
 ) -> Iterator[Item]:
-    """Yield the keys of the first database.
-
-    Libraries are written at once, and everything else is noted as not restored.
-    """
+    """Yield the keys. Libraries are written at once, and everything else is noted as not restored."""
     for record in records:
         if isinstance(record, files.Library):
             writer.write_library(record.source)
         elif isinstance(record, files.Omission):
             tally.fail(record.name, record.reason)
-        elif record.database:
-            tally.fail(record.key, f"it is in database {record.database}, and respkv has only one")
         else:
             yield Item(record.key, record.expire_at_ms, record.payload)
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-from collections import Counter
 from collections.abc import Callable
 from typing import Annotated, Any, Final
 
@@ -12,6 +11,7 @@ import typer
 
 from respkv.cli.connection import LOOPBACK, Address, UnreachableError, connect, pairs_of, refusal_of
 from respkv.cli.output import RefusedError, progress_bar
+from respkv.cli.redis_databases import IntoOption, check_target, find_databases, show_databases
 from respkv.cli.redis_masters import Masters
 from respkv.cli.redis_node import RedisNode, is_unknown
 from respkv.cli.redis_target import Writer
@@ -20,8 +20,6 @@ from respkv.cli.tally import Tally
 PORT_DEFAULT: Final = 6379
 URL_ADVICE: Final = "Put it into the URL: redis://user:password@host"
 TLS_FILES: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
-DATABASES_MAX: Final = 1024
-"""How many databases are tried if the user may not run INFO."""
 
 
 def run_import(
@@ -38,8 +36,12 @@ def run_import(
         str | None, typer.Option(help="Only keys that match this pattern, and no functions.", show_default="all")
     ] = None,
     prefix: Annotated[str, typer.Option(help="Text to put before each name.", show_default="none")] = "",
+    into: IntoOption = None,
 ) -> int:
     """Copy the keys of a running Redis or Valkey, with their expiry, and its functions into the cluster.
+
+    Without a database in the URL, all databases are copied and keep their numbers. With one, it is copied into database
+    0, or into that of --into. The source may be another database of the same cluster.
 
     Of a Redis Cluster, name any node. Keys in the cluster that have the same names are replaced. What is written to
     Redis meanwhile may be missing: run the command again, or stop the writers first. Keys that were deleted since the
@@ -53,24 +55,38 @@ def run_import(
     answer.
     """
     source, tally = _address_in(url, cluster=address), Tally("copied")
-    masters = Masters(RedisNode(source))
-    if "db" not in source.options:
-        _check_databases(source, masters.nodes, tally)
-    writer = Writer(RedisNode(address), tally, is_expiry_absolute=False)
-    place = f"from {', '.join(str(node.address) for node in masters.nodes)}"
-    start = prefix.encode("utf-8", "surrogateescape")
+    origin, cluster = RedisNode(source), RedisNode(address)
+    first = Masters(origin)
+    targets = _choose_targets(source, first.nodes, tally, into=into)
+    if not prefix and all(number == target for number, target in targets.items()):
+        _refuse_same_cluster(origin, cluster)
+    advice = f"`{_url_of(source, 'N')} --into M` copies one database into another"
+    check_target(cluster, targets.values(), advice=advice)
+    place = f"from {', '.join(str(node.address) for node in first.nodes)}"
     try:
-        with progress_bar("copying", total=None if match else masters.count()) as show:
-            for items in masters.read(match, tally, expiry=b"PTTL"):
-                writer.write(item._replace(key=start + item.key) for item in items)
-                show(advance=len(items), said=f"{tally.count} keys")
-        count = 0 if match else sum(map(writer.write_library, _libraries_of(masters.nodes, tally)))
+        _copy_keys(origin, cluster, targets, tally, match=match, prefix=prefix.encode("utf-8", "surrogateescape"))
+        writer = Writer(cluster, tally, is_expiry_absolute=False)
+        count = 0 if match else sum(map(writer.write_library, _libraries_of(first.nodes, tally)))
     except UnreachableError:
         tally.report(place, "the import has not come to its end")
         raise
     return tally.report(
         place, *([f"{count} function {'library' if count == 1 else 'libraries'} copied"] if count else [])
     )
+
+
+def _copy_keys(
+    origin: RedisNode, cluster: RedisNode, targets: dict[int, int], tally: Tally, *, match: str | None, prefix: bytes
+) -> None:
+    sources = {number: Masters(origin.in_database(number)) for number in targets}
+    with progress_bar("copying", total=None if match else sum(each.count() for each in sources.values())) as show:
+        for number, masters in sources.items():
+            tally.enter(number)
+            writer = Writer(cluster.in_database(targets[number]), tally, is_expiry_absolute=False)
+            for items in masters.read(match, tally, expiry=b"PTTL"):
+                writer.write(item._replace(key=prefix + item.key) for item in items)
+                show(advance=len(items), said=f"{tally.count} keys")
+    tally.enter(0)
 
 
 def _address_in(url: str, *, cluster: Address) -> Address:
@@ -100,42 +116,39 @@ def _address_in(url: str, *, cluster: Address) -> Address:
     return address
 
 
-def _check_databases(source: Address, nodes: list[RedisNode], tally: Tally) -> None:
-    """Refuse to go on if other databases than the first have keys."""
-    counts: Counter[int] = Counter()
-    for node in nodes:
-        found = _databases_of(node)
-        if found is None:
-            tally.fail(
-                b"keys of other databases, if any",
-                "neither INFO nor SELECT tells of them. Name the database in the URL",
-            )
-            return
-        counts += Counter(found)
-    if counts.keys() - {0}:
-        held = ", ".join(f"{number} ({count} keys)" for number, count in sorted(counts.items()))
-        example = f"unix://{source}?db={min(counts)}" if "path" in source.options else f"redis://{source}/{min(counts)}"
-        raise RefusedError(
-            f"{source} has keys in these databases: {held}. respkv has only one, so name the one to copy: {example}. "
-            "Copy others with --prefix, such as db1:, if their keys may have the same names."
+def _choose_targets(source: Address, nodes: list[RedisNode], tally: Tally, *, into: int | None) -> dict[int, int]:
+    """Return, for each database of the source that is copied, the one that gets its keys."""
+    if "db" in source.options:
+        return {source.options["db"]: into or 0}
+    counts = find_databases(nodes)
+    if counts is None:
+        tally.fail(
+            b"keys of other databases, if any", "neither INFO nor SELECT tells of them. Name the database in the URL"
         )
+    if into is None:
+        return {number: number for number in (0, *(counts or ()))}
+    if counts and len(counts) > 1:
+        raise RefusedError(
+            f"{source} has keys in these databases: {show_databases(counts)}. "
+            f"--into takes one of them: name it in the URL, as in {_url_of(source, str(min(counts)))}"
+        )
+    return {min(counts or [0]): into}
 
 
-def _databases_of(node: RedisNode) -> dict[int, int] | None:
-    """Return the number of keys in each database, or None if the server does not tell."""
-    (info,) = node.ask([b"INFO", b"keyspace"])
-    if isinstance(info, bytes):
-        fields = {name[2:]: text for name, text in pairs_of(info).items() if name[:2] == "db" and name[2:].isdigit()}
-        return {int(number): int(text.partition(",")[0].partition("=")[2]) for number, text in fields.items()}
-    counts: dict[int, int] = {}
-    for number in range(DATABASES_MAX):
-        selected, count, _ = node.ask([b"SELECT", number], [b"DBSIZE"], [b"SELECT", 0], together=3)
-        if isinstance(selected, redis.exceptions.NoPermissionError) or isinstance(count, Exception):
-            return None
-        if isinstance(selected, Exception):
-            return counts
-        counts[number] = count
-    return None
+def _url_of(source: Address, database: str) -> str:
+    """Return the URL of a database, without the password."""
+    return f"unix://{source}?db={database}" if "path" in source.options else f"redis://{source}/{database}"
+
+
+def _refuse_same_cluster(source: RedisNode, cluster: RedisNode) -> None:
+    """Raise RefusedError if two servers are known to have the same keys."""
+    theirs, ours = source.info(), cluster.info()
+    is_same = any(ours.get(name) and ours[name] == theirs.get(name) for name in ("respkv_cluster_id", "run_id"))
+    if is_same or str(source.address) == str(cluster.address):
+        raise RefusedError(
+            f"{source.address} is the cluster itself, so keys would be copied onto themselves. "
+            "Name a database in the URL, and another one with --into"
+        )
 
 
 def _libraries_of(nodes: list[RedisNode], tally: Tally) -> list[bytes]:

@@ -48,8 +48,9 @@ class _Line(NamedTuple):
 class Masters:
     """The servers behind an address."""
 
-    def __init__(self, first: RedisNode) -> None:
-        self._is_divided = _is_divided(first)
+    def __init__(self, first: RedisNode, *, is_whole: bool = False) -> None:
+        """`is_whole` says that the first server is known to answer for all keys."""
+        self._is_divided = not is_whole and _is_divided(first)
         self._claims = _find_masters(first) if self._is_divided else {}
         self.nodes = list(self._claims) or [first]
 
@@ -107,11 +108,15 @@ def _is_divided(node: RedisNode) -> bool:
         [b"INFO"], [b"CONFIG", b"GET", b"scan-scope"], [b"COMMAND", b"INFO", b"RESPKV", b"DBSIZE"]
     )
     # Every node of respkv has all keys, unless its `scan-scope` says otherwise. Then it advises clients to send DBSIZE
-    # to all nodes.
+    # to all nodes. That only concerns database 0, and only with `cluster-enabled yes`.
     if isinstance(scope, list) and scope:
-        return bool(scope[1] != b"cluster")
+        return scope[1] != b"cluster" and not node.database and _is_cluster(node, info)
     if isinstance(commands, list) and commands and commands[0]:
-        return b"request_policy:all_shards" in commands[1][7]
+        return b"request_policy:all_shards" in commands[1][7] and not node.database and _is_cluster(node, info)
+    return _is_cluster(node, info)
+
+
+def _is_cluster(node: RedisNode, info: Any) -> bool:
     if isinstance(info, bytes):
         return pairs_of(info).get("cluster_enabled") == "1"
     hello, slots = node.ask([b"HELLO", 2], [b"CLUSTER", b"SLOTS"])

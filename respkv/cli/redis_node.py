@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final, TypeVar
 
 import redis
 from redis.exceptions import ClusterDownError
 
-from respkv.cli.connection import Address, connect, explained
+from respkv.cli.connection import Address, connect, explained, pairs_of
 
 REPLY_TIMEOUT_S: Final = 60.0
 COUNT_MAX: Final = 1000
@@ -62,6 +63,21 @@ class RedisNode:
         """Whether the last request stayed refused. Then the next is not repeated, or an outage would cost half a minute
         per batch."""
 
+    @property
+    def database(self) -> int:
+        return int(self.address.options.get("db", 0))
+
+    def in_database(self, number: int) -> RedisNode:
+        """Return the same server with another database selected."""
+        if number == self.database:
+            return self
+        return RedisNode(replace(self.address, options={**self.address.options, "db": number}))
+
+    def info(self) -> dict[str, str]:
+        """Return the fields of INFO: none if the user may not ask."""
+        (reply,) = self.ask([b"INFO"])
+        return pairs_of(reply) if isinstance(reply, bytes) else {}
+
     def ask(self, *commands: Command, together: int = 1) -> list[Any]:
         """Run commands in one round trip, and return replies and errors.
 
@@ -81,7 +97,10 @@ class RedisNode:
 
     def demand(self, *command: bytes | int) -> Any:
         """Run a command without which the copying cannot go on."""
-        (reply,) = self.ask(command)
+        return self.checked(self.ask(command)[0])
+
+    def checked(self, reply: Any) -> Any:
+        """Return a reply, or raise UnreachableError if it is an error."""
         with explained(self.address):
             if isinstance(reply, Exception):
                 raise reply

@@ -30,14 +30,20 @@ class Tally:
         self._verb = verb
         self._started = time.monotonic()
         self.count = 0
+        self._place = ""
         self.failed_count = 0
         self._partial_count = 0
         self._counts: Counter[str] = Counter()
         self._names: defaultdict[str, list[bytes]] = defaultdict(list)
         """Both by the reason."""
 
+    def enter(self, database: int) -> None:
+        """Name this database of the source in the next failures, unless it is 0."""
+        self._place = f"in database {database}: " if database else ""
+
     def fail(self, name: bytes, reason: str) -> None:
         """Note a key, or something else, that was not copied."""
+        reason = self._place + reason
         self.failed_count += 1
         if self.failed_count > NAMES_MAX and reason not in self._counts and len(self._counts) >= NAMES_MAX:
             reason = OTHER_REASONS  # The error of a server may contain the key.
@@ -55,9 +61,12 @@ class Tally:
         """Whether anything is missing altogether."""
         return self.failed_count > self._partial_count
 
+    def summary(self, place: str) -> str:
+        return f"{self.count} keys {self._verb} {place} in {show_duration(time.monotonic() - self._started)}"
+
     def report(self, place: str, *notes: str) -> int:
         """Print the result, and return the exit code."""
-        lines = [f"{self.count} keys {self._verb} {place} in {show_duration(time.monotonic() - self._started)}", *notes]
+        lines = [self.summary(place), *notes]
         for line, names in zip(self.failures(), self._names.values(), strict=True):
             lines += [line, *[f"  {_show_key(name)}" for name in names[KEYS_SHOWN_MAX:]]]
         if self.failed_count > NAMES_MAX:

@@ -38,6 +38,7 @@ MODULES: Final = (
     "cluster.ring",
     "scripting.scripts",
     "server.basic",
+    "server.snapshots",
     "sets",
     "sorted_sets.algebra",
     "sorted_sets.ranges",

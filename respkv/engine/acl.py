@@ -94,7 +94,7 @@ def follow_users(context: Context) -> None:
         return
     for client in [client for client in context.clients.values() if client.authenticated and not client.closing]:
         user = users.get(client.user.name)
-        if user == client.user:
+        if user == client.user or client.is_internal:
             continue
         if user is None or not all(user.may_hear(name, is_pattern=kind == PATTERN) for kind, name in client.topics):
             context.close_client(client.id)

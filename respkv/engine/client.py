@@ -26,6 +26,8 @@ _LOOPBACK: Final = ("127.", "[::1]:")
 MEASURED_MAX: Final = 16
 """How many waiting commands are measured, to estimate the size of all. ACL LOG describes the client for each command
 that it refuses."""
+INTERNAL_USER: Final = User(b"(snapshot)", is_on=True, selectors=DEFAULT_USER.selectors)
+"""The user of the process that a node starts for SAVE. It has all rights, and nobody can log in as it."""
 
 
 class Client(ReplyQueue):
@@ -138,6 +140,11 @@ class Client(ReplyQueue):
     @property
     def database(self) -> int:
         return database_of(self.prefix)
+
+    @property
+    def is_internal(self) -> bool:
+        """Whether it is the node's own process for SAVE, which no setting for clients may keep from any key."""
+        return self.user is INTERNAL_USER
 
     @property
     def is_only_subscriber(self) -> bool:

@@ -22,6 +22,7 @@ from respkv.databases import DATABASES, SPREAD, prefix_for
 from respkv.engine.client import Client
 from respkv.engine.pause import ClientPause
 from respkv.engine.renames import Renames
+from respkv.engine.snapshots import Snapshots
 from respkv.engine.spec import Queued
 from respkv.engine.users import Users
 from respkv.errors import ClientError
@@ -90,6 +91,7 @@ class Context:
     """The connected clients by id. All of them are `Client`."""
     renames: Renames
     """The commands by the names that the clients of this node use."""
+    snapshots: Snapshots
     users: Users = field(default_factory=Users)
     refusals: list[dict[str, Any]] = field(default_factory=list)
     """The entries of ACL LOG, the newest first."""
@@ -145,9 +147,9 @@ class Context:
     def prefix_for(self, database: int) -> bytes:
         return prefix_for(database, is_spread=self.cluster.is_spread)
 
-    def parse_database(self, word: bytes) -> int:
+    def parse_database(self, word: bytes, *, is_internal: bool = False) -> int:
         """Return the number of a database that clients of this node may use. Raises ClientError."""
-        number, count = parse_integer(word), self.settings.databases
+        number, count = parse_integer(word), DATABASES if is_internal else self.settings.databases
         if not 0 <= number < count:
             hint = f": the configuration of this node says `databases {count}`" * (0 <= number < DATABASES)
             raise ClientError(f"DB index is out of range{hint}")

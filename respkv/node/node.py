@@ -92,6 +92,11 @@ class Node(Wiring):
                 self.store.flushed()
             case turns.PRESSURE:
                 self.pressure.on_free_disk(arrival[1])
+                self.context.snapshots.on_free_disk(arrival[1])
+            case turns.INTERNAL_OPENED:
+                self.admission.open_internal(arrival[1])
+            case turns.SNAPSHOT_ENDED:
+                self.context.snapshots.on_ended(arrival[2], is_saved=arrival[1])
             case turns.SIGNALLED:
                 self.stopping.on_signal(arrival[1])
             case turns.THREAD_ENDED:

@@ -28,6 +28,8 @@ CLIENT_HELD: Final = 16  # (kind, connection_id, is_held): it does not read its 
 ID_TAKEN: Final = 17  # (kind,): another running process has the id of this node, and precedes it
 THREAD_ENDED: Final = 18  # (kind, done): see `Departures.threads`
 OTHER_CLUSTER: Final = 19  # (kind, address): the node there belongs to another cluster
+INTERNAL_OPENED: Final = 20  # (kind, connection_id): a connection of the process that writes a snapshot
+SNAPSHOT_ENDED: Final = 21  # (kind, is_saved, text): that process has ended
 
 Arrival = tuple[Any, ...]
 
@@ -73,5 +75,7 @@ class Departures:
         """(work, done): call `work` in a thread of its own, then report THREAD_ENDED with `done`."""
         self.saves: list[tuple[str, bytes]] = []
         """(name, content): write these small files atomically, then report SAVED."""
+        self.snapshot_orders: list[str] = []
+        """BEGIN: start the process that writes a snapshot, then report SNAPSHOT_ENDED. KILL: end it early."""
         self.stop: int | None = None
         """The exit code, once the process has to end."""

@@ -29,6 +29,7 @@ from respkv.engine.forwarding import Forwarding
 from respkv.engine.monitor import show_line
 from respkv.engine.plans.script import host_of
 from respkv.engine.renames import Renames
+from respkv.engine.snapshots import Snapshots
 from respkv.engine.table import COMMANDS, events_of
 from respkv.leader.executor import Executor
 from respkv.leader.notifications import Notifications
@@ -373,6 +374,12 @@ class Wiring:
             clients=self.clients,
             statistics=self.statistics,
             facts=facts,
+            snapshots=Snapshots(
+                self.operations,
+                self.settings,
+                order=lambda order: self._out.snapshot_orders.append(order),  # noqa: PLW0108 - `_out` changes
+                is_stopping=lambda: self.stopping.code is not None,
+            ),
             close_client=lambda client_id: self.admission.close(self._out, client_id),
             run_transaction=lambda client, queued, on_done: run_transaction(
                 self.dispatcher, client, queued, on_done=on_done

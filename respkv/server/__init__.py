@@ -10,6 +10,7 @@
 `peers`         has the connections between nodes; `links` dials them, and `names` looks up their hosts.
 `tls`           reads certificates and encrypts connections; `tls_port` accepts them.
 `disk`          writes, syncs and reads what the node wants.
+`snapshots`     runs the child process of SAVE and BGSAVE.
 `housekeeping`  closes idle clients and collects facts for INFO, twice a second.
 `collector`     runs Python's garbage collector in short steps.
 `logfile`       writes the log file.

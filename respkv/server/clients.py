@@ -241,12 +241,20 @@ class Clients:
         """How much the buffers of replies have grown since `close_hoarders`."""
 
     def accept(self, accepted: socket.socket, address: str) -> None:
-        self._last_id += 1
-        channel = ClientChannel(self, accepted, client_id=self._last_id)
-        self.by_id[channel.client_id] = channel
-        self.sockets.add(channel)
+        channel = self._add(accepted)
         local_address = address if accepted.family == socket.AF_UNIX else host_and_port(*accepted.getsockname()[:2])
         self.sockets.arrivals.append((turns.CLIENT_OPENED, channel.client_id, address, local_address))
+
+    def accept_internal(self, connection: socket.socket) -> None:
+        """Accept a connection of the node's own process for SAVE."""
+        self.sockets.arrivals.append((turns.INTERNAL_OPENED, self._add(connection).client_id))
+
+    def _add(self, connection: socket.socket) -> ClientChannel:
+        self._last_id += 1
+        channel = ClientChannel(self, connection, client_id=self._last_id)
+        self.by_id[channel.client_id] = channel
+        self.sockets.add(channel)
+        return channel
 
     def close(self, channel: ClientChannel) -> None:
         if self.by_id.pop(channel.client_id, None) is not None:

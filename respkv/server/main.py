@@ -264,6 +264,7 @@ async def _shells(reactor: Reactor, origin: Origin, on_ready: Callable[[], None]
         await nursery.start(_watch_signals, reactor.sockets)
         nursery.start_soon(keep_links, reactor.peers, origin)
         nursery.start_soon(keep_house, reactor)
+        nursery.start_soon(reactor.snapshots.run)
         nursery.start_soon(collect_garbage)
         nursery.start_soon(
             reload_certificates, reactor.peers.certificates, reactor.sockets.settings, reactor.sockets.on_event

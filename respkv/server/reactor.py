@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -19,6 +20,7 @@ from respkv.node import turns
 from respkv.server.clients import Clients
 from respkv.server.disk import Disk
 from respkv.server.peers import Peers
+from respkv.server.snapshots import SnapshotProcess
 from respkv.server.sockets import Sockets
 
 EVENTS_PER_TURN_MAX: Final = 512
@@ -38,6 +40,7 @@ class Reactor:
         self.clients = clients
         self.peers = peers
         self.disk = disk
+        self.snapshots = SnapshotProcess(clients, Path(sockets.settings.dir, sockets.settings.dbfilename))
         self.exit_code: int | None = None
         self._polled_at = 0.0
         """When the sockets were last polled."""
@@ -107,7 +110,7 @@ class Reactor:
         self._threads_count -= 1
         self.sockets.post((turns.THREAD_ENDED, done))
 
-    def _rare(self, departures: turns.Departures) -> None:
+    def _rare(self, departures: turns.Departures) -> None:  # noqa: C901 - one branch for each kind
         for client_id in departures.closes:
             client = self.clients.by_id.get(client_id)
             if client is not None:
@@ -130,6 +133,8 @@ class Reactor:
         for work, done in departures.threads:
             self._threads_count += 1
             trio.lowlevel.spawn_system_task(self._work, work, done)
+        for order in departures.snapshot_orders:
+            self.snapshots.obey(order)
         for level, text in departures.events:
             self.sockets.on_event(level, text)
         if departures.stop is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import random
 import resource
@@ -22,6 +23,7 @@ from respkv.commands.server.configuration import DAMAGES_FILE
 from respkv.config.conf_file import Start
 from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.config.settings import Settings
+from respkv.datatypes.rdb import files as rdb_files
 from respkv.engine.users import read_file, read_lines
 from respkv.errors import ClientError, ConfigurationError, DamageError, PeerProtocolError
 from respkv.ids import new_node_id
@@ -69,7 +71,7 @@ def build(
             "the data of this node is now in log.set-aside and tables.set-aside, is no longer used, and may be deleted"
         )
         logfile.write("warning", f"{text}: {startup.set_aside_reason}")
-    _mention_redis_file(directory.path, logfile, me, is_tls=not start.settings.port)
+    _mention_redis_files(settings, logfile, replace(me, node=startup.me))
     for name, content in startup.new_files.items():
         directory.keep(name, content)
     if directory.is_copied:
@@ -108,17 +110,29 @@ def _refuse_other_members(directory: DataDirectory) -> None:
         )
 
 
-def _mention_redis_file(folder: Path, logfile: LogFile, me: MemberAddress, *, is_tls: bool) -> None:
-    """Tell an operator who expects the node to load the file of Redis, as redis-server would, how to do that."""
-    path = (folder / REDIS_FILE).absolute()
-    if path.exists():
-        host = [] if is_wildcard(me.host) else ["--host", me.host]
-        command = shlex.join(
-            ["respkv", "restore", str(path), *host, "--port", str(me.port), *(["--tls"] if is_tls else [])]
-        )
-        logfile.write(
-            "warning", f"{REDIS_FILE} is not loaded at the start. To load its keys once the cluster runs: {command}"
-        )
+def _mention_redis_files(settings: Settings, logfile: LogFile, me: MemberAddress) -> None:
+    """Tell an operator who expects the node to load the file of Redis, as redis-server would, how to do that.
+
+    What SAVE has written on this node is no such file.
+    """
+    for name in sorted({REDIS_FILE, settings.dbfilename}):
+        path = Path(settings.dir, name).absolute()
+        if path.exists() and not rdb_files.is_saved_by(_start_of(path), me.node):
+            host = [] if is_wildcard(me.host) else ["--host", me.host]
+            tls = [] if settings.port else ["--tls"]
+            command = shlex.join(["respkv", "restore", str(path), *host, "--port", str(me.port), *tls])
+            logfile.write(
+                "warning", f"{name} is not loaded at the start. To load its keys once the cluster runs: {command}"
+            )
+
+
+def _start_of(path: Path) -> bytes:
+    """Return the first bytes of a regular file that can be read, and otherwise none."""
+    with contextlib.suppress(OSError):
+        if path.is_file():
+            with path.open("rb") as opened:
+                return opened.read(rdb_files.START_BYTES)
+    return b""
 
 
 def read_users(start: Start) -> dict[str, bytes]:

@@ -69,9 +69,14 @@ def write_atomic(path: Path, content: bytes) -> None:
         replace_file(path, b"%b %d %b\n%b" % (_HEADER_WORD, len(content), xxh3_64_hexdigest(content).encode(), content))
 
 
+def temporary_path(path: Path) -> Path:
+    """Return where `replace_file` writes the new content first."""
+    return path.with_name(path.name + ".tmp")
+
+
 def replace_file(path: Path, content: bytes | Iterable[bytes], *, mode: int = 0o600) -> None:
     """Replace a file. After a crash it has either the old or the new content, and after an exception the old one."""
-    temporary = path.with_name(path.name + ".tmp")
+    temporary = temporary_path(path)
     try:
         temporary.unlink(missing_ok=True)
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)

@@ -38,6 +38,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Any]]:
         for port, is_cluster in zip(ports, ("no", "no", "yes"), strict=True):
             folder = tmp_path_factory.mktemp("redis")
             options = ["--port", str(port), "--enable-debug-command", "yes", "--cluster-enabled", is_cluster]
+            options += ["--databases", "20"]
             stack.enter_context(stock_server(folder, *options, "--cluster-port", str(free_ports(1)[0])))
         clients: list[Any] = [stack.enter_context(redis.Redis(port=port)) for port in ports]
         clients[2].execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
@@ -185,22 +186,62 @@ def test_a_source_with_a_private_ca_is_trusted(target: Any, tmp_path: Path, caps
     assert target.mget("a", "2a") == [b"1", b"1"]
 
 
-def test_databases_are_copied_one_at_a_time(
-    servers: list[Any], target: Any, capsys: pytest.CaptureFixture[str]
+def keys_by_database(server: Any) -> dict[int, list[bytes]]:
+    found = {}
+    for name in server.info("keyspace"):
+        with redis.Redis(port=address_of(server).port, db=int(name[2:])) as client:
+            found[int(name[2:])] = sorted(client.keys())
+    return found
+
+
+def put(server: Any, database: int, *keys: str) -> None:
+    with redis.Redis(port=address_of(server).port, db=database) as client:
+        client.mset(dict.fromkeys(keys, database))
+
+
+def test_databases_keep_their_numbers_unless_one_is_named(
+    servers: list[Any], target: Any, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
+    source, path = address_of(servers[0]), tmp_path / "dump.rdb"
     servers[0].flushall()
-    source = address_of(servers[0])
-    servers[0].set("a", 1)
-    with redis.Redis(port=source.port, db=3) as other:
-        other.mset({"a": 2, "b": 3, "c": 4})
-    assert respkv("import", f"redis://{source}", "-p", address_of(target).port) == 1
-    assert "these databases: 0 (1 keys), 3 (3 keys)" in capsys.readouterr().err
     servers[0].execute_command("ACL", "SETUSER", "reader", "reset", "on", ">x", "~*", "+@all", "-info")
-    assert respkv("import", f"redis://reader:x@{source}", "-p", address_of(target).port) == 1
-    assert "these databases: 0 (1 keys), 3 (3 keys)" in capsys.readouterr().err
-    assert run_import(address_of(target), f"redis://{source}/0", match=None, prefix="") == 0
-    assert run_import(address_of(target), f"redis://{source}/3", match="[ab]", prefix="three:") == 0
-    assert target.mget("a", "three:a", "three:b", "three:c") == [b"1", b"2", b"3", None]
+    put(servers[0], 0, "a")
+    put(servers[0], 3, "a", "b")
+    assert respkv("backup", path, "-p", source.port) == 0
+
+    def copied(*arguments: object, code: int = 0) -> dict[int, list[bytes]]:
+        target.flushall()
+        assert respkv(*arguments, "-p", address_of(target).port) == code
+        return keys_by_database(target)
+
+    for whole in (("import", f"redis://{source}"), ("import", f"redis://reader:x@{source}"), ("restore", path)):
+        assert copied(*whole) == {0: [b"a"], 3: [b"a", b"b"]}
+        assert copied(*whole, "--into", 5, code=1) == {}
+        assert "these databases: 0 (1 keys), 3 (2 keys). --into takes one" in capsys.readouterr().err
+    assert copied("import", f"redis://{source}/3", "--match", "b", "--prefix", "3:") == {0: [b"3:b"]}
+    assert copied("import", f"redis://{source}/3", "--into", 5) == {5: [b"a", b"b"]}
+    assert copied("restore", path, "--database", 3, "--into", 5) == {5: [b"a", b"b"]}
+    assert copied("restore", path, "--database", 4, code=1) == {}
+    assert copied("restore", path, "--database", 3) == {3: [b"a", b"b"]}
+    assert respkv("restore", path, "-p", address_of(target).port) == 1
+    assert "holds 2 keys in the databases to restore: 3 (2 keys)" in capsys.readouterr().err
+    assert respkv("restore", path, "--database", 0, "-p", address_of(target).port) == 0
+
+
+@pytest.mark.parametrize(("database", "place", "reason"), [(19, 1, "databases 0 to 15"), (3, 2, "answered to SELECT")])
+def test_nothing_is_written_if_the_target_lacks_a_database(
+    servers: list[Any], database: int, place: int, reason: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    source, path = address_of(servers[0]), tmp_path / "dump.rdb"
+    for server in servers:
+        server.flushall()
+    put(servers[0], 0, "a")
+    put(servers[0], database, "b")
+    assert respkv("backup", path, "-p", source.port) == 0
+    for command in (("import", f"redis://{source}"), ("restore", path)):
+        assert respkv(*command, "-p", address_of(servers[place]).port) == 1
+        assert re.search(f"database {database} cannot be used: .*{reason}", capsys.readouterr().err)
+        assert keys_by_database(servers[place]) == {}
 
 
 def test_what_cannot_be_copied_is_named(

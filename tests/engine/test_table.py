@@ -28,6 +28,7 @@ EXCEPTIONS = {
             b"client|tracking",
         ),  # Only the names and flags of options.
         *(b"georadius", b"georadiusbymember", b"module|loadex"),
+        b"bgsave",  # It has the CANCEL of Valkey.
     },
     # Keys that follow a keyword have the type `unknown` here.
     "key places": {b"georadius", b"georadiusbymember", b"sort", b"sort_ro", b"xread", b"xreadgroup"},

@@ -19,6 +19,7 @@ from respkv import formats
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.config.shared_config import founding_config
+from respkv.engine.snapshots import BEGIN
 from respkv.node import turns
 from respkv.node.membership.addresses import encode_addresses
 from respkv.node.node import Node
@@ -62,6 +63,7 @@ class Process:
         self.turned_away: list[str] = []
         """Peers whose links the node has closed because of what they sent."""
         self.events: list[tuple[str, str]] = []
+        self.snapshot_orders: list[str] = []
         rng = random.Random(f"{address.node} {world.seed}")
         self.node = Node(
             address=address,
@@ -101,6 +103,9 @@ class Process:
             self.world.finish(self, (turns.SAVED, name))
         for work, done in out.threads:
             self.world.work(self, work, done)
+        if BEGIN in out.snapshot_orders and not self.world.holds_snapshots:
+            self.arrivals.append((turns.SNAPSHOT_ENDED, False, "this node has no files"))
+        self.snapshot_orders += out.snapshot_orders
         if out.stop is not None:
             self.stopped = out.stop
         self._disk(out)
@@ -161,6 +166,8 @@ class World:
         self.delay_s = delay_s
         self.slow_s: dict[tuple[int, int], float] = {}
         """The delay of single links, by the indexes of sender and receiver."""
+        self.holds_snapshots = False
+        """Whether the test reports the end of each snapshot. Otherwise they fail at once."""
         self.thread_s = 0.1
         """How long the work of threads takes."""
         self._link_due: defaultdict[tuple[int, int], float] = defaultdict(float)

@@ -176,7 +176,7 @@ def reset(request: Request) -> bytes:
 def select(request: Request) -> bytes | Steps:
     """Changes the selected database."""
     context = request.context
-    database = context.parse_database(request.words[1])
+    database = context.parse_database(request.words[1], is_internal=request.connection.is_internal)
     if database and context.cluster.is_founded and context.upgrades.in_use < formats.DATABASES:
         return _select_after_switch(request, database)
     request.connection.prefix = context.prefix_for(database)

@@ -42,8 +42,10 @@ _KINDS = {b"+%b\r\n" % name.encode(): kind for kind, name in TYPE_NAMES.items()}
 
 def partitions_in_scope(request: Request) -> Sequence[int]:
     """Return the partitions that a command on all keys covers."""
-    context = request.context
-    return context.store.layout.partitions_behind(request.prefix) if request.prefix else spread_in_scope(context)
+    context, client = request.context, request.client
+    if request.prefix:
+        return context.store.layout.partitions_behind(request.prefix)
+    return range(context.cluster.ring.size) if client and client.is_internal else spread_in_scope(context)
 
 
 def spread_in_scope(context: Context) -> Sequence[int]:

@@ -1,5 +1,6 @@
 """Commands on the node.
 
 `acl` has ACL, `command_info` COMMAND, `configuration` CONFIG, `debugging` DEBUG, and `memory` MEMORY.
-`info` has INFO, with the sections of `info_respkv`. `latency` has LATENCY and SLOWLOG. `basic` has the rest.
+`info` has INFO, with the sections of `info_respkv`. `latency` has LATENCY and SLOWLOG.
+`snapshots` has SAVE, BGSAVE, LASTSAVE and SHUTDOWN. `basic` has the rest.
 """

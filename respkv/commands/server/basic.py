@@ -8,7 +8,7 @@ from typing import Any, Final
 from respkv.coordinator.batches import WriteBatch
 from respkv.engine.context import Request
 from respkv.engine.declare import command, container, keyless_command
-from respkv.errors import ClientError, SyntaxProblemError
+from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import parse_at_least, parse_integer, parse_milliseconds
 from respkv.resp.writer import EMPTY_ARRAY, OK, array, bulk, bulks, integer
@@ -34,35 +34,6 @@ def time(db: Keyspace, _: list[bytes]) -> bytes:
 def role(_: Request) -> bytes:
     """Returns the replication role. Every node is a master without replicas."""
     return array([bulk(b"master"), integer(0), EMPTY_ARRAY])
-
-
-@command(
-    "LASTSAVE", flags="loading stale fast", group="server", categories="dangerous admin", tips="nondeterministic_output"
-)
-def lastsave(request: Request) -> bytes:
-    """Returns the Unix timestamp of the start of the node, because the log is always up to date."""
-    return integer(request.context.started_wall_ms // 1000)
-
-
-@command(
-    "SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]",
-    flags="admin noscript loading stale no_multi allow_busy",
-    group="server",
-)
-def shutdown(request: Request) -> None:
-    """Synchronously saves the database(s) to disk and shuts down the server."""
-    words = [word.upper() for word in request.words[1:]]
-    if not {b"NOSAVE", b"SAVE", b"NOW", b"FORCE", b"ABORT"}.issuperset(words) or {b"NOSAVE", b"SAVE"}.issubset(words):
-        raise SyntaxProblemError
-    if b"ABORT" in words:
-        text = (
-            "this node is stopping, which cannot be aborted"
-            if request.context.is_stopping()
-            else "No shutdown in progress."
-        )
-        raise ClientError(text) if len(words) == 1 else SyntaxProblemError
-    request.context.turn.events.append(("notice", "User requested shutdown..."))
-    request.context.shut_down(request.connection, b"NOW" in words)
 
 
 def _wait_in_script(_: Keyspace, words: list[bytes]) -> bytes:

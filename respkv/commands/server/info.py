@@ -165,13 +165,10 @@ def memory_fields(context: Context) -> Fields:
 def _persistence(context: Context) -> Fields:
     disk = dict(flatten("disk", context.facts.get("disk", {})))
     return {
-        **_zeros("loading async_loading rdb_changes_since_last_save rdb_bgsave_in_progress"),
-        "rdb_last_save_time": context.started_wall_ms // 1000,
-        "rdb_last_bgsave_status": "ok",
-        "rdb_last_bgsave_time_sec": -1,
-        "rdb_current_bgsave_time_sec": -1,
+        **_zeros("loading async_loading rdb_changes_since_last_save"),
+        **context.snapshots.info(),
         "aof_enabled": 1,
-        **_zeros("rdb_saves aof_rewrite_in_progress aof_rewrite_scheduled"),
+        **_zeros("aof_rewrite_in_progress aof_rewrite_scheduled"),
         "aof_last_rewrite_time_sec": -1,
         "aof_current_rewrite_time_sec": -1,
         "aof_last_bgrewrite_status": "ok",

@@ -22,6 +22,7 @@ def _respkv(context: Context) -> Fields:
     clock_skew_ms = context.membership.clock_skew_ms(context.turn.wall_ms, context.turn.now)
     return {
         "node_id": context.me,
+        "cluster_id": context.cluster.ring.cluster.hex(),
         "actor": coordinator.actor.hex(),
         "code": facts.get("code", "interpreted"),  # Or "compiled".
         "format": context.upgrades.in_use,

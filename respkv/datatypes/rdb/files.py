@@ -29,6 +29,8 @@ from respkv.errors import ClientError, MalformedDumpError
 
 HEADER: Final = b"REDIS%04d" % encoding.VERSION
 _HEADERS: Final = re.compile(rb"REDIS(\d{4})|VALKEY(\d{3})")
+START_BYTES: Final = 128
+"""How much of a file `is_rdb` and `is_saved_by` need."""
 _WITH_CHECKSUM: Final = 5
 _CHECKSUM_BYTES: Final = 8
 _PIECE_BYTES: Final = 1 << 20
@@ -87,6 +89,24 @@ def packed_entry(key: bytes, expire_at_ms: int, payload: bytes) -> bytes:
     return expiry + payload[:1] + encoding.string(key) + payload[1 : -encoding.FOOTER_BYTES]
 
 
+def packed_database(number: int) -> bytes:
+    """Return the record that stands before the keys of a database."""
+    return bytes((_DATABASE,)) + encoding.length(number)
+
+
+def packed_author(node: str) -> bytes:
+    """Return the first record of a file that SAVE has written on a node. Redis skips it."""
+    return bytes((_FACT,)) + encoding.string(b"respkv-node") + encoding.string(node.encode())
+
+
+def is_saved_by(start: bytes, node: str) -> bool:
+    return start.startswith(packed_author(node), len(HEADER))
+
+
+def is_rdb(start: bytes) -> bool:
+    return _HEADERS.match(start) is not None
+
+
 def packed_libraries(payload: bytes) -> bytes:
     """Return the records of the libraries that FUNCTION DUMP has returned."""
     return payload[: -encoding.FOOTER_BYTES]
@@ -126,10 +146,11 @@ class File:
         self.position = len(HEADER)
 
     def records(self) -> Iterator[Entry | Library | Omission]:
-        """Yield the contents in their order.
+        """Yield the contents in their order, from the start.
 
         If the end of a record cannot be found, the rest of the file is the last omission.
         """
+        self.position = len(HEADER)
         try:
             yield from self._records()
         except MalformedDumpError:

@@ -20,6 +20,8 @@ PROTECTED: Final = (
     b"protected-mode no' from a client on this machine, and make sure that the port cannot be reached from the "
     b"internet.\r\n"
 )
+INTERNAL: Final = "internal:0"
+"""The address of the process for SAVE in CLIENT LIST."""
 BULK_BYTES_MIN: Final = 4096
 UNAUTHENTICATED_INPUT_BYTES_MAX: Final = 1 << 20
 """How much input of a client may wait before it gives the password."""
@@ -74,6 +76,16 @@ class Admission:
                 # Its next SELECT switches the format, or tells why not.
                 context.close_client(session.id)
             session.prefix = context.prefix_for(session.database)
+
+    def open_internal(self, client_id: int) -> None:
+        """Accept a connection of the node's own process for SAVE, whatever the limit on clients is."""
+        reader = RequestReader(authenticated=True)
+        self._limit(reader)
+        session = Session(
+            client_id, dispatcher=self._dispatcher, reader=reader, address=INTERNAL, local_address=INTERNAL
+        )
+        session.make_internal()
+        self.clients[client_id] = session
 
     def _refusal(self, address: str) -> bytes | None:
         settings = self._settings

@@ -15,7 +15,7 @@ import respkv.commands.registry  # noqa: F401 - fills the table of commands
 from respkv.coordinator.batches import BLIND_WRITES, LONG_VALUE_BYTES, ONE_COMMAND, READS, ReplySlot
 from respkv.databases import stored
 from respkv.engine.acl import check
-from respkv.engine.client import Client
+from respkv.engine.client import INTERNAL_USER, Client
 from respkv.engine.context import Context, Request
 from respkv.engine.monitor import show
 from respkv.engine.spec import Command
@@ -116,6 +116,11 @@ class Session(Client):
             self.reader.authenticated = authenticated
         self.update_fast_path()
 
+    def make_internal(self) -> None:
+        """Give the client all rights, and all commands under their true names."""
+        self.set_user(INTERNAL_USER)
+        self._table = TABLE
+
     def receive(self, data: bytes) -> None:
         """Run the commands that bytes from the client complete."""
         reader = self.reader
@@ -200,7 +205,7 @@ class Session(Client):
 
     def _look_up(self, words: list[bytes]) -> tuple[Command | None, list[bytes]]:
         """Return a command that is renamed or written in mixed case, and the words with its true name."""
-        return (find(words[0]), words) if self.reader is None else self._dispatcher.context.renames.look_up(words)
+        return (find(words[0]), words) if self._table is TABLE else self._dispatcher.context.renames.look_up(words)
 
     def _run_now(self, command: Command, words: list[bytes]) -> bool:
         """Begin a command on one key without the checks of the general path. Returns False if it needs them."""

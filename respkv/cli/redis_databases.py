@@ -1,0 +1,73 @@
+"""Finds the databases of a source that hold keys, and checks that the cluster can take them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import Annotated, Final
+
+import typer
+from redis.exceptions import NoPermissionError
+
+from respkv import formats
+from respkv.cli.output import RefusedError
+from respkv.cli.redis_node import RedisNode, is_unknown
+from respkv.databases import DATABASES
+
+PROBED_MAX: Final = 1024
+"""How many databases are tried if the user may not run INFO."""
+
+IntoOption = Annotated[
+    int | None,
+    typer.Option(
+        min=0, max=DATABASES - 1, help="Write the keys of a single database into this one.", show_default=False
+    ),
+]
+
+
+def find_databases(nodes: Iterable[RedisNode]) -> dict[int, int] | None:
+    """Return the number of keys in each database that has some, or None if the servers do not tell."""
+    counts: Counter[int] = Counter()
+    for node in nodes:
+        found = _databases_of(node)
+        if found is None:
+            return None
+        counts += Counter(found)
+    return dict(sorted(counts.items()))
+
+
+def _databases_of(node: RedisNode) -> dict[int, int] | None:
+    fields = node.info()
+    if fields and "respkv_version" not in fields:
+        # On respkv, these fields count the copies of one node.
+        lines = {name[2:]: text for name, text in fields.items() if name[:2] == "db" and name[2:].isdigit()}
+        return {int(number): int(text.partition(",")[0].partition("=")[2]) for number, text in lines.items()}
+    if fields and int(fields.get("respkv_format", formats.BASE)) < formats.DATABASES:
+        # SELECT would switch the format, which ends the way back to the former release.
+        return {0: node.demand(b"DBSIZE")}
+    counts: dict[int, int] = {}
+    for number in range(PROBED_MAX):
+        selected, count, _ = node.ask([b"SELECT", number], [b"DBSIZE"], [b"SELECT", 0], together=3)
+        if isinstance(selected, NoPermissionError) or is_unknown(selected) or isinstance(count, NoPermissionError):
+            return None
+        if isinstance(selected, Exception):
+            return counts
+        counts[number] = node.checked(count)
+    return None
+
+
+def show_databases(counts: dict[int, int]) -> str:
+    return ", ".join(f"{number} ({count} keys)" for number, count in sorted(counts.items()))
+
+
+def check_target(cluster: RedisNode, numbers: Iterable[int], *, advice: str) -> None:
+    """Raise RefusedError unless the cluster has all these databases. `advice` says how to copy one into another."""
+    for number in sorted(set(numbers) - {0}, reverse=True):
+        if number >= DATABASES:
+            reason = f"respkv has the databases 0 to {DATABASES - 1}"
+        else:
+            selected, _ = cluster.ask([b"SELECT", number], [b"SELECT", 0], together=2)
+            if not isinstance(selected, Exception):
+                continue
+            reason = f"{cluster.address} answered to SELECT: {str(selected).rstrip('.')}"
+        raise RefusedError(f"nothing was written, because database {number} cannot be used: {reason}. {advice}")

@@ -1,0 +1,110 @@
+"""SAVE and BGSAVE on a node whose child process is played by the test. `processes/test_save.py` has real ones."""
+
+from __future__ import annotations
+
+import pytest
+
+from respkv.engine.snapshots import BEGIN, KILL
+from respkv.node import turns
+from tests.support.harness import World
+
+
+@pytest.fixture
+def world():
+    world = World(3, sloppy_quorum="no")
+    world.holds_snapshots = True
+    return world
+
+
+def state_of(client):
+    fields = dict(line.split(":", 1) for line in client("INFO", "persistence").decode().splitlines()[1:])
+    assert int(fields["rdb_last_save_time"]) == client("LASTSAVE")
+    return fields["rdb_bgsave_in_progress"], fields["rdb_last_bgsave_status"]
+
+
+def end_child(world, *, is_saved, text=""):
+    world.arrive(0, (turns.SNAPSHOT_ENDED, is_saved, text))
+    world.run(1.1)
+
+
+def test_there_is_one_snapshot_at_a_time_and_each_changes_lastsave(world):
+    client, other = world.connect(), world.connect()
+    world.run(5)
+    client("BGSAVE")
+    world.arrive(0, (turns.SNAPSHOT_ENDED, True, ""))
+    world.settle()
+    before = client("LASTSAVE")
+    assert client("BGSAVE", "schedule") == b"Background saving started"
+    for line in ("SAVE", "BGSAVE", "BGSAVE SCHEDULE"):
+        assert str(other(*line.split())) == "ERR Background save already in progress"
+    assert (state_of(client), client("LASTSAVE")) == (("1", "ok"), before)
+    # It ends within the second of the former time.
+    assert world.wall_ms // 1000 == before
+    end_child(world, is_saved=True)
+    assert (state_of(client), client("LASTSAVE")) == (("0", "ok"), before + 1)
+    assert world.processes[0].snapshot_orders == [BEGIN, BEGIN]
+
+
+def test_save_holds_only_its_client_and_a_failure_shows_until_the_next_success(world):
+    client, other = world.connect(), world.connect()
+    before = other("LASTSAVE")
+    client.begin("SAVE")
+    world.run(100)
+    assert (client.output, other("SET", "k", "v")) == (b"", b"OK")
+    assert b"rdb_current_bgsave_time_sec:100\r\n" in other("INFO", "persistence")
+    end_child(world, is_saved=False, text="No space left on device")
+    assert client.output == b"-ERR dump.rdb was not saved: No space left on device\r\n"
+    assert (state_of(other), other("LASTSAVE")) == (("0", "err"), before)
+    other("BGSAVE")
+    end_child(world, is_saved=True)
+    assert state_of(other) == ("0", "ok")
+
+
+@pytest.mark.parametrize(("cause", "status"), [("cancel", "ok"), ("disk", "err")])
+def test_a_snapshot_is_given_up(world, cause, status):
+    client = world.connect()
+    assert "currently not in progress" in str(client("BGSAVE", "CANCEL"))
+    client("BGSAVE")
+    if cause == "cancel":
+        assert client("BGSAVE", "CANCEL") == b"Background saving cancelled"
+    else:
+        world.arrive(0, (turns.PRESSURE, world.processes[0].settings.min_free_disk + 1))
+    world.run(0.1)
+    assert (world.processes[0].snapshot_orders, state_of(client)) == ([BEGIN, KILL], ("1", "ok"))
+    end_child(world, is_saved=False)
+    assert state_of(client) == ("0", status)
+    assert client("SET", "k", "v") == b"OK"
+    assert ("min-free-disk" if cause == "disk" else "started") in str(client("BGSAVE"))
+
+
+def test_without_a_quorum_nothing_is_saved_and_shutdown_save_still_stops(world):
+    client = world.connect()
+    world.crash(1)
+    world.crash(2)
+    world.run(5)
+    assert str(client("BGSAVE")).startswith("NOQUORUM")
+    assert state_of(client) == ("0", "err")
+    client.begin("SHUTDOWN", "SAVE")
+    assert world.run_until(lambda: world.processes[0].stopped == 0)
+    assert (client.output, world.processes[0].snapshot_orders) == (b"", [])
+
+
+def test_shutdown_save_replaces_a_running_snapshot_and_waits_for_its_own(world):
+    client, process = world.connect(), world.processes[0]
+    client("BGSAVE")
+    client.begin("SHUTDOWN", "SAVE")
+    world.run(0.1)
+    end_child(world, is_saved=False)
+    world.run(60)
+    assert (process.snapshot_orders, process.stopped) == ([BEGIN, KILL, BEGIN], None)
+    end_child(world, is_saved=True)
+    assert world.run_until(lambda: process.stopped == 0)
+
+
+def test_a_transaction_may_hold_bgsave_but_not_save(world):
+    client = world.connect()
+    assert str(client("BGSAVE", "NOW")) == "ERR syntax error"
+    client("MULTI")
+    client("BGSAVE")
+    assert client("EXEC") == [b"Background saving scheduled"]
+    assert world.processes[0].snapshot_orders == [BEGIN]
