@@ -12,6 +12,7 @@ ROOT = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(ROOT))
 
 from respkv.config.conf_file import line_for  # noqa: E402 - found only once the path is set
+from respkv.config.database_directives import PER_DATABASE, Databases  # noqa: E402
 from respkv.config.directive import INT64_MAX, AnyDirective, Choice, Integer, Memory, Quorum, YesNo, show_memory  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
 from respkv.config.settings import Settings  # noqa: E402
@@ -70,10 +71,25 @@ def reference_conf() -> str:
     """Return the text of conf/respkv.conf."""
     parts = [_comment(INTRODUCTION), _heading(INCLUDES), _heading(USERS)]
     for group in GROUPS:
-        introduction = (inspect.getdoc(group) or "").partition("\n\n")[2]
-        parts.append(_heading(f"{title_of(group).upper()}\n\n{introduction}"))
+        parts.append(_heading_of(group))
         parts += [_entry(BY_NAME[name], text) for name, text in documentation(group).items()]
+    parts.append(_heading_of(Databases))
+    parts += [
+        _comment(f"{text}\n\nRange: {range_of(kind)}.\n\n    dbN-{kind.name} VALUE")
+        for kind, text in database_documentation()
+    ]
     return "\n\n".join(parts) + "\n"
+
+
+def database_documentation() -> list[tuple[AnyDirective, str]]:
+    """Return the kind and the documentation of each `dbN-NAME`."""
+    texts = documentation(Databases)
+    return [(family.kind, texts[family.kind.name]) for family in PER_DATABASE]
+
+
+def _heading_of(group: type) -> str:
+    introduction = (inspect.getdoc(group) or "").partition("\n\n")[2]
+    return _heading(f"{title_of(group).upper()}\n\n{introduction}")
 
 
 def title_of(group: type) -> str:

@@ -18,9 +18,10 @@ sys.path.insert(0, str(ROOT))
 import respkv.commands.registry  # noqa: E402, F401 - fills the table
 from respkv.cli.console.exposition import exposition  # noqa: E402
 from respkv.config import legacy, redis_directives  # noqa: E402
+from respkv.config.directive import AnyDirective  # noqa: E402
 from respkv.config.directives import BY_NAME, GROUPS  # noqa: E402
 from respkv.engine.table import COMMANDS  # noqa: E402
-from tools.generate_conf import documentation, range_of, title_of  # noqa: E402
+from tools.generate_conf import database_documentation, documentation, range_of, title_of  # noqa: E402
 
 README = ROOT / "README.md"
 MANUAL = [README, *sorted((ROOT / "docs").glob("*.md"))]
@@ -61,7 +62,9 @@ def commands_table() -> str:
 
 def cluster_directives_table() -> str:
     """Return the directives that are the same on all nodes."""
-    return _table(_DIRECTIVE_COLUMNS, [row for group in GROUPS for row in _directive_rows(group, is_shared=True)])
+    rows = [row for group in GROUPS for row in _directive_rows(group, is_shared=True)]
+    rows += [f"`dbN-{kind.name}` | unset | {_meaning(kind, text)}" for kind, text in database_documentation()]
+    return _table(_DIRECTIVE_COLUMNS, rows)
 
 
 def node_directives_tables() -> str:
@@ -119,13 +122,17 @@ def _directive_rows(group: type, *, is_shared: bool) -> list[str]:
     for name, text in documentation(group).items():
         directive = BY_NAME[name]
         if directive.is_shared == is_shared:
-            sentence = re.split(r"\.\s", text)[0].removesuffix(".").replace("\n", " ").replace("|", "\\|")
             alias = f" (`{directive.alias}`)" if directive.alias else ""
             at_start = " (at start)" if directive.at_start else ""
             unit = f" {directive.unit}" if directive.unit and directive.default.isdecimal() else ""
-            choices = range_of(directive).replace(" | ", ", ")
-            rows.append(f"`{name}`{alias}{at_start} | {directive.default}{unit} | {choices} | {sentence}")
+            rows.append(f"`{name}`{alias}{at_start} | {directive.default}{unit} | {_meaning(directive, text)}")
     return rows
+
+
+def _meaning(directive: AnyDirective, text: str) -> str:
+    """Return two cells: the arguments that a directive takes, and the first sentence of its documentation."""
+    sentence = re.split(r"\.\s", text)[0].removesuffix(".").replace("\n", " ").replace("|", "\\|")
+    return f"{range_of(directive).replace(' | ', ', ')} | {sentence}"
 
 
 def _table(heading: str, rows: list[str]) -> str:

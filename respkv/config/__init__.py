@@ -1,7 +1,8 @@
 """The directives that an operator can set, and everything that reads, checks, shows and writes them. Pure.
 
 `directive` has the kinds of directives. `directives` declares and documents them all.
-`legacy` has those of earlier releases. `command_names` lists the commands that a configuration may name.
+`database_directives` has those of single databases. `legacy` has those of earlier releases.
+`command_names` lists the commands that a configuration may name.
 `redis_directives` says of each directive of Redis whether it works, has no meaning here, or is refused.
 `settings` holds their values on a node, `changes` is CONFIG SET, and `checks` finds impossible combinations.
 `quorums` is the arithmetic of N, R and W.

@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass, field
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar, cast
 
 from respkv.config.command_names import is_known_command
 from respkv.config.quoting import in_quotes, split_words
+from respkv.databases import DATABASES
 
 INT_MAX = 2**31 - 1
 INT64_MAX = 2**63 - 1
@@ -329,6 +330,38 @@ class OutputBufferLimits(Directive[BufferLimits]):
 
 
 AnyDirective = Directive[Any]
+
+
+@dataclass(eq=False)
+class DatabaseDirective(Directive[T | None]):
+    """A directive of one database, such as `db2-read-quorum`. An empty argument unsets it; its value is then None."""
+
+    _: KW_ONLY
+    kind: Directive[T]
+    database: int
+
+    def parse(self, arguments: list[str], *, current: T | None) -> T | None:
+        return None if arguments == [""] else self.kind.parse(arguments, current=cast("T", current))
+
+    def show(self, value: T | None) -> str:
+        return "" if value is None else self.kind.show(value)
+
+    def words(self, value: T | None) -> list[str]:
+        return [""] if value is None else self.kind.words(value)
+
+
+class PerDatabase(Generic[T]):
+    """Declares `dbN-NAME` for each database, with the arguments of another kind of directive."""
+
+    def __init__(self, kind: Directive[T]) -> None:
+        self.kind = kind
+        self.each = tuple(DatabaseDirective("", is_shared=True, kind=kind, database=each) for each in range(DATABASES))
+        """The directives, by the number of their database."""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self.kind.__set_name__(owner, name)
+        for directive in self.each:
+            directive.__set_name__(owner, f"db{directive.database}_{name}")
 
 
 def parse_memory(text: str) -> int:

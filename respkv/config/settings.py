@@ -8,13 +8,16 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Mapping
-from typing import Any
+from typing import Any, TypeVar
 
-from respkv.config.directive import AnyDirective
+from respkv.config.database_directives import OF_DATABASES
+from respkv.config.directive import AnyDirective, PerDatabase
 from respkv.config.directives import ACCEPTED, STORED, AllGroups, lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, is_loopback, is_wildcard, parse_founder
 from respkv.config.legacy import SupersededValues
 from respkv.errors import ConfigurationError
+
+T = TypeVar("T")
 
 _GLOB_CHARACTERS = frozenset(b"*?[")
 _DEFAULTS = {each.attribute: each.parse([each.default], current=None) for each in STORED}
@@ -42,6 +45,11 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
     def value(self, directive: AnyDirective) -> Any:
         return getattr(self, directive.attribute)
 
+    def of_database(self, family: PerDatabase[T], database: int) -> T | None:
+        """Return the value of a directive in `Databases` for one database, or None if it is unset."""
+        value: T | None = self.value(family.each[database])
+        return value
+
     def assign(self, directive: AnyDirective, arguments: list[str]) -> None:
         """Set one directive from its arguments. Raises `InvalidArgumentError`."""
         setattr(self, directive.attribute, directive.parse(arguments, current=self.value(directive)))
@@ -64,7 +72,7 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
         """Return the names and values for CONFIG GET; `matches(pattern, name)` is the glob.
 
         As in Redis, an exact name comes back as the client wrote it, whether it is an alias or in capitals. Patterns
-        find names and aliases.
+        find names and aliases. They find unset directives of databases only if they begin with `db`.
         """
         found: dict[bytes, bytes] = {}
         for pattern in patterns:
@@ -74,7 +82,8 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
                     found.setdefault(pattern, self._reveal(directive))
                 continue
             for name, directive in ACCEPTED.items():
-                if matches(pattern.lower(), name.encode()):
+                is_unset = name in OF_DATABASES and self.value(directive) is None
+                if (not is_unset or pattern[:2].lower() == b"db") and matches(pattern.lower(), name.encode()):
                     found.setdefault(name.encode(), self._reveal(directive))
         return list(found.items())
 

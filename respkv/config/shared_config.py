@@ -4,6 +4,7 @@ Rule 1: Configs are totally ordered, and merging takes the greater one. Nodes th
 the same one.
 Rule 2: The flush floors, the marks for rebuilding, the libraries and the users are merged, whichever config wins.
 Rule 3: Until all nodes have confirmed a new quorum, the stricter of the old and the new one is in force.
+Rule 4: A directive of a database is left out while it is unset. It is only set in a format that has databases.
 """
 
 from __future__ import annotations
@@ -14,7 +15,9 @@ from itertools import zip_longest
 import msgspec
 import xxhash
 
+from respkv import formats
 from respkv.config.checks import combination_problems
+from respkv.config.database_directives import OF_DATABASES
 from respkv.config.directive import InvalidArgumentError
 from respkv.config.directives import BY_NAME, REPLICAS_MAX, SHARED
 from respkv.config.quorums import Quorums, resolve_quorum
@@ -73,13 +76,29 @@ def founding_config(settings: Settings, users: Mapping[str, bytes]) -> SharedCon
     It is older than any config that CONFIG SET makes. `users` are the rules of each user. Raises `ConfigurationError`
     if it is so long that `decode` would refuse it.
     """
-    shared = {directive.name: settings.show(directive.name) for directive in SHARED}
+    shared = _without_unset({directive.name: settings.show(directive.name) for directive in SHARED})
     config = SharedConfig(0, bytes(ACTOR_BYTES), shared, users={name: (0, rules) for name, rules in users.items()})
     if (size := len(encode(config))) > ENCODED_BYTES_MAX:
         raise ConfigurationError(
             f"the users and the directives that all nodes share take {size} bytes, and may take {ENCODED_BYTES_MAX}"
         )
     return config
+
+
+def _without_unset(settings: Mapping[str, str]) -> dict[str, str]:
+    return {name: text for name, text in settings.items() if text or name not in OF_DATABASES}
+
+
+def for_format(config: SharedConfig, number: int) -> tuple[SharedConfig, str]:
+    """Return a config from a file without the directives that a format lacks, and a warning if there are any."""
+    early = sorted(config.settings.keys() & OF_DATABASES.keys()) if number < formats.DATABASES else []
+    if not early:
+        return config, ""
+    settings = {name: text for name, text in config.settings.items() if name not in early}
+    return msgspec.structs.replace(config, settings=settings), (
+        f"ignored, because the cluster uses format {number}: {', '.join(early)}. "
+        "Upgrade all nodes, and then use CONFIG SET"
+    )
 
 
 def config_before_joining() -> SharedConfig:
@@ -196,7 +215,7 @@ def successor(config: SharedConfig, changed: Mapping[str, str], *, stamp: int, a
     A change of the quorum begins a transition, which `settled` ends.
     """
     assert stamp > config.stamp
-    settings = {**config.settings, **changed}
+    settings = _without_unset({**config.settings, **changed})
     transition = config.transition
     rule_before = _rule(config.settings)
     if _rule(settings) != rule_before and rule_before not in transition:

@@ -75,8 +75,8 @@ class Startup:
             # An empty node lacks nothing.
             self.new_files |= {NODE_FILE: self.me.encode(), COMPLETE_NAME: b"1"}
         self._users = users or {}
-        self._config = self._founding_config = self._find_config(files, given)
         self._ring = self._find_ring(files, unfounded_ring(Member(self.me, address.zone), ring_size=settings.ring_size))
+        self._config = self._founding_config = self._find_config(files, given)
         if not self._ring.epoch:
             self._config = shared_config.config_before_joining()
         self._mark = shared_config.mark_of(self._config, self.me)
@@ -118,12 +118,20 @@ class Startup:
         """Cluster-wide settings and users on the disk take precedence over the configuration."""
         settings = self._settings
         founding = config = shared_config.founding_config(settings, {} if SHARED_CONFIG_FILE in files else self._users)
+        if self._ring.epoch:
+            founding, warning = shared_config.for_format(founding, self._ring.format)
+            config = founding
+            if warning:
+                self._events.append(("warning", warning))
         if SHARED_CONFIG_FILE in files:
             config = shared_config.merge(founding, shared_config.decode(files[SHARED_CONFIG_FILE]))
             for name, in_file, in_force in shared_config.differences(founding, config):
                 if name in given:
                     self._events.append(
-                        ("notice", f"{name} is {in_force}, as CONFIG SET made it, not {in_file} as the file says")
+                        (
+                            "notice",
+                            f"{name} is {in_force or 'unset'}, as CONFIG SET made it, not {in_file} as the file says",
+                        )
                     )
             if settings.restore_users:
                 config = shared_config.with_other_users(config, self._users)
@@ -135,7 +143,7 @@ class Startup:
                         "the users are those of the cluster, not those of the configuration; ACL LOAD replaces them",
                     )
                 )
-            settings.update(shared_config.shared_settings(config))
+        settings.update(shared_config.shared_settings(config))
         return config
 
     def restore(self, log: Iterable[LogRecord], rows: Iterable[Row], *, now: float) -> Restoration:

@@ -8,6 +8,7 @@ from respkv.config.directive import (
     QUORUM_WORDS,
     AnyDirective,
     Choice,
+    DatabaseDirective,
     Integer,
     Memory,
     OutputBufferLimits,
@@ -66,6 +67,8 @@ def arguments(directive: AnyDirective) -> st.SearchStrategy[str]:
     if directive.name in SPECIAL:
         return SPECIAL[directive.name]
     match directive:
+        case DatabaseDirective():
+            return st.just("") | arguments(directive.kind)
         case YesNo():
             return st.sampled_from(["yes", "no", "YES"])
         case Memory():

@@ -6,10 +6,12 @@ from collections.abc import Iterable
 from dataclasses import fields
 from typing import Any
 
+from respkv import formats
 from respkv.commands.legacy.fields import note_ignored
 from respkv.config import changes
 from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
+from respkv.config.database_directives import OF_DATABASES
 from respkv.config.directives import BY_NAME, lookup
 from respkv.config.redis_directives import WITHOUT_EFFECT, WITHOUT_MEANING
 from respkv.coordinator.request_stats import CoordinatorStatistics
@@ -61,6 +63,11 @@ def config_set(request: Request) -> Steps:
         raise SyntaxProblemError
     pairs = list(zip(words[::2], words[1::2], strict=True))
     staged = changes.stage(context.settings, pairs, members=len(context.cluster.ring.members))
+    of_database = next((name for name, text in staged.cluster.items() if text and name in OF_DATABASES), "")
+    if of_database and context.upgrades.in_use < formats.DATABASES:
+        yield from context.upgrades.require(formats.DATABASES, of_database)
+        # Other changes may have come meanwhile.
+        staged = changes.stage(context.settings, pairs, members=len(context.cluster.ring.members))
     clients_max = context.facts.get("clients_max")
     if clients_max is not None and int(staged.node.get("maxclients", 0)) > clients_max:
         text = f"The operating system is not able to handle the specified number of clients, try with {clients_max}"

@@ -24,7 +24,7 @@ from respkv import formats
 from respkv.cluster.messages import Host, Port, Zone
 from respkv.cluster.state import ClusterState
 from respkv.config.founders import MemberAddress, host_and_port, is_loopback, is_wildcard
-from respkv.config.shared_config import SharedConfig
+from respkv.config.shared_config import SharedConfig, for_format
 from respkv.errors import ClientError, RespkvError
 from respkv.ids import NodeId
 from respkv.placement.ring import Member, first_ring
@@ -153,4 +153,7 @@ class Founding:
             format_in_use=max(min([self.newest_format, *other_formats]), formats.BASE),
             is_spread=cluster.is_spread,
         )
-        cluster.found(ring, self._config)
+        config, warning = for_format(self._config, ring.format)
+        if warning and cluster.first_ring is None:
+            cluster.turn.events.append(("warning", warning))
+        cluster.found(ring, config)
