@@ -128,6 +128,11 @@ def test_a_member_of_a_cluster_needs_a_tcp_port(folder: Path) -> None:
         done = run(folder, *ONLY_UNIX, "--dir", str(cluster[0].folder))
         assert done.returncode == 1
         assert "this node belongs to a cluster" in done.stdout
+        with started(folder, *ONLY_UNIX):
+            wait_until("the node answers", lambda: answers(folder / "s"))
+            with wire_at(folder / "s") as wire:
+                reply = wire.ask("CLUSTER", "MEET", cluster[1].host, cluster[1].port, cluster[1].cluster_port)
+            assert is_error(reply, "ERR others cannot reach this node")
     assert "cluster-nodes needs a port" in run(folder, *ONLY_UNIX, "--cluster-nodes", "127.0.0.1:1").stderr
 
 

@@ -176,6 +176,8 @@ class Joining:
 
         Raises ClientError if it can do neither.
         """
+        if not self._me.cluster_port:
+            raise ClientError("others cannot reach this node, which listens only on its unixsocket: set port")
         if is_wildcard(self._me.host):
             raise ClientError(f"others cannot reach this node at {self._me.host}: set cluster-announce-ip")
         address = MemberAddress(host=host, port=port, cluster_port=cluster_port)
