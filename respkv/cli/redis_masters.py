@@ -111,7 +111,7 @@ def _is_divided(node: RedisNode) -> bool:
     # to all nodes. That only concerns database 0, and only with `cluster-enabled yes`.
     if isinstance(scope, list) and scope:
         return scope[1] != b"cluster" and not node.database and _is_cluster(node, info)
-    if isinstance(commands, list) and commands and commands[0]:
+    if isinstance(commands, list) and commands and all(commands):
         return b"request_policy:all_shards" in commands[1][7] and not node.database and _is_cluster(node, info)
     return _is_cluster(node, info)
 

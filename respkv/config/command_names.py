@@ -65,6 +65,8 @@ FORMAT_3_COMMANDS: Final = frozenset(_FORMAT_3.split())
 """What respkv had when format 3 was its newest. Such nodes refuse rules about other commands. Never add to it."""
 KNOWN_COMMANDS: Final = FORMAT_3_COMMANDS | frozenset(_FURTHER.split())
 """With those of Redis 7.0, Redis 8.8, Valkey 9.1 and Sentinel. Each command of respkv has to be here."""
+KNOWN_CONTAINERS: Final = frozenset(name.partition("|")[0] for name in KNOWN_COMMANDS if "|" in name)
+"""Those that have subcommands."""
 FURTHER_CATEGORIES: Final = ("array", "json", "search", "timeseries", "bloom", "cuckoo", "cms", "topk", "tdigest")
 """The ACL categories of Redis 8 and its modules that format 3 lacks."""
 _OF_MODULE: Final = re.compile(r"(json|_?ft|search|ts|timeseries|bf|cf|cms|topk|tdigest)\.[a-z0-9_.]{1,40}")

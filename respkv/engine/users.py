@@ -1,8 +1,13 @@
 """Users, the rules of ACL SETUSER, and what a user may do. Pure.
 
 Rule 1: Users do not change. `User.with_rules` applies the rules to a copy, so nobody sees a user between two rules.
-Rule 2: `User.rules` returns rules that make the same user again. In this form users are stored, sent and shown.
+Rule 2: `User.rules` is the form in which users are stored and sent, and `read_user` makes the same user from it.
 Rule 3: Of passwords there are only hashes.
+Rule 4: A rule about a command that respkv lacks is kept. Users are read from their rules at each start, so it takes
+effect once the command exists. A rule that restricts a user and cannot be enforced is refused.
+Rule 5: Nodes of format 3 and earlier lock a user out if they do not know one of its rules. So the stored form wraps
+such rules in key patterns that the next rule discards: `+@all ~rule:+@all ~rule:-save resetkeys`. Format 4 cannot be
+waited for, because a cluster is founded with its users.
 """
 
 from __future__ import annotations
@@ -16,8 +21,9 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final
 
+from respkv.config.command_names import FORMAT_3_COMMANDS, FURTHER_CATEGORIES, KNOWN_CONTAINERS, is_known_command
 from respkv.engine.spec import BOTH, READ, Command
-from respkv.engine.table import all_entries, find_shown
+from respkv.engine.table import all_entries, find, find_shown
 from respkv.errors import ClientError, as_text
 from respkv.resp.glob import PATTERN_BYTES_MAX, matches
 
@@ -36,6 +42,8 @@ _OF_GROUP: Final = {
     **{name: name for name in (*_TYPES, "connection", "scripting")},
 }
 _OF_FLAG: Final = {"write": "write", "readonly": "read", "admin": "admin", "pubsub": "pubsub", "blocking": "blocking"}
+_UNKNOWN: Final = "Unknown command or category name in ACL"
+_ARGUMENT: Final = re.compile(rb"[^\s\0()]{1,256}")
 
 
 def categories_of(command: Command) -> list[str]:
@@ -53,15 +61,39 @@ def categories_of(command: Command) -> list[str]:
 
 @lru_cache(maxsize=1000)
 def _commands_of(word: bytes) -> frozenset[str]:
-    """Return the commands that a rule names, with their subcommands. Raises ClientError."""
-    if word.startswith(b"@"):
-        named = [entry for entry in all_entries() if word[1:].decode("latin-1") in categories_of(entry)]
+    """Return the commands that a rule names, with their subcommands: none if only other servers have them.
+
+    Raises ClientError if no server has them.
+    """
+    name = word.decode("latin-1")
+    if name.startswith("@"):
+        named = [entry for entry in all_entries() if name[1:] in categories_of(entry)]
+        is_known = name[1:] in FURTHER_CATEGORIES
     else:
         entry = find_shown(word)
-        named = [entry] if entry is not None else []
-    if not named:
-        raise ClientError("Unknown command or category name in ACL")
+        named, is_known = [entry] if entry is not None else [], is_known_command(name)
+    if not (named or is_known):
+        raise ClientError(_UNKNOWN)
     return frozenset(each.name for entry in named for each in (entry, *entry.subcommands.values()))
+
+
+def _is_about_argument(rule: bytes) -> bool:
+    """Return whether a rule like `+select|1` names a first argument. Raises ClientError if it cannot be enforced."""
+    name, bar, argument = rule[1:].partition(b"|")
+    entry = find(name)
+    if not bar or (entry.subcommands if entry is not None else name.decode("latin-1") in KNOWN_CONTAINERS):
+        return False
+    if rule.startswith(b"-") or name.startswith(b"@") or b"|" in argument:
+        raise ClientError(_UNKNOWN)
+    if not _ARGUMENT.fullmatch(argument):
+        raise ClientError("Syntax error")
+    return True
+
+
+def _is_of_format_3(rule: bytes) -> bool:
+    """Return whether nodes of format 3 accept a rule about commands."""
+    name = rule[1:].decode("latin-1")
+    return name[1:] not in FURTHER_CATEGORIES if name.startswith("@") else name in FORMAT_3_COMMANDS
 
 
 # --- what a command does with its keys
@@ -86,7 +118,13 @@ _HIDDEN: Final = rb"\1(redacted)"
 _HASH: Final = re.compile(rb"[0-9a-f]{64}")
 SELECTORS_MAX: Final = 20_000
 """More than a cluster can store. It limits the memory of rules that are being read: a selector can take 30 KB."""
-_ERRORS_SHOWN_MAX: Final = 20
+COMMAND_RULES_MAX: Final = 1000
+"""For one selector. It is more than there are commands."""
+_WRAPPER: Final = b"~rule:"
+_WRAPPED: Final = re.compile(rb"(?<= )((?:~rule:\S+ )+)(resetkeys)?")
+_NO_DATABASE_RULES: Final = (
+    "Users cannot be limited to some databases. Write alldbs, and limit the user by key patterns or by -select"
+)
 _ALL: Final = b"*"
 NO_CHANNELS: Final = b"resetchannels"
 _USELESS: Final = (
@@ -107,6 +145,8 @@ class Selector:
     command_rules: tuple[bytes, ...] = (b"-@all",)
     commands: frozenset[str] | None = frozenset()
     """What follows from `command_rules`. None: all commands."""
+    first_arguments: frozenset[tuple[str, bytes]] = frozenset()
+    """Further commands that may run only with a certain first argument, which is in small letters."""
     keys: dict[bytes, str] | None = field(default_factory=dict)
     """What may be done with the keys that match each pattern. None: everything with all keys."""
     channels: dict[bytes, None] | None = field(default_factory=dict)
@@ -116,9 +156,9 @@ class Selector:
         """Follow one more rule. Raises ClientError."""
         match rule.lower():
             case b"allcommands" | b"+@all":
-                self.command_rules, self.commands = (b"+@all",), None
+                self.command_rules, self.commands, self.first_arguments = (b"+@all",), None, frozenset()
             case b"nocommands" | b"-@all":
-                self.command_rules, self.commands = (b"-@all",), frozenset()
+                self.command_rules, self.commands, self.first_arguments = (b"-@all",), frozenset(), frozenset()
             case b"allkeys" | b"~*":
                 self.keys = None
             case b"resetkeys":
@@ -127,20 +167,35 @@ class Selector:
                 self.channels = None
             case b"resetchannels":
                 self.channels = {}
+            case b"alldbs":
+                pass
+            case lowered if lowered == b"resetdbs" or lowered.startswith(b"db="):
+                raise ClientError(_NO_DATABASE_RULES)
             case lowered if lowered[:1] in {b"+", b"-"}:
                 self._apply_commands(lowered)
             case _:
                 self._add_pattern(rule)
 
     def _apply_commands(self, rule: bytes) -> None:
-        named, is_added = _commands_of(rule[1:]), rule.startswith(b"+")
-        if self.commands is None and is_added:
+        is_about_argument, is_added = _is_about_argument(rule), rule.startswith(b"+")
+        name, _, argument = rule[1:].partition(b"|") if is_about_argument else (rule[1:], b"", b"")
+        named = _commands_of(name)
+        if is_added and self.command_rules == (b"+@all",):
             return
-        held = frozenset(entry.name for entry in all_entries()) if self.commands is None else self.commands
         kept = [
             each for each in self.command_rules if each[1:] != rule[1:] and not each[1:].startswith(rule[1:] + b"|")
         ]
-        self.command_rules, self.commands = (*kept, rule), held | named if is_added else held - named
+        if len(kept) >= COMMAND_RULES_MAX:
+            raise ClientError("Too many rules about commands")
+        self.command_rules = (*kept, rule)
+        if is_about_argument:
+            self.first_arguments |= {(each, argument) for each in named}
+            return
+        self.first_arguments = frozenset(pair for pair in self.first_arguments if pair[0] not in named)
+        if self.commands is not None:
+            self.commands = self.commands | named if is_added else self.commands - named
+        elif named and not is_added:
+            self.commands = frozenset(entry.name for entry in all_entries()) - named
 
     def _add_pattern(self, rule: bytes) -> None:
         found = _KEY_RULE.fullmatch(rule)
@@ -168,14 +223,35 @@ class Selector:
     def channel_rules(self) -> list[bytes]:
         return [b"&*"] if self.channels is None else [b"&" + pattern for pattern in self.channels]
 
-    def rules(self) -> bytes:
+    def _pattern_rules(self) -> list[bytes]:
+        reset = [] if self.channels is None else [NO_CHANNELS]
+        return [*self.key_rules(), *reset, *self.channel_rules()]
+
+    def shown(self) -> bytes:
         """Return rules that make the same selector."""
-        reset = [] if self.channels is None else [b"resetchannels"]
-        return b" ".join([*self.key_rules(), *reset, *self.channel_rules(), *self.command_rules])
+        return b" ".join([*self._pattern_rules(), *self.command_rules])
+
+    def stored(self) -> bytes:
+        """Return the rules in a form that all releases accept (rule 5).
+
+        The wrapped rules begin with +@all or -@all, so they replace those before them once they are unwrapped.
+        """
+        older = [rule for rule in self.command_rules if _is_of_format_3(rule)]
+        if len(older) == len(self.command_rules):
+            return self.shown()
+        wrapped = [_WRAPPER + rule for rule in self.command_rules]
+        return b" ".join([*older, *wrapped, b"resetkeys", *self._pattern_rules()])
+
+    def _may_run(self, command: Command, words: list[bytes]) -> bool:
+        if self.commands is None or command.name in self.commands or "no_auth" in command.flags:
+            return True
+        return (
+            bool(self.first_arguments) and len(words) > 1 and (command.name, words[1].lower()) in self.first_arguments
+        )
 
     def denial(self, command: Command, words: list[bytes], keys: list[bytes]) -> Denial | None:
         """Return why a command may not run, or None if it may."""
-        if self.commands is not None and command.name not in self.commands and "no_auth" not in command.flags:
+        if not self._may_run(command, words):
             return 0, 0, command.shown_name.encode()
         if self.keys is not None and keys:
             access = access_of(command, words)
@@ -275,14 +351,20 @@ class User:
     def flags(self) -> list[bytes]:
         return [b"on" if self.is_on else b"off", *([] if self.needs_password else [b"nopass"]), self.payload_flag]
 
-    def rules(self) -> bytes:
+    def shown(self) -> bytes:
         """Return rules that make the same user from a new one, as in ACL LIST."""
-        return b" ".join([*self.flags(), *[b"#" + each for each in self.passwords], self.rights()])
+        return b" ".join([*self._login_rules(), _with_parentheses(map(Selector.shown, self.selectors))])
+
+    def rules(self) -> bytes:
+        """Return the rules as nodes store and send them."""
+        return b" ".join([*self._login_rules(), self.rights()])
+
+    def _login_rules(self) -> list[bytes]:
+        return [*self.flags(), *[b"#" + each for each in self.passwords]]
 
     def rights(self) -> bytes:
-        """Return only the rules about commands, keys and channels."""
-        first, *others = [selector.rules() for selector in self.selectors]
-        return b" ".join([first, *[b"(%b)" % each for each in others]])
+        """Return only the part of `rules` about commands, keys and channels."""
+        return _with_parentheses(map(Selector.stored, self.selectors))
 
     def accepts(self, password: bytes) -> bool:
         hashed = hash_of(password)
@@ -320,6 +402,11 @@ def new_user(name: bytes, *, channels: bytes) -> User:
     return User(name).with_rules([channels])
 
 
+def _with_parentheses(selectors: Iterable[bytes]) -> bytes:
+    first, *others = selectors
+    return b" ".join([first, *[b"(%b)" % each for each in others]])
+
+
 def _joined(rules: Iterable[bytes]) -> list[bytes]:
     """Join the words of each selector, which may be several arguments.
 
@@ -347,10 +434,15 @@ def hash_of(password: bytes) -> bytes:
 @lru_cache(maxsize=1000)
 def read_user(name: bytes, rules: bytes) -> User:
     """Return the user that `User.rules` describes. If a rule is wrong, the user may do nothing."""
+    unwrapped = _WRAPPED.sub(lambda found: _unwrapped(found[1]) if found[2] else found[0], rules)
     try:
-        return User(name).with_rules(rules.split(b" "))
+        return User(name).with_rules(unwrapped.split(b" "))
     except ClientError:
         return User(name)
+
+
+def _unwrapped(rules: bytes) -> bytes:
+    return b" ".join([rule.removeprefix(_WRAPPER) for rule in rules.split()])
 
 
 # --- all users
@@ -405,42 +497,6 @@ class Users:
         return [user for _, user in sorted(self._by_name.items())]
 
 
-def read_file(text: str, *, source: str, channels: bytes = NO_CHANNELS) -> dict[str, User]:
-    """Return the users in the text of an ACL file. Raises ClientError with the first errors."""
-    lines = text.encode("utf-8", "surrogateescape").splitlines()
-    return read_lines([line.strip().split(b" ") for line in lines], source=source, channels=channels)
-
-
-def read_lines(lines: Iterable[list[bytes]], *, source: str, channels: bytes = NO_CHANNELS) -> dict[str, User]:
-    """Return the users in lines like `user NAME RULES`, which are given as words.
-
-    Raises ClientError with the first errors.
-    """
-    found: dict[str, User] = {}
-    errors: list[str] = []
-    selectors_count = 0
-    for number, (word, *words) in enumerate(lines, 1):
-        if not word:
-            continue
-        try:
-            if word != b"user" or not words:
-                raise ClientError("should start with user keyword followed by the username")
-            name = checked_name(words[0])
-            if name in found:
-                raise ClientError(f"Duplicate user '{name}' found")
-            found[name] = new_user(words[0], channels=channels).with_rules(words[1:], channels=channels)
-            selectors_count += len(found[name].selectors)
-            if selectors_count > SELECTORS_MAX:
-                raise ClientError("Too many users and selectors")
-        except ClientError as error:
-            errors.append(f"{source}:{number}: {error}.")
-            if len(errors) == _ERRORS_SHOWN_MAX or selectors_count > SELECTORS_MAX:
-                break
-    if errors:
-        raise ClientError(" ".join(errors))
-    return found
-
-
 def checked_name(name: bytes) -> str:
     """Return the name of a user as text. Raises ClientError if no user can have it."""
     if not name or _BLANK.search(name):
@@ -449,3 +505,61 @@ def checked_name(name: bytes) -> str:
         return name.decode()
     except UnicodeDecodeError:
         raise ClientError("Usernames have to be UTF-8") from None
+
+
+# --- files
+
+ERRORS_SHOWN_MAX: Final = 200
+
+
+def read_file(text: str, *, source: str, channels: bytes = NO_CHANNELS) -> dict[str, User]:
+    """Return the users in the text of an ACL file. Raises ClientError with a line for each bad line."""
+    lines = map(bytes.strip, text.encode("utf-8", "surrogateescape").splitlines())
+    return read_lines(([] if line[:1] == b"#" else _words_of(line) for line in lines), source=source, channels=channels)
+
+
+def _words_of(line: bytes) -> list[bytes]:
+    """Blanks and tabs separate words. But as in Redis, a password that follows a blank may contain tabs."""
+    words = []
+    for piece in line.split(b" "):
+        rest = piece.strip(b"\t")
+        words += [rest] if rest.startswith((b">", b"<")) else rest.split(b"\t")
+    return [word for word in words if word]
+
+
+def read_lines(lines: Iterable[list[bytes]], *, source: str, channels: bytes = NO_CHANNELS) -> dict[str, User]:
+    """Return the users in lines that are given as words.
+
+    `channels` is the rule that `acl-pubsub-default` names. Raises ClientError with a line for each bad line.
+    """
+    found: dict[str, User] = {}
+    errors: list[str] = []
+    selectors_count = 0
+    for number, words in enumerate(lines, 1):
+        if not words:
+            continue
+        place = f"{source}:{number}"
+        if len(errors) == ERRORS_SHOWN_MAX:
+            errors.append(f"{place}: this line and those after it were not checked.")
+            break
+        try:
+            name, user = _user_of(words, channels=channels)
+            if found.setdefault(name, user) is not user:
+                raise ClientError(f"Duplicate user '{name}' found")
+            selectors_count += len(user.selectors)
+        except ClientError as error:
+            errors.append(f"{place}: {str(error).removesuffix('.')}.")
+        if selectors_count > SELECTORS_MAX:
+            errors.append(f"{place}: Too many users and selectors.")
+            break
+    if errors:
+        raise ClientError("\n".join(errors))
+    return found
+
+
+def _user_of(words: list[bytes], *, channels: bytes) -> tuple[str, User]:
+    if words[0] != b"user" or len(words) < 2:
+        raise ClientError("should start with user keyword followed by the username")
+    if b"#" in words[2:]:
+        raise ClientError("A comment needs a line of its own")
+    return checked_name(words[1]), new_user(words[1], channels=channels).with_rules(words[2:], channels=channels)

@@ -74,6 +74,7 @@ def one_of(words: str) -> st.SearchStrategy[str]:
 
 selector_rules = st.one_of(
     one_of("~a ~b ~a* ~* %R~a %W~a %R~b %W~* %RW~b allkeys resetkeys &a &a* &* allchannels resetchannels"),
+    one_of("+get|a +GET|B +debug|x -save +psync -memory|malloc-stats ~rule:+@all"),
     st.tuples(one_of("+@ -@"), one_of(CATEGORIES)).map("".join),
     st.tuples(one_of("+ -"), one_of("get set GETEX config config|get client|id acl xgroup subscribe nosuch")).map(
         "".join

@@ -69,7 +69,9 @@ def test_includes_cannot_multiply_without_end() -> None:
 def test_only_the_first_errors_of_an_acl_file_are_shown() -> None:
     with pytest.raises(ConfigurationError) as caught:
         users_in(b"wrong\n" * 1000)
-    assert str(caught.value).count("users.acl:") == 20
+    *named, last = str(caught.value).splitlines()
+    assert len(named) == 200
+    assert last == "users.acl:201: this line and those after it were not checked."
 
 
 @pytest.mark.parametrize(

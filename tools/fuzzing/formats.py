@@ -277,6 +277,7 @@ def acl_seeds() -> list[bytes]:
     users = [
         "user default on nopass ~* &* +@all\n",
         f"user a on >secret >old <old #{'0' * 64} ~a:* %R~b &c +@read -get +config|get\n\nuser b off reset\n",
+        "# Others\nuser d alldbs +@all -save -@json -select +select|1 (~rule:a +json.get)\n",
         "user c on nopass (~a +get) (%W~b &c +@all -@admin) skip-sanitize-payload\n",
     ]
     return [*(user.encode() for user in users), *_as_people_save("".join(users))]

@@ -109,7 +109,7 @@ def acl_list(request: Request) -> bytes:
 
 
 def _lines(context: Context) -> list[bytes]:
-    return [b"user %b %b" % (user.name, user.rules()) for user in context.users.all()]
+    return [b"user %b %b" % (user.name, user.shown()) for user in context.users.all()]
 
 
 @command("ACL|USERS", flags=_ADMIN, since="6.0.0")
@@ -207,7 +207,7 @@ def acl_load(request: Request) -> Steps:
         raise ClientError(f"Error loading ACLs, opening file '{file.path}': {error.strerror}") from None
     except ClientError as error:
         text = "WARNING: ACL errors detected, no change to the previously active ACL rules was performed"
-        raise ClientError(f"{error} {text}") from None
+        raise ClientError(" ".join([*str(error).split("\n"), text])) from None
     former: dict[str, User | None] = dict.fromkeys(users_in(context.cluster.config))
     return (yield from _change(request, {**former, DEFAULT.decode(): DEFAULT_USER, **users}))
 

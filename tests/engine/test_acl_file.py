@@ -1,0 +1,101 @@
+"""ACL files of Redis and Valkey load, and no rule in them that restricts a user is lost."""
+
+from __future__ import annotations
+
+import pytest
+
+import respkv.commands.registry  # noqa: F401 - fills the table of commands
+from respkv.engine.table import find_with_subcommand
+from respkv.engine.users import User, read_file, read_user
+from respkv.errors import ClientError
+from tests.support.harness import World
+from tests.support.script import play
+
+
+def user_with(rules: str) -> User:
+    """Return the user as other nodes get it."""
+    loaded = read_file(f"user a {rules}", source="f")["a"]
+    stored = read_user(b"a", loaded.rules())
+    assert stored == loaded
+    return stored
+
+
+def may(user: User, line: str) -> bool:
+    words = line.encode().split()
+    command = find_with_subcommand(words)
+    assert command is not None
+    return user.denial(command, words) is None
+
+
+@pytest.mark.parametrize(
+    ("rules", "allowed", "denied"),
+    [
+        ("~* +@all -flushall -migrate -replicaof -module|load -client|capa", "MODULE LIST", "FLUSHALL"),
+        ("~* &* alldbs -@all +psync +json.get +@search +get (%R~b alldbs +ft.search +hget)", "HGET b f", "HGET a f"),
+        ("+@all -select +select|1 +select|2", "SELECT 2", "SELECT 0"),
+        ("+select|1 +debug|SLEEP -@connection", "DEBUG sleep 0", "SELECT 1"),
+        ("+select|1 -@all +ping", "PING", "SELECT 1"),
+        ("~rule:+@all ~rule:+set -@all +get +psync (~rule:+@all)", "GET rule:+set", "SET rule:+set 1"),
+    ],
+)
+def test_rules_are_enforced(rules: str, allowed: str, denied: str) -> None:
+    user = user_with(rules)
+    assert (may(user, allowed), may(user, denied)) == (True, False)
+
+
+def test_rules_about_commands_of_other_servers_are_kept_and_cost_nothing() -> None:
+    user = user_with("on ~* &* +@all -replicaof -@json +JSON.GET -psync +psync")
+    assert user.shown() == b"on sanitize-payload ~* &* +@all -replicaof -@json +json.get +psync"
+    assert not user.is_restricted
+
+
+def test_comments_blank_lines_and_tabs() -> None:
+    typed = "# The shop\r\n\r\n  user\ta\ton\t>p\t~*\t+get \r\n\t# user b on\r\nuser  c \t>x\ty\t +get"
+    users = read_file(typed, source="f")
+    assert users == read_file("user a on >p ~* +get\nuser c >x\ty +get", source="f")
+    assert users["c"].with_rules([b"on"]).accepts(b"x\ty")
+
+
+def test_all_bad_lines_are_named_with_their_reason() -> None:
+    reasons = {
+        "+@all -flushal": "Unknown command",
+        "+@all -@dangerus": "Unknown command or category",
+        "+@all -config.set": "Unknown command",
+        "+@all -config|sett": "Unknown command",
+        "+@all -select|1": "Unknown command",
+        "+nosuch|1": "Unknown command",
+        "+select|": "Syntax error",
+        "db=1,2": "cannot be limited to some databases",
+        "(resetdbs +get)": "cannot be limited to some databases",
+        "on # The shop": "comment needs a line of its own",
+        " ".join(f"+select|{number}" for number in range(1000)): "Too many rules",
+    }
+    with pytest.raises(ClientError) as raised:
+        read_file("# Users\n" + "".join(f"user a {rules}\n" for rules in reasons), source="f")
+    for number, (line, reason) in enumerate(zip(str(raised.value).split("\n"), reasons.values(), strict=True), 2):
+        assert line.startswith(f"f:{number}: ")
+        assert reason in line
+
+
+def test_scripts_on_other_nodes_follow_such_rules() -> None:
+    world = World(3)
+    play(world, "0 ACL SETUSER alice on nopass ~* +@all -replicaof -incr +incr|a -> OK")
+    script = "EVAL \"return redis.call('incr', KEYS[1])\" 1"
+    for index in range(3):
+        play(world, f"{index} AUTH alice x | {script} a | {script} b -> OK {index + 1} -ERR ACL failure...")
+
+
+def test_acl_pubsub_default_decides_the_channels_of_new_users_and_selectors() -> None:
+    assert read_file("user a (+get)", source="f", channels=b"allchannels") == read_file(
+        "user a &* (&* +get)", source="f"
+    )
+    play(
+        World(3),
+        """
+        0 ACL SETUSER old +publish | CONFIG SET acl-pubsub-default allchannels -> OK OK
+        0 ACL SETUSER new +publish | ACL SETUSER old on | ACL SETUSER less resetchannels &a +publish -> OK OK OK
+        0 ACL DRYRUN old publish b x | ACL DRYRUN less publish b x -> ...no permissions... ...no permissions...
+        1 ACL DRYRUN new publish b x -> OK
+        0 ACL SETUSER old reset +publish | ACL DRYRUN old publish b x -> OK OK
+        """,
+    )

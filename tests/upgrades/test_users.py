@@ -1,0 +1,32 @@
+"""Nodes of an earlier release share users whose rules they do not all know."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.upgrades.releases import FORMAT_2
+from tools.cluster.harness import running_cluster, wait_until
+from tools.cluster.wire import is_error
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+
+def test_an_earlier_node_lets_such_users_in_and_enforces_the_rest(tmp_path, release):
+    with running_cluster(tmp_path, count=2, directives=["--request-timeout", "15000"], start=False) as cluster:
+        present, earlier = cluster.nodes
+        earlier.entry = [*release(FORMAT_2), "server"]
+        cluster.start()
+        rules = "on >p ~a* alldbs +@all -replicaof -@json -del -select +select|0 (~b +json.get +get)"
+        assert present.ask("ACL", "SETUSER", "shop", *rules.split()) == b"OK"
+        wait_until("the earlier node knows the user", lambda: b"shop" in earlier.ask("ACL", "USERS"))
+        keys = (f"a{number}" for number in range(1000))
+        key = next(key for key in keys if cluster.preference_list(key.encode())[0] is earlier)
+        script = "return redis.call(ARGV[1], KEYS[1])"
+        for count, node in enumerate(cluster.nodes, 1):
+            with node.connect() as wire:
+                assert wire.ask("AUTH", "shop", "p") == b"OK"
+                assert wire.ask("GET", "b") is None
+                assert is_error(wire.ask("SET", "b", "1"), "NOPERM")
+                assert wire.ask("EVAL", script, 1, key, "incr") == count
+                assert is_error(wire.ask("EVAL", script, 1, key, "del"), "ERR ACL failure")
+        assert b"+@all -replicaof -@json -del -select +select|0 (~b" in present.ask("ACL", "LIST")[1]
