@@ -143,8 +143,8 @@ class CrossSlotError(ClientError):
 
     code = "CROSSSLOT"
     text = (
-        "Keys in request don't hash to the same slot. A script can only use keys with the same {hash tag} in their "
-        "names, such as {user1}:name and {user1}:cart"
+        "Keys in request don't hash to the same slot. Give the keys of a script the same {hash tag}, such as "
+        "{user1}:name and {user1}:cart, or use a database from 1 on, where a script can use any keys"
     )
 
 

@@ -21,8 +21,9 @@ from respkv.engine.declare import internal
 from respkv.engine.plans.transaction import TOO_LONG, has_changed
 from respkv.engine.spec import KeyPositions, Where
 from respkv.engine.table import find, find_forwarded, find_with_subcommand
-from respkv.errors import ClientError, WrongTypeError
+from respkv.errors import ClientError, NotReadyError, WrongTypeError
 from respkv.leader.internal_names import (
+    APART,
     AS_READER,
     AS_WRITER,
     AT_KEY,
@@ -48,6 +49,7 @@ from respkv.leader.internal_names import (
     UNREAD,
     WAIT,
 )
+from respkv.leader.key_names import NotListedError
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.limits import WRITTEN_BYTES_MAX
 from respkv.leader.notifications import NO_EVENT, KeyEvents
@@ -207,12 +209,25 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
         if command is not None and command.load_script is not None:
             # If this node has to ask others for the text, it has to do so before the first command.
             command.load_script(db, line)
+        if command is not None and command.lists_keys:
+            try:
+                scripts.names.check(db, lists_all=command.name == "KEYS")
+            except NotListedError:
+                return APART
     # Plain writes take no more memory than they did in the request.
-    scripts.may_restart, scripts.transaction = False, db.new_undo() if words[0] == EXECUTE else None
+    undo = None if words[0] == EXECUTE_BLINDLY else db.new_undo()
+    asked = db.asked or []
+    asked_count = len(asked)
+    scripts.may_restart, scripts.transaction = False, undo
     try:
-        return _execute_lines(db, lines, written_bytes_max=WRITTEN_BYTES_MAX + len(words[-1]))
+        reply = _execute_lines(db, lines, written_bytes_max=WRITTEN_BYTES_MAX + len(words[-1]))
     finally:
         scripts.may_restart, scripts.transaction = True, None
+    if db.prefix and undo is not None and len(asked) > asked_count and not scripts.has_restarted:
+        # Scripts or SORT have used keys that the other replicas were not asked about.
+        undo.run()
+        raise NotReadyError(keys=asked[asked_count:])
+    return reply
 
 
 def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max: int) -> bytes:

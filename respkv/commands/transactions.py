@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.engine.monitor import show
 from respkv.engine.plans.cross_partition import exclusively
 from respkv.engine.plans.quorum_read import heading
 from respkv.engine.plans.transaction import (
+    Watched,
     execute_apart,
     execute_together,
     execute_unless_changed,
@@ -15,8 +18,9 @@ from respkv.engine.plans.transaction import (
     watched_in,
     with_stored_names,
 )
-from respkv.engine.spec import EITHER
+from respkv.engine.spec import EITHER, Queued
 from respkv.errors import ClientError, TransactionAbortedError
+from respkv.leader.internal_names import APART
 from respkv.resp.writer import EMPTY_ARRAY, OK
 from respkv.transport.steps import Read, Steps
 
@@ -58,18 +62,30 @@ def exec_(request: Request) -> bytes | Steps:
         for entry, words in named:
             tracking.follow(client, entry.keys.of(words), reads=entry.is_tracked, writes=entry.is_write)
         tracking.end_exception(client)
-    is_write = any(command.is_write for command, _ in queued)
     keys = together(request, named, watched)
+    if keys or watched:
+        request.quorum = client.quorum_of(request.context, is_write=_writes(queued))
     if keys:
-        request.quorum = client.quorum_of(request.context, is_write=is_write)
         for entry, words in queued if request.context.monitors else ():
             show(request.context, client, entry, words)
-        return execute_together(request, named, watched, keys)
-    if watched:
-        request.quorum = client.quorum_of(request.context, is_write=is_write)
-        steps = execute_unless_changed(request, queued, watched)
-        return exclusively(request, min(watched), steps) if is_write else steps
-    return execute_apart(request, queued) if queued else EMPTY_ARRAY
+        return _or_apart(execute_together(request, named, watched, keys), request, queued, watched)
+    return _apart(request, queued, watched) if queued or watched else EMPTY_ARRAY
+
+
+def _writes(queued: Queued) -> bool:
+    return any(command.is_write for command, _ in queued)
+
+
+def _or_apart(steps: Steps, request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -> Steps:
+    reply = yield from steps
+    return (yield from _apart(request, queued, watched)) if reply == APART else reply
+
+
+def _apart(request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -> Steps:
+    if not watched:
+        return execute_apart(request, queued)
+    steps = execute_unless_changed(request, queued, watched)
+    return exclusively(request, min(watched), steps) if _writes(queued) else steps
 
 
 @command("DISCARD", flags=_FLAGS, group="transactions", since="2.0.0", immediate=True, waits=True)

@@ -39,6 +39,7 @@ class Facts(TypedDict, total=False):
     waits: bool
     script_check: Callable[[list[bytes]], None]
     in_script: Run
+    further_keys: Callable[[Keyspace, list[bytes]], list[bytes]]
     load_script: Callable[[Keyspace, list[bytes]], None]
     secrets: Callable[[list[bytes]], slice]
     key_flags: str

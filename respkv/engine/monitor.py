@@ -20,14 +20,16 @@ def show(context: Context, client: Client, command: Command, words: list[bytes])
     if "admin" not in command.flags:
         address = client.address
         source = f"unix:{address.removesuffix(':0')}" if is_unix_address(address) else address
-        show_line(context, line_of(without_secrets(words), source=source.encode(), wall_ms=context.turn.wall_ms))
+        words, wall_ms = without_secrets(words), context.turn.wall_ms
+        show_line(context, line_of(words, database=client.database, source=source.encode(), wall_ms=wall_ms))
 
 
-def line_of(words: list[bytes], *, source: bytes, wall_ms: int) -> bytes:
+def line_of(words: list[bytes], *, database: int, source: bytes, wall_ms: int) -> bytes:
     seconds, milliseconds = divmod(wall_ms, 1000)
-    return b"+%d.%03d000 [0 %b] %b\r\n" % (
+    return b"+%d.%03d000 [%d %b] %b\r\n" % (
         seconds,
         milliseconds,
+        database,
         source,
         b" ".join([in_quotes(word[:WORD_BYTES_MAX]) for word in words]),
     )

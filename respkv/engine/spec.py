@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
-from respkv.databases import is_marked, stored
+from respkv.databases import is_marked, shown, stored
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.leader.notifications import KeyEvents
 from respkv.metrics import LatencyHistogram
@@ -133,6 +133,9 @@ class Command:
     """Raises a ClientError if a script may not run it with these words."""
     in_script: Run | None = None
     """What scripts call instead of `run`, for this command and its subcommands."""
+    further_keys: Callable[[Keyspace, list[bytes]], list[bytes]] | None = None
+    """Finds the keys that it uses although its words do not name them. Only a database that is together has them all on
+    one leader."""
     load_script: Callable[[Keyspace, list[bytes]], None] | None = None
     """Looks up the script that it names. Raises NotReadyError if this node has to ask others for the text."""
     secrets: Callable[[list[bytes]], slice] | None = None
@@ -158,7 +161,7 @@ class Command:
     shows_values: bool = False
     """Whether the client has read the siblings of its keys afterwards, so that its next SET replaces them."""
     lists_keys: bool = False
-    """Whether it asks all nodes for names of keys, which a script cannot do."""
+    """Whether it needs the names of all keys, which scripts have only in a database that is together."""
     covers_cluster: bool = False
     """Whether any node answers it for the whole cluster if `scan-scope` is `cluster`."""
     splits: bool = False
@@ -226,6 +229,13 @@ class Command:
             if len(prefix) or is_marked(words[place]):
                 named = words.copy() if named is words else named
                 named[place] = stored(prefix, words[place])
+        return named
+
+    def with_shown_names(self, words: list[bytes]) -> list[bytes]:
+        """Undo `with_stored_names`."""
+        named = words.copy()
+        for place in set(self.keys.places(words)) if self.group != "pubsub" else ():
+            named[place] = shown(words[place])
         return named
 
     def accepts(self, count: int) -> bool:

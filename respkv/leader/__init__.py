@@ -9,6 +9,7 @@
 `wait_list`       keeps those that wait for a key, by age and by deadline.
 `takeovers`       keeps blocked clients in order while the leader of their keys changes.
 `script_cache`    has the texts of Lua scripts and libraries, and gets those of other nodes.
+`key_names`       lists the keys of a database for scripts and transactions.
 `events`          defines what commands publish; `notifications` finds and publishes keyspace events.
 `internal_names`  names the commands that only nodes send.
 """

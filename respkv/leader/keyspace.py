@@ -280,6 +280,18 @@ class Keyspace:
         """Return whether all these keys are in memory."""
         return not self._store.cold(keys)
 
+    def use(self, keys: list[bytes]) -> list[bytes]:
+        """Add keys to `asked`, and return those that are new. The command has to start again if there are any."""
+        asked = self.asked
+        assert asked is not None
+        if self.usable is None:
+            self.usable = set(asked)
+        usable = self.usable
+        further = [key for key in dict.fromkeys(keys) if key not in usable]
+        asked += further
+        usable.update(further)
+        return further
+
     def reserve(self, key: bytes, token: bytes, *, seconds: float, moving: bytes | None = None) -> None:
         """Let other commands on a key wait until this token is released, except those that move other elements."""
         self.reserved.setdefault(key, {})[token] = self._turn.now + seconds, moving

@@ -12,6 +12,7 @@ from typing import Final
 
 from respkv.config.directive import USUAL_EVENTS
 from respkv.config.settings import Settings
+from respkv.databases import database_of, shown
 from respkv.leader.events import CALLED, Event
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.pubsub.messages import Message, Messages
@@ -22,7 +23,7 @@ EXPIRED: Final = b"@EXPIRED"
 NO_EVENT: Final = ""
 
 _CLASSES: Final = {
-    "g": "del expire persist rename_from rename_to copy_to restore",
+    "g": "del expire persist rename_from rename_to move_from move_to copy_to restore",
     "$": "set append setrange incrby incrbyfloat setbit pfadd",
     "l": "lpush rpush lpop rpop linsert lset lrem ltrim sortstore",
     "s": "sadd srem spop sinterstore sunionstore sdiffstore",
@@ -99,9 +100,9 @@ class Notifications:
                 self._show_line(key)
             elif CLASS_OF[event] in flags:
                 if "K" in flags:
-                    publish(CHANNEL, b"__keyspace@0__:" + key, event.encode())
+                    publish(CHANNEL, b"__keyspace@%d__:%b" % (database_of(key), shown(key)), event.encode())
                 if "E" in flags:
-                    publish(CHANNEL, b"__keyevent@0__:" + event.encode(), key)
+                    publish(CHANNEL, b"__keyevent@%d__:%b" % (database_of(key), event.encode()), shown(key))
 
     def watch(self, run: Run, db: Keyspace, words: list[bytes], names: list[bytes]) -> bytes:
         """Run a command, and add its events to those of the keyspace. `names` are its keys."""

@@ -20,6 +20,7 @@ from typing import Any, Final
 from respkv.config.settings import Settings
 from respkv.errors import ClientError, NoScriptError, NotReadyError, PeerProtocolError, as_text
 from respkv.ids import NodeId
+from respkv.leader.key_names import KeyNames
 from respkv.leader.undo import Undo
 from respkv.resp.writer import OK, ONE, ZERO
 from respkv.scripting.machine import Caller, Library, Machine, Script, sha1_of
@@ -121,6 +122,7 @@ class Host:
     """The clients that use MONITOR."""
     home_of: Callable[[bytes], int]
     """Returns the same for all keys that are together."""
+    names: KeyNames
     receivers: Callable[[int, bytes], int]
     """Returns how many clients receive a message to a channel of this kind."""
     check_room: Callable[[Any, list[bytes]], None]
@@ -294,6 +296,7 @@ class Scripts:
 
     def __init__(self, *, turn: Turn, texts: Texts, host: Host) -> None:
         self._turn, self.texts, self.host = turn, texts, host
+        self.names = host.names
         self._machine: Machine | None = None
         self.caller = b""
         """The name and the rights of the user for whom scripts run now. Empty if there is nothing that the user may not

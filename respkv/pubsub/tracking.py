@@ -7,6 +7,7 @@ Rule 1: A replica reports a change over the same link as its answers to reads. S
 with the old value, and no cached value stays outdated.
 Rule 2: An invalidation is sent after the pending replies, because one of them may have the old value.
 Rule 3: If reports may be lost, because a link was broken or its queue is full, clients are told to forget everything.
+Rule 4: As in Redis, keys are tracked by their names alone. A change in any database invalidates the name.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgspec
 
 from respkv.config.settings import Settings
+from respkv.databases import shown
 from respkv.ids import NodeId
 from respkv.pubsub.subscriptions import TRACKING, Subscriptions
 from respkv.resp.writer import bulk, bulks, integer, null
@@ -91,14 +93,14 @@ class Tracking:
         if reads and mode.remembers:
             self.remember(client, keys)
         elif writes and mode.is_noloop:
-            for key in keys:
+            for key in map(shown, keys):
                 readers = self.readers.get(key, set())
                 self.items_count -= client.id in readers
                 readers.discard(client.id)
 
     def remember(self, client: TrackingClient, keys: Iterable[bytes]) -> None:
         """Tell a client of the next change of these keys."""
-        for key in keys:
+        for key in map(shown, keys):
             readers = self.readers.setdefault(key, set())
             self.items_count += client.id not in readers
             readers.add(client.id)
@@ -107,7 +109,7 @@ class Tracking:
 
     def followed(self, client: TrackingClient, keys: Iterable[bytes]) -> list[bytes]:
         """Return those keys of whose next change a client will be told."""
-        return [key for key in keys if client.id in self.readers.get(key, ())]
+        return [key for key in keys if client.id in self.readers.get(shown(key), ())]
 
     def end_exception(self, client: TrackingClient) -> None:
         """End the effect of CLIENT CACHING, which is for one command or a whole transaction."""
@@ -129,7 +131,7 @@ class Tracking:
             elif kind == LOG_HINTS:
                 keys += _decode_log(body)[1][::2]
         changed = list(dict.fromkeys(keys))
-        self._invalidate(changed)
+        self._invalidate_stored(changed)
         report = msgspec.msgpack.encode(changed)
         for node in sorted(self._subscriptions.tracking_nodes()):
             if not self._turn.make_room(node, len(report)):
@@ -144,7 +146,7 @@ class Tracking:
         """Invalidate the keys that another node has changed. An empty list means that some reports were lost."""
         keys = _decode_keys(body)
         if keys:
-            self._invalidate(keys)
+            self._invalidate_stored(keys)
         else:
             self.forget_all()
 
@@ -154,6 +156,9 @@ class Tracking:
         self.items_count = 0
         for client in self._subscriptions.here[TRACKING].get(b"", ()):
             self._tell(client, None)
+
+    def _invalidate_stored(self, keys: list[bytes]) -> None:
+        self._invalidate(list(dict.fromkeys(map(shown, keys))))
 
     def _invalidate(self, keys: list[bytes]) -> None:
         found: dict[int, list[bytes]] = {}

@@ -1,15 +1,64 @@
-"""COPY and RENAME: they write what a key of any type holds under another name."""
+"""COPY, MOVE and RENAME: they write what a key of any type holds under another name, or in another database.
+
+Another database has another leader, so MOVE and COPY with DB run on copies (see `engine.plans.cross_partition`).
+"""
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from typing import Any, Final
+
+from respkv import formats
 from respkv.commands.shared.options import options_in
-from respkv.engine.declare import write_command
-from respkv.engine.spec import BOTH, READ, WRITE
+from respkv.databases import database_of, shown, stored
+from respkv.engine.context import Request
+from respkv.engine.declare import command, internal, write_command
+from respkv.engine.plans.cross_partition import run_across
+from respkv.engine.spec import BOTH, READ, WRITE, Command, KeyPositions, Where
+from respkv.engine.table import INTERNAL
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
-from respkv.leader.notifications import KeyEvents
+from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, ONE, ZERO
+from respkv.transport.steps import Lead, Step, Steps
+
+_COPY_OPTIONS: Final = {b"REPLACE": 0, b"DB": 1}
+_MOVE_KEY: Final = b"@move-key"
+_SAME: Final = "source and destination objects are the same"
+_OTHER_DATABASE: Final = "a script cannot write to another database, because that has another leader"
+
+
+def _name_in(request: Request, database: int, key: bytes) -> Generator[Step, Any, bytes]:
+    """Return the stored name of a key in another database, once the cluster has that database."""
+    context = request.context
+    if database:
+        yield from context.upgrades.require(formats.DATABASES, f"database {database}")
+    return stored(context.prefix_for(database), shown(key))
+
+
+def _copy_where(words: list[bytes]) -> Where:
+    return Where.COPIES if any(word.upper() == b"DB" for word in words[3:]) else Where.LEADER
+
+
+def _copy_across(request: Request, entry: Command) -> Steps:
+    name, source, destination, *rest = request.words
+    database, options = database_of(source), []
+    for option, arguments in options_in(rest, _COPY_OPTIONS):
+        if option == b"DB":
+            database = request.context.parse_database(arguments[0])
+        else:
+            options = [option]
+    destination = yield from _name_in(request, database, destination)
+    words, home_of = [name, source, destination, *options], request.context.store.layout.home_of
+    if home_of(source) != home_of(destination):
+        return (yield from run_across(_with_words(request, words), entry))
+    (reply,) = yield Lead([words], request.resp)
+    return bytes(reply)
+
+
+def _with_words(request: Request, words: list[bytes]) -> Request:
+    return Request(request.context, words, client=request.client, resp=request.resp, quorum=request.quorum)
 
 
 @write_command(
@@ -17,24 +66,70 @@ from respkv.resp.writer import OK, ONE, ZERO
     flags="write denyoom",
     group="generic",
     since="6.2.0",
+    where=_copy_where,
+    across=_copy_across,
     access=(READ, WRITE),
     event="copy_to",
 )
 def copy(db: Keyspace, words: list[bytes]) -> bytes:
     """Copies the value of a key to a new key."""
+    source, destination = words[1:3]
     replaces = False
-    for option, arguments in options_in(words[3:], {b"REPLACE": 0, b"DB": 1}):
+    for option, arguments in options_in(words[3:], _COPY_OPTIONS):
         if option == b"REPLACE":
             replaces = True
-        elif parse_integer(arguments[0]):
-            raise ClientError("DB index is out of range")
-    source, destination = words[1:3]
+        elif parse_integer(arguments[0]) != database_of(source):
+            raise ClientError(_OTHER_DATABASE)
     if source == destination:
-        raise ClientError("source and destination objects are the same")
+        raise ClientError(_SAME)
     if not db.exists(source) or (db.exists(destination) and not replaces):
         return ZERO
     db.copy(source, destination)
     return ONE
+
+
+def _move_across(request: Request, _: Command) -> Steps:
+    source = request.words[1]
+    destination = yield from _name_in(request, request.context.parse_database(request.words[2]), source)
+    if source == destination:
+        raise ClientError(_SAME)
+    return (yield from run_across(_with_words(request, [_MOVE_KEY, source, destination]), INTERNAL[_MOVE_KEY]))
+
+
+@write_command(
+    "MOVE key db:integer",
+    flags="write fast",
+    group="generic",
+    where=Where.COPIES,
+    across=_move_across,
+    access=BOTH,
+    event=NO_EVENT,
+)
+def move(_: Keyspace, words: list[bytes]) -> bytes:
+    """Moves a key to another database."""
+    # Only scripts call this function.
+    raise ClientError(_SAME if parse_integer(words[2]) == database_of(words[1]) else _OTHER_DATABASE)
+
+
+@internal(_MOVE_KEY, keys=KeyPositions(1, 2, 1), event=KeyEvents("move_from move_to", omits_del=True))
+def move_key(db: Keyspace, words: list[bytes]) -> bytes:
+    """Run MOVE on the copies of a key in two databases."""
+    return renamenx(db, words) if db.exists(words[1]) else ZERO
+
+
+@command(
+    "SWAPDB index1:integer index2:integer",
+    flags="write fast",
+    group="server",
+    since="4.0.0",
+    categories="keyspace dangerous",
+)
+def swapdb(_: Request) -> bytes:
+    """Returns an error, because each database has its own replicas."""
+    raise ClientError(
+        "SWAPDB is not supported, because each database has its own replicas and leader. "
+        "Let the clients select the other database, or use MOVE"
+    )
 
 
 @write_command(

@@ -7,6 +7,7 @@ from functools import partial
 from itertools import islice
 
 from respkv import formats
+from respkv.commands.keys import on_leader
 from respkv.commands.keys.key_counts import ask_counts, count_keys
 from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS
 from respkv.commands.keys.partition_walk import WINDOW_MAX, Walk, partitions_in_scope, spread_in_scope
@@ -15,7 +16,7 @@ from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, par
 from respkv.databases import DATABASES, database_of, shown
 from respkv.datatypes.names import CURSOR_BITS
 from respkv.engine.context import Request
-from respkv.engine.declare import command
+from respkv.engine.declare import at_leader, command
 from respkv.errors import OverloadedError
 from respkv.resp.numbers import parse_cursor
 from respkv.resp.writer import OK, array, bulk, integer
@@ -116,6 +117,7 @@ def scan(request: Request) -> Steps:
     waits=True,
     categories="keyspace",
     tips="request_policy:all_shards response_policy:agg_sum",
+    lists_keys=True,
     covers_cluster=True,
 )
 def dbsize(request: Request) -> Steps:
@@ -155,6 +157,11 @@ def randomkey(request: Request) -> Steps:
     return bulk(shown(rng.choice(found))) if found else request.nil
 
 
+at_leader("KEYS")(on_leader.keys)
+at_leader("SCAN")(on_leader.scan)
+at_leader("DBSIZE")(on_leader.dbsize)
+at_leader("RANDOMKEY")(on_leader.randomkey)
+
 _flush_command = partial(
     command,
     flags="write",
@@ -171,7 +178,7 @@ def flushall(request: Request) -> Steps:
     return _flush(request, range(DATABASES if request.context.upgrades.in_use >= formats.DATABASES else 1))
 
 
-@_flush_command("FLUSHDB [ASYNC | SYNC]")
+@_flush_command("FLUSHDB [ASYNC | SYNC]", lists_keys=True, in_script=on_leader.flushdb, further_keys=on_leader.all_keys)
 def flushdb(request: Request) -> Steps:
     """Removes all keys from the current database."""
     return _flush(request, [database_of(request.prefix)])

@@ -1,7 +1,8 @@
 """SORT.
 
-With BY or GET it reads further keys, which have other leaders. So it runs on copies then (see
-`engine.plans.cross_partition`).
+With BY or GET it reads further keys. In the spread database they have other leaders, so it runs on copies then (see
+`engine.plans.cross_partition`). In one that is together it starts again on the leader once the replicas were asked
+about these keys, as a script does.
 """
 
 from __future__ import annotations
@@ -11,15 +12,19 @@ from typing import Final
 
 from respkv.commands.shared.elements import elements_of, list_of, sorted_set_of
 from respkv.commands.shared.options import options_in
+from respkv.databases import is_together, prefix_of, stored
 from respkv.datatypes.parts import List
+from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
-from respkv.engine.spec import READ, WRITE, KeyPositions, Where
-from respkv.errors import ClientError
+from respkv.engine.plans.cross_partition import run_across
+from respkv.engine.spec import READ, WRITE, Command, KeyPositions, Where
+from respkv.errors import ClientError, NotReadyError
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import KeyEvents
 from respkv.resp.budget import PART_BYTES, Budget
 from respkv.resp.numbers import parse_double, parse_integer
 from respkv.resp.writer import bulks, integer
+from respkv.transport.steps import Lead, Steps
 from respkv.versions.records import HASH, LIST, SET, STRING
 
 _LIMIT = "[LIMIT (offset:integer count:integer)]"
@@ -77,9 +82,42 @@ def _where(words: list[bytes]) -> Where:
     return Where.COPIES if any(b"*" in pattern for pattern in (options.by or b"", *options.patterns)) else Where.LEADER
 
 
+def _across(request: Request, command: Command) -> Steps:
+    if not request.prefix:
+        return (yield from run_across(request, command))
+    (reply,) = yield Lead([request.words], request.resp)
+    return bytes(reply)
+
+
+def _further_keys(db: Keyspace, words: list[bytes]) -> list[bytes]:
+    """Return the keys that BY and GET may read."""
+    options = _Options(words[2:], can_store=words[0].upper() == b"SORT")
+    patterns = [pattern for pattern in (options.by or b"", *options.patterns) if b"*" in pattern]
+    if not patterns:
+        return []
+    elements, prefix = list(dict.fromkeys(_elements(db, words[1]))), prefix_of(words[1])
+    _spend_on_names(db.limits.budget(), patterns, elements)
+    return [_key_and_field(prefix, pattern, element)[0] for pattern in patterns for element in elements]
+
+
+def _require_further_keys(db: Keyspace, words: list[bytes]) -> None:
+    """Raise NotReadyError if the leader has to ask about keys that BY and GET read. A script has admitted them."""
+    if db.asked is None or not is_together(words[1]):
+        return
+    further = db.use(_further_keys(db, words))
+    if further and db.scripts.may_restart and not db.scripts.has_restarted:
+        raise NotReadyError(keys=further)
+    if not db.has_loaded(further):
+        assert db.usable is not None
+        db.usable.difference_update(further)
+        raise ClientError("the keys that SORT reads keep changing, and are not in memory; nothing was done")
+
+
 @write_command(
     f"SORT {_SORT} [STORE destination:key]",
     where=_where,
+    across=_across,
+    further_keys=_further_keys,
     flags="write denyoom",
     keys=KeyPositions(1, 1, 1, find_places=_destination),
     group="generic",
@@ -91,6 +129,7 @@ def _where(words: list[bytes]) -> Where:
 def sort(db: Keyspace, words: list[bytes]) -> bytes:
     """Sorts the elements in a list, a set, or a sorted set, optionally storing the result."""
     options = _Options(words[2:], can_store=True)
+    _require_further_keys(db, words)
     found = _found(db, words[1], options)
     if options.destination is None:
         return bulks(found, db.resp)
@@ -109,19 +148,23 @@ def sort(db: Keyspace, words: list[bytes]) -> bytes:
     group="generic",
     since="7.0.0",
     where=_where,
+    across=_across,
+    further_keys=_further_keys,
     categories="dangerous set sortedset list -keyspace",
     has_patterns=True,
 )
 def sort_ro(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the sorted elements of a list, a set, or a sorted set."""
-    return bulks(_found(db, words[1], _Options(words[2:], can_store=False)), db.resp)
+    options = _Options(words[2:], can_store=False)
+    _require_further_keys(db, words)
+    return bulks(_found(db, words[1], options), db.resp)
 
 
 def _found(db: Keyspace, key: bytes, options: _Options) -> list[bytes | None]:
     """Return the sorted elements, or what GET asks for in their place."""
-    elements = _elements(db, key)
+    elements, prefix = _elements(db, key), prefix_of(key)
     if options.by is None or b"*" in options.by:
-        elements = _sorted(db, elements, options)
+        elements = _sorted(db, prefix, elements, options)
     elif options.destination is not None and db.kind(key) == SET:
         # The order of a set is undefined, but what is stored should not be.
         elements.sort(reverse=options.is_descending)
@@ -134,7 +177,7 @@ def _found(db: Keyspace, key: bytes, options: _Options) -> list[bytes | None]:
     budget, patterns = db.limits.budget(), options.patterns
     budget.spend(len(elements) * (len(patterns) - 1) * PART_BYTES)
     _spend_on_names(budget, patterns, elements)
-    return budget.look_up(product(elements, patterns), lambda pair: _look_up(db, pair[1], pair[0]))
+    return budget.look_up(product(elements, patterns), lambda pair: _look_up(db, prefix, pair[1], pair[0]))
 
 
 def _spend_on_names(budget: Budget, patterns: list[bytes], elements: list[bytes]) -> None:
@@ -155,12 +198,12 @@ def _elements(db: Keyspace, key: bytes) -> list[bytes]:
     return [name for _, name in ranked.ranking().slice(0, len(ranked))] if ranked else []
 
 
-def _sorted(db: Keyspace, elements: list[bytes], options: _Options) -> list[bytes]:
+def _sorted(db: Keyspace, prefix: bytes, elements: list[bytes], options: _Options) -> list[bytes]:
     # A list can repeat an element whose weight is long.
     by, distinct = options.by, list(dict.fromkeys(elements))
     if by is not None:
         _spend_on_names(db.limits.budget(), [by], distinct)
-    weights = [element if by is None else _look_up(db, by, element) for element in distinct]
+    weights = [element if by is None else _look_up(db, prefix, by, element) for element in distinct]
     if options.is_alphabetical:
         # Elements without a weight come first.
         order: dict[bytes, tuple[float, bytes]] = {
@@ -174,15 +217,20 @@ def _sorted(db: Keyspace, elements: list[bytes], options: _Options) -> list[byte
     return sorted(elements, key=order.__getitem__, reverse=options.is_descending)
 
 
-def _look_up(db: Keyspace, pattern: bytes, element: bytes) -> bytes | None:
+def _key_and_field(prefix: bytes, pattern: bytes, element: bytes) -> tuple[bytes, bytes]:
+    """Return the stored name of the key that a pattern with a star means, and the field after `->`, if there is one."""
+    before, _, after = pattern.partition(b"*")
+    suffix, _, field = after.partition(b"->")
+    return stored(prefix, before + element + (suffix if field else after)), field
+
+
+def _look_up(db: Keyspace, prefix: bytes, pattern: bytes, element: bytes) -> bytes | None:
     """Return the string or the hash field (`key->field`) that a pattern means if the element stands for its star."""
     if pattern == b"#":
         return element
-    before, star, after = pattern.partition(b"*")
-    if not star:
+    if b"*" not in pattern:
         return None
-    suffix, _, field = after.partition(b"->")
-    key = before + element + (suffix if field else after)
+    key, field = _key_and_field(prefix, pattern, element)
     if not field:
         return db.string(key) if db.kind(key) == STRING else None
     return elements_of(db, key, HASH).get(field) if db.kind(key) == HASH else None

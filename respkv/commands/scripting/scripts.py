@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.commands.shared.options import parse_choice, parse_mode
+from respkv.databases import is_together
 from respkv.engine.context import Request
 from respkv.engine.declare import command, container, script_command
 from respkv.engine.plans.script import ScriptRun, scripts_of
@@ -36,13 +37,13 @@ def keys_count(words: list[bytes], text: str = "") -> int:
 def run_script(db: Keyspace, script: Script, words: list[bytes], count: int) -> bytes:
     """Run a script with the `count` keys and the arguments of a command. Raises ClientError if it may not run."""
     flags, is_read_only = script.flags, words[0][-3] == ord("_")  # As in EVAL_RO.
+    declared = words[3 : 3 + count]
     if flags is not None:
-        if b"no-cluster" in flags:
+        if b"no-cluster" in flags and not any(map(is_together, (db.asked or declared)[:1])):
             raise ClientError("Can not run script on cluster, 'no-cluster' flag is set.")
         if is_read_only and b"no-writes" not in flags:
             raise ClientError("Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
-    declared = words[3 : 3 + count]
     return ScriptRun(db, declared, is_read_only=is_read_only).run(script, declared, words[3 + count :])
 
 

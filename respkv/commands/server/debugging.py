@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.commands.cluster.members import find_node
+from respkv.databases import stored
 from respkv.datatypes.rdb.encoding import FOOTER_BYTES
 from respkv.engine.context import Request
 from respkv.engine.declare import command
@@ -47,7 +48,7 @@ def debug(request: Request) -> Steps:
             request.context.ignored[find_node(request.context, node)] = request.context.turn.now + parse_double(seconds)
             return OK
         case b"OBJECT", [key]:
-            return (yield from _describe(key))
+            return (yield from _describe(stored(request.prefix, key)))
         case ((b"SET-ACTIVE-EXPIRE" | b"QUICKLIST-PACKED-THRESHOLD"), [_]):
             return OK
         case b"HELP", []:

@@ -17,6 +17,7 @@ from respkv.commands.streams.basic import (
     write_stream,
 )
 from respkv.commands.streams.reads import find_group, note_consumer
+from respkv.databases import shown
 from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.entry_ids import NO_ID, format_id
 from respkv.datatypes.parts import Stream
@@ -60,7 +61,7 @@ def _parse_read_count(word: bytes) -> int:
 def group_of(entries: Stream, words: list[bytes]) -> Group:
     group = Group(entries, words[3])
     if not group.exists():
-        name, key = (as_text(word) for word in (words[3], words[2]))
+        name, key = (as_text(word) for word in (words[3], shown(words[2])))
         raise ClientError(f"No such consumer group '{name}' for key name '{key}'", code="NOGROUP")
     return group
 

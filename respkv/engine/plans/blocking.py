@@ -22,6 +22,7 @@ from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import finish_move, new_token, release, reserving
 from respkv.engine.plans.scratch import check_words
 from respkv.engine.spec import Command
+from respkv.engine.table import find_with_subcommand
 from respkv.errors import ClientError, SyntaxProblemError
 from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.internal_names import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE
@@ -85,6 +86,10 @@ class Blocked:
         self._request = request
         self._deadline = turn.now + seconds if seconds else math.inf
         self._since = request.context.coordinator.clock.next()
+        command = find_with_subcommand(request.words)
+        assert command is not None
+        self._shown_words = command.with_shown_names(request.words)
+        """What the rights of the client are checked against if they change."""
         self._waits: list[Wait] = []
         self._reply: bytes | None = None
         """The reply of CLIENT UNBLOCK, if it has ended the wait. It is empty if the client is gone."""
@@ -117,7 +122,7 @@ class Blocked:
         request = self._request
         context, client = request.context, request.connection
         self._waits = waits
-        client.unblock, client.blocked_words = self._end, request.words
+        client.unblock, client.blocked_words = self._end, self._shown_words
         reply, late_count = b"", 0
         try:
             while True:

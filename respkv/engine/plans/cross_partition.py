@@ -17,6 +17,7 @@ from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 from respkv.coordinator.rpc import TIMED_OUT
+from respkv.databases import prefix_of
 from respkv.engine.plans.scratch import Scratch, check_words
 from respkv.errors import ClientError, QuorumTimeoutError, error_from
 from respkv.leader.internal_names import FETCH, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE
@@ -162,7 +163,7 @@ def exclusively(request: Request, key: bytes, steps: Steps) -> Steps:
 
     What is reserved is an invented key, because the steps run commands that use the key itself.
     """
-    name, token = b"\0exclusive\0" + key, new_token(request)
+    name, token = prefix_of(key) + b"\0exclusive\0" + key, new_token(request)
     try:
         (reply,) = yield Lead([reserving(request, name, token)])
         if reply == TIMED_OUT:

@@ -2,10 +2,12 @@
 
 Rule 1: All keys of a script are together. So its changes leave in one write, and all replicas get all of them.
 Rule 2: A key that was not declared is treated like the others: what the script has written is undone, and it starts
-again once the replicas were asked about the key. In a transaction it cannot start again, and sees what this node holds.
+again once the replicas were asked about the key. In a transaction it sees what this node holds. In a database that is
+together, the whole transaction starts again then.
 Rule 3: Until it starts again, such a script goes on, to find out which keys it needs. Nobody sees the result.
 Rule 4: A script is undone, too, and runs in a thread (see `script_thread`) if it takes long, or has started again often
-and still needs keys that are not in memory. If it cannot run there, it ends with an error and changes nothing.
+and still needs keys that are not in memory, or lists keys that the leader cannot list (see `leader.key_names`). If it
+cannot run there, it ends with an error and changes nothing.
 Rule 5: What a script publishes is sent once its changes have a quorum.
 """
 
@@ -15,7 +17,7 @@ import sys
 from functools import partial
 from typing import Final
 
-from respkv.databases import SPREAD, prefix_of, shown
+from respkv.databases import SPREAD, database_of, prefix_of, shown, stored
 from respkv.engine.acl import check_in_script
 from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
@@ -26,6 +28,7 @@ from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find_with_sub
 from respkv.errors import ClientError, CrossSlotError, NotReadyError, RespkvError
 from respkv.leader.events import CALLED
 from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
+from respkv.leader.key_names import HeldNames, NotListedError
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.leader.limits import WRITTEN_BYTES_MAX
 from respkv.leader.script_cache import FIXED_S_MAX, SCRIPT_S_MAX, Host, Scripts
@@ -58,10 +61,12 @@ class _EndedError(RespkvError):
 class _Allowed:
     """A command that scripts may run, with what each call has to check."""
 
-    __slots__ = ("command", "has_one_key", "is_write", "run", "words_max", "words_min")
+    __slots__ = ("command", "has_one_key", "is_write", "refusal", "run", "words_max", "words_min")
 
-    def __init__(self, command: Command, run: Run) -> None:
+    def __init__(self, command: Command, run: Run, *, refusal: str) -> None:
         self.command = command
+        self.refusal = refusal
+        """Why it is not allowed in the spread database, or empty."""
         self.run = run
         self.words_min = abs(command.arity)
         self.words_max = command.arity if command.arity >= 0 else sys.maxsize
@@ -78,6 +83,7 @@ def host_of(context: Context) -> Host:
         elements=context.store.elements,
         monitors=context.monitors,
         home_of=context.store.layout.home_of,
+        names=HeldNames(context.store, is_behind=lambda: context.me in context.live.behind()),
         receivers=context.subscriptions.receivers,
         check_room=context.executor.check_room,
         check_caller=partial(check_in_script, context),
@@ -111,19 +117,23 @@ def _allow(words: list[bytes]) -> _Allowed:
         raise ClientError(_UNKNOWN)
     if not command.accepts(len(words)):
         raise ClientError("Wrong number of args calling Redis command from script")
-    if command.lists_keys:
-        raise ClientError(
-            f"{command.name} is not allowed from script, because it asks all nodes. "
-            "Use SCAN first, and pass on its keys"
-        )
     run = COMMANDS[command.name.partition("|")[0]].in_script or command.run
     if run is None or "noscript" in command.flags:
         raise ClientError("This Redis command is not allowed from script")
-    if "movablekeys" in command.flags and command.where_of(words) is Where.COPIES:
-        raise ClientError("BY and GET patterns of SORT are denied in scripts, because they read keys of other nodes")
+    refusal = ""
+    if command.lists_keys:
+        refusal = (
+            f"{command.name} is not allowed from script, because it asks all nodes. "
+            "Use SCAN first, and pass on its keys, or use a database from 1 on"
+        )
+    elif command.further_keys is not None and command.where_of(words) is Where.COPIES:
+        refusal = (
+            "BY and GET patterns of SORT are denied in scripts, because they read keys of other nodes. "
+            "Use a database from 1 on"
+        )
     if command.script_check is not None:
         command.script_check(words)
-    allowed = _Allowed(command, run)
+    allowed = _Allowed(command, run, refusal=refusal)
     is_fixed = "|" not in command.name and not command.subcommands and "movablekeys" not in command.flags
     if is_fixed and len(_ALLOWED) < SPELLINGS_MAX:
         _ALLOWED[words[0]] = allowed
@@ -227,18 +237,28 @@ class ScriptRun(Caller):
         allowed = _ALLOWED.get(words[0]) or _allow(words)
         if not allowed.words_min <= len(words) <= allowed.words_max:
             raise ClientError("Wrong number of args calling Redis command from script")
+        if allowed.refusal and not self._prefix:
+            raise ClientError(allowed.refusal)
         if self._scripts.caller:
             self._scripts.host.check_caller(self._scripts.caller, allowed.command, words)
+        try:
+            return self._call(allowed, words, resp)
+        except NotListedError as error:
+            raise _EndedError(str(error)) from None
+
+    def _call(self, allowed: _Allowed, words: list[bytes], resp: int) -> bytes:
         db, known = self._db, self._known
         called, words = words, allowed.command.with_stored_names(self._prefix, words)
         named = [words[1]] if allowed.has_one_key else allowed.command.keys.of(words)
-        if self._prefix and allowed.command.group == "pubsub":
-            named = []  # Shard channels belong to all databases.
+        if allowed.command.group == "pubsub":
+            # Shard channels belong to all databases, so their names must not lead to another one.
+            named = [] if self._prefix else [stored(SPREAD, channel) for channel in named]
         for key in named:
             if key not in known:
                 self._admit(key)
+        used = named if allowed.command.further_keys is None else named + self._admit_further(allowed, words)
         if allowed.is_write:
-            self._begin_write(named)
+            self._begin_write(used)
             if self._scripts.host.elements.is_full:
                 self._scripts.host.check_room(allowed.run, named)
             self._written_bytes += sum(len(word) for word in words)
@@ -254,18 +274,28 @@ class ScriptRun(Caller):
             db.end()
         if allowed.is_write and self._undo is not None:
             # A short command such as COPY or SETRANGE can write much more than its own length.
-            _check_written(self._undo.written_bytes(named))
+            _check_written(self._undo.written_bytes(used))
             if self._scripts.transaction is not None:
-                self._scripts.transaction.written_bytes(named)
+                self._scripts.transaction.written_bytes(used)
         return reply
 
     def _show(self, words: list[bytes]) -> None:
         """Add a line for MONITOR. The last one says that there are further calls."""
-        line = line_of(words, source=b"lua", wall_ms=self._db.now_ms)
+        line_for = partial(line_of, database=database_of(self._prefix), source=b"lua", wall_ms=self._db.now_ms)
+        line = line_for(words)
         self._showable_bytes -= len(line)
         if self._showable_bytes <= 0:
-            line = line_of([b"... (further calls are not shown)"], source=b"lua", wall_ms=self._db.now_ms)
+            line = line_for([b"... (further calls are not shown)"])
         self._db.events.append((CALLED, line))
+
+    def _admit_further(self, allowed: _Allowed, words: list[bytes]) -> list[bytes]:
+        """Admit and return the keys that a command uses although its words do not name them."""
+        assert allowed.command.further_keys is not None
+        further = allowed.command.further_keys(self._db, words)
+        for key in further:
+            if key not in self._known:
+                self._admit(key)
+        return further
 
     def _admit(self, key: bytes) -> None:
         """Let the script use a key that it has not declared, or raise an error."""
@@ -285,6 +315,8 @@ class ScriptRun(Caller):
                 self._needed.append(key)
                 self._is_cold = self._is_cold or is_cold
             elif is_cold or key in db.reserved or db.has_fragments:
+                if self._prefix and not self._scripts.may_restart:
+                    ready.append(key)  # The transaction starts again with it.
                 name = shown(key).decode("utf-8", "replace")
                 raise _EndedError(f"it uses the key '{name}', which it has not declared and which is not in memory")
         ready.append(key)

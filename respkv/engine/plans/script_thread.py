@@ -11,6 +11,8 @@ Rule 3: A plain SET needs no leader, so it does not wait. If a key of the script
 Rule 4: Keys that the script has not declared seem not to exist. If one of them does exist, the script starts again.
 Rule 5: Only the node of the client knows whether the client has left. So this node ends the script then, and logs how
 long it runs.
+Rule 6: A script that lists the keys of its database starts again with their names. It misses keys that others create
+after that.
 """
 
 from __future__ import annotations
@@ -26,9 +28,11 @@ from respkv.engine.plans.cross_partition import lead_or_raise, raise_error, rele
 from respkv.engine.plans.scratch import Scratch
 from respkv.engine.plans.script import RESERVED_S, scripts_of, with_rights
 from respkv.engine.spec import Command
+from respkv.engine.table import COMMANDS
 from respkv.errors import BusyScriptError, ClientError, NotReadyError, as_text
 from respkv.leader.internal_names import BUSY, BUSY_FUNCTION, COPY, EXECUTE, HOLD, INSIDE, ISOLATE, PUT, REMOVE
 from respkv.leader.jobs import RESTARTS_MAX
+from respkv.leader.key_names import ListedNames
 from respkv.leader.script_cache import ABANDONED_S, ScriptThread, shown_name
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2
@@ -78,10 +82,21 @@ def _run_until_done(request: Request, script: _LongScript) -> Steps:
         needed = run.needed or NotReadyError()
         if needed.script:
             yield from scripts_of(request).texts.require(needed.script)
+        if run.names.is_lacking:
+            script.listing = yield from _list_keys(request)
         script.keys = run.used + needed.keys
     raise ClientError(
         "each time the script ran, it used further keys, or others had changed its keys; nothing was done"
     )
+
+
+def _list_keys(request: Request) -> Steps:
+    """Return the reply to `KEYS *`."""
+    steps = COMMANDS["KEYS"].handler(
+        Request(request.context, [b"KEYS", b"*"], client=request.client, resp=2, quorum=request.quorum)
+    )
+    assert isinstance(steps, Generator)
+    return steps
 
 
 class _LongScript:
@@ -94,6 +109,8 @@ class _LongScript:
         self._started = request.context.turn.now
         self.keys = list(dict.fromkeys(command.keys.of(request.words) or filter(None, [request.prefix])))
         """All are together. The first one tells the script its database."""
+        self.listing: bytes | None = None
+        """The names of all keys of the database, once the script has asked for them."""
         self._last: _Run | None = None
         self._log_at = self._started + min(request.context.settings.lua_time_limit / 1000, LOG_INTERVAL_S)
         self._name = ""
@@ -109,7 +126,7 @@ class _LongScript:
         if self._last is not None and self._last.has_seen(records, context.turn.wall_ms):
             self._last.records = records
             return self._last
-        run = self._last = _Run(self._request, self._command, records, started=self._started)
+        run = self._last = _Run(self._request, self._command, records, listing=self.listing, started=self._started)
         running.append(run)
         context.run_in_thread(run.work, partial(_end, running, run))
         busy = BUSY_FUNCTION if run.is_function else BUSY
@@ -200,14 +217,17 @@ def _end(running: list[ScriptThread], run: _Run) -> None:
 class _Run(ScriptThread):
     """One run on copies of the keys. Its thread uses nothing that the node changes."""
 
-    def __init__(self, request: Request, command: Command, records: dict[bytes, bytes], *, started: float) -> None:
-        super().__init__(request.words, started=started)
+    def __init__(
+        self, request: Request, command: Command, records: dict[bytes, bytes], *, listing: bytes | None, started: float
+    ) -> None:
+        super().__init__(command.with_shown_names(request.words), started=started)
         self.records = records
         self.turn = Turn()
         self.turn.now, self.turn.wall_ms = request.context.turn.now, request.context.turn.wall_ms
         self.scratch = Scratch(request, records, thread_turn=self.turn)
         self.keyspace = self.scratch.db
         self.keyspace.scripts = scripts_of(request).in_thread(self.turn, self.clock)
+        self.names = self.keyspace.scripts.names = ListedNames(request.context.store.layout, listing)
         self.used = list(records)
         """The keys that the script has used so far."""
         self.keyspace.begin(self.used, resp=request.resp)

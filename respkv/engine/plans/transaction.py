@@ -18,13 +18,13 @@ from typing import Final
 
 import msgspec
 
-from respkv.databases import database_of
+from respkv.databases import database_of, prefix_of, stored
 from respkv.engine.context import Context, Request
 from respkv.engine.plans.quorum_read import heading
 from respkv.engine.plans.script import for_caller
 from respkv.engine.spec import Queued, Where
 from respkv.errors import ClientError
-from respkv.leader.internal_names import EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS
+from respkv.leader.internal_names import APART, EXECUTE, EXECUTE_BLINDLY, EXECUTE_READS
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import EMPTY_ARRAY, NULL_2, array, null_array
 from respkv.transport.steps import Lead, Read, Result, Steps
@@ -63,19 +63,26 @@ def together(request: Request, queued: Queued, watched: Mapping[bytes, Watched])
     keys = dict.fromkeys(watched)
     for entry, words in queued:
         found = entry.keys.of(words)
-        if prefix and entry.group in {"scripting", "pubsub"} and (not found or entry.group == "pubsub"):
+        if entry.group == "pubsub":
+            found = [prefix] if prefix else [stored(prefix, channel) for channel in found]
+        elif prefix and not found and (entry.group == "scripting" or entry.lists_keys):
             # It needs no key of its own to find the leader of the database.
             found = [prefix]
-        if entry.run is None or (entry.keys and not found) or entry.where_of(words) is Where.COPIES:
+        if entry.run is None or ((entry.keys or entry.lists_keys) and not found):
+            return []
+        if entry.where_of(words) is Where.COPIES and not (prefix and entry.further_keys):
             return []
         if entry.selects and words[1] != b"%d" % database_of(prefix):
             return []
         keys.update(dict.fromkeys(found))
+    if any(prefix_of(key) != prefix for key in keys):
+        return []  # They were watched in another database.
     are_plain = not any(map(coordinator.local_actor.policy.keeps_siblings, keys))
     return [*keys] if are_plain and len(set(map(coordinator.store.layout.home_of, keys))) == 1 else []
 
 
 def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, Watched], keys: list[bytes]) -> Steps:
+    """Run a transaction as one step. Returns APART if its leader cannot do that."""
     if not any(command.is_write for command, _ in queued):
         name = EXECUTE_READS
     elif not watched and all(command.is_blind(words) for command, words in queued):
@@ -85,7 +92,7 @@ def execute_together(request: Request, queued: Queued, watched: Mapping[bytes, W
     payload = _encode(([(key, *version) for key, version in watched.items()], [words for _, words in queued]))
     caller = [] if name == EXECUTE_BLINDLY else for_caller(request.client, is_write=name == EXECUTE)
     (reply,) = yield Lead([[*caller, name, b"%d" % len(keys), *keys, payload]], request.resp)
-    if reply.startswith(b"-"):
+    if reply.startswith(b"-") or reply == APART:
         return bytes(reply)
     if reply == NULL_2:
         return null_array(request.resp)

@@ -108,7 +108,7 @@ class Dispatcher:
             raise OverloadedError(self.overloaded)
         if self.context.monitors and "skip_monitor" in command.flags:
             # MONITOR shows a script before the commands that it calls.
-            show(self.context, session.subject, command, request.words)
+            show(self.context, session.subject, command, command.with_shown_names(request.words))
         request.may_wait = not session.is_admitted
         if self.is_led(command, request.words, keys) and not (command.blocks and request.may_wait):
             # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is
