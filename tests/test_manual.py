@@ -72,6 +72,8 @@ INSTALL_BY_NAME = re.compile(r"""pipx?3? install (?:-\S+ +)*['"]?respkv(?![\w/-]
 """It would ask PyPI. A path, a wheel and `respkv @ URL` do not."""
 
 NOT_DIRECTIVES = {
+    "sanitize-payload",
+    "skip-sanitize-payload",
     *("apt-get", "import-linter", "lint-imports", "py-spy"),
     *("redis-benchmark", "redis-cli", "redis-server", "redis-tools", "respkv-clients"),
     *("add-node", "del-node", "set-timeout", "argv-mem", "multi-mem", "tot-mem"),

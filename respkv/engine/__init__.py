@@ -8,6 +8,7 @@
 `read_contexts`  remembers what a connection has read of keys that keep siblings.
 `users`          has the rules of users; `acl` refuses what they may not do.
 `monitor`        and `slowlog` record commands.
+`snapshots`      is the state of SAVE and BGSAVE.
 `forwarding`     brings commands to the leaders of their keys.
 `catching_up`    lets another replica run commands while their leader gets a large collection.
 `plans`          are the ways to run a command that needs more than one step on one leader.
