@@ -53,7 +53,7 @@ _HOT_BY_PACKAGE: Final = {
     "node.clients": "schedule redirects command_stats session transaction dispatch admission",
     "node.membership": "topology clock_watch",
     "node.peers": "late_calls rpc_server frame_handlers",
-    "node.upkeep": "expiry eviction persistence cron",
+    "node.upkeep": "expiry unloading persistence cron",
     "node": "turns wiring node",
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",

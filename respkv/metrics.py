@@ -156,7 +156,7 @@ class NodeStatistics:
     strangers_total: int = 0
     """Connections to the cluster port that did not know `cluster-secret`."""
     internal_errors_total: int = 0
-    evicted_records_total: int = 0
+    unloaded_records_total: int = 0
     """Records dropped from memory, which are still on disk."""
     output_limit_closes_total: int = 0
     late_calls_total: int = 0

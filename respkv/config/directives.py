@@ -24,6 +24,7 @@ from respkv.config.directive import (
     Words,
     YesNo,
 )
+from respkv.config.eviction import NO_EVICTION, POLICIES
 from respkv.config.founders import founder_problem, host_problem, zone_problem
 
 CLUSTER_SECRET_LENGTH_MIN = 16
@@ -428,13 +429,24 @@ class MemoryUse:
     """Memory."""
 
     maxmemory = Memory("0")
-    """How much memory records may take: new ones that are not in tables yet, and a cache of others. Nothing is ever
-    evicted from the database: records that are not in memory are read from disk. Only collections above 256 elements or
-    64 MB stay; once they take all of it, commands that add to them return -OOM. If the disk stalls until memory holds
-    twice this much (or 64mb more), writes are refused until it recovers. The names of keys on disk that expire take up
-    to an eighth more (at least 8mb). 0 is no limit. Raise it to answer more reads from memory."""
-    maxmemory_policy = Choice("noeviction", choices=("noeviction",))
-    """Always noeviction: see maxmemory."""
+    """How much memory records may take: new ones that are not in tables yet, and a cache of others. Records that
+    are not in memory are read from disk; whether keys are evicted as well depends on maxmemory-policy. Only
+    collections above 256 elements or 64 MB stay; once they take all of it, commands that add to them return -OOM. If
+    the disk stalls until memory holds twice this much (or 64mb more), writes are refused until it recovers. The names
+    of keys on disk that expire take up to an eighth more (at least 8mb). 0 is no limit. Raise it to answer more reads
+    from memory."""
+    maxmemory_policy = Choice(NO_EVICTION, choices=POLICIES)
+    """With noeviction, no key is ever deleted for lack of room. With any other policy, maxmemory also limits this
+    node's copies of all databases that have no policy of their own, in memory and on disk together. Above it keys are
+    deleted from the whole cluster: any (allkeys) or those with an expiry (volatile), and first the least recently used
+    (lru), least frequently used (lfu), least recently modified (lrm), those that expire next (ttl), or random ones."""
+    maxmemory_samples = Integer("5", minimum=1, maximum=64)
+    """How many keys are compared for each one that is evicted. More follow the policy more closely, and take longer."""
+    lfu_log_factor = Integer("10", maximum=2**31 - 1)
+    """How slowly the use counter of a key grows under an lfu policy. With 10, it is at its maximum after about a
+    million uses."""
+    lfu_decay_time = Integer("1", maximum=2**31 - 1, unit="minutes")
+    """The use counter of a key falls by one whenever the key was not used for this long. 0: it never falls."""
     memtable_size = Memory("256mb", minimum=1024**2, maximum=16 * 1024**3)
     """New records are written to tables whenever the log has grown by this much. Raise it to write tables less often;
     lower it to start faster after a crash. If maxmemory is set, at most an eighth of it is used."""

@@ -29,7 +29,8 @@ from respkv.leader.undo import Undo
 from respkv.pubsub.messages import Message
 from respkv.resp.numbers import INTEGER_MIN, parse_integer
 from respkv.resp.writer import null
-from respkv.storage.store import ENTRY_OVERHEAD_BYTES, Store
+from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
+from respkv.storage.store import Store
 from respkv.transport.turn import Turn
 from respkv.versions import records
 from respkv.versions.clock import HybridClock

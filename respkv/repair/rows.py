@@ -40,7 +40,7 @@ GROWTH_MAX = 8
 
 
 class HashOrder:
-    """The sorted keys of one partition. Keys that have been evicted from memory remain in it."""
+    """The sorted keys of one partition. Keys that have been unloaded from memory remain in it."""
 
     def __init__(self, shard: Mapping[bytes, bytes], *, removals: int) -> None:
         """Start empty. `removals` counts the keys that were ever removed from the partition."""

@@ -1,4 +1,4 @@
-"""How many keys each partition has, and which of them will expire or can be reaped. Pure.
+"""How many keys and bytes each partition has, and which keys will expire or can be reaped. Pure.
 
 `Store` keeps this up to date. All lists have one item for each partition.
 """
@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from typing import Final
 
 from respkv.storage.timetables import TICK_MS, ColdTimetable, Slot, Timetable
 from respkv.versions.clock import milliseconds
@@ -26,6 +27,13 @@ from respkv.versions.records import (
     traits,
     will_expire,
 )
+
+ENTRY_OVERHEAD_BYTES: Final = 33 + 33 + 100
+"""What a key costs besides its own bytes and those of its record: two object headers and a share of the dictionary."""
+
+
+def entry_bytes(key: bytes, record: bytes) -> int:
+    return len(key) + len(record) + ENTRY_OVERHEAD_BYTES
 
 
 def first_expiry_ms(record: bytes) -> int:
@@ -48,6 +56,7 @@ class KeyCounts:
         "cold_timetable",
         "conflicted",
         "live",
+        "live_bytes",
         "reapable",
         "reapable_dropped",
         "reapable_total",
@@ -60,6 +69,8 @@ class KeyCounts:
     def __init__(self, *, partitions_count: int) -> None:
         self.live: list[int] = [0] * partitions_count
         """The number of keys with a value, including those that are only in the tables."""
+        self.live_bytes: list[int] = [0] * partitions_count
+        """Their `entry_bytes`. `OpenCollections` counts the elements of those that are open."""
         self.conflicted: list[int] = [0] * partitions_count
         """The number of keys with several values."""
         self.volatile: list[dict[bytes, Slot]] = [{} for _ in range(partitions_count)]
@@ -84,8 +95,12 @@ class KeyCounts:
         if now & WILL_EXPIRE:
             self._expect(partition, key, new)
             self.volatile_total += 1
+        if now & HOLDS_VALUE:
+            self.live_bytes[partition] += entry_bytes(key, new)
         if old >= floor:
             before = traits(old)
+            if before & HOLDS_VALUE:
+                self.live_bytes[partition] -= entry_bytes(key, old)
             if before == now:
                 return
         self.live[partition] += bool(now & HOLDS_VALUE) - bool(before & HOLDS_VALUE)
@@ -97,6 +112,11 @@ class KeyCounts:
             self.reapable_total += 1
         elif old:
             self.reapable[partition].pop(key, None)
+
+    def resize(self, partition: int, record: bytes, more_bytes: int) -> None:
+        """Note that a record has only changed its length."""
+        if holds_value(record):
+            self.live_bytes[partition] += more_bytes
 
     def _expect(self, partition: int, key: bytes, record: bytes) -> None:
         """Let a key come up in the timetable when it expires, unless it does so before."""
@@ -127,7 +147,7 @@ class KeyCounts:
             self.reapable[partition][key] = _reapable_since_ms(record)
             self.reapable_dropped[partition] = max(self.reapable_dropped[partition] - 1, 0)
 
-    def evict(self, partition: int, key: bytes, record: bytes) -> None:
+    def unload(self, partition: int, key: bytes, record: bytes) -> None:
         """Note that only the tables have a record now."""
         slot = self._drop_volatile(partition, key)
         if slot is not None:
@@ -139,6 +159,7 @@ class KeyCounts:
         """Count a record that a starting node leaves in the tables."""
         now = traits(record)
         self.live[partition] += bool(now & HOLDS_VALUE)
+        self.resize(partition, record, entry_bytes(key, record))
         self.conflicted[partition] += bool(now & HOLDS_SIBLINGS)
         if now & WILL_EXPIRE:
             self.cold_timetable.add(key, first_expiry_ms(record))
@@ -162,7 +183,7 @@ class KeyCounts:
     def forget_values(self, partitions: Iterable[int]) -> None:
         """Begin to count the values of some partitions anew after a flush."""
         for partition in partitions:
-            self.live[partition] = self.conflicted[partition] = 0
+            self.live[partition] = self.live_bytes[partition] = self.conflicted[partition] = 0
 
     def clear(self) -> None:
         """Note that the store is empty."""
@@ -175,20 +196,22 @@ class KeyCounts:
         self.unscanned.clear()
 
     def recount(
-        self, partition: int, shard: Mapping[bytes, bytes], elsewhere: Iterable[bytes], *, is_whole: bool
+        self, partition: int, shard: Mapping[bytes, bytes], elsewhere: Mapping[bytes, int], *, is_whole: bool
     ) -> None:
-        """Count a partition anew: what is in memory, and keys with a value that are in the tables.
+        """Count a partition anew: what is in memory, and keys with a value in the tables, with their `entry_bytes`.
 
         `is_whole` if those have no others.
         """
-        self.live[partition] = sum(map(holds_value, shard.values())) + sum(key not in shard for key in elsewhere)
+        sizes = [entry_bytes(key, record) for key, record in shard.items() if holds_value(record)]
+        sizes += [size for key, size in elsewhere.items() if key not in shard]
+        self.live[partition], self.live_bytes[partition] = len(sizes), sum(sizes)
         self.conflicted[partition] = sum(bool(traits(record) & HOLDS_SIBLINGS) for record in shard.values())
         for key in [key for key in self.volatile[partition] if not will_expire(shard.get(key, ABSENT))]:
             self._drop_volatile(partition, key)
         self.reapable[partition] = {
             key: since for key, since in self.reapable[partition].items() if is_reapable(shard.get(key, ABSENT))
         }
-        # FLUSHALL has removed most reapable rows. The others are counted when they are evicted again.
+        # FLUSHALL has removed most reapable rows. The others are counted when they are unloaded again.
         self.reapable_dropped[partition] = 0
         if not is_whole:
             self.unscanned.add(partition)

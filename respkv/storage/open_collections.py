@@ -32,7 +32,7 @@ reference cycle."""
 class OpenCollections:
     """The open collections by key."""
 
-    def __init__(self, garbage: Garbage) -> None:
+    def __init__(self, garbage: Garbage, *, partitions_count: int = 1) -> None:
         self._garbage = garbage
         self._open: dict[bytes, Collection] = {}
         self._used: dict[bytes, None] = {}
@@ -48,6 +48,11 @@ class OpenCollections:
         """What large collections take of it."""
         self.is_full = False
         """Whether large collections fill the memory, so that they must not grow."""
+        self.element_bytes: list[int] = [0] * partitions_count
+        """For each partition what the elements would take if they were packed, as of the last `count_changed`."""
+        self._counted: dict[bytes, tuple[int, int]] = {}
+        """The partition of each key, and its share of `element_bytes`."""
+        self._uncounted: dict[bytes, None] = {}
 
     def get(self, key: bytes) -> Collection | None:
         """Return a collection if it is open, to use it."""
@@ -59,7 +64,7 @@ class OpenCollections:
     def hold(self, key: bytes, collection: Collection, *, packed_bytes: int) -> None:
         """Take a collection that was just opened."""
         self._open[key] = collection
-        self._used[key] = None
+        self._used[key] = self._uncounted[key] = None
         self._measure(collection, packed_bytes)
 
     def replace(self, key: bytes, collection: Collection) -> None:
@@ -72,11 +77,27 @@ class OpenCollections:
             self._garbage.add_parts(collection.shed)
             collection.shed = []
             self._measure(collection, 0)
-        self._used[key] = None
+        self._used[key] = self._uncounted[key] = None
+
+    def count_changed(self, partition_of: Callable[[bytes], int]) -> None:
+        """Update `element_bytes`. Doing so at each change would visit all sections of a large collection."""
+        for key in list(self._uncounted):
+            self._uncount(key)
+            partition = partition_of(key)
+            size = sum([part.cells.packed_bytes() for part in self._open[key].parts.values()])
+            self._counted[key] = partition, size
+            self.element_bytes[partition] += size
+
+    def _uncount(self, key: bytes) -> None:
+        self._uncounted.pop(key, None)
+        if key in self._counted:
+            partition, size = self._counted.pop(key)
+            self.element_bytes[partition] -= size
 
     def forget(self, key: bytes) -> None:
         collection = self._open.pop(key, None)
         if collection is not None:
+            self._uncount(key)
             self.bytes -= collection.bytes
             self.large_bytes -= collection.large_bytes
             self._garbage.add_collection(collection)
@@ -137,6 +158,7 @@ class OpenCollections:
 
     def _close(self, key: bytes, collection: Collection) -> bytes:
         del self._open[key]
+        self._uncount(key)
         self.bytes -= collection.bytes
         self.large_bytes -= collection.large_bytes
         return collection.pack_elements()
@@ -213,6 +235,7 @@ class OpenCollections:
         self._garbage.add_dictionaries([self._open])
         self._open, self._used, self._unused = {}, {}, []
         self.bytes = self.large_bytes = 0
+        self.element_bytes, self._counted, self._uncounted = [0] * len(self.element_bytes), {}, {}
 
 
 def _is_long(collection: Collection) -> bool:

@@ -2,7 +2,7 @@
 
 Rule 1: A record is merged only into a key that is in memory or known to be absent. The caller loads other keys from the
 tables first (`cold`, `loaded`), so an older version never hides or replaces a newer one.
-Rule 2: A record stays in memory until the tables have it. `maxmemory` limits memory, it never deletes data.
+Rule 2: A record stays in memory until the tables have it. Unloading it from memory never deletes data.
 Rule 3: Each partition has its own dictionary, so that resizing, copying or freeing one takes far less than a
 millisecond.
 Rule 4: Only this class changes its fields. Others read records through methods, except for the coordinator's path of
@@ -24,7 +24,7 @@ from respkv.placement.layout import Layout
 from respkv.storage.freeze import REAPED_PARTITION, Freeze, Row
 from respkv.storage.garbage import FREED_PER_TURN, Garbage
 from respkv.storage.hash_trees import HashTrees
-from respkv.storage.key_counts import KeyCounts
+from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, KeyCounts
 from respkv.storage.open_collections import OpenCollections
 from respkv.storage.tree_changes import HIGHEST_STAMP, TreeChanges
 from respkv.versions.records import (
@@ -48,8 +48,6 @@ from respkv.versions.vectors import merge
 
 ABSENT_KEYS_MAX: Final = 1 << 16
 """How many keys are remembered not to exist, in addition to those that the tables may still have."""
-ENTRY_OVERHEAD_BYTES: Final = 33 + 33 + 100
-"""What a key costs besides its own bytes and those of its record: two object headers and a share of the dictionary."""
 
 
 class Flushed(NamedTuple):
@@ -78,7 +76,7 @@ class Store:
         """Whether all records are in memory. If so, a key that is not in memory does not exist."""
         self.shards: list[dict[bytes, bytes]] = [{} for _ in range(count)]
         self.garbage = Garbage()
-        self.elements = OpenCollections(self.garbage)
+        self.elements = OpenCollections(self.garbage, partitions_count=count)
         self.newest = ABSENT
         """The record with the latest stamp that was ever in memory."""
         self.key_counts = KeyCounts(partitions_count=count)
@@ -165,6 +163,12 @@ class Store:
     def keys_count(self) -> int:
         return sum(self.key_counts.live)
 
+    def live_bytes(self, partitions: Iterable[int]) -> int:
+        """What the keys with a value take in some partitions, in memory or in the tables. Tombstones do not count."""
+        self.elements.count_changed(self.partition)
+        records, elements = self.key_counts.live_bytes, self.elements.element_bytes
+        return max(sum([records[partition] + elements[partition] for partition in partitions]), 0)
+
     def size(self, partition: int) -> int:
         return max(len(self.shards[partition]), self.key_counts.live[partition])
 
@@ -183,6 +187,10 @@ class Store:
                     self.merges_total += 1
                 if likeness != ALIKE:
                     self.key_counts.replace(partition, key, old or ABSENT, record, floor=floor)
+                else:
+                    self.key_counts.resize(partition, record, len(record) - len(old or ABSENT))
+            elif len(record) != len(old):
+                self.key_counts.resize(partition, record, len(record) - len(old))
             self._put(partition, key, old, record)
             return False
         if old[FORM_AT] > PLAIN_FORM_MAX or record[FORM_AT] > PLAIN_FORM_MAX:
@@ -245,6 +253,7 @@ class Store:
                 self.shards[partition][key] = record[: context_end(record)]
                 packed_bytes = len(record) - context_end(record)
                 self._record_bytes -= packed_bytes
+                self.key_counts.resize(partition, record, -packed_bytes)
                 self.elements.hold(key, collection, packed_bytes=packed_bytes)
         if self.floors[partition] and collection.context.floor < flushed_floor(self.floors[partition]):
             collection.flush(self.floors[partition])
@@ -252,7 +261,9 @@ class Store:
 
     def add_packed(self, key: bytes, elements: bytes) -> None:
         """Keep the elements of a collection that was closed."""
-        self.shards[self.layout.partition(key)][key] += elements
+        partition = self.layout.partition(key)
+        self.shards[partition][key] += elements
+        self.key_counts.resize(partition, self.held(partition, key), len(elements))
         self._record_bytes += len(elements)
 
     def update(self, partition: int, key: bytes, collection: Collection) -> bytes:
@@ -285,7 +296,9 @@ class Store:
         `is_alike`: it exists, with the same type and expiry.
         """
         old = self.shards[partition].get(key)
-        if not is_alike:
+        if is_alike:
+            self.key_counts.resize(partition, record, len(record) - len(old or ABSENT))
+        else:
             self.key_counts.replace(partition, key, old or ABSENT, record, floor=self.floors[partition])
         self._put(partition, key, old, record)
 
@@ -407,18 +420,18 @@ class Store:
         self.dirty[partition][key] = None
 
     def bound(self, memory_bytes_max: int) -> None:
-        """Follow a change of `maxmemory`. Evicted records come back only when they are needed."""
+        """Follow a change of `maxmemory`. Unloaded records come back only when they are needed."""
         if not self.bounded:
             self._checked_count = 0
         self.bounded = bool(memory_bytes_max) or not self.resident
         self.key_counts.cold_timetable.limit(memory_bytes_max)
 
-    def evict(self, memory_bytes_max: int, *, keep: Container[bytes], partitions_max: int = 8) -> int:
+    def unload(self, memory_bytes_max: int, *, keep: Container[bytes], partitions_max: int = 8) -> int:
         """Remove some records that the tables have if memory is full, but not `keep`, for which requests wait.
 
         Returns how many.
         """
-        evicted = 0
+        unloaded = 0
         while self.resident and self._checked_count < self.layout.count and partitions_max:
             partition, self._checked_count = self._checked_count, self._checked_count + 1
             keys = [*self.dirty[partition], *(self.frozen.keys[partition] if self.frozen is not None else ())]
@@ -426,11 +439,13 @@ class Store:
                 self.loaded(partition, key, None)
             partitions_max -= bool(keys)
         for _ in range(partitions_max):
-            if self.used_bytes <= memory_bytes_max or evicted >= FREED_PER_TURN:
+            if self.used_bytes <= memory_bytes_max or unloaded >= FREED_PER_TURN:
                 break
             partition = self._victim = self.next_filled(self._victim)
-            evicted += self.evict_keys(partition, self.shards[partition], keep=keep, count_max=FREED_PER_TURN - evicted)
-        return evicted
+            unloaded += self.unload_keys(
+                partition, self.shards[partition], keep=keep, count_max=FREED_PER_TURN - unloaded
+            )
+        return unloaded
 
     def next_filled(self, partition: int) -> int:
         """Return the next partition with records in memory, if there is one. Most databases are unused."""
@@ -441,28 +456,28 @@ class Store:
                 break
         return partition
 
-    def evict_keys(
+    def unload_keys(
         self, partition: int, keys: Iterable[bytes], *, keep: Container[bytes], count_max: int = FREED_PER_TURN
     ) -> int:
         """Remove some of these records, as far as the tables have them.
 
-        The first ones have to be removed through `evict`.
+        The first ones have to be removed through `unload`.
         """
         found = (
             key
             for key in keys
             if not (self.is_on_its_way(partition, key) or key in keep or self.elements.is_divided(key))
         )
-        evicted = list(islice(found, 0 if partition == self.counting else count_max))
-        for key in evicted:
+        unloaded = list(islice(found, 0 if partition == self.counting else count_max))
+        for key in unloaded:
             self._remove(partition, key)
             self.resident = False
-        return len(evicted)
+        return len(unloaded)
 
     def drop_absent(self, *, keep: Container[bytes]) -> None:
         """Forget that some keys do not exist, because clients can delete or ask for any number of them.
 
-        `keep` as for `evict`.
+        `keep` as for `unload`.
         """
         for _ in range(min(len(self._absent) - ABSENT_KEYS_MAX, FREED_PER_TURN)):
             partition, key = self._absent.popleft()
@@ -475,12 +490,14 @@ class Store:
 
     def _remove(self, partition: int, key: bytes) -> None:
         record = self.shards[partition].pop(key)
+        if self.elements.is_open(key) and record >= self.floors[partition]:
+            self.key_counts.resize(partition, record, len(self.elements.whole(key, record)) - len(record))
         self.elements.forget(key)
         now = identity(record) if record >= self.floors[partition] else ABSENT
         self.changes.settle(partition, key, now)
         self._record_bytes -= len(key) + len(record) + ENTRY_OVERHEAD_BYTES
         self.removals[partition] += 1
-        self.key_counts.evict(partition, key, record)
+        self.key_counts.unload(partition, key, record)
 
     def begin_count(self, partition: int) -> None:
         """Keep the records of a partition in memory until `sweep` is given the keys that only the tables have."""
@@ -577,10 +594,10 @@ class Store:
         """Return whether a partition has no record, neither in memory nor in the tables."""
         return not (self.shards[partition] or self.trees.roots[partition] or partition in self.trees.spoilt)
 
-    def sweep(self, partition: int, elsewhere: Iterable[bytes] = ()) -> None:
+    def sweep(self, partition: int, elsewhere: Mapping[bytes, int] | None = None) -> None:
         """Remove what lies below the floor, and count the rest.
 
-        `elsewhere` are keys with a value in the tables. They count, too.
+        `elsewhere` are keys with a value in the tables, with their `entry_bytes`. They count, too.
         """
         shard, floor = self.shards[partition], self.floors[partition]
         # Keys that are known to be absent stay in memory, because the tables may still have old records of them.
@@ -599,6 +616,6 @@ class Store:
         self.garbage.add_dictionaries([shard])
         self.shards[partition] = kept
         self.trees.spoil((partition,))
-        self.key_counts.recount(partition, kept, elsewhere, is_whole=self.resident)
+        self.key_counts.recount(partition, kept, elsewhere or {}, is_whole=self.resident)
         if self.counting == partition:
             self.counting = None

@@ -21,7 +21,6 @@ from tests.support.stock import stock_server
 from tests.support.stock_conf import CONTAINER_OPTIONS, STOCK_FILES
 
 SERVERS = [pytest.param(name, marks=pytest.mark.stock(name)) for name in ("redis-server", "redis-8", "valkey-9")]
-EVICTION = {"maxmemory-samples", "lfu-log-factor", "lfu-decay-time"}
 OTHER_DEFAULT_IN_VALKEY = ("lazyfree-", "replica-lazy-flush", "repl-backlog-size")
 
 
@@ -40,7 +39,7 @@ def test_the_table_has_the_directives_and_the_defaults_of_a_real_server(program:
     ):
         theirs = client.config_get("*")
     table = {*WORKING, *WITHOUT_EFFECT, *(each.name for each in DECLARED)}
-    assert {name for name in theirs if name not in ACCEPTED or ACCEPTED[name].name not in table} <= EVICTION
+    assert {name for name in theirs if name not in ACCEPTED or ACCEPTED[name].name not in table} == set()
     ours = {each.name: Settings().show(each.name) for each in DECLARED if each.name in theirs}
     differing = [name for name, text in ours.items() if text != theirs[name]]
     assert [name for name in differing if program != "valkey-9" or not name.startswith(OTHER_DEFAULT_IN_VALKEY)] == []

@@ -24,11 +24,11 @@ def load(lab: Lab, text: str, line: str) -> list[str]:
 
 
 def drop_from_memory(lab: Lab, key: str) -> None:
-    """Freeze a key to the tables, and evict it."""
+    """Freeze a key to the tables, and unload it."""
     lab.store.bound(1)
     list(lab.store.freeze([]).batches())
     lab.store.flushed()
-    lab.store.evict(0, keep=lab.load_queue.keys, partitions_max=16)
+    lab.store.unload(0, keep=lab.load_queue.keys, partitions_max=16)
     assert lab.store.cold([wire_key(key)])
 
 

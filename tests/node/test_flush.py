@@ -120,6 +120,6 @@ def test_records_stay_in_memory_while_their_partition_is_counted() -> None:
     process.flush_to_tables()
     client("GET", "k")
     store.begin_count(store.partition(b"k"))
-    assert store.evict(0, keep={}, partitions_max=store.layout.count) == 0
+    assert store.unload(0, keep={}, partitions_max=store.layout.count) == 0
     store.counting = None
-    assert store.evict(0, keep={}, partitions_max=store.layout.count) == 1
+    assert store.unload(0, keep={}, partitions_max=store.layout.count) == 1

@@ -78,12 +78,12 @@ class Holder:
         self.turn.log.clear()
         return found
 
-    def evict_all(self) -> None:
+    def unload_all(self) -> None:
         freeze = self.store.freeze([])
         list(freeze.batches())
         self.store.flushed()
         self.store.bound(1)
-        assert self.store.evict(0, keep=self.load_queue.keys, partitions_max=16)
+        assert self.store.unload(0, keep=self.load_queue.keys, partitions_max=16)
 
     def load(self, **records: bytes) -> None:
         """The disk answers; other keys are not there."""

@@ -95,7 +95,7 @@ def test_a_hint_that_was_added_after_a_delivery_is_not_settled_by_it() -> None:
 def test_a_hint_whose_write_waits_for_the_disk_is_not_settled_by_an_older_record() -> None:
     holder = Holder(is_replica=True)
     holder.hold(B, k=b"v")
-    holder.evict_all()
+    holder.unload_all()
     assert holder.tick() == []
 
     def miss(value: bytes, *, stamp: int) -> None:
@@ -117,7 +117,7 @@ def test_a_hint_whose_write_waits_for_the_disk_is_not_settled_by_an_older_record
     # The same while the acknowledgement waits for the disk.
     ((_, sequence, found),) = holder.tick(1.0)
     assert found == {b"k": string(b"missed", 9)}
-    holder.evict_all()
+    holder.unload_all()
     holder.handoff.on_ack(B, [sequence])
     miss(b"missed again", stamp=10)
     holder.load(k=string(b"missed", 9))
@@ -150,14 +150,14 @@ def test_a_fallback_keeps_its_copy_until_an_owner_has_exactly_this_version() -> 
 def test_records_are_loaded_before_they_are_sent_and_before_their_hints_are_dropped() -> None:
     holder = Holder()
     holder.hold(B, k=b"v", m=b"w", gone=b"x")
-    holder.evict_all()
+    holder.unload_all()
     assert holder.tick() == []
     assert holder.handoff.next_due() == math.inf
     holder.load(k=string(b"v"), m=string(b"w"))
     ((_, sequence, found),) = holder.sent()
     assert set(found) == {b"k", b"m"}
     holder.store.merge_pairs([b"m", string(b"later", stamp=9)])
-    holder.evict_all()
+    holder.unload_all()
     holder.handoff.on_ack(B, [sequence])
     assert holder.hints.count() == 2
     holder.load(k=string(b"v"), m=string(b"later", stamp=9))
@@ -327,7 +327,7 @@ def test_a_late_answer_counts_while_the_record_is_loaded_again() -> None:
     holder = Holder(is_replica=True)
     holder.hold(B, k=b"x" * 1000)
     ((_, sequence, _),) = holder.tick()
-    holder.evict_all()
+    holder.unload_all()
     holder.tick(ANSWER_S + 1.0)
     holder.turn.now += REST_AFTER_FAILURE_S
     holder.handoff.on_ack(B, [sequence])

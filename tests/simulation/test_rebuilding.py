@@ -132,7 +132,7 @@ def test_sources_with_very_slow_disks_are_waited_for() -> None:
     scene, process = emptied(memtable_bytes=1 << 12)
     for index in (0, 2):
         store = scene.node(index).store
-        store.evict(0, keep={}, partitions_max=16)
+        store.unload(0, keep={}, partitions_max=16)
         assert not store.resident
         scene.process(index).disk.slowness = 1000.0
     scene.wait_until(lambda: COMPLETE_NAME in process.disk.files, within_s=200.0, step_s=1.0)

@@ -150,7 +150,7 @@ def test_trees_catch_up_although_there_are_always_new_changes() -> None:
 @settings(max_examples=200)
 @given(
     steps=st.lists(
-        st.tuples(st.sampled_from(["merge", "merge many", "look", "expire", "forget", "bound", "evict"]), PAIRS),
+        st.tuples(st.sampled_from(["merge", "merge many", "look", "expire", "forget", "bound", "unload"]), PAIRS),
         max_size=12,
     ),
     taken=st.integers(1, 5),
@@ -175,11 +175,11 @@ def test_trees_are_right_whatever_happens_during_an_update(
                     store.forget(store.partition(key), key)
             case "bound":
                 store.bound(1)
-            case "evict" if store.bounded:
+            case "unload" if store.bounded:
                 tables |= {key: record for shard in store.shards for key, record in shard.items()}
                 store.freeze([])
                 store.flushed()
-                store.evict(1, keep={}, partitions_max=RING_SIZE)
+                store.unload(1, keep={}, partitions_max=RING_SIZE)
     before = shape(updated(store))
     for partition, key in store.cold(list(tables)):
         store.loaded(partition, key, tables[key])
@@ -187,7 +187,7 @@ def test_trees_are_right_whatever_happens_during_an_update(
     assert_right(store)
 
 
-def test_a_key_that_was_evicted_and_loaded_is_updated_like_others() -> None:
+def test_a_key_that_was_unloaded_and_loaded_is_updated_like_others() -> None:
     store = Store(ring_size=RING_SIZE)
     write(store, b"k", stamp=3)
     updated(store)
@@ -195,7 +195,7 @@ def test_a_key_that_was_evicted_and_loaded_is_updated_like_others() -> None:
     store.bound(1)
     store.freeze([])
     store.flushed()
-    assert store.evict(1, keep={}, partitions_max=RING_SIZE) == 1
+    assert store.unload(1, keep={}, partitions_max=RING_SIZE) == 1
     store.loaded(store.partition(b"k"), b"k", records.string(b"v", stamp=5, actor=bytes(8)))
     store.resident, store.bounded = True, False
     write(store, b"k", stamp=6)

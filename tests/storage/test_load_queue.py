@@ -99,9 +99,9 @@ def test_requests_on_a_key_run_in_their_order(wanted: list[list[bytes]], rng: ob
         else:
             token, cold = loads.pop(rng.randrange(len(loads)))
             load_queue.loaded(token, [None] * len(cold))
-        # Eviction can happen at any time, but it spares keys that requests wait for.
+        # Unloadion can happen at any time, but it spares keys that requests wait for.
         if rng.random() < 0.3:
-            store.evict(0, keep=load_queue.keys, partitions_max=16)
+            store.unload(0, keep=load_queue.keys, partitions_max=16)
     assert sorted(ran) == list(range(len(wanted)))
     for key in KEYS:
         of_key = [number for number in ran if key in wanted[number]]

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, open_record
+from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
 from respkv.storage.open_collections import OPEN_BYTES
-from respkv.storage.store import ENTRY_OVERHEAD_BYTES, Store
+from respkv.storage.store import Store
 from respkv.versions.records import ABSENT, SET, pack_stamp, string
 
 STAMP = 1 << 50
@@ -61,7 +62,7 @@ def test_large_collections_stay_in_memory_packed_by_section() -> None:
     for _ in range(100):
         store.elements.pack_unused(1000, store.add_packed)
     assert len(store.get_whole(b"k")) < store.used_bytes < open_bytes / 3
-    assert store.evict(0, keep=(), partitions_max=16) == 0
+    assert store.unload(0, keep=(), partitions_max=16) == 0
     # It is deleted at once, and freed in many steps.
     store.merge_pairs([b"k", string(b"", stamp=2 * STAMP, actor=b"an actor")])
     assert store.used_bytes < 1000

@@ -13,7 +13,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from respkv.storage import store as storage
 from respkv.storage.freeze import BATCH_ROWS, Row
 from respkv.storage.garbage import FREED_PER_TURN
-from respkv.storage.store import ENTRY_OVERHEAD_BYTES, Store
+from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES, entry_bytes
+from respkv.storage.store import Store
 from respkv.storage.timetables import tick_of
 from respkv.versions import records
 from respkv.versions.records import ABSENT, pack_stamp
@@ -46,6 +47,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
         self.stamp = 10
         self.now_ms = 0
         self.batches: Iterator[list[Row]] | None = None
+        self.unswept: set[int] = set()
         self.uncounted = [0] * RING_SIZE
         """Values above the floor that are not counted until the sweep after FLUSHALL."""
 
@@ -132,9 +134,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
 
     @precondition(lambda self: self.store.bounded)
     @rule(limit=st.integers(0, 1500), keep=st.sets(NAMES, max_size=2), partitions=st.integers(1, 16))
-    def evict(self, limit: int, keep: set[bytes], partitions: int) -> None:
+    def unload(self, limit: int, keep: set[bytes], partitions: int) -> None:
         there = {key for key in keep if key in self.store.shards[self.store.partition(key)]}
-        self.store.evict(limit, keep=dict.fromkeys(keep, 1), partitions_max=partitions)
+        self.store.unload(limit, keep=dict.fromkeys(keep, 1), partitions_max=partitions)
         assert all(key in self.store.shards[self.store.partition(key)] for key in there)
 
     @rule(keep=st.sets(NAMES, max_size=2))
@@ -162,6 +164,7 @@ class StoreAgainstModel(RuleBasedStateMachine):
             assert emptied == (highest < floor or was_unused)
             self.model = {key: record for key, record in self.model.items() if record >= floor}
             self.uncounted = [self.held(partition) for partition in range(RING_SIZE)]
+            self.unswept = {partition for partition in range(RING_SIZE) if self.uncounted[partition]}
         self.stamp = max(self.stamp, int.from_bytes(floor))
 
     @rule(partition=st.integers(0, RING_SIZE - 1))
@@ -169,8 +172,9 @@ class StoreAgainstModel(RuleBasedStateMachine):
         in_tables = [
             key for key, record in self.tables.items() if record >= self.store.floors[0] and records.holds_value(record)
         ]
-        there = [key for key in in_tables if self.store.partition(key) == partition]
-        self.store.sweep(partition, () if self.store.resident else there)
+        there = {key: entry_bytes(key, self.tables[key]) for key in in_tables if self.store.partition(key) == partition}
+        self.store.sweep(partition, None if self.store.resident else there)
+        self.unswept.discard(partition)
         self.uncounted[partition] = 0
 
     @rule()
@@ -210,6 +214,11 @@ class StoreAgainstModel(RuleBasedStateMachine):
         assert store.used_bytes == held_bytes
         for partition in range(RING_SIZE):
             assert store.key_counts.live[partition] + self.uncounted[partition] == self.held(partition)
+            if partition not in self.unswept:
+                held = [(key, self.stored(key)) for key in KEYS if store.partition(key) == partition]
+                assert store.live_bytes([partition]) == sum(
+                    entry_bytes(key, record) for key, record in held if records.holds_value(record)
+                )
             volatile = store.key_counts.volatile[partition]
             assert volatile.keys() == {
                 key for key, record in store.shards[partition].items() if records.will_expire(record)
@@ -227,7 +236,7 @@ def test_only_some_absent_keys_are_remembered() -> None:
     store.merge_pairs([b"k", records.string(b"v", stamp=5, actor=ACTOR)])
     list(store.freeze([]).batches())
     store.flushed()
-    assert store.evict(0, keep={}, partitions_max=RING_SIZE) == 1
+    assert store.unload(0, keep={}, partitions_max=RING_SIZE) == 1
     store.bound(0)
     asked = [b"missing:%d" % number for number in range(storage.ABSENT_KEYS_MAX + 1000)]
     for key in asked:
@@ -382,8 +391,8 @@ def test_the_memory_of_flushed_siblings_is_free() -> None:
     assert store.used_bytes == len(b"k") + len(store.get(b"k")) + ENTRY_OVERHEAD_BYTES
 
 
-def test_a_limit_that_is_set_later_evicts_only_some_records_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Setting `maxmemory` took 0.15 s with 500,000 keys, and a turn could evict all records of a partition."""
+def test_a_limit_that_is_set_later_unloads_only_some_records_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Setting `maxmemory` took 0.15 s with 500,000 keys, and a turn could unload all records of a partition."""
     monkeypatch.setattr(storage, "FREED_PER_TURN", 100)
     store = Store(ring_size=RING_SIZE)
     keys = [b"key:%d" % number for number in range(1000)]
@@ -392,7 +401,7 @@ def test_a_limit_that_is_set_later_evicts_only_some_records_at_once(monkeypatch:
     store.flushed()
     store.forget(store.partition(keys[0]), keys[0], by_all=True)
     store.bound(1)
-    assert [store.evict(0, keep={}, partitions_max=RING_SIZE // 2) for _ in range(3)] == [100, 100, 100]
+    assert [store.unload(0, keep={}, partitions_max=RING_SIZE // 2) for _ in range(3)] == [100, 100, 100]
     assert store.cold(keys[:1]) == [], "the tables still have it"
 
 

@@ -142,7 +142,7 @@ class Process:
         store.flushed()
         if not store.bounded:
             store.bound(1)
-        while store.evict(0, keep=self.node.load_queue.keys, partitions_max=len(store.shards)):
+        while store.unload(0, keep=self.node.load_queue.keys, partitions_max=len(store.shards)):
             pass
 
 

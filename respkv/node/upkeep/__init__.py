@@ -1,7 +1,7 @@
 """The work on this node's own data. Pure.
 
 `persistence`  decides what a turn writes to the disk, and refuses writes while the disk is full or too slow.
-`eviction`     chooses the records that leave memory once it is full.
+`unloading`    chooses the records that leave memory once it is full.
 `expiry`       drops expired values; `flush` drops what FLUSHALL removed.
 `cron`         publishes figures about the node once a second.
 """

@@ -18,6 +18,7 @@ from respkv.coordinator.operations import Operations
 from respkv.datatypes.collection import without_flushed
 from respkv.repair.rows import RowReader
 from respkv.storage.hints import HintBook
+from respkv.storage.key_counts import entry_bytes
 from respkv.storage.section_rows import refers_to_rows
 from respkv.transport.steps import Steps
 from respkv.versions.records import holds_value
@@ -90,17 +91,17 @@ class Flush:
         """Count the keys above the floor that are only in the tables, unless there is another flush meanwhile."""
         store, floor = self._store, self._store.floors[partition]
         store.begin_count(partition)
-        found: list[bytes] = []
+        found: dict[bytes, int] = {}
         first_hash: int | None = 0
         while first_hash is not None:
             rows, first_hash = yield from self._rows.fetch_tables(partition, first_hash, ROWS_PER_SCAN)
             if store.counting != partition:
                 return b""
             # Large collections are always in memory.
-            found += [
-                key
+            found |= {
+                key: entry_bytes(key, kept)
                 for key, record in rows
-                if not refers_to_rows(record) and holds_value(without_flushed(record, floor))
-            ]
+                if not refers_to_rows(record) and holds_value(kept := without_flushed(record, floor))
+            }
         store.sweep(partition, found)
         return b""

@@ -14,7 +14,7 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
 from respkv.metrics import NodeStatistics
 from respkv.node.turns import Departures
-from respkv.node.upkeep.eviction import Eviction
+from respkv.node.upkeep.unloading import Unloading
 from respkv.repair.checkpoints import Checkpoints
 from respkv.storage.hints import HintBook
 
@@ -56,7 +56,7 @@ class Persistence:
         self._hints = hints
         self._load_queue = coordinator.load_queue
         self._writes = coordinator.writes
-        self._eviction = Eviction(coordinator, settings=settings, statistics=statistics)
+        self._unloading = Unloading(coordinator, settings=settings, statistics=statistics)
         self._checkpoints = Checkpoints(coordinator.turn.now)
         self._log_bytes = 0
         """Bytes that were logged since the last freeze."""
@@ -83,7 +83,7 @@ class Persistence:
     def next_due(self) -> float:
         if self._must_log:
             return self._turn.now
-        return min(self._pack_at if self._is_packing else math.inf, self._eviction.next_due())
+        return min(self._pack_at if self._is_packing else math.inf, self._unloading.next_due())
 
     def depart(self, out: Departures) -> None:
         turn = self._turn
@@ -106,7 +106,7 @@ class Persistence:
             self._is_unsynced = True
         self._sync(out)
         self._freeze(out)
-        self._evict()
+        self._unload()
 
     def _sync(self, out: Departures) -> None:
         turn, policy = self._turn, self._settings.appendfsync
@@ -137,7 +137,7 @@ class Persistence:
         limit = max(settings.maxmemory, store.elements.large_bytes) + memtable_bytes(settings)
         return settings.maxmemory > 0 and store.used_bytes > limit and any(store.dirty)
 
-    def _evict(self) -> None:
+    def _unload(self) -> None:
         store, memory_bytes_max = self._store, self._settings.maxmemory
         if self._turn.now >= self._pack_at:
             self._is_packing = not store.elements.pack_unused(CELLS_PACKED_PER_TURN, store.add_packed)
@@ -145,7 +145,7 @@ class Persistence:
         store.elements.limit_large(memory_bytes_max)
         store.drop_absent(keep=self._load_queue.keys)
         if memory_bytes_max:
-            self._eviction.evict()
+            self._unloading.unload()
 
 
 def _size(entries: list[tuple[int, bytes]]) -> int:

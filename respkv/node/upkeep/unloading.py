@@ -16,7 +16,7 @@ from respkv.metrics import NodeStatistics
 from respkv.versions.records import holds_value
 
 STEP_SHARE: Final = 64
-"""Eviction frees this part of `maxmemory` at once, so that it need not run in every turn."""
+"""Unloading frees this part of `maxmemory` at once, so that it need not run in every turn."""
 TOMBSTONES_SHARE: Final = 16
 """Young tombstones leave while less than this part of `maxmemory` is free."""
 TOMBSTONES_INTERVAL_S: Final = 0.02
@@ -27,7 +27,7 @@ PATIENCE_S: Final = 0.1
 """An idle node whose memory is full goes on as long as it has found something within this time."""
 
 
-class Eviction:
+class Unloading:
     """Keeps the records in memory within their limit."""
 
     def __init__(self, coordinator: Coordinator, *, settings: Settings, statistics: NodeStatistics) -> None:
@@ -39,15 +39,15 @@ class Eviction:
         self._statistics = statistics
         self._partition = 0
         self._tombstones_at = 0.0
-        self._evicted_at = -math.inf
+        self._unloaded_at = -math.inf
 
     def next_due(self) -> float:
-        if self._turn.now - self._evicted_at < PATIENCE_S and 0 < self._settings.maxmemory < self._store.used_bytes:
+        if self._turn.now - self._unloaded_at < PATIENCE_S and 0 < self._settings.maxmemory < self._store.used_bytes:
             return self._turn.now + PAUSE_S
         return math.inf
 
-    def evict(self) -> None:
-        """Evict what is necessary. Call it in each turn while there is a limit."""
+    def unload(self) -> None:
+        """Unload what is necessary. Call it in each turn while there is a limit."""
         store, now, maxmemory = self._store, self._turn.now, self._settings.maxmemory
         count = 0
         if (
@@ -56,17 +56,17 @@ class Eviction:
             and store.used_bytes > maxmemory - maxmemory // TOMBSTONES_SHARE
         ):
             self._tombstones_at = now + TOMBSTONES_INTERVAL_S
-            count += self._evict_tombstones()
+            count += self._unload_tombstones()
         if store.used_bytes > maxmemory:
-            count += store.evict(maxmemory - maxmemory // STEP_SHARE, keep=self._needed_keys())
+            count += store.unload(maxmemory - maxmemory // STEP_SHARE, keep=self._needed_keys())
         if count:
-            self._statistics.evicted_records_total += count
-            self._evicted_at = now
+            self._statistics.unloaded_records_total += count
+            self._unloaded_at = now
 
     def _needed_keys(self) -> set[bytes]:
         return self._load_queue.keys.keys() | self._reads.compared_keys()
 
-    def _evict_tombstones(self) -> int:
+    def _unload_tombstones(self) -> int:
         store, keep, count = self._store, self._needed_keys(), 0
         ripe_ms = self._turn.wall_ms - 1000 * self._settings.tombstone_grace
         for _ in range(PARTITIONS_PER_STEP):
@@ -81,5 +81,5 @@ class Eviction:
                 for key, since_ms in newest
                 if since_ms > ripe_ms and key not in dirty and not holds_value(shard[key])
             ]
-            count += store.evict_keys(partition, young, keep=keep)
+            count += store.unload_keys(partition, young, keep=keep)
         return count
