@@ -24,7 +24,7 @@ from respkv.config.directive import (
     Words,
     YesNo,
 )
-from respkv.config.eviction import NO_EVICTION, POLICIES
+from respkv.config.eviction import EVICTION_POLICIES, NO_EVICTION
 from respkv.config.founders import founder_problem, host_problem, zone_problem
 
 CLUSTER_SECRET_LENGTH_MIN = 16
@@ -435,7 +435,7 @@ class MemoryUse:
     the disk stalls until memory holds twice this much (or 64mb more), writes are refused until it recovers. The names
     of keys on disk that expire take up to an eighth more (at least 8mb). 0 is no limit. Raise it to answer more reads
     from memory."""
-    maxmemory_policy = Choice(NO_EVICTION, choices=POLICIES)
+    maxmemory_policy = Choice(NO_EVICTION, choices=EVICTION_POLICIES)
     """With noeviction, no key is ever deleted for lack of room. With any other policy, maxmemory also limits this
     node's copies of all databases that have no policy of their own, in memory and on disk together. Above it keys are
     deleted from the whole cluster: any (allkeys) or those with an expiry (volatile), and first the least recently used

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 NO_EVICTION: Final = "noeviction"
-POLICIES: Final = (
+EVICTION_POLICIES: Final = (
     "volatile-lru",
     "volatile-lfu",
     "volatile-random",
