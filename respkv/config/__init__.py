@@ -5,7 +5,7 @@
 `command_names` lists the commands that a configuration may name.
 `redis_directives` says of each directive of Redis whether it works, has no meaning here, or is refused.
 `settings` holds their values on a node, `changes` is CONFIG SET, and `checks` finds impossible combinations.
-`quorums` is the arithmetic of N, R and W.
+`quorums` is the arithmetic of N, R and W. `eviction` names the policies of caches.
 `shared_config` is the versioned config that all nodes share. `founders` reads the addresses in `cluster-nodes`.
 `quoting` splits lines into words. `conf_file` reads redis.conf and the command line, and does CONFIG REWRITE.
 """

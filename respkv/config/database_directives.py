@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from respkv.config.directive import DatabaseDirective, PerDatabase, Quorum
+from respkv.config.directive import Choice, DatabaseDirective, Memory, PerDatabase, Quorum
+from respkv.config.eviction import EVICTION_POLICIES
 
 
 class Databases:
@@ -21,6 +22,12 @@ class Databases:
     """R for the keys of this database, instead of read-quorum."""
     write_quorum = PerDatabase(Quorum(""))
     """W for the keys of this database, instead of write-quorum."""
+    maxmemory = PerDatabase(Memory(""))
+    """How much one copy of this database may take, in memory and on disk together, without tombstones. Above it, keys
+    are evicted by its policy. If there are none to evict, commands that may add data return -OOM. 0 is no limit."""
+    maxmemory_policy = PerDatabase(Choice("", choices=EVICTION_POLICIES))
+    """Which keys of this database are evicted above its own limit, instead of maxmemory-policy. A database with a
+    policy of its own loses no keys to the maxmemory of a node, so noeviction protects a queue."""
 
 
 PER_DATABASE: tuple[PerDatabase[Any], ...] = tuple(

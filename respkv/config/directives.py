@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 
 from respkv.config import legacy, redis_directives
+from respkv.config.database_directives import OF_DATABASES
 from respkv.config.directive import (
     INT64_MAX,
     AnyDirective,
@@ -571,8 +572,9 @@ GROUPS: tuple[type, ...] = AllGroups.__bases__
 DIRECTIVES: tuple[AnyDirective, ...] = tuple(
     each for group in GROUPS for each in vars(group).values() if isinstance(each, Directive)
 )
+_CURRENT: tuple[AnyDirective, ...] = (*DIRECTIVES, *OF_DATABASES.values())
 
-BY_NAME: dict[str, AnyDirective] = {each.name: each for each in DIRECTIVES} | {
+BY_NAME: dict[str, AnyDirective] = {each.name: each for each in _CURRENT} | {
     each.alias: each for each in DIRECTIVES if each.alias
 }
 """Each directive under its name and under its alias."""
@@ -580,10 +582,10 @@ BY_NAME: dict[str, AnyDirective] = {each.name: each for each in DIRECTIVES} | {
 ACCEPTED = BY_NAME | legacy.BY_NAME | redis_directives.BY_NAME
 """Each directive that a node accepts, also those of earlier releases and of Redis, by name and alias."""
 
-STORED: tuple[AnyDirective, ...] = (*DIRECTIVES, *legacy.IGNORED.values(), *redis_directives.DECLARED)
+STORED: tuple[AnyDirective, ...] = (*_CURRENT, *legacy.IGNORED.values(), *redis_directives.DECLARED)
 """The directives that have a value of their own in `Settings`."""
 
-SHARED: tuple[AnyDirective, ...] = tuple(each for each in DIRECTIVES if each.is_shared)
+SHARED: tuple[AnyDirective, ...] = tuple(each for each in _CURRENT if each.is_shared)
 """The directives that have the same value on all nodes."""
 
 

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.config.conf_file import configure, lines_of
+from respkv.config.database_directives import OF_DATABASES
 from respkv.config.directive import (
     INT64_MAX,
     AnyDirective,
@@ -137,6 +138,7 @@ each_directive = pytest.mark.parametrize("directive", DIRECTIVES, ids=lambda dir
 
 def test_names_and_aliases_are_unique() -> None:
     names = [name for directive in DIRECTIVES for name in (directive.name, directive.alias) if name]
+    names += OF_DATABASES
     assert len(names) == len(set(names)) == len(BY_NAME)
 
 
