@@ -131,6 +131,8 @@ class Upgrades:
 
         Raises a ClientError that names the nodes that are behind.
         """
+        if self.in_use >= number:
+            return OK
         deadline = self._cluster.turn.now + UNUSED_MARK_S
         while self._is_busy and self.in_use < number:
             if not (yield Until(lambda: not self._is_busy, deadline)):
@@ -142,6 +144,8 @@ class Upgrades:
                 yield from self._switch(number)
             except ClientError as error:
                 raise ClientError(f"{feature} needs format {number}, but {error}") from None
+        # The routes follow the new ring only later in this turn, and the former ones lack the databases.
+        yield Pause(self._cluster.turn.now)
         return OK
 
     def obstacle(self, number: int) -> str:

@@ -131,7 +131,6 @@ def test_waits_for_several_keys_name_the_key(database, start):
 
 def test_move_and_copy_switch_an_upgraded_cluster():
     scene = Scene(first_format=2)
-    scene.run(3.0)
     assert scene.ask(0, "SET k v EX 100", "MOVE k 16")[1].args == ("ERR DB index is out of range",)
     assert scene.ask(0, "MOVE k 1", "EXISTS k") == [1, 0]
     assert b"respkv_format:%d" % formats.DATABASES in scene.ask(0, "INFO everything")[0]
