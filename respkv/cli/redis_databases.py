@@ -10,7 +10,7 @@ import typer
 from redis.exceptions import NoPermissionError
 
 from respkv import formats
-from respkv.cli.output import RefusedError
+from respkv.cli.output import RefusedError, complain
 from respkv.cli.redis_node import RedisNode, is_unknown
 from respkv.databases import DATABASES
 
@@ -39,9 +39,7 @@ def find_databases(nodes: Iterable[RedisNode]) -> dict[int, int] | None:
 def _databases_of(node: RedisNode) -> dict[int, int] | None:
     fields = node.info()
     if fields and "respkv_version" not in fields:
-        # On respkv, these fields count the copies of one node.
-        lines = {name[2:]: text for name, text in fields.items() if name[:2] == "db" and name[2:].isdigit()}
-        return {int(number): int(text.partition(",")[0].partition("=")[2]) for number, text in lines.items()}
+        return _listed_in(fields)
     if fields and int(fields.get("respkv_format", formats.BASE)) < formats.DATABASES:
         # SELECT would switch the format, which ends the way back to the former release.
         return {0: node.demand(b"DBSIZE")}
@@ -51,9 +49,25 @@ def _databases_of(node: RedisNode) -> dict[int, int] | None:
         if isinstance(selected, NoPermissionError) or is_unknown(selected) or isinstance(count, NoPermissionError):
             return None
         if isinstance(selected, Exception):
+            if "respkv_version" in fields and number < DATABASES:
+                _check_hidden(node, _listed_in(fields), selectable_count=number)
             return counts
         counts[number] = node.checked(count)
     return None
+
+
+def _listed_in(info: dict[str, str]) -> dict[int, int]:
+    """Return the numbers of keys in INFO keyspace. On respkv, they count the copies of one node."""
+    lines = {name[2:]: text for name, text in info.items() if name[:2] == "db" and name[2:].isdigit()}
+    return {int(number): int(text.partition(",")[0].partition("=")[2]) for number, text in lines.items()}
+
+
+def _check_hidden(node: RedisNode, listed: dict[int, int], *, selectable_count: int) -> None:
+    """Refuse a node that holds keys which its `databases` hides. If it holds none, other nodes still may."""
+    limit = f"the configuration of {node.address} says `databases {selectable_count}`"
+    if hidden := [number for number, count in listed.items() if number >= selectable_count and count]:
+        raise RefusedError(f"database {hidden[0]} has keys, but {limit}. Remove that line, or use another node")
+    complain(f"warning: {limit}, so keys that clients of other nodes keep in further databases are left out")
 
 
 def show_databases(counts: dict[int, int]) -> str:

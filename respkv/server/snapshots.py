@@ -21,8 +21,14 @@ from respkv.server.clients import Clients
 from respkv.storage.files import temporary_path
 
 ERROR_CHARACTERS_MAX: Final = 2000
-_PROGRAM: Final = "import sys; sys.path.append(sys.argv.pop(1)); from respkv.cli.snapshot import main; main()"
-"""The first argument says where respkv is, in case that this process has found it in its working directory."""
+_PROGRAM: Final = """
+import sys
+if (home := sys.argv.pop(1)) not in sys.path:
+    sys.path.insert(0, home)
+from respkv.cli.snapshot import main
+main()
+"""
+"""The first argument says where respkv is, in case this process has found it in its working directory."""
 
 
 class SnapshotProcess:

@@ -1,0 +1,45 @@
+"""Backup, SAVE and restore during and after the upgrade from a release without databases."""
+
+from __future__ import annotations
+
+import pytest
+
+from respkv import formats
+from respkv.datatypes.rdb import files
+from respkv.datatypes.rdb.values import dumped_string
+from tests.cli.running import respkv
+from tests.upgrades.releases import FORMAT_2
+from tools.cluster.harness import running_cluster, wait_until
+
+pytestmark = [pytest.mark.cluster, pytest.mark.slow]
+
+
+def test_only_a_restore_into_another_database_switches_the_format(tmp_path, release, capsys):
+    two_databases, backup = tmp_path / "two.rdb", tmp_path / "backup.rdb"
+    entry = files.packed_entry(b"b", 0, dumped_string(b"2"))
+    two_databases.write_bytes(b"".join(files.packed_file([entry, files.packed_database(1), entry])))
+    with running_cluster(tmp_path, count=2, directives=["--replication-factor", "2"], start=False) as cluster:
+        new, old = cluster.nodes
+        present, old.entry = old.entry, [*release(FORMAT_2), "server"]
+        cluster.start()
+        new.ask("SET", "a", 1)
+        assert new.ask("SAVE") == b"OK"
+        for node in cluster.nodes:
+            assert respkv("backup", backup, "-p", node.port) == 0
+            assert respkv("restore", two_databases, "--replace", "-p", node.port) == 1
+            assert "nothing was written, because database 1 cannot be used" in capsys.readouterr().err
+        assert new.ask("DBSIZE") == 1
+
+        old.kill()
+        old.entry = present
+        cluster.start()
+        wait_until(
+            "a switch is possible",
+            lambda: {each["newest_format"] for each in new.status()["nodes"]} == {formats.NEWEST},
+        )
+        assert respkv("backup", backup, "-p", new.port) == 0
+        assert new.ask("SAVE") == b"OK"
+        assert int(new.info()["respkv_format"]) < formats.DATABASES
+        assert respkv("restore", two_databases, "--replace", "-p", new.port) == 0
+        with new.client(db=1) as client:
+            assert client.get("b") == b"2"
