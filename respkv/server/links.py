@@ -49,7 +49,7 @@ class Origin(NamedTuple):
     """How this node appears to those that it dials."""
 
     source_host: str
-    """The first address of `bind`."""
+    """The first address of the port for other nodes."""
     announced_host: str
 
 

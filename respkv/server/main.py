@@ -22,6 +22,7 @@ from pathlib import Path
 import trio
 
 from respkv.config.conf_file import Start, configure
+from respkv.config.founders import is_loopback
 from respkv.config.quoting import printable_lines
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError, StorageError
@@ -37,7 +38,7 @@ from respkv.server.logfile import LogFile
 from respkv.server.peers import Peers
 from respkv.server.reactor import Reactor
 from respkv.server.sockets import Sockets
-from respkv.server.start import build
+from respkv.server.start import build, user_problem
 from respkv.server.supervision import Supervision, daemonize, find_supervisor, pid_file
 from respkv.server.tls import Certificates, reload_certificates
 from respkv.server.tls_port import CLIENTS_PER_HANDSHAKE, TlsPort
@@ -52,7 +53,7 @@ EXIT_DAMAGE = 3
 EXIT_BUG = 70
 _M_ARENA_MAX = -8
 NO_SECRET = b"respkv on loopback without a secret"
-"""Without a secret, a node only listens on the loopback interface."""
+"""Without a secret, the port for other nodes is only on the loopback interface."""
 
 DISK_ERRORS = frozenset((errno.EIO, errno.ENOSPC, errno.EDQUOT))
 DESCRIPTORS_RESERVED = 1024
@@ -62,7 +63,7 @@ DESCRIPTORS_RESERVED = 1024
 def run_server(arguments: list[str]) -> int:
     """Run a node with the command-line arguments of redis-server, and return its exit code."""
     try:
-        start = configure(arguments, read=read_files)
+        start = configure(arguments, read=read_files, user_problem=user_problem)
         settings = start.settings
         parent_pipe = daemonize() if settings.daemonize and find_supervisor(settings) == "no" else None
         logfile = LogFile(settings)
@@ -96,10 +97,10 @@ def run_server(arguments: list[str]) -> int:
         logfile.close()
 
 
-def _listen(settings: Settings, port: int) -> list[socket.socket]:
-    """Listen on all addresses of `bind`. If the port is 0, the system chooses one."""
+def _listen(settings: Settings, addresses: tuple[str, ...], port: int) -> list[socket.socket]:
+    """Listen on addresses as `bind` names them. If the port is 0, the system chooses one."""
     listeners: list[socket.socket] = []
-    for address in settings.bind:
+    for address in addresses:
         host = address.removeprefix("-")
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         place = {"*": "0.0.0.0", "::*": "::"}.get(host, host), port
@@ -116,6 +117,11 @@ def _listen(settings: Settings, port: int) -> list[socket.socket]:
     if not listeners:
         raise ConfigurationError(f"this machine has none of the addresses in bind {settings.show('bind')}")
     return listeners
+
+
+def _peer_bind(settings: Settings) -> tuple[str, ...]:
+    """Return the addresses of the port for other nodes. Without a secret, it is open to whoever reaches it."""
+    return settings.bind if settings.cluster_secret or all(map(is_loopback, settings.bind)) else ("127.0.0.1",)
 
 
 def _usable(path: Path) -> Path:
@@ -166,11 +172,13 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         logfile.write("warning", f"the limit on open files is low: maxclients is now {clients_max}")
     certificates = Certificates(settings)
     has_plain_port = settings.port or not (settings.tls_port or settings.unixsocket)
-    client_listeners = _listen(settings, settings.port) if has_plain_port else []
-    tls_listeners = _listen(settings, settings.tls_port) if settings.tls_port else []
-    peer_listeners = _listen(settings, settings.peer_port) if settings.has_tcp_ports else []
+    client_listeners = _listen(settings, settings.bind, settings.port) if has_plain_port else []
+    tls_listeners = _listen(settings, settings.bind, settings.tls_port) if settings.tls_port else []
+    peer_listeners = _listen(settings, _peer_bind(settings), settings.peer_port) if settings.has_tcp_ports else []
     port = _port_of(client_listeners or tls_listeners)
     me = settings.announced_address(port=port, cluster_port=_port_of(peer_listeners))
+    if _peer_bind(settings) != settings.bind:
+        logfile.write("notice", "the port for other nodes is only on 127.0.0.1: set cluster-secret to form a cluster")
     directory = DataDirectory(_usable(Path(settings.dir)))
     startup_bytes = process_facts()["rss_bytes"]
     with contextlib.ExitStack() as stack:
@@ -192,7 +200,7 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         take_over_collector()
         where = f"{_describe_ports(settings, port=port, cluster_port=me.cluster_port)}; data in {directory.path}"
         logfile.write("notice", f"node {node.me[:8]} ({facts['code']} code) serves {where}")
-        origin = Origin(source_host=settings.bind[0].removeprefix("-"), announced_host=me.host)
+        origin = Origin(source_host=_peer_bind(settings)[0].removeprefix("-"), announced_host=me.host)
         _serve(reactor, origin, on_ready=supervision.report_ready)
         logfile.write("notice", "stopped")
         return reactor.exit_code or EXIT_STOPPED

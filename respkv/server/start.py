@@ -19,7 +19,7 @@ import respkv
 from respkv import compilation
 from respkv.cluster.state import NODE_FILE, RING_FILE, VOTES_FILE
 from respkv.commands.legacy.fields import note_ignored
-from respkv.commands.server.configuration import DAMAGES_FILE
+from respkv.commands.server.configuration import DAMAGES_FILE, note_without_meaning
 from respkv.config.conf_file import Start
 from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.config.settings import Settings
@@ -97,6 +97,7 @@ def build(
     )
     node.scripts.clock = time.monotonic
     note_ignored(node.context, start.given)
+    note_without_meaning(node.context, start.given)
     log = recovery.open_log()
     node.context.facts["damages"] = _remember_damages(directory, damages)
     return node, log, recovery.tables
@@ -124,6 +125,10 @@ def _mention_redis_files(settings: Settings, logfile: LogFile, me: MemberAddress
             logfile.write(
                 "warning", f"{name} is not loaded at the start. To load its keys once the cluster runs: {command}"
             )
+    for name in map(settings.show, ("appenddirname", "appendfilename")):
+        if name and os.path.lexists(Path(settings.dir, name)):
+            advice = "run redis-server on a copy of it, and copy its keys with `respkv import`"
+            logfile.write("warning", f"{name} is not loaded, because it is in the format of Redis: {advice}")
 
 
 def _start_of(path: Path) -> bytes:
@@ -133,6 +138,19 @@ def _start_of(path: Path) -> bytes:
             with path.open("rb") as opened:
                 return opened.read(rdb_files.START_BYTES)
     return b""
+
+
+def user_problem(words: list[str], settings: Settings) -> str:
+    """Return what is wrong with the words of a line `user`, or an empty string."""
+    try:
+        read_lines([_encoded(words)], source="", channels=settings.acl_pubsub_default.encode())
+    except ClientError as error:
+        return str(error).removeprefix(":1: ")
+    return ""
+
+
+def _encoded(words: list[str]) -> list[bytes]:
+    return [word.encode("utf-8", "surrogateescape") for word in words]
 
 
 def read_users(start: Start) -> dict[str, bytes]:
@@ -145,7 +163,7 @@ def read_users(start: Start) -> dict[str, bytes]:
             users = read_file(ConfigFile(path).read(), source=path, channels=channels)
         else:
             users = read_lines(
-                [[word.encode("utf-8", "surrogateescape") for word in words] for words in start.users],
+                map(_encoded, start.users),
                 source="user",
                 channels=channels,
             )

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 from respkv.node.clients.command_stats import report_bug
@@ -66,6 +67,15 @@ def test_config_set_logs_a_directive_without_meaning_once() -> None:
     notices = [text.partition(": ")[2] for _, text in world.processes[0].events if "no meaning" in text]
     assert notices == ["appendonly (the log stays on), hz"]
     assert shown(client, "hz") == {"hz": "30"}
+
+
+def test_latency_tracking_decides_what_info_shows() -> None:
+    client = World(1).connect()
+    client("CONFIG", "SET", "latency-tracking-info-percentiles", "90 99.99")
+    assert re.search(rb"config\|set:p90=[\d.]+,p99\.99=[\d.]+\r", client("INFO", "latencystats"))
+    client("CONFIG", "SET", "latency-tracking", "no")
+    assert b"percentiles" not in client("INFO", "latencystats")
+    assert client("LATENCY", "HISTOGRAM") == []
 
 
 def test_an_internal_error_is_logged_without_its_message_if_user_data_is_hidden() -> None:

@@ -16,15 +16,15 @@ ELSEWHERE = "192.0.2.1"
 def missing_addresses(_folder: Path) -> None:
     settings = Settings()
     settings.update({"bind": f"-{ELSEWHERE} 127.0.0.1"})
-    (listener,) = _listen(settings, 0)
+    (listener,) = _listen(settings, settings.bind, 0)
     with listener:
         assert listener.getsockname()[0] == "127.0.0.1"
     settings.update({"bind": f"-{ELSEWHERE}"})
     with pytest.raises(ConfigurationError, match="none of the addresses"):
-        _listen(settings, 0)
+        _listen(settings, settings.bind, 0)
     settings.update({"bind": ELSEWHERE})
     with pytest.raises(ConfigurationError, match=f"cannot listen on {ELSEWHERE}:0: Cannot assign requested address$"):
-        _listen(settings, 0)
+        _listen(settings, settings.bind, 0)
 
 
 @needs_namespace

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 _ALL = """
 bind 127.0.0.1 -::1; protected-mode yes; port 6379; tcp-backlog 511; timeout 0; tcp-keepalive 300; loglevel notice;
-always-show-logo no; set-proc-title yes; proc-title-template "{title} {listen-addr} {server-mode}";
+databases 16; always-show-logo no; set-proc-title yes; proc-title-template "{title} {listen-addr} {server-mode}";
 stop-writes-on-bgsave-error yes; rdbcompression yes; rdbchecksum yes; dbfilename dump.rdb; rdb-del-sync-files no;
 replica-serve-stale-data yes; replica-read-only yes; repl-diskless-sync yes; repl-diskless-sync-delay 5;
 repl-diskless-sync-max-replicas 0; repl-diskless-load disabled; repl-disable-tcp-nodelay no; replica-priority 100;

@@ -265,11 +265,13 @@ def _errorstats(context: Context) -> Fields:
 
 
 def _latencystats(context: Context) -> Fields:
+    percents = [float(word) for word in context.settings.latency_tracking_info_percentiles]
     return {
         f"latency_percentiles_usec_{entry.shown_name}": ",".join(
-            f"p{percent:g}={histogram.percentile(percent):.3f}" for percent in (50, 99, 99.9)
+            f"p{percent:.15g}={histogram.percentile(percent):.3f}" for percent in percents
         )
         for entry, histogram in histograms(context)
+        if percents
     }
 
 
