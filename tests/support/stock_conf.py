@@ -60,6 +60,7 @@ CONTAINER_OPTIONS = [
     "--save '' --appendonly no",
     "--save --appendonly yes --appendfsync always --save",
     "--save '900 1' --save 300 10 --stop-writes-on-bgsave-error no",
+    "--maxmemory 256mb --maxmemory-policy allkeys-lru --maxmemory-samples 10",
     "--cluster-enabled yes --cluster-config-file nodes.conf --cluster-node-timeout 5000",
     "--user default on nopass ~* &* +@all --replica-announce-ip redis-0.redis --slave-read-only yes",
     "--replicaof no one --min-replicas-to-write 0 --hash-max-ziplist-entries 128 --activedefrag yes",
