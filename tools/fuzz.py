@@ -33,7 +33,7 @@ _LIBRARIES_MB = 1024
 """The address space of libraries and of the stacks of threads."""
 _WATCHED = {
     "resp": ["respkv.resp", "respkv.config.quoting"],
-    "acl": ["respkv.engine.users", "respkv.server.config_file"],
+    "acl": ["respkv.engine.users", "respkv.engine.acl_file", "respkv.server.config_file"],
     "link": ["respkv.transport"],
     "log": ["respkv.storage"],
     **dict.fromkeys(("dump", "rdb"), ("respkv.datatypes", "respkv.resp")),

@@ -6,7 +6,7 @@
 `context`        is what a handler is given: its request, and parts of the node.
 `client`         is a connection, as commands see it; `pause` holds back its commands.
 `read_contexts`  remembers what a connection has read of keys that keep siblings.
-`users`          has the rules of users; `acl` refuses what they may not do.
+`users`          has the rules of users, `acl_file` reads them from files, and `acl` refuses what they may not do.
 `monitor`        and `slowlog` record commands.
 `snapshots`      is the state of SAVE and BGSAVE.
 `forwarding`     brings commands to the leaders of their keys.

@@ -24,7 +24,7 @@ from respkv.config.conf_file import Start
 from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.config.settings import Settings
 from respkv.datatypes.rdb import files as rdb_files
-from respkv.engine.users import read_file, read_lines
+from respkv.engine.acl_file import read_file, read_lines
 from respkv.errors import ClientError, ConfigurationError, DamageError, PeerProtocolError
 from respkv.ids import new_node_id
 from respkv.node.node import Node

@@ -5,8 +5,9 @@ from __future__ import annotations
 import pytest
 
 import respkv.commands.registry  # noqa: F401 - fills the table of commands
+from respkv.engine.acl_file import read_file
 from respkv.engine.table import find_with_subcommand
-from respkv.engine.users import User, read_file, read_user
+from respkv.engine.users import User, read_user
 from respkv.errors import ClientError
 from tests.support.harness import World
 from tests.support.script import play

@@ -9,7 +9,7 @@ import pytest
 from respkv.config import conf_file, shared_config
 from respkv.config.conf_file import Start, configure
 from respkv.config.settings import Settings
-from respkv.engine import users
+from respkv.engine import acl_file, users
 from respkv.errors import ConfigurationError
 from respkv.server.config_file import read_files
 from respkv.server.start import read_users
@@ -79,7 +79,8 @@ def test_only_the_first_errors_of_an_acl_file_are_shown() -> None:
 )
 def test_selectors_are_limited(content: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     assert users_in(content)
-    monkeypatch.setattr(users, "SELECTORS_MAX", 6)
+    for module in (users, acl_file):
+        monkeypatch.setattr(module, "SELECTORS_MAX", 6)
     with pytest.raises(ConfigurationError, match=r"Too many .*selectors"):
         users_in(content)
 

@@ -14,6 +14,7 @@ from respkv.config.shared_config import users_in
 from respkv.engine.acl import (
     _explained,
 )
+from respkv.engine.acl_file import read_file
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
 from respkv.engine.table import all_entries, wrong_subcommand
@@ -26,7 +27,6 @@ from respkv.engine.users import (
     categories_of,
     checked_name,
     new_user,
-    read_file,
 )
 from respkv.errors import ArgumentCountError, ClientError, as_text
 from respkv.resp.numbers import parse_integer
