@@ -10,6 +10,8 @@
     python tools/benchmark.py --changes       latency while a cluster grows from three nodes to five, and shrinks again
     python tools/benchmark.py --publish       messages that reach 100 subscribers, through five nodes
     python tools/benchmark.py --repair        how soon replicas with a million keys are equal after one missed writes
+    python tools/benchmark.py --databases     database 1 beside database 0, through its leader
+    python tools/benchmark.py --million       a database with a million keys: turns while it is compared, moved, flushed
 
 Both servers use `appendfsync everysec`. A round measures redis-server and then respkv. The ratio is computed for each
 round, because the speed of a machine changes with time. Nothing else should run meanwhile.
@@ -31,7 +33,7 @@ from pathlib import Path
 TOP = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(TOP))
 
-from tools.benchmarks import changes, large, operations, publish, repair, returns  # noqa: E402
+from tools.benchmarks import changes, databases, large, operations, publish, repair, returns  # noqa: E402
 from tools.benchmarks.servers import redis_server  # noqa: E402
 from tools.cluster.harness import running_cluster  # noqa: E402
 
@@ -63,6 +65,8 @@ MEASUREMENTS = {
     "changes": changes.run,
     "publish": publish.run,
     "repair": repair.run,
+    "databases": databases.compare_rates,
+    "million": databases.measure_million,
 }
 """What the other options measure."""
 REQUESTS_OF_SLOW = {"lrange_100": 40_000, "lrange_600": 10_000, "mset": 40_000}

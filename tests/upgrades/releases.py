@@ -10,6 +10,7 @@ from tools.cluster.harness import ROOT
 
 FORMAT_1 = "5b04e9c0"
 FORMAT_2 = "0f2420d2"
+FORMAT_3 = "e233f3e8"
 
 
 def has_commit(commit: str) -> bool:

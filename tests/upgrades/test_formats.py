@@ -15,7 +15,7 @@ from respkv.storage.files import write_atomic
 from respkv.storage.format_file import read_format, write_format
 from respkv.storage.small_files import FORMAT_NAME
 from tests.cli.running import respkv
-from tests.upgrades.releases import FORMAT_1, FORMAT_2
+from tests.upgrades.releases import FORMAT_1, FORMAT_2, FORMAT_3
 from tools.cluster.harness import PATIENCE_S, NodeProcess, free_ports, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -102,29 +102,32 @@ def test_only_nodes_that_read_its_format_join_a_cluster(tmp_path, release):
     earlier = release(FORMAT_2)
     with running_cluster(tmp_path, count=1, directives=PATIENT) as cluster:
         first = cluster[0]
-        wait_until("the switch", lambda: first.ask("RESPKV", "FORMAT", 3) == b"OK")
         old = NodeProcess("old", folder=tmp_path / "old", directives=["--cluster-nodes", first.address])
         old.entry = [*earlier, "server"]
         cluster.nodes.append(old)
         old.start()
         new = cluster.add()
-        wait_until("it is refused", lambda: "speaks version 9, this node 8" in old.log())
-        said = f"node {old.id[:8]} reads format 2, and this cluster uses format 3: upgrade it to respkv 0.2.0 or later"
+        wait_until(
+            "it is refused",
+            lambda: f"speaks version {formats.FORMATS[formats.NEWEST].handshake}, this node 8" in old.log(),
+        )
+        said = f"node {old.id[:8]} reads format 2, and this cluster uses format {formats.NEWEST}: upgrade it to respkv"
         wait_until("the member says why", lambda: said in first.log(), within_s=2 * PATIENCE_S)
         wait_until(
             "the other one joins", lambda: releases_seen_by(first) == {first.port: __version__, new.port: __version__}
         )
-        assert (read_format(new.folder), old.ring().epoch, len(first.ring().members)) == (3, 0, 2)
+        assert (read_format(new.folder), old.ring().epoch, len(first.ring().members)) == (formats.NEWEST, 0, 2)
 
 
-def test_a_mark_alone_keeps_the_earlier_release_out(tmp_path, release):
+@pytest.mark.parametrize(("commit", "number"), [(FORMAT_2, 3), (FORMAT_3, 4)])
+def test_a_mark_alone_keeps_the_earlier_release_out(tmp_path, release, commit, number):
     """The switch may be decided while a marked node is down."""
-    earlier = release(FORMAT_2)
-    with running_cluster(tmp_path, count=1) as cluster:
+    with running_cluster(tmp_path, count=1, start=False) as cluster:
         node = cluster[0]
+        node.entry = [*release(commit), "server"]
+        cluster.start()
         cluster.kill_all()
-        write_atomic(state_path(node.folder, RING_FILE), node.ring().marked(3))
-        node.entry = [*earlier, "server"]
+        write_atomic(state_path(node.folder, RING_FILE), node.ring().marked(number))
         assert refusal_of(node)[0] == 1
 
 
@@ -133,12 +136,15 @@ def test_the_format_file_is_written_again(tmp_path, content):
     with running_cluster(tmp_path, count=1, directives=PATIENT) as cluster:
         node = cluster[0]
         assert node.ask("SET", "k", "v") == b"OK"
-        wait_until("the switch", lambda: node.ask("RESPKV", "FORMAT", 3) == b"OK")
         stop(node)
         path = state_path(node.folder, FORMAT_NAME)
         path.write_bytes(content) if content else path.unlink()
         cluster.start()
-        assert (node.ask("GET", "k"), read_format(node.folder), node.info("respkv")["respkv_damages"]) == (b"v", 3, "0")
+        assert (node.ask("GET", "k"), read_format(node.folder), node.info("respkv")["respkv_damages"]) == (
+            b"v",
+            formats.NEWEST,
+            "0",
+        )
 
 
 def test_a_newer_format_is_refused_untouched(tmp_path, capsys):

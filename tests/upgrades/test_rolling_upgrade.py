@@ -1,4 +1,4 @@
-"""A cluster of format 2 is upgraded one node at a time, under load."""
+"""A cluster of an earlier format is upgraded one node at a time."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ import signal
 import pytest
 
 from tests.processes.mixed_load import PATIENT, MixedLoad
-from tests.upgrades.releases import FORMAT_2
-from tools.cluster.harness import running_cluster
+from tests.upgrades.releases import FORMAT_2, FORMAT_3
+from tools.cluster.harness import running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
 
@@ -44,3 +44,31 @@ def test_only_commands_in_flight_at_a_node_of_the_earlier_release_fail_and_no_wr
         assert [entry for entry in failed if not any(restart.has_closed(entry) for restart in abrupt + orderly)] == []
         load.check_ledger(may_be_done=was_in_flight)
         assert "handed over its partitions" in first.log()
+
+
+@pytest.mark.parametrize(("commit", "number"), [(FORMAT_2, 2), (FORMAT_3, 3)])
+def test_a_cluster_has_databases_once_its_last_node_is_upgraded(tmp_path, release, commit, number):
+    with running_cluster(tmp_path, count=3, directives=PATIENT, start=False) as cluster:
+        first, present = cluster[0], cluster[0].entry
+        for node in cluster.nodes:
+            node.entry = [*release(commit), "server"]
+        cluster.start()
+        if number == 3:
+            wait_until("the switch", lambda: first.ask("RESPKV", "FORMAT", 3) == b"OK")
+        assert (first.ask("SET", "flushed", "v"), first.ask("FLUSHALL")) == (b"OK", b"OK")
+        for count, node in enumerate(cluster.nodes, start=1):
+            assert node.ask("RPUSH", "k", count) == count
+            node.signal(signal.SIGTERM)
+            node.wait_ended()
+            node.entry = present
+            cluster.start()
+            if count < 3:
+                wait_until("the refusal", lambda: "behind and must be upgraded" in str(first.ask("SELECT", 1)))
+                assert first.info("respkv")["respkv_format"] == str(number)
+        wait_until("the switch", lambda: first.ask("SELECT", 1) == b"OK")
+        assert first.client(db=1).eval("return redis.call('rpush', 'k', 'one') + redis.call('incr', 'n')", 0) == 2
+        cluster.kill_all()
+        cluster.start()
+        last = cluster[2]
+        assert (last.ask("KEYS", "*"), last.ask("LRANGE", "k", 0, -1)) == ([b"k"], [b"1", b"2", b"3"])
+        assert last.client(db=1).lrange("k", 0, -1) == [b"one"]

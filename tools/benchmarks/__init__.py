@@ -1,5 +1,6 @@
 """The further measurements of `tools/benchmark.py`.
 
 `servers` starts the peers. `operations`, `large` and `publish` measure commands.
+`databases` measures a database that is together.
 `repair`, `returns` and `changes` measure what repairs, returning nodes and changes of the ring cost clients.
 """

@@ -39,11 +39,13 @@ def run() -> None:
         traffic: dict[str, Counter[str]] = {}
 
         def join() -> None:
-            wait_until("the new nodes are members", lambda: _members(first) == 5, within_s=CHANGE_S, every_s=LOOK_S)
+            wait_until(
+                "the new nodes are members", lambda: members_at_rest(first) == 5, within_s=CHANGE_S, every_s=LOOK_S
+            )
 
         def leave() -> None:
             first.ask("RESPKV", "LEAVE", *(node.id for node in new))
-            wait_until("they have left", lambda: _members(first) == 3, within_s=CHANGE_S, every_s=LOOK_S)
+            wait_until("they have left", lambda: members_at_rest(first) == 3, within_s=CHANGE_S, every_s=LOOK_S)
 
         new = [cluster.add(), cluster.add()]
         # Starting any process takes a core for a moment. That is not counted.
@@ -73,7 +75,7 @@ def _wait_as_during_changes(node: NodeProcess) -> None:
     """Let time pass, and ask the node as often as while partitions move, because that costs time too."""
     end = time.monotonic() + USUAL_S
     while time.monotonic() < end:
-        _members(node)
+        members_at_rest(node)
         time.sleep(LOOK_S)
 
 
@@ -87,7 +89,7 @@ def _is_in(due: float, span: tuple[float, float]) -> bool:
     return span[0] <= due <= span[1]
 
 
-def _members(node: NodeProcess) -> int:
+def members_at_rest(node: NodeProcess) -> int:
     """Return how many nodes hold partitions, or 0 while partitions move."""
     seen = node.status()
     is_moving = seen["cluster"]["change"] or seen["cluster"]["waits"]

@@ -44,10 +44,17 @@ class Probe(threading.Thread):
         super().__init__(daemon=True)
         self._client = redis.Redis(port=port, socket_timeout=60)
         self._seconds: list[float] = []
+        self._is_stopped = False
         self.start()
 
+    def stop(self) -> float:
+        """End it, and return the seconds of the longest answer."""
+        self._is_stopped = True
+        self.join()
+        return max(self._seconds)
+
     def run(self) -> None:
-        while True:
+        while not self._is_stopped:
             started = time.monotonic()
             try:
                 self._client.ping()

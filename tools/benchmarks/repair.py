@@ -20,10 +20,11 @@ MANY = 10_000
 WITHOUT_HINTS = ("--max-hint-window", "0", "--sloppy-quorum", "no", "--read-repair", "off")
 
 
-def write(port: int, prefix: str, count: int) -> None:
+def write(port: int, prefix: str, count: int, *, database: int = 0) -> None:
     """Set many keys in one pipeline."""
     lines = b"".join(b"SET %b:%d %b\r\n" % (prefix.encode(), number, b"v" * 64) for number in range(count))
-    subprocess.run(["redis-cli", "-p", str(port), "--pipe"], input=lines, capture_output=True, check=True, timeout=900)
+    command = ["redis-cli", "-p", str(port), "-n", str(database), "--pipe"]
+    subprocess.run(command, input=lines, capture_output=True, check=True, timeout=900)
 
 
 def figures(nodes: Sequence[NodeProcess]) -> dict[str, int]:
@@ -47,16 +48,17 @@ def run() -> None:
         write(cluster[0].port, "key", KEYS)
         print(f"{KEYS:,} keys written in {time.monotonic() - started:.1f} s", flush=True)
         for count in (1, MANY):
-            _differ(cluster, prefix=f"missed-{count}", count=count)
+            differ(cluster, prefix=f"missed-{count}", count=count)
 
 
-def _differ(cluster: Cluster, *, prefix: str, count: int) -> None:
+def differ(cluster: Cluster, *, prefix: str, count: int, database: int = 0) -> None:
+    """Let the last node miss some keys, and print what their repair takes."""
     *others, stopped = cluster.nodes
     stopped.signal(signal.SIGSTOP)
     wait_until(
         "the stopped node is given up", lambda: {node.info("respkv")["respkv_nodes_down"] for node in others} == {"1"}
     )
-    write(others[0].port, prefix, count)
+    write(others[0].port, prefix, count, database=database)
     before = figures(others)
     stopped.signal(signal.SIGCONT)
     started = time.monotonic()

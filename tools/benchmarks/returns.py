@@ -42,10 +42,10 @@ AWAY, EMPTIED = f"away for {MISSED_KEYS:,} writes", "its directory deleted"
 class Foreground:
     """Clients that together have a fixed rate. Latencies are measured from the time at which a request was due."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, *, database: int = 0) -> None:
         context = multiprocessing.get_context("spawn")
         self._end, theirs = context.Pipe()
-        self._process = context.Process(target=_request_at_a_rate, args=(port, theirs), daemon=True)
+        self._process = context.Process(target=_request_at_a_rate, args=(port, database, theirs), daemon=True)
 
     def __enter__(self) -> Foreground:
         self._process.start()
@@ -62,7 +62,7 @@ class Foreground:
         return latencies, failed
 
 
-def _request_at_a_rate(port: int, end: Connection) -> None:
+def _request_at_a_rate(port: int, database: int, end: Connection) -> None:
     """Let several clients take turns.
 
     A single one could not keep the rate once requests take longer than the time between two of them.
@@ -70,7 +70,10 @@ def _request_at_a_rate(port: int, end: Connection) -> None:
     is_over = threading.Event()
     started = time.monotonic()
     with ThreadPoolExecutor(CLIENTS) as pool:
-        clients = [pool.submit(_request_in_turn, port, number, started, is_over) for number in range(CLIENTS)]
+        clients = [
+            pool.submit(_request_in_turn, port, number, started, is_over, database=database)
+            for number in range(CLIENTS)
+        ]
         end.recv()
         is_over.set()
     results = [client.result() for client in clients]
@@ -78,10 +81,10 @@ def _request_at_a_rate(port: int, end: Connection) -> None:
 
 
 def _request_in_turn(
-    port: int, number: int, started: float, is_over: threading.Event
+    port: int, number: int, started: float, is_over: threading.Event, *, database: int
 ) -> tuple[list[tuple[float, float]], int]:
     """Send each request whose number belongs to this client when it is due."""
-    client = redis.Redis(port=port, socket_timeout=10)
+    client = redis.Redis(port=port, db=database, socket_timeout=10)
     latencies: list[tuple[float, float]] = []
     failed = 0
     while not is_over.is_set():

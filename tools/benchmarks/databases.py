@@ -1,0 +1,112 @@
+"""Measure a database that is together: its rates beside those of database 0, and what a million keys cost.
+
+The rates of both are measured through the leader of database 1. With a million keys, each node is sent PING all the
+time, and the longest answer shows its longest turn.
+"""
+
+from __future__ import annotations
+
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from tools.benchmarks.changes import CHANGE_S, LOOK_S, members_at_rest
+from tools.benchmarks.large import Probe
+from tools.benchmarks.repair import KEYS, WITHOUT_HINTS, differ, write
+from tools.benchmarks.returns import Foreground
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
+
+DATABASE = 1
+PAIRS = 5
+REQUESTS = {1: 50_000, 16: 300_000}
+TESTS = ("set", "get", "incr", "lpush")
+SWEEP_S = 10.0
+
+
+def leader_of(cluster: Cluster, database: int) -> NodeProcess:
+    """Return the first replica of a database."""
+    ring = cluster[0].ring()
+    (first, *_) = ring.placements[ring.layout.first(database)].present
+    return next(node for node in cluster.nodes if node.id == first)
+
+
+def _rate(port: int, database: int, test: str, pipeline: int) -> float:
+    command = ["redis-benchmark", "-p", str(port), "--dbnum", str(database), "-t", test, "-c", "50", "-d", "64"]
+    command += ["-r", "100000", "-n", str(REQUESTS[pipeline]), "-P", str(pipeline), "--csv"]
+    output = subprocess.run(command, capture_output=True, text=True, check=True, timeout=600).stdout
+    return float(output.strip().splitlines()[-1].split(",")[1].strip('"'))
+
+
+def compare_rates() -> None:
+    """Print the rates of both databases on three nodes."""
+    with tempfile.TemporaryDirectory() as name, running_cluster(Path(name), count=3) as cluster:
+        port = leader_of(cluster, DATABASE).port
+        print(f"{'':14} {'database 0':>14} {f'database {DATABASE}':>14} {'ratio':>7}  spread")
+        for pipeline in REQUESTS:
+            for test in TESTS:
+                pairs = [[_rate(port, database, test, pipeline) for database in (0, DATABASE)] for _ in range(PAIRS)]
+                ratios = sorted(together / spread for spread, together in pairs)
+                spread, together = (statistics.median(rates) for rates in zip(*pairs, strict=True))
+                print(
+                    f"{f'{test.upper()} -P {pipeline}':14} {spread:>12,.0f}/s {together:>12,.0f}/s "
+                    f"{statistics.median(ratios):7.2f}  {ratios[0]:.2f}-{ratios[-1]:.2f}",
+                    flush=True,
+                )
+
+
+def measure_million() -> None:
+    """Compare, move and flush a database with a million keys, and print the longest turns."""
+    with (
+        tempfile.TemporaryDirectory() as name,
+        running_cluster(Path(name), count=3, directives=WITHOUT_HINTS) as cluster,
+    ):
+        first = cluster[0]
+        client = first.client(db=DATABASE)
+        write(first.port, "key", KEYS, database=DATABASE)
+        # With keys in another database, a flush has to sweep.
+        write(first.port, "other", 1)
+        differ(cluster, prefix="missed", count=1, database=DATABASE)
+        _probe("compared", cluster, lambda: _compare_all(first))
+        _probe("scanned", cluster, lambda: _expect_all(sum(1 for _ in client.scan_iter(count=1000))))
+        first.ask("CONFIG", "SET", "max-hint-window", 3600, "sloppy-quorum", "yes")
+        _move(cluster)
+        _expect_all(sum(1 for _ in client.scan_iter("[km]*", count=1000)))
+        _probe("flushed", cluster, lambda: (client.flushdb(), time.sleep(SWEEP_S)))
+
+
+def _expect_all(count: int) -> None:
+    if count != KEYS + 1:
+        raise AssertionError(f"the database has {count:,} of {KEYS + 1:,} keys")
+
+
+def _compare_all(node: NodeProcess) -> None:
+    """Have all replicas compared."""
+    node.ask("RESPKV", "REPAIR")
+    time.sleep(SWEEP_S)
+
+
+def _move(cluster: Cluster) -> None:
+    """Let two nodes join, and then two replicas of the database leave, while a client uses it."""
+    first = cluster[0]
+
+    def wait_for(count: int) -> None:
+        wait_until(f"{count} members", lambda: members_at_rest(first) == count, within_s=CHANGE_S, every_s=LOOK_S)
+
+    with Foreground(first.port, database=DATABASE) as foreground:
+        for node in (cluster.add(), cluster.add()):
+            wait_until(f"{node.name} listens", node.connect, every_s=0.1)
+        _probe("3 to 5 nodes", cluster, lambda: wait_for(5))
+        leaving = [node.id for node in cluster.nodes[1:3]]
+        _probe("5 to 3 nodes", cluster, lambda: (first.ask("RESPKV", "LEAVE", *leaving), wait_for(3)))
+        latencies, failed = foreground.stop()
+    print(f"{failed} of {len(latencies) + failed:,} requests failed meanwhile")
+
+
+def _probe(title: str, cluster: Cluster, work: Callable[[], object]) -> None:
+    probes, started = [Probe(node.port) for node in cluster.nodes], time.monotonic()
+    work()
+    longest_ms = 1000 * max(probe.stop() for probe in probes)
+    print(f"{title}: {time.monotonic() - started:.0f} s, longest turn {longest_ms:.0f} ms", flush=True)
