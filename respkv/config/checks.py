@@ -12,6 +12,7 @@ from itertools import combinations
 from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, is_loopback, is_wildcard
 from respkv.config.quorums import Quorums, configured_quorums
 from respkv.config.settings import Settings
+from respkv.databases import DATABASES
 
 
 def culprit(problem: str, given: Container[str]) -> str:
@@ -23,7 +24,16 @@ def combination_problems(settings: Settings, *, members: int | None = None) -> I
     """Yield the impossible combinations. `members` is the number of nodes in the ring, if it is known."""
     quorums = configured_quorums(settings, members=members)
     few = f" (the ring has {members} members)" if quorums.n < settings.replication_factor else ""
-    yield from (problem + few for problem in quorum_problems(quorums))
+    problems = quorum_problems(quorums)
+    for database in range(DATABASES):
+        own = configured_quorums(settings, members=members, database=database)
+        if own != quorums:
+            problems += quorum_problems(
+                own,
+                read_name="read-quorum" if own.r == quorums.r else f"db{database}-read-quorum",
+                write_name="write-quorum" if own.w == quorums.w else f"db{database}-write-quorum",
+            )
+    yield from (problem + few for problem in dict.fromkeys(problems))
     if settings.peer_queue_limit < settings.proto_max_bulk_len:
         yield (
             f"peer-queue-limit {settings.peer_queue_limit} is below proto-max-bulk-len {settings.proto_max_bulk_len}: "
@@ -51,13 +61,13 @@ def _tls_problems(settings: Settings) -> Iterator[str]:
             yield f"tls-auth-clients {settings.tls_auth_clients} needs tls-ca-cert-file or tls-ca-cert-dir"
 
 
-def quorum_problems(quorums: Quorums) -> list[str]:
+def quorum_problems(quorums: Quorums, *, read_name: str = "read-quorum", write_name: str = "write-quorum") -> list[str]:
     n, r, w, pr, pw = quorums
     limits = (
-        ("read-quorum", r, "replication-factor", n),
-        ("write-quorum", w, "replication-factor", n),
-        ("primary-read-quorum", pr, "read-quorum", r),
-        ("primary-write-quorum", pw, "write-quorum", w),
+        (read_name, r, "replication-factor", n),
+        (write_name, w, "replication-factor", n),
+        ("primary-read-quorum", pr, read_name, r),
+        ("primary-write-quorum", pw, write_name, w),
     )
     return [
         f"{name} {count} is more than {limit_name} {limit}"

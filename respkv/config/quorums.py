@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import reduce
 from typing import NamedTuple
 
+from respkv.config.database_directives import Databases
 from respkv.config.settings import Settings
 
 
@@ -41,9 +42,14 @@ def resolve_quorum(text: str, n: int) -> int:
     return words[text] if text in words else int(text)
 
 
-def configured_quorums(settings: Settings, *, members: int | None = None) -> Quorums:
+def configured_quorums(settings: Settings, *, members: int | None = None, database: int | None = None) -> Quorums:
+    """Return the quorums of a database, or else those of the cluster."""
     n = settings.replication_factor if members is None else min(settings.replication_factor, members)
-    words = (settings.read_quorum, settings.write_quorum, settings.primary_read_quorum, settings.primary_write_quorum)
+    read, write = settings.read_quorum, settings.write_quorum
+    if database is not None:
+        read = settings.of_database(Databases.read_quorum, database) or read
+        write = settings.of_database(Databases.write_quorum, database) or write
+    words = (read, write, settings.primary_read_quorum, settings.primary_write_quorum)
     return Quorums(n, *(resolve_quorum(word, n) for word in words))
 
 

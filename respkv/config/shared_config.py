@@ -17,7 +17,7 @@ import xxhash
 
 from respkv import formats
 from respkv.config.checks import combination_problems
-from respkv.config.database_directives import OF_DATABASES
+from respkv.config.database_directives import OF_DATABASES, Databases
 from respkv.config.directive import InvalidArgumentError
 from respkv.config.directives import BY_NAME, REPLICAS_MAX, SHARED
 from respkv.config.quorums import Quorums, resolve_quorum
@@ -32,7 +32,7 @@ RULES_MAX = 8
 """How many changes of the quorum may wait to be confirmed by all nodes."""
 
 QUORUMS = ("read-quorum", "write-quorum", "primary-read-quorum", "primary-write-quorum")
-RULE = (*QUORUMS, "sloppy-quorum")
+RULE = (*QUORUMS, "sloppy-quorum", *(each.name for each in (*Databases.read_quorum.each, *Databases.write_quorum.each)))
 """The directives that decide how many nodes must answer. `replication-factor` is not one of them, because N changes
 with the ring."""
 
@@ -263,14 +263,17 @@ def differences(before: SharedConfig, after: SharedConfig) -> list[tuple[str, st
     return [(name, old[name], text) for name, text in new.items() if old[name] != text]
 
 
-def quorums_among(config: SharedConfig, n: int) -> Quorums:
-    """Return the quorums among `n` replicas; during a transition the largest of each number."""
+def quorums_among(config: SharedConfig, n: int, database: int | None = None) -> Quorums:
+    """Return the quorums of a database, or else of the cluster, among `n` replicas.
+
+    During a transition they have the largest of each number.
+    """
     if not n:
         # The node belongs to no cluster, so nothing can succeed.
         return Quorums(0, 1, 1, 0, 0)
-    quorums = _resolve(config.settings, n)
+    quorums = _resolve(config.settings, n, database)
     for rule in config.transition:
-        quorums = quorums.larger(_resolve(rule, n))
+        quorums = quorums.larger(_resolve(rule, n, database))
     return quorums.cut()
 
 
@@ -286,15 +289,18 @@ def _rank(config: SharedConfig) -> tuple[int, bytes, bytes]:
 
 
 def _rule(settings: Mapping[str, str]) -> dict[str, str]:
-    return {name: _get(settings, name) for name in RULE}
+    return _without_unset({name: _get(settings, name) for name in RULE})
 
 
 def _get(settings: Mapping[str, str], name: str) -> str:
     return settings.get(name, _DEFAULTS[name])
 
 
-def _resolve(settings: Mapping[str, str], n: int) -> Quorums:
-    return Quorums(n, *(resolve_quorum(_get(settings, name), n) for name in QUORUMS))
+def _resolve(settings: Mapping[str, str], n: int, database: int | None) -> Quorums:
+    words = [
+        (database is not None and settings.get(f"db{database}-{name}")) or _get(settings, name) for name in QUORUMS
+    ]
+    return Quorums(n, *(resolve_quorum(word, n) for word in words))
 
 
 def _problem(config: SharedConfig) -> str:

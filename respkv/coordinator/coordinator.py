@@ -92,7 +92,7 @@ class Coordinator:
         self.table = self.repairs.table = table
         self.reads.routes = self.local_actor.routes = table.routes
         self.writes.use_routes(table)
-        self.quorum = table.quorums(table.ring.replica_count)
+        self.quorum = table.cluster_quorums
         if self._epoch not in {None, table.ring.epoch}:
             self.writes.reroute()
             self.reads.reroute()

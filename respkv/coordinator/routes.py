@@ -1,7 +1,7 @@
 """Where the reads and writes of each partition go. Pure.
 
 Routes are computed when the ring, the quorum or the view of the members changes, never for a request. Partitions whose
-replicas are the same share a route, and so a batch in each turn.
+replicas and quorums are the same share a route, and so a batch in each turn.
 """
 
 from __future__ import annotations
@@ -16,6 +16,10 @@ from respkv.placement.ring import NOWHERE, Placement, Ring
 
 if TYPE_CHECKING:
     from respkv.coordinator.batches import ReadBatch, WriteBatch
+
+
+QuorumRule = Callable[[int, int | None], Quorums]
+"""Returns the configured quorums among a number of replicas: those of a database, or for None those of the cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,11 +93,12 @@ class Route:
     )
 
     def __init__(
-        self, placement: Placement, *, view: View, fallbacks: list[NodeId], quorums: Callable[[int], Quorums]
+        self, placement: Placement, *, view: View, fallbacks: list[NodeId], quorums: tuple[Quorums, ...]
     ) -> None:
         """Compute a route.
 
-        `fallbacks` are the nodes that can replace primaries, in the order of the preference list.
+        `fallbacks` are the nodes that can replace primaries, in the order of the preference list. `quorums` are those
+        of each replica set in `placement.sizes`.
         """
         me, primaries = view.me, placement.stored
         self.stored_set = frozenset(primaries)
@@ -123,9 +128,7 @@ class Route:
         self.counting = frozenset((*counting, *counting_fallbacks))
         """Nodes whose acknowledgements count."""
         self._answering_count = len(self.counting) if view.sloppy else len(core)
-        self.quorum = joint_quorums(
-            [quorums(size) for size in self._sizes], n=len(core), answering=self._answering_count
-        )
+        self.quorum = joint_quorums(quorums, n=len(core), answering=self._answering_count)
         self.write_up = len(self.counting)
         self.primaries_up = len(counting)
         self.local_write = me in up or me in owners_of
@@ -163,7 +166,7 @@ class Route:
         return max(self._answering_count - min(self._sizes, default=0), 0)
 
     def has_quorum(self, *, of_primaries: bool = False) -> bool:
-        """Return whether requests at the cluster's quorum can succeed; with `of_primaries`, without fallbacks."""
+        """Return whether requests at the default quorum can succeed; with `of_primaries`, without fallbacks."""
         quorum = self.quorum
         readers = self.primaries_up if of_primaries else len(self.read_peers) + self.local_read
         writers = self.primaries_up if of_primaries else self.write_up
@@ -216,7 +219,7 @@ class PartitionRoute:
         preference: tuple[NodeId, ...],
         *,
         view: View,
-        quorums: Callable[[int], Quorums],
+        quorums: tuple[Quorums, ...],
         shared: dict[object, Route],
     ) -> None:
         """Compute the route of the partition, unless one in `shared` is equal."""
@@ -226,7 +229,13 @@ class PartitionRoute:
             node for node in preference if node not in stored and node in view.usable and node not in view.rebuilding
         ]
         # The route uses one fallback for each owner that is away, so only these have to be equal.
-        self.sharing: object = (frozenset(placement.counting), frozenset(stored), placement.sizes, tuple(able[:down]))
+        self.sharing: object = (
+            frozenset(placement.counting),
+            frozenset(stored),
+            placement.sizes,
+            quorums,
+            tuple(able[:down]),
+        )
         """What partitions with the same route have in common."""
         route = shared.get(self.sharing)
         if route is None:
@@ -246,16 +255,14 @@ class PartitionRoute:
 class RouteTable:
     """The routes of all partitions."""
 
-    def __init__(
-        self, ring: Ring, *, view: View, quorums: Callable[[int], Quorums], former: RouteTable | None = None
-    ) -> None:
-        """`quorums` returns the quorums among a number of replicas.
-
-        Of the former table, this one keeps what is still right.
-        """
+    def __init__(self, ring: Ring, *, view: View, quorums: QuorumRule, former: RouteTable | None = None) -> None:
+        """Of the former table, this one keeps what is still right."""
         self.ring = ring
         self._view = view
-        self.quorums = quorums
+        self._rule = quorums
+        self._replica_count = ring.replica_count
+        self.cluster_quorums = quorums(self._replica_count, None)
+        """Those of databases that have none of their own. They are for reports; decisions use `quorums`."""
         self.suspects = view.suspects
         self.sloppy = view.sloppy
         self.usable = view.usable - view.rebuilding
@@ -277,14 +284,18 @@ class RouteTable:
         shared = {partition_route.sharing: partition_route.route for partition_route in kept.values()}
         by_object: dict[object, PartitionRoute] = {}
         found: list[PartitionRoute] = []
-        for preference, placement in zip(preferences, placements, strict=True):
+        spread_count = ring.size
+        for number, (preference, placement) in enumerate(zip(preferences, placements, strict=True)):
+            # All spread partitions have the quorums of the first one.
+            first = ring.layout.partitions_of_set(number).start if spread_count <= number < len(ring.sets) else 0
             # Partitions with the same replicas have the same placement object, and comparing objects is faster.
-            key: object = (id(placement), preference)
+            key: object = (id(placement), preference, first)
             partition_route = by_object.get(key)
             if partition_route is None:
-                value: object = (placement, preference)
+                needed = tuple([self.quorums(first, replicas=size) for size in placement.sizes])
+                value: object = (placement, preference, needed)
                 partition_route = kept.get(value) or PartitionRoute(
-                    placement, preference, view=view, quorums=quorums, shared=shared
+                    placement, preference, view=view, quorums=needed, shared=shared
                 )
                 by_object[key] = self._partition_routes[value] = partition_route
             found.append(partition_route)
@@ -303,7 +314,7 @@ class RouteTable:
     def _keep(self, former: RouteTable) -> dict[object, PartitionRoute]:
         """Return what the former table has computed for partitions whose nodes have not changed."""
         view, before = self._view, former._view
-        if former.quorums is not self.quorums or (view.me, view.sloppy) != (before.me, before.sloppy):
+        if former._rule is not self._rule or (view.me, view.sloppy) != (before.me, before.sloppy):
             return {}
         changed = view.changes_since(before)
         return {
@@ -311,6 +322,18 @@ class RouteTable:
             for key, partition_route in former._partition_routes.items()
             if changed.isdisjoint(partition_route.nodes)
         }
+
+    def quorums(self, partition: int, *, replicas: int | None = None) -> Quorums:
+        """Return the quorums of a partition among some replicas, by default among as many as the ring has.
+
+        Routes, moves, rebuilds and connections all get their quorums here.
+        """
+        count = self._replica_count if replicas is None else replicas
+        return self._rule(count, self.ring.layout.database(partition))
+
+    def quorums_behind(self, prefix: bytes) -> Quorums:
+        """Return the quorums of the database with this prefix."""
+        return self.quorums(self.ring.layout.partitions_behind(prefix).start)
 
     def primaries(self, partition: int) -> Sequence[NodeId]:
         """Return the nodes that have all the data of a partition."""

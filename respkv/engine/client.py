@@ -41,6 +41,7 @@ class Client(ReplyQueue):
         "authenticated",
         "backlog",
         "blocked_words",
+        "chosen_quorums",
         "closing",
         "contexts",
         "created",
@@ -60,7 +61,6 @@ class Client(ReplyQueue):
         "out",
         "out_bytes",
         "prefix",
-        "quorum",
         "readonly",
         "reply_mode",
         "resp",
@@ -99,8 +99,8 @@ class Client(ReplyQueue):
         """Whether the reply of the current command is suppressed."""
         self.takes_redirects = True
         """False after RESPKV REDIRECT NO."""
-        self.quorum: Quorums | None = None
-        """The quorums that RESPKV QUORUM has chosen. None: those of the cluster. See `quorum_of`."""
+        self.chosen_quorums: dict[str, int] | None = None
+        """The fields of `Quorums` that RESPKV QUORUM has chosen. The others are those of the selected database."""
         self.transaction: Queued | None = None
         """The commands that were queued since MULTI, or None."""
         self.transaction_bytes = 0
@@ -208,20 +208,21 @@ class Client(ReplyQueue):
             self.authenticated
             and not self.is_restricted
             and self.transaction is None
-            and self.quorum is None
+            and self.chosen_quorums is None
             and not self.readonly
         )
         is_usual = self.tracking is None and not self.is_only_subscriber
         self.has_fast_path = is_plain and is_usual and self.reply_mode == "on" and not self.closing
 
     def quorum_of(self, context: Context, *, is_write: bool) -> Quorums | None:
-        """Return the quorums of this client's next command, or None for those of the cluster.
+        """Return the quorums of this client's next command, or None for those of its keys' database.
 
         READONLY does not apply to commands that may write: they would overwrite what a single replica lacks.
         """
+        chosen = self.chosen_quorums
         if self.readonly and not is_write and context.settings.readonly_consistency == "one":
-            return (self.quorum or context.coordinator.quorum)._replace(r=1, pr=0)
-        return self.quorum
+            chosen = {**(chosen or {}), "r": 1, "pr": 0}
+        return None if chosen is None else context.coordinator.table.quorums_behind(self.prefix)._replace(**chosen)
 
     def reply(self, reply: bytes) -> None:
         """Send a reply after those that are pending."""

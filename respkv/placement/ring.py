@@ -158,6 +158,15 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return frozenset((self.sets[partition], following) for partition, following in self.moves)
 
     @cached_property
+    def transfers_by_database(self) -> frozenset[tuple[int, ReplicaSet, ReplicaSet]]:
+        """Like `transfers`, with the first partition of the database in front, because each has its own quorums."""
+        size, layout = self.size, self.layout
+        return frozenset(
+            (0 if number < size else layout.partitions_of_set(number).start, self.sets[number], following)
+            for number, following in self.moves
+        )
+
+    @cached_property
     def newcomers(self) -> frozenset[NodeId]:
         """The nodes that get partitions which they do not hold yet."""
         return self.nodes(

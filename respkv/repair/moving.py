@@ -63,7 +63,7 @@ class Moving:
             gained = ring.gained_by(self._local.me)
             # If some data is there already, comparing it is cheaper than copying everything again.
             self._transfer = PartitionTransfer(
-                self._local, [each for each in gained if not self._local.store.size(each)], sources_needed=1
+                self._local, [each for each in gained if not self._local.store.size(each)], sources_needed=lambda _: 1
             )
             self._local.membership.publish(MOVES_SINCE, self._local.turn.wall_ms // 1000)
 
@@ -89,10 +89,15 @@ class Moving:
         }
         peers = self._anti_entropy.compared_in(ring.epoch)
         compared = {me, *(ring.places[node] for node in peers if node in ring.places)}
-        needed = sources_needed(local.coordinator.quorum)
         lost = {ring.places[node] for node in local.live.lost if node in ring.places}
-        groups = {frozenset(present) - lost for present, following in ring.transfers if me in following}
-        return all(group & live <= compared and len(group & compared) >= min(needed, len(group)) for group in groups)
+        groups = {
+            (frozenset(present) - lost, sources_needed(local.table.quorums(partition)))
+            for partition, present, following in ring.transfers_by_database
+            if me in following
+        }
+        return all(
+            group & live <= compared and len(group & compared) >= min(needed, len(group)) for group, needed in groups
+        )
 
 
 def progress_of(published: object, epoch: int) -> str:

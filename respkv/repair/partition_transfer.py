@@ -80,8 +80,8 @@ def sources_needed(quorum: Quorums) -> int:
 class PartitionTransfer:
     """Copies some partitions from the replicas that are read at present."""
 
-    def __init__(self, local: LocalNode, partitions: Iterable[int], *, sources_needed: int) -> None:
-        """Each partition is read from so many replicas, or from all of them if there are fewer."""
+    def __init__(self, local: LocalNode, partitions: Iterable[int], *, sources_needed: Callable[[int], int]) -> None:
+        """`sources_needed` says from how many replicas a partition is read. If there are fewer, all are read."""
         self._local = local
         self._needed = sources_needed
         self._left = list(partitions)
@@ -133,7 +133,8 @@ class PartitionTransfer:
         set_aside, nobody = {local.me, *local.live.lost}, set[NodeId]()
         for partition in self._left:
             others = {node for node in table.primaries(partition) if node not in set_aside}
-            read, missing = self._read.get(partition, nobody), self._needed - len(self._whole.get(partition, nobody))
+            read = self._read.get(partition, nobody)
+            missing = self._needed(partition) - len(self._whole.get(partition, nobody))
             if missing <= 0 or others <= read:
                 continue
             left.append(partition)

@@ -169,19 +169,21 @@ class Rebuild:
         def lacks_data(node: NodeId) -> bool:
             return self.lacks_data if node == self._local.me else self._local.live.lacks_data(node)
 
-        table, quorum = self._local.table, self._local.coordinator.quorum
+        table = self._local.table
         members = self._local.cluster.members
         # Nodes that lack data may have acknowledged writes that only this member still has.
         whole = {node for node in members - marked_nodes(self._local.cluster.config) - {member} if not lacks_data(node)}
         if among is not None:
             whole &= among
-        needed = quorum.n - quorum.w + 1
         for partition in range(len(table.holds)):
-            primaries = table.primaries(partition)
+            primaries, quorum = table.primaries(partition), table.quorums(partition)
+            needed = quorum.n - quorum.w + 1
             if member in primaries and len(whole.intersection(primaries)) < needed:
                 left = len(whole.intersection(primaries))
+                database = table.ring.layout.database(partition)
+                keys = "some keys" if quorum == table.cluster_quorums else f"the keys of database {database}"
                 return (
-                    f"some keys have only {left} other complete replicas, "
+                    f"{keys} have only {left} other complete replicas, "
                     f"and {needed} are needed to have all acknowledged writes"
                 )
         return ""
@@ -194,7 +196,7 @@ class Rebuild:
             self._epoch = ring.epoch
             held = [partition for partition in ring.partitions if self._local.me in table.primaries(partition)]
             self._transfer = PartitionTransfer(
-                self._local, held, sources_needed=sources_needed(self._local.coordinator.quorum)
+                self._local, held, sources_needed=lambda each: sources_needed(self._local.table.quorums(each))
             )
         # With a single replica there is nothing to copy, but the cluster may have another ring by now.
         if (

@@ -244,13 +244,18 @@ class RingChanges:
 
     def _know_enough(self, ring: Ring, knowing: frozenset[NodeId]) -> bool:
         """Return whether enough of the present replicas refuse reads that ignore the newcomers."""
-        return self._meet_all_reads(ring, knowing | self._local.live.lost, {present for present, _ in ring.transfers})
+        sets = {(partition, present) for partition, present, _ in ring.transfers_by_database}
+        return self._meet_all_reads(ring, knowing | self._local.live.lost, sets)
 
     def _can_read(self, ring: Ring, done: frozenset[NodeId]) -> bool:
         """Return whether every read of the next replicas meets one that was compared."""
-        return self._meet_all_reads(ring, done, {following for _, following in ring.transfers})
+        sets = {(partition, following) for partition, _, following in ring.transfers_by_database}
+        return self._meet_all_reads(ring, done, sets)
 
-    def _meet_all_reads(self, ring: Ring, nodes: frozenset[NodeId], sets: set[ReplicaSet]) -> bool:
-        """Return whether each read quorum of these replica sets has one of the nodes."""
+    def _meet_all_reads(self, ring: Ring, nodes: frozenset[NodeId], sets: set[tuple[int, ReplicaSet]]) -> bool:
+        """Return whether each read quorum of these partitions and replica sets has one of the nodes."""
         quorums = self._local.table.quorums
-        return all(len(ring.nodes(replicas) & nodes) > len(replicas) - quorums(len(replicas)).r for replicas in sets)
+        return all(
+            len(ring.nodes(replicas) & nodes) > len(replicas) - quorums(partition, replicas=len(replicas)).r
+            for partition, replicas in sets
+        )

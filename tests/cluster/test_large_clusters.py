@@ -130,7 +130,7 @@ def test_with_a_thousand_nodes_the_ring_is_small_and_requests_go_to_no_more_node
     )
     assert len(ring.encoded) < 200_000
     view = View(me=members[0].node, usable=frozenset(ring.places))
-    routes = RouteTable(ring, view=view, quorums=lambda n: Quorums(n, 2, 2, 0, 0)).placed_routes
+    routes = RouteTable(ring, view=view, quorums=lambda n, _: Quorums(n, 2, 2, 0, 0)).placed_routes
     assert {
         (len(route.write_peers) + route.local_write, len(route.read_peers) + route.local_read) for route in routes
     } == {(3, 3)}

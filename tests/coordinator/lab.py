@@ -265,7 +265,7 @@ class Lab(Bench):
                 members, self.owners, n=quorum.n, next_n=next_quorum.n, stage=stage, epoch=self.ring.epoch + 1
             )
         self.ring = ring
-        table = RouteTable(ring, view=view, quorums=lambda n: next_quorum if n == next_quorum.n else quorum)
+        table = RouteTable(ring, view=view, quorums=lambda n, _: next_quorum if n == next_quorum.n else quorum)
         self.use_routes(table)
         self.replica.rebuilding = self.me in named["rebuilding"]
 

@@ -108,7 +108,7 @@ class Machine(Bench):
         """Recompute the routes."""
         usable = frozenset(self.network.machines) - self.cut
         view = View(me=self.name, usable=usable, stale=frozenset(self.hints.rows), sloppy=self.network.sloppy)
-        table = RouteTable(self.network.ring, view=view, quorums=lambda _: self.network.quorum)
+        table = RouteTable(self.network.ring, view=view, quorums=lambda *_: self.network.quorum)
         self.use_routes(table)
         self.handoff.usable = usable - {self.name}
 

@@ -38,7 +38,7 @@ def tables(draw: st.DrawFn) -> tuple[RouteTable, View, Quorums]:
     r, w = draw(st.integers(1, n)), draw(st.integers(1, n))
     quorum = Quorums(n, r, w, draw(st.integers(0, r)), draw(st.integers(0, w)))
     ring = first_ring([Member(node) for node in members], ring_size=64, replica_count=n)
-    return RouteTable(ring, view=view, quorums=lambda size: quorum._replace(n=size).cut()), view, quorum
+    return RouteTable(ring, view=view, quorums=lambda size, _: quorum._replace(n=size).cut()), view, quorum
 
 
 @given(tables())
@@ -112,7 +112,7 @@ def content(table: RouteTable) -> list[object]:
 
     Each route is named by its first partition.
     """
-    first = {route: partition for partition, route in reversed(list(enumerate(table.routes[: table.ring.size])))}
+    first = {route: partition for partition, route in reversed(list(enumerate(table.routes)))}
     values = [[getattr(route, name) for name in Route.__slots__] for route in table.routes]
     told = [[frozenset(value) if isinstance(value, tuple) else value for value in each] for each in values]
     return [told, [first[route] for route in table.routes], table.first_live, table.places, table.holds]
@@ -144,14 +144,14 @@ def test_a_table_that_keeps_former_routes_equals_a_new_one(
             )
 
 
-def quorums_of_three(size: int) -> Quorums:
+def quorums_of_three(size: int, _database: int | None) -> Quorums:
     return Quorums(size, min(size, 2), min(size, 2), 0, 0)
 
 
 def test_partitions_with_the_same_replicas_share_a_route() -> None:
     ring = first_ring([Member(node) for node in NODES[:3]], ring_size=1024)
     table = RouteTable(
-        ring, view=View(me=NODES[0], usable=frozenset(NODES[:3])), quorums=lambda _: Quorums(3, 2, 2, 0, 0)
+        ring, view=View(me=NODES[0], usable=frozenset(NODES[:3])), quorums=lambda *_: Quorums(3, 2, 2, 0, 0)
     )
     assert len(table.placed_routes) == 1
 
@@ -160,7 +160,7 @@ def test_fallbacks_that_rebuild_their_data_are_passed_over() -> None:
     ring = first_ring([Member(node) for node in NODES], ring_size=64)
     for away, rebuilds in itertools.permutations(NODES[1:], 2):
         view = View(me=NODES[0], usable=frozenset(NODES) - {away}, rebuilding=frozenset({rebuilds}))
-        table = RouteTable(ring, view=view, quorums=lambda _: Quorums(3, 2, 2, 0, 0))
+        table = RouteTable(ring, view=view, quorums=lambda *_: Quorums(3, 2, 2, 0, 0))
         for partition, route in enumerate(table.routes[: table.ring.size]):
             able = [node for node in table.ring.preference_list(partition)[3:] if node not in {away, rebuilds}]
             hint_holders = [peer for peer, _ in route.fallback_peers] + [view.me] * bool(route.local_owners)
@@ -171,7 +171,7 @@ def test_fallbacks_of_nodes_that_have_been_away_for_too_long_are_still_read() ->
     ring = first_ring([Member(node) for node in NODES[:5]], ring_size=64)
     for away in itertools.combinations(NODES[1:5], 2):
         view = View(me=NODES[0], usable=frozenset(NODES[:5]) - set(away), forgotten=frozenset(away))
-        table = RouteTable(ring, view=view, quorums=lambda _: Quorums(3, 2, 2, 0, 0))
+        table = RouteTable(ring, view=view, quorums=lambda *_: Quorums(3, 2, 2, 0, 0))
         for partition, route in enumerate(table.routes[: table.ring.size]):
             preference = table.ring.preference_list(partition)
             gone = len(route.primary_set & set(away))

@@ -197,19 +197,20 @@ def respkv_resolve(db: Keyspace, words: list[bytes]) -> bytes:
 def respkv_quorum(request: Request) -> bytes:
     """Returns or chooses the quorums of this connection: one, quorum, all or a number each.
 
-    DEFAULT and RESET return to the quorums of the cluster.
+    DEFAULT and RESET return to the quorums of the selected database.
     """
     client, context, words = request.connection, request.context, request.words[2:]
+    default = context.coordinator.table.quorums_behind(request.prefix)
     if not words:
-        quorum = client.quorum_of(context, is_write=False) or context.coordinator.quorum
-        sloppy, chosen = context.coordinator.table.sloppy, client.quorum is not None
+        quorum = client.quorum_of(context, is_write=False) or default
+        sloppy, chosen = context.coordinator.table.sloppy, client.chosen_quorums is not None
         return encode({**quorum._asdict(), "sloppy": yes_or_no(sloppy), "chosen": yes_or_no(chosen)}, request.resp)
     is_default = [word.upper() for word in words] == [b"DEFAULT"]
-    client.quorum = None if is_default else _parse_quorums(client.quorum or context.coordinator.quorum, words)
+    client.chosen_quorums = None if is_default else _parse_quorums(default, client.chosen_quorums or {}, words)
     return OK
 
 
-def _parse_quorums(quorum: Quorums, words: list[bytes]) -> Quorums:
+def _parse_quorums(quorum: Quorums, earlier: dict[str, int], words: list[bytes]) -> dict[str, int]:
     changed: dict[str, int] = {}
     for option, (word,) in options_in(words, {b"R": 1, b"W": 1, b"PR": 1, b"PW": 1}):
         name, text = option.decode().lower(), word.decode("utf-8", "replace").lower()
@@ -220,10 +221,10 @@ def _parse_quorums(quorum: Quorums, words: list[bytes]) -> Quorums:
         lowest = int(name in {"r", "w"})
         if changed[name] < lowest:
             raise ClientError(f"{name.upper()} must be at least {lowest}")
-    quorum = quorum._replace(**changed)
-    if problems := quorum_problems(quorum):
+    chosen = earlier | changed
+    if problems := quorum_problems(quorum._replace(**chosen)):
         raise ClientError(problems[0])
-    return quorum
+    return chosen
 
 
 @command("RESPKV|REDIRECT <YES | NO>", flags=f"{_FLAGS} noscript no_auth", waits=True)

@@ -59,9 +59,12 @@ ESTIMATE_S_MIN = 5
 
 def _missing_sources(context: Context) -> set[NodeId]:
     """Return the replicas that are away and needed for comparing, because the others may lack acknowledged writes."""
-    ring, live, needed = context.cluster.ring, context.live.usable(), sources_needed(context.coordinator.quorum)
-    groups = {ring.nodes(present) - context.live.lost for present, _ in ring.transfers}
-    return {node for group in groups if len(group & live) < needed for node in group - live}
+    ring, live, table = context.cluster.ring, context.live.usable(), context.coordinator.table
+    groups = {
+        (ring.nodes(present) - context.live.lost, sources_needed(table.quorums(partition)))
+        for partition, present, _ in ring.transfers_by_database
+    }
+    return {node for group, needed in groups if len(group & live) < needed for node in group - live}
 
 
 def change_progress(context: Context) -> Change | None:

@@ -165,7 +165,7 @@ def reset(request: Request) -> bytes:
     client.resp = 2
     client.set_reply_mode("on")
     client.readonly = False
-    client.quorum = None
+    client.chosen_quorums = None
     client.takes_redirects = True
     users = request.context.users
     client.set_user(users.default, authenticated=users.is_open)

@@ -105,7 +105,7 @@ def _count_copies(request: Request, last: Any) -> int:
     if all(isinstance(batch, WriteBatch) for batch in batches):
         return int(max(min(batch.tally.acks for batch in batches) - 1, 0))
     # Another node has coordinated the write. WAIT begins after all earlier replies, so W replicas have it.
-    return (request.quorum or request.context.coordinator.quorum).w - 1
+    return (request.quorum or request.context.coordinator.table.quorums_behind(request.prefix)).w - 1
 
 
 @command("MODULE|LIST", flags="admin noscript", since="4.0.0", tips="nondeterministic_output_order")

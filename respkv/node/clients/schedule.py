@@ -180,7 +180,7 @@ class Schedule:
             return False
         if session.begin_by is None:
             session.begin_by = (
-                now if session.quorum is None else session.created
+                now if session.chosen_quorums is None else session.created
             ) + self._coordinator.request_timeout_s
         return now < session.begin_by
 

@@ -51,7 +51,7 @@ class Transaction(Session):
             self.set_user(self.subject.user)
         self.prefix = self.subject.prefix
         self.resp = self.subject.resp
-        self.quorum = self.subject.quorum
+        self.chosen_quorums = self.subject.chosen_quorums
         self.readonly = self.subject.readonly
 
     def run(self, commands: list[list[bytes]]) -> int:

@@ -10,18 +10,16 @@ them.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
 from functools import cache, partial
 
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
-from respkv.config.quorums import Quorums
 from respkv.config.shared_config import effective_sloppy, marked_nodes, quorums_among
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
-from respkv.coordinator.routes import RouteTable, View
+from respkv.coordinator.routes import QuorumRule, RouteTable, View
 from respkv.ids import NodeId
 from respkv.leader.executor import Executor
 from respkv.leader.takeovers import Takeovers
@@ -81,7 +79,7 @@ class Topology:
         """What the present routes were made of."""
         self._rule: tuple[object, ...] = ()
         """The settings from which the present quorums follow."""
-        self._quorums: Callable[[int], Quorums]
+        self._quorums: QuorumRule
         self._stopping: frozenset[NodeId] = frozenset()
         """The live nodes that have published that they stop."""
         self._transition_hash = 0

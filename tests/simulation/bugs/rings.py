@@ -227,8 +227,8 @@ def lost_nodes_waited_for() -> list[Patch]:
 def one_n_for_all_sets() -> list[Patch]:
     """Quorums follow `replication-factor` at once, whatever the size of the replica set."""
 
-    def configured(value: Any, n: int) -> Any:
-        return quorums_among(value, min(n, int(value.settings.get("replication-factor", 3))))._replace(n=n)
+    def configured(value: Any, n: int, database: int | None) -> Any:
+        return quorums_among(value, min(n, int(value.settings.get("replication-factor", 3))), database)._replace(n=n)
 
     return [(topology, "quorums_among", configured)]
 
