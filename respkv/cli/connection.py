@@ -45,6 +45,10 @@ class Address:
     def __str__(self) -> str:
         return str(self.options.get("path") or host_and_port(self.host, self.port))
 
+    def in_database(self, number: int) -> Address:
+        """Return the address for connections that select a database."""
+        return replace(self, options={**self.options, "db": number})
+
     def at(self, host: str, port: int) -> Address:
         """Return the address of another node of the same cluster, with the same login."""
         of_socket = {"path", "connection_class"} if "path" in self.options else set()

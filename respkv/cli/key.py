@@ -11,11 +11,13 @@ from rich.console import RenderableType
 from rich.table import Table
 from rich.text import Text
 
+from respkv import formats
 from respkv.cli.connection import Address, connect, explained, report_of
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, new_table, print_json, print_parts
+from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, RefusedError, new_table, print_json, print_parts
 from respkv.cli.units import show_bytes, show_duration
-from respkv.commands.cluster.reports import Replica, Whereabouts
+from respkv.commands.cluster.reports import Replica, Status, Whereabouts
 from respkv.config.quoting import printable
+from respkv.databases import DATABASES
 
 ID_DIGITS_SHOWN = 8
 STYLES = {"in step": "green", "stale": "yellow", "missing": "yellow", "unreachable": "bold red"}
@@ -25,13 +27,16 @@ def show_key(
     address: Address,
     key: Annotated[str, typer.Argument(metavar="KEY", help="The key, as you would give it to redis-cli.")],
     *,
+    database: Annotated[int, typer.Option("--db", "-n", min=0, max=DATABASES - 1, help="The key's database.")] = 0,
     as_json: JsonOption = False,
 ) -> int:
     """Show where a key is stored, and the version, type, size and time to live on each replica.
 
     Exit code 0: all replicas are in step; 1: some are not; 2: the node did not answer.
     """
-    with explained(address), connect(address) as client:
+    if database:
+        check_has_databases(address)
+    with explained(address), connect(address.in_database(database)) as client:
         whereabouts = report_of(client, Whereabouts, "KEY", os.fsencode(key))
     if as_json:
         print_json(whereabouts)
@@ -43,6 +48,13 @@ def show_key(
     return exit_code(whereabouts)
 
 
+def check_has_databases(address: Address) -> None:
+    """SELECT would switch an upgraded cluster to the next format, from which there is no way back."""
+    with explained(address), connect(address) as client:
+        if report_of(client, Status, "STATUS").cluster.format < formats.DATABASES:
+            raise RefusedError(f"this cluster has only database 0, until it uses format {formats.DATABASES}")
+
+
 def exit_code(whereabouts: Whereabouts) -> int:
     """Return 0 if all replicas that should hold the key agree."""
     in_step = all(replica.state == "in step" for replica in whereabouts.replicas)
@@ -52,10 +64,8 @@ def exit_code(whereabouts: Whereabouts) -> int:
 def headline(whereabouts: Whereabouts) -> RenderableType:
     """Format slot, partition and preference list. `respkv status` shows the addresses of the nodes."""
     names = ", ".join(node[:ID_DIGITS_SHOWN] for node in whereabouts.preference_list)
-    return Text(
-        f"{printable(whereabouts.key)}: "
-        f"slot {whereabouts.slot}   partition {whereabouts.partition}   preference list: {names}"
-    )
+    place = f"slot {whereabouts.slot}" if whereabouts.is_spread else f"database {whereabouts.database}"
+    return Text(f"{printable(whereabouts.key)}: {place}   partition {whereabouts.partition}   preference list: {names}")
 
 
 def table(whereabouts: Whereabouts) -> Table:

@@ -13,6 +13,7 @@ import typer
 
 from respkv.cli.connection import Address, connect, explained, pairs_of
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, say
+from respkv.cli.readiness import service_of
 from respkv.config.conf_file import settings_in
 from respkv.server.config_file import read_files
 
@@ -47,14 +48,14 @@ def check_ready(address: Address, conf: ConfOption = None) -> int:
         fields = pairs_of(client.execute_command("INFO", "respkv"))
         if "respkv_rebuilding" not in fields:
             raise RefusedError(f"{address} is no node of respkv")
-        fields |= pairs_of(client.execute_command("CLUSTER", "INFO"))
+        fields |= service_of(client)
     reason = why_not_ready(fields)
     say(f"not ready: {reason}" if reason else "ready")
     return EXIT_PROBLEM if reason else EXIT_OK
 
 
 def why_not_ready(fields: Mapping[str, str]) -> str:
-    """Judge the fields of INFO and CLUSTER INFO. Returns an empty string if the node is ready."""
+    """Judge the fields of INFO and of `service_of`. Returns an empty string if the node is ready."""
     members, counting = int(fields["cluster_known_nodes"]), int(fields["respkv_nodes_counting"])
     served, slots = int(fields["cluster_slots_ok"]), int(fields["cluster_slots_assigned"])
     if not slots:
@@ -68,4 +69,5 @@ def why_not_ready(fields: Mapping[str, str]) -> str:
     # well.
     if served == slots or (served and 2 * counting > members):
         return ""
-    return f"{slots - served} of {slots} slots have no quorum, and {counting} of {members} nodes count"
+    unit = fields.get("unit", "slots")
+    return f"{slots - served} of {slots} {unit} have no quorum, and {counting} of {members} nodes count"

@@ -19,7 +19,7 @@ from rich.text import Text
 from respkv.cli.connection import LOOPBACK, Address, connect, explained, refusal_of, report_of
 from respkv.cli.output import EXIT_OK, RefusedError, new_table, own_command, print_parts, say, warning
 from respkv.cli.status import progress
-from respkv.cli.units import show_bytes, show_share
+from respkv.cli.units import show_bytes, show_databases, show_share
 from respkv.commands.cluster.reports import Node, Plan, Status
 from respkv.config.founders import parse_founder
 
@@ -130,7 +130,7 @@ def rebalance(client: Any) -> Proposal:
     Nodes that join and leave need no such command.
     """
     plan = report_of(client, Plan, "REBALANCE", "PLAN")
-    if not plan.copies:
+    if not plan.copies and not plan.database_copies:
         return Proposal([Text("All nodes hold their share already.")], "", [], "")
     return Proposal(
         plan_table(plan),
@@ -194,8 +194,8 @@ def recover(
     parts: list[RenderableType] = [
         Text(f"{node.name} ({Address(node.host, node.port)}) is {node.state}.") for node in lost
     ]
-    if plan.lost:
-        gone = f"{show_share(plan.lost / plan.partitions)} of the data had all its replicas there, and is lost."
+    if affected := part_of_data(plan, partitions=plan.lost, databases=plan.databases_lost):
+        gone = f"All replicas were there, and the data is lost, of {affected}."
     else:
         gone = "Other nodes have replicas of all data. Only writes that reached none of them are lost."
     parts.append(Text(gone, style="yellow"))
@@ -280,21 +280,30 @@ def status_of(client: Any) -> Status:
     return report_of(client, Status, "STATUS")
 
 
+def part_of_data(plan: Plan, *, partitions: int, databases: list[int]) -> str:
+    """Name some spread partitions and whole databases, or return an empty string if there are none."""
+    parts = [f"{show_share(partitions / plan.partitions)} of database 0"] if partitions and plan.is_spread else []
+    return " and ".join(parts + ([show_databases(databases)] if databases else []))
+
+
 def plan_table(plan: Plan) -> list[RenderableType]:
     """Show how much each node holds before and after, and what is copied."""
     has_zones = any(share.zone for share in plan.nodes)
-    grid = new_table(("Node", "Address", *(["Zone"] if has_zones else [])), ("Holds", "Afterwards"))
+    has_databases = any(share.databases_before for share in plan.nodes)
+    titles = ["Holds", "Afterwards"] * plan.is_spread + ["Databases", "Afterwards"] * has_databases
+    grid = new_table(("Node", "Address", *(["Zone"] if has_zones else [])), titles)
     for share in plan.nodes:
         held = [show_share(count / plan.partitions) for count in (share.partitions_before, share.partitions_after)]
-        grid.add_row(share.name, share.address, *([share.zone or "-"] if has_zones else []), *held)
-    parts: list[RenderableType] = [
-        grid,
-        Text(f"{plan.copies} copies of partitions are made, with about {show_bytes(plan.bytes)}."),
-    ]
+        cells = held * plan.is_spread + [str(share.databases_before), str(share.databases_after)] * has_databases
+        grid.add_row(share.name, share.address, *([share.zone or "-"] if has_zones else []), *cells)
+    copies = [f"{plan.copies} copies of partitions"] * plan.is_spread
+    copies += [f"{sum(plan.database_copies.values())} copies of databases"] * has_databases
+    parts: list[RenderableType] = [grid, Text(f"{' and '.join(copies)} are made, with about {show_bytes(plan.bytes)}.")]
+    if plan.database_copies:
+        parts.append(Text(f"Copied whole: {show_databases(sorted(plan.database_copies))}."))
     before = sum(each.partitions_before for each in plan.nodes) // plan.partitions
     if plan.replicas < before:
         parts.append(warning(f"too few nodes remain: each key will have {plan.replicas} replicas instead of {before}"))
-    if plan.crowded:
-        share_of_all = show_share(plan.crowded / plan.partitions)
-        parts.append(warning(f"{share_of_all} of the data cannot be kept in as many zones as now"))
+    if crowded := part_of_data(plan, partitions=plan.crowded, databases=plan.databases_crowded):
+        parts.append(warning(f"{crowded} cannot be kept in as many zones as now"))
     return parts

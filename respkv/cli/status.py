@@ -20,7 +20,7 @@ from respkv.cli.output import (
     print_parts,
     warning,
 )
-from respkv.cli.units import UNKNOWN, show_bytes, show_count, show_duration, show_nodes, show_share
+from respkv.cli.units import UNKNOWN, show_bytes, show_count, show_databases, show_duration, show_nodes, show_share
 from respkv.commands.cluster.reports import Change, Node, Status
 
 STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
@@ -29,6 +29,8 @@ STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
 def show_status(address: Address, *, as_json: JsonOption = False) -> int:
     """Show each node: state, share of the ring, keys, bytes, hints stored for it, phi, uptime and release.
 
+    A second table has the databases with keys or settings: leader, replicas, quorums, keys, and the size of one copy.
+
     Exit code 0: all nodes are up; 1: some are not; 2: the node did not answer.
     """
     with explained(address), connect(address) as client:
@@ -36,7 +38,7 @@ def show_status(address: Address, *, as_json: JsonOption = False) -> int:
     if as_json:
         print_json(status)
     else:
-        print_parts(headline(status), table(status), *warnings(status), *release_notes(status))
+        print_parts(headline(status), table(status), *databases(status), *warnings(status), *release_notes(status))
     return exit_code(status)
 
 
@@ -79,6 +81,26 @@ def table(status: Status) -> Table:
     return grid
 
 
+def databases(status: Status) -> list[RenderableType]:
+    """Return a table of the databases, unless only a spread one without settings is in use."""
+    if not any(database.leader or database.settings for database in status.databases):
+        return []
+    grid = new_table(("Database", "Leader", "Replicas"), ("R", "W", "Keys", "Size"))
+    grid.add_column("Settings")
+    for database in status.databases:
+        grid.add_row(
+            str(database.number),
+            database.leader[:8] if database.leader else "spread",
+            " ".join(node[:8] for node in database.replicas) or "spread",
+            str(database.r),
+            str(database.w),
+            show_count(database.keys),
+            show_bytes(database.bytes),
+            ", ".join(f"{name} {text}" for name, text in database.settings.items()) or "-",
+        )
+    return [Text(""), grid]
+
+
 def shown_state(node: Node) -> str:
     """Return the state of a node, or what it is doing if it is up."""
     if node.has_left or (node.state == "up" and node.standing != "member"):
@@ -99,6 +121,8 @@ def warnings(status: Status) -> list[Text]:
         else:
             instead = "reach fewer replicas, which keep hints"
         lines.append(warning(f"{show_nodes(len(down))} down: writes for {share} of the ring {instead} ({hints} hints)"))
+    if failing := [each.number for each in status.databases if (each.leader or each.settings) and not each.has_quorum]:
+        lines.append(warning(f"no quorum for reads or for writes in {show_databases(failing)}"))
     rebuilding = [node.name for node in status.nodes if node.rebuilding and node.standing == "member"]
     if rebuilding:
         names = ", ".join(rebuilding)

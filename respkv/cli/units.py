@@ -54,3 +54,7 @@ def _scaled(count: int, *, step: int, units: tuple[str, ...], gap: str) -> str:
         return f"{count}{gap}{units[0]}"
     decimals = 2 if amount < 9.995 else 1 if amount < 99.95 else 0
     return f"{amount:.{decimals}f}{gap}{units[place]}"
+
+
+def show_databases(numbers: list[int]) -> str:
+    return f"database{'s' * (len(numbers) > 1)} {', '.join(map(str, numbers))}"

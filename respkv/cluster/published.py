@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import TYPE_CHECKING
 
 from respkv.cluster.members import APPLICATION_TEXT_LEN_MAX
+from respkv.databases import DATABASES
 from respkv.ids import NodeId
 
 if TYPE_CHECKING:
@@ -15,6 +16,8 @@ KEYS = "keys"
 """How many keys it holds copies of."""
 BYTES = "bytes"
 """The estimated size of their names and values."""
+SIZES = tuple(f"db{number}" for number in range(DATABASES))
+"""For each database KEYS,BYTES: the size of its copy. Missing as long as it never had keys."""
 HINTS = "hints"
 """ID:COUNT,ID:COUNT,...: the hints that it holds for each owner, by the first digits of their ids."""
 AWAY = "away"
@@ -79,6 +82,12 @@ def decode_hints(text: object) -> dict[str, int]:
             if count.isascii() and count.isdigit():
                 counts[owner] = int(count)
     return counts
+
+
+def decode_size(text: object) -> tuple[int, int]:
+    """Return the keys and bytes of a database, or zeros if nothing valid was published."""
+    keys, _, size = text.partition(",") if isinstance(text, str) and text.isascii() else ("", "", "")
+    return (int(keys), int(size)) if keys.isdigit() and size.isdigit() else (0, 0)
 
 
 def encode_away(nodes: Iterable[NodeId]) -> str:

@@ -172,7 +172,7 @@ class ClusterState:
         if self.adopt(self._checked(shared_config.decode(body))) and before.settings:
             for name, _, text in shared_config.differences(before, self.config):
                 self.turn.events.append(
-                    ("notice", f"{name} is now {text}, as set by the cluster (learnt from {peer[:8]})")
+                    ("notice", f"{name} is now {text or 'unset'}, as set by the cluster (learnt from {peer[:8]})")
                 )
 
     def rpc_handlers(self) -> list[RpcHandler]:
@@ -394,7 +394,8 @@ class ClusterState:
     def _use_ring(self, ring: Ring, source: str) -> None:
         if self.is_leaving:
             return
-        has_other_size = ring.size != self.ring.size
+        # The partitions of the store and the databases of open connections depend on these.
+        has_other_layout = ring.size != self.ring.size or ring.is_spread != self.is_spread
         member = _member_of(ring, self.me)
         if self.is_founded and (member is None or member.since > self.ring.epoch):
             self.has_old_copies = True
@@ -406,7 +407,7 @@ class ClusterState:
         self._save_ring(ring, directory_format=ring.format)
         news = ring.news(self.ring) if self.is_founded else ""
         self.turn.events.append(("notice", f"the ring is now of epoch {ring.epoch}, {source}{news and f': {news}'}"))
-        if has_other_size:
+        if has_other_layout:
             self._ring_file.when_saved(self._start_again)
         else:
             self.ring = ring

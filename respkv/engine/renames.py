@@ -14,8 +14,8 @@ from typing import Final
 from respkv.engine.spec import Command
 from respkv.engine.table import TABLE
 
-_SAME_AS_CLUSTER: Final = (b"JOIN", b"FORGET")
-"""Subcommands of RESPKV that are CLUSTER MEET and CLUSTER FORGET under another name."""
+_SAME_AS_CLUSTER: Final = (b"JOIN", b"FORGET", b"RESET")
+"""Subcommands of RESPKV that are CLUSTER MEET, FORGET and RESET under another name."""
 
 
 class Renames:

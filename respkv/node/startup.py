@@ -112,6 +112,10 @@ class Startup:
         ring = decode_ring(kept)
         if ring.size != fresh.size:
             self._events.append(("notice", f"ring-size stays {ring.size}, with which the cluster was founded"))
+        founded_with = "yes" if ring.is_spread else "no"
+        if ring.epoch and self._settings.cluster_enabled != founded_with:
+            self._settings.cluster_enabled = founded_with
+            self._events.append(("notice", f"cluster-enabled stays {founded_with}, with which the cluster was founded"))
         return ring
 
     def _find_config(self, files: Mapping[str, bytes], given: Collection[str]) -> shared_config.SharedConfig:

@@ -291,6 +291,44 @@ def first_sets(
     return Plan(sets, nodes, replica_count=replica_count, rng=rng).complete()
 
 
+def with_even_owners(sets: Sets, members: Sequence[Candidate]) -> tuple[tuple[int, ...], ...]:
+    """Reorder a few replica sets so that no node owns more than its share, rounded up. This copies no data.
+
+    `Plan` only lets an owner give way to a node that owns less. With few sets that is not enough: the node with room
+    may share no set with the one that owns too many, so others have to pass sets on.
+    """
+    nodes = {place: member for place, member in enumerate(members) if member.weight}
+    count = len(sets[0])
+    shares = find_shares(nodes, replica_count=count, partition_count=len(sets))
+    room = {place: math.ceil(round(share / count, 3)) for place, share in shares.items()}
+    found = list(sets)
+    for replicas in found:
+        room[replicas[0]] -= 1
+    for place in sorted(room):
+        while room[place] < 0 and (chain := _owners_chain(found, place, room)):
+            for number, taker in chain:
+                room[found[number][0]] += 1
+                room[taker] -= 1
+                found[number] = (taker, *(other for other in found[number] if other != taker))
+    return tuple(found)
+
+
+def _owners_chain(sets: Sets, giver: int, room: Mapping[int, int]) -> list[tuple[int, int]]:
+    """Return the fewest sets, each with its next owner, that pass one from a giver to a node with room."""
+    chains: dict[int, list[tuple[int, int]]] = {giver: []}
+    queue = deque([giver])
+    while queue:
+        owner = queue.popleft()
+        if room[owner] > 0:
+            return chains[owner]
+        for number, replicas in enumerate(sets):
+            for taker in replicas[1:] if replicas[0] == owner else ():
+                if taker not in chains:
+                    chains[taker] = [*chains[owner], (number, taker)]
+                    queue.append(taker)
+    return []
+
+
 def in_turns(sets: Sets) -> tuple[tuple[int, ...], ...]:
     """Reorder new replica sets so that their owners take turns. Programs use the first few databases."""
     seen: Counter[int] = Counter()

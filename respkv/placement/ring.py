@@ -31,7 +31,7 @@ from respkv import formats
 from respkv.databases import DATABASES
 from respkv.errors import ConfigurationError
 from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId, is_node_id
-from respkv.placement.claim import first_sets, in_turns
+from respkv.placement.claim import Candidate, first_sets, in_turns, with_even_owners
 from respkv.placement.layout import Layout
 
 T = TypeVar("T")
@@ -303,6 +303,11 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return {member.node: counts[place] for place, member in enumerate(self.members)}
 
     @cached_property
+    def sets_of_shares(self) -> tuple[ReplicaSet, ...]:
+        """The replica sets by which reports measure shares of the ring: the spread ones, unless they are unused."""
+        return self.sets[: self.size] if self.is_spread else self.sets[self.size :]
+
+    @cached_property
     def encoded(self) -> bytes:
         """The ring as bytes. Those of equal rings are equal."""
         return self._encode_with(mark=0)
@@ -389,8 +394,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     def with_databases(self, places: Sequence[int], *, count: int) -> Ring:
         """Return this ring with replica sets for `count` databases, on the members at these places."""
-        nodes = [(self.members[place].zone, self.members[place].weight or 1) for place in places]
-        sets = in_turns(first_sets(nodes, ring_size=count, replica_count=self.replica_count))
+        nodes = [Candidate(self.members[place].zone, self.members[place].weight or 1) for place in places]
+        sets = in_turns(with_even_owners(first_sets(nodes, ring_size=count, replica_count=self.replica_count), nodes))
         added = tuple(tuple(places[index] for index in replicas) for replicas in sets)
         is_due = self.is_due or len(added[0]) < self.replica_count
         return msgspec.structs.replace(self, sets=self.sets + added, together_count=count, is_due=is_due)

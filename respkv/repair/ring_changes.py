@@ -29,7 +29,7 @@ import msgspec
 from respkv.cluster.published import CLEANUP, DISK, MOVES, REFUSES, RING_EPOCH
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.ids import NodeId
-from respkv.placement.claim import Candidate, Plan
+from respkv.placement.claim import Candidate, Plan, with_even_owners
 from respkv.placement.ring import BOTH, COPY, Member, ReplicaSet, Ring
 from respkv.repair.local_node import LocalNode
 from respkv.repair.moving import is_done
@@ -58,7 +58,7 @@ def next_sets(ring: Ring, replica_count: int, turn: Turn) -> Generator[Rest, Non
         yield Rest(turn.now)
         for _ in plan.steps():
             yield Rest(turn.now)
-        found += plan.result()
+        found += with_even_owners(plan.result(), members) if found else plan.result()
     return found
 
 

@@ -48,9 +48,11 @@ def test_nodes_leave_by_a_plan_and_can_be_forgotten(capsys: pytest.CaptureFixtur
     assert proposal.command == leave(client, ["localhost:7004"]).command == ["LEAVE", leaving, "EPOCH", "1"]
     assert proposal.question == f"Let {leaving[:8]} leave?"
     lines = shown(proposal, capsys)
-    assert lines[0] == ["Node", "Address", "Holds", "Afterwards"]
+    assert lines[0] == ["Node", "Address", "Holds", "Afterwards", "Databases", "Afterwards"]
     assert [line[3] for line in lines[1:5]].count("100.0%") == 3
-    assert lines[-1][:5] == ["60", "copies", "of", "partitions", "are"]
+    assert [line[5] for line in lines[1:5]].count("15") == 3
+    assert lines[-2][:5] == ["48", "copies", "of", "partitions", "and"]
+    assert lines[-1][:3] == ["Copied", "whole:", "databases"]
     client.execute_command("RESPKV", *proposal.command)
     world.run(0.2)
     assert cancel(client).command == ["CANCEL"]
@@ -178,7 +180,7 @@ def test_the_cluster_goes_on_without_lost_nodes(capsys: pytest.CaptureFixture[st
     world.run(8.0)
     proposal = recover(client, ["127.0.0.1:7002", "127.0.0.1:7003", names[2]], is_without=True)
     assert proposal.command == ["RECOVER", "WITHOUT", *names]
-    assert "of the data had all its replicas there, and is lost" in " ".join(shown(proposal, capsys)[-1])
+    assert "All replicas were there, and the data is lost, of" in " ".join(shown(proposal, capsys)[-1])
     assert client.execute_command("RESPKV", *proposal.command) == b"OK"
 
 

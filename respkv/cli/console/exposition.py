@@ -14,7 +14,7 @@ from prometheus_client.registry import Collector
 
 from respkv import formats
 from respkv.cli.console.history import Reading
-from respkv.commands.cluster.reports import Node
+from respkv.commands.cluster.reports import Database, Node
 from respkv.config.quoting import printable
 
 MICROSECONDS: Final = 1e-6
@@ -95,7 +95,8 @@ def _label(node: Node) -> str:
 
 
 class _Readings(Collector):
-    def __init__(self, nodes: Iterable[Node], readings: Mapping[str, Reading]) -> None:
+    def __init__(self, nodes: Iterable[Node], readings: Mapping[str, Reading], databases: Iterable[Database]) -> None:
+        self._databases = list(databases)
         self._nodes = list(nodes)
         self._readings = {_label(node): readings[node.id] for node in self._nodes if node.id in readings}
 
@@ -134,6 +135,27 @@ class _Readings(Collector):
                 total_s = sum(bound_us * count for bound_us, count in pairs) * MICROSECONDS
                 histogram.add_metric([name], buckets=_cumulative(pairs), sum_value=total_s)
             yield histogram
+        yield from self._of_databases()
+
+    def _of_databases(self) -> Iterator[Metric]:
+        keys = GaugeMetricFamily("respkv_database_keys", "Keys in a database.", labels=["database"])
+        size = GaugeMetricFamily("respkv_database_bytes", "Size of one copy of a database.", labels=["database"])
+        quorum = GaugeMetricFamily(
+            "respkv_database_has_quorum", "Whether all its keys can be read and written.", labels=["database"]
+        )
+        leader = GaugeMetricFamily(
+            "respkv_database_leader", "1, with the leader of a database as a label.", labels=["database", "node"]
+        )
+        names = {node.id: _label(node) for node in self._nodes}
+        for database in self._databases:
+            number = str(database.number)
+            quorum.add_metric([number], database.has_quorum)
+            if database.keys is not None and database.bytes is not None:
+                keys.add_metric([number], database.keys)
+                size.add_metric([number], database.bytes)
+            if database.leader in names:
+                leader.add_metric([number, names[database.leader]], 1)
+        yield from (keys, size, quorum, leader)
 
 
 def _cumulative(pairs: Iterable[tuple[int, int]]) -> list[tuple[str, float]]:
@@ -145,8 +167,8 @@ def _cumulative(pairs: Iterable[tuple[int, int]]) -> list[tuple[str, float]]:
     return [*steps, ("+Inf", sum(count for _, count in pairs))]
 
 
-def exposition(nodes: Iterable[Node], readings: Mapping[str, Reading]) -> bytes:
+def exposition(nodes: Iterable[Node], readings: Mapping[str, Reading], databases: Iterable[Database] = ()) -> bytes:
     """Return the text for Prometheus. `readings` are those of the nodes that answer, by their ids."""
     registry = CollectorRegistry(auto_describe=False)
-    registry.register(_Readings(nodes, readings))
+    registry.register(_Readings(nodes, readings, databases))
     return generate_latest(registry)

@@ -17,7 +17,7 @@ from respkv.cli.connection import Address, connect, pairs_of, report_of
 from respkv.cli.console.history import History, Reading
 from respkv.cli.console.staleness import Cost, Delays, predict
 from respkv.cli.console.traffic import Traffic
-from respkv.commands.cluster.reports import Node, Status
+from respkv.commands.cluster.reports import Database, Node, Status
 
 INTERVAL_S: Final = 2.0
 TIMEOUT_S: Final = 1.5
@@ -43,28 +43,28 @@ class Sampler:
         self.can_cut = False
         """Whether `enable-debug-command` allows to cut the network between nodes."""
         self.costs: list[Cost] = []
-        self._clients: dict[tuple[str, int], Any] = {}
+        self._clients: dict[tuple[str, int, int], Any] = {}
         self._quorums: tuple[Any, ...] = ()
         self._quorums_since = 0.0
         self._predicted_at = 0.0
         self._holders_of: object = None
         self._rng = random.Random()
 
-    def client_of(self, host: str, port: int) -> Any:
+    def client_of(self, host: str, port: int, database: int = 0) -> Any:
         """Return the redis-py client for a node. Threads can share it."""
-        client = self._clients.get((host, port))
+        client = self._clients.get((host, port, database))
         if client is None:
-            address = replace(self.address, host=host, port=port)
-            client = self._clients[host, port] = connect(address, timeout_s=TIMEOUT_S)
+            address = replace(self.address, host=host, port=port).in_database(database)
+            client = self._clients[host, port, database] = connect(address, timeout_s=TIMEOUT_S)
         return client
 
-    def ask(self, *words: str | bytes) -> Any:
+    def ask(self, *words: str | bytes, database: int = 0) -> Any:
         """Run a command on the first node that answers. Raises one of `FAILURES` if none does."""
         known = [(node.host, node.port) for node in self.nodes if node.state != "down" and not node.has_left]
         problems: list[Exception] = []
         for place in dict.fromkeys([(self.address.host, self.address.port), *known]):
             try:
-                return self.client_of(*place).execute_command(*words)
+                return self.client_of(*place, database).execute_command(*words)
             except (redis.ConnectionError, redis.TimeoutError, OSError) as error:
                 problems.append(error)
         raise problems[0]
@@ -102,6 +102,10 @@ class Sampler:
         """All members, whether they answer or not."""
         return self.status.nodes if self.status else ()
 
+    @property
+    def databases(self) -> Sequence[Database]:
+        return self.status.databases if self.status else ()
+
     def measured(self) -> Mapping[str, float | None]:
         """Return what reads and writes have cost with the present quorums."""
         return self.history.percentiles(since=max(self._quorums_since, time.time_ns() / 1e9 - MEASURED_S))
@@ -131,7 +135,7 @@ class Sampler:
         status = msgspec.json.decode(self.ask("RESPKV", "STATUS"), type=Status)
         seen = (status.cluster.epoch, status.cluster.n, [node.state for node in status.nodes])
         if seen != self._holders_of:
-            ranges = self.ask("CLUSTER", "SLOTS")
+            ranges = self.ask("CLUSTER", "SLOTS") if status.cluster.is_spread else []
             self.holders = [(first, last, [entry[2].decode() for entry in nodes]) for first, last, *nodes in ranges]
             _, allowed = self.ask("CONFIG", "GET", "enable-debug-command")
             self.can_cut = allowed != b"no"

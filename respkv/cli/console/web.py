@@ -125,9 +125,11 @@ class Console:
     async def key(self, request: Request) -> object:
         """Return where a key is stored, and what each replica has."""
         name = request.query_params.get("name", "")
-        reply = await trio.to_thread.run_sync(
-            self._sampler.ask, "RESPKV", "KEY", name.encode("utf-8", "surrogateescape")
-        )
+        database = request.query_params.get("database", "0")
+        if database not in {"0", *(str(each.number) for each in self._sampler.databases)}:
+            raise RefusedError("that database has no keys")
+        ask = partial(self._sampler.ask, database=int(database))
+        reply = await trio.to_thread.run_sync(ask, "RESPKV", "KEY", name.encode("utf-8", "surrogateescape"))
         return msgspec.Raw(reply)
 
     async def settings(self, request: Request) -> None:
@@ -175,7 +177,8 @@ class Console:
 def metrics_of(sampler: Sampler) -> Response:
     """Return the last readings of all nodes for Prometheus."""
     return Response(
-        exposition(sampler.nodes, sampler.history.latest), headers=HEADERS | {"Content-Type": CONTENT_TYPE_LATEST}
+        exposition(sampler.nodes, sampler.history.latest, sampler.databases),
+        headers=HEADERS | {"Content-Type": CONTENT_TYPE_LATEST},
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from functools import reduce
 from typing import Any, Final
@@ -11,6 +12,7 @@ import msgspec
 from respkv.cluster.members import MemberState
 from respkv.cluster.published import BYTES, KEYS, REBUILDING, REFUSES, RING_EPOCH, STOPPING
 from respkv.cluster.upgrades import release_of
+from respkv.commands.cluster.databases import count_with_quorum, databases_in_use
 from respkv.commands.cluster.members import (
     change_progress,
     find_node,
@@ -28,6 +30,7 @@ from respkv.config.directive import QUORUM_WORDS
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.config.shared_config import mark_of
 from respkv.coordinator.batches import ReadBatch, WriteBatch
+from respkv.databases import database_of, is_together, shown
 from respkv.datatypes.causal_context import CausalContext, context_of
 from respkv.datatypes.collection import merge
 from respkv.engine.context import Context, Request
@@ -83,7 +86,7 @@ def respkv_key(request: Request) -> Steps:
     """Returns as JSON where a key is stored and what each of its replicas has."""
     context, key = request.context, request.words[2]
     table, members, now_ms = context.coordinator.table, members_by_id(context), context.turn.wall_ms
-    slot, ports = key_slot(key), ports_for(request, members)
+    slot, ports = key_slot(shown(key)), ports_for(request, members)
     partition = context.store.partition(key)
     preference = table.ring.preference_list(partition)
     up = context.membership.up()
@@ -103,8 +106,16 @@ def respkv_key(request: Request) -> Steps:
             role = "primary" if is_primary else "fallback"
             fields = _describe(held.get(node), newest, seen, now_ms=now_ms)
             replicas.append(Replica(id=node, host=members[node].address.host, port=ports[node], role=role, **fields))
-    name = key.decode("utf-8", "backslashreplace")
-    report = Whereabouts(key=name, slot=slot, partition=partition, preference_list=[*preference], replicas=replicas)
+    name = shown(key).decode("utf-8", "backslashreplace")
+    report = Whereabouts(
+        key=name,
+        slot=slot,
+        partition=partition,
+        preference_list=[*preference],
+        replicas=replicas,
+        database=database_of(key),
+        is_spread=not is_together(key),
+    )
     return bulk(msgspec.json.encode(report))
 
 
@@ -286,27 +297,31 @@ def _describe_batch(batch: ReadBatch | WriteBatch) -> dict[str, Any]:
 def respkv_status(request: Request) -> bytes:
     """Returns as JSON the state of the cluster as this node sees it."""
     context = request.context
-    ring, table, members = context.cluster.ring, context.coordinator.table, members_by_id(context)
+    ring, members = context.cluster.ring, members_by_id(context)
     standing = standings(context)
     present = [member for node, member in members.items() if standing[node] != "left"]
     agreed = sum(
         member.application.get(RING_EPOCH) == ring.epoch and member.state is MemberState.UP for member in present
     )
     down = {node for node, member in members.items() if state_name(member) == "down"}
-    short = sum(not down.isdisjoint(table.primaries(partition)) for partition in range(ring.size)) if down else 0
+    shares = ring.sets_of_shares
+    short = sum(not down.isdisjoint(ring.names(replicas)) for replicas in shares) if down else 0
     cluster = Cluster(
         **context.coordinator.quorum._asdict(),
         **legacy.cluster_fields(context),
         sloppy=yes_or_no(context.coordinator.table.sloppy),
         epoch=ring.epoch,
         agreed=f"{agreed}/{len(present)}",
-        short_ratio=short / ring.size,
+        short_ratio=short / len(shares),
         change=change_progress(context),
         waits=ring.is_due and not ring.stage,
         problem=(context.live.why_ring_is_stuck() if ring.epoch else "") or context.why_outside(),
         format=ring.format,
+        is_spread=context.cluster.is_spread,
+        databases_with_quorum=count_with_quorum(context),
     )
-    owned, outstanding, behind = ring.owned_counts, context.live.hints_outstanding(), context.live.behind()
+    owned = Counter(ring.members[replicas[0]].node for replicas in shares if replicas)
+    outstanding, behind = context.live.hints_outstanding(), context.live.behind()
     zones, ports = {member.node: member.zone for member in ring.members}, ports_for(request, members)
     nodes = []
     for node, member in members.items():
@@ -320,7 +335,7 @@ def respkv_status(request: Request) -> bytes:
                 port=ports[node],
                 cluster_port=member.address.cluster_port,
                 state=state_name(member),
-                owns_ratio=owned[node] / ring.size,
+                owns_ratio=owned[node] / len(shares),
                 keys=published.get(KEYS),
                 bytes=published.get(BYTES),
                 hints_held_for=outstanding.get(node, 0),
@@ -339,7 +354,7 @@ def respkv_status(request: Request) -> bytes:
                 newest_format=release.newest_format or None,
             )
         )
-    return bulk(msgspec.json.encode(Status(cluster, nodes)))
+    return bulk(msgspec.json.encode(Status(cluster, nodes, databases_in_use(context))))
 
 
 @command("RESPKV|LATENCY", flags=_FLAGS)

@@ -49,6 +49,10 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """Why this node belongs to no cluster, or why the ring cannot change, and what an operator can do."""
     format: int = formats.BASE
     """The format that the cluster uses."""
+    is_spread: bool = True
+    """False with `cluster-enabled no`. Then shares of the ring are shares of the databases."""
+    databases_with_quorum: int = 0
+    """How many of the databases that are together can be read and written."""
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,11 +98,29 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
         return self.standing == "left"
 
 
+class Database(msgspec.Struct, frozen=True, kw_only=True):
+    """A database that has keys or settings."""
+
+    number: int
+    leader: str | None
+    """The id of a node. None if the database is spread over the ring; it has no `replicas` then either."""
+    replicas: list[str]
+    keys: int | None
+    bytes: int | None
+    """Of one copy, as `dbN-maxmemory` counts them. Both are None while all replicas are down."""
+    r: int
+    w: int
+    has_quorum: bool
+    settings: dict[str, str]
+    """Its directives that are set, without `dbN-`."""
+
+
 class Status(msgspec.Struct, frozen=True):
     """The reply to RESPKV STATUS."""
 
     cluster: Cluster
     nodes: list[Node]
+    databases: list[Database] = []
 
 
 # --- RESPKV KEY
@@ -132,6 +154,9 @@ class Whereabouts(msgspec.Struct, frozen=True):
     partition: int
     preference_list: list[str]
     replicas: list[Replica]
+    database: int = 0
+    is_spread: bool = True
+    """Whether the slot decides where the key is. Otherwise the database does."""
 
 
 # --- commands with PLAN
@@ -146,10 +171,13 @@ class Share(msgspec.Struct, frozen=True):
     zone: str
     partitions_before: int
     partitions_after: int
+    databases_before: int = 0
+    databases_after: int = 0
+    """How many of the databases that are together it holds."""
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """What a change of the ring would move."""
+    """What a change of the ring would move. Its partitions are the spread ones."""
 
     epoch: int
     partitions: int
@@ -157,7 +185,7 @@ class Plan(msgspec.Struct, frozen=True):
     copies: int
     """How many copies of partitions are made."""
     bytes: int
-    """About how many bytes they have."""
+    """About how many bytes they and the copies of databases have."""
     replicas: int
     """How many each partition has afterwards."""
     crowded: int
@@ -165,3 +193,9 @@ class Plan(msgspec.Struct, frozen=True):
     nodes: list[Share]
     lost: int
     """How many partitions have no replica left after RESPKV RECOVER."""
+    is_spread: bool = True
+    """False if the partitions are unused, because of `cluster-enabled no`."""
+    database_copies: dict[int, int] = {}
+    """How many copies are made of each database that is together, and moves."""
+    databases_lost: list[int] = []
+    databases_crowded: list[int] = []

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from itertools import compress
 
 import msgspec
 
-from respkv.cluster.published import BYTES
 from respkv.cluster.upgrades import release_of
+from respkv.commands.cluster.databases import stored_bytes
 from respkv.commands.cluster.members import find_node, is_cleaning_up, members_by_id
 from respkv.commands.cluster.reports import Plan, Share
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, founder_problem, host_and_port
@@ -20,7 +21,7 @@ from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.errors import ClientError, OverloadedError, SyntaxProblemError
 from respkv.ids import NodeId
-from respkv.placement.ring import Ring
+from respkv.placement.ring import ReplicaSet, Ring
 from respkv.repair.ring_changes import next_sets
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import OK, bulk, encode
@@ -190,21 +191,32 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
     present = context.cluster.ring
     count = min(context.settings.replication_factor, sum(member.weight > 0 for member in wanted.members))
     planned = msgspec.structs.replace(wanted, sets=(yield from next_sets(wanted, count, context.turn)))
-    before, after = _holdings(wanted), _holdings(planned)
-    copies = sum(len(set(new) - set(old)) for old, new in zip(wanted.sets, planned.sets, strict=True))
+    size = wanted.size
+    before, after = _holdings(wanted.sets[:size]), _holdings(planned.sets[:size])
+    databases_before, databases_after = _holdings(wanted.sets[size:]), _holdings(planned.sets[size:])
+    added = [len(set(new) - set(old)) for old, new in zip(wanted.sets, planned.sets, strict=True)]
+    copies = sum(added[:size])
+    numbers = [wanted.layout.database(first) for first in wanted.partitions[size :: wanted.layout.width]]
+    database_copies = {number: count for number, count in zip(numbers, added[size:], strict=True) if count}
+    copied_ratios = {number: count / present.replica_count for number, count in database_copies.items()}
+    if wanted.is_spread:
+        copied_ratios[0] = copies / max(sum(before.values()), 1)
+    are_lost = [lost.issuperset(present.names(replicas)) for replicas in present.sets]
     members = members_by_id(context)
-    stored = sum(int(member.application.get(BYTES) or 0) for member in members.values())
     zones = [member.zone for member in wanted.members]
+    are_crowded = [len({zones[place] for place in each}) < min(count, len(set(zones))) for each in planned.sets]
     report = Plan(
         epoch=present.epoch,
-        partitions=len(wanted.sets),
-        lost=sum(lost.issuperset(present.names(replicas)) for replicas in present.sets),
+        partitions=size,
+        lost=sum(are_lost[:size]),
         copies=copies,
-        bytes=stored * copies // max(sum(before.values()), 1),
+        bytes=int(sum(stored * copied_ratios.get(number, 0) for number, stored in stored_bytes(context).items())),
         replicas=count,
-        crowded=sum(
-            len({zones[place] for place in replicas}) < min(count, len(set(zones))) for replicas in planned.sets
-        ),
+        crowded=sum(are_crowded[:size]),
+        is_spread=wanted.is_spread,
+        database_copies=database_copies,
+        databases_lost=sorted(compress(numbers, are_lost[size:])),
+        databases_crowded=sorted(compress(numbers, are_crowded[size:])),
         nodes=[
             Share(
                 id=member.node,
@@ -213,6 +225,8 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
                 zone=member.zone,
                 partitions_before=before[place],
                 partitions_after=after[place],
+                databases_before=databases_before[place],
+                databases_after=databases_after[place],
             )
             for place, member in enumerate(wanted.members)
         ],
@@ -220,9 +234,9 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
     return bulk(msgspec.json.encode(report))
 
 
-def _holdings(ring: Ring) -> Counter[int]:
-    """Return how many partitions each member holds, by its place. A database that is together counts as one."""
-    return Counter(place for replicas in ring.sets for place in replicas)
+def _holdings(sets: Sequence[ReplicaSet]) -> Counter[int]:
+    """Return to how many of these replica sets each member belongs, by its place."""
+    return Counter(place for replicas in sets for place in replicas)
 
 
 # --- What `redis-cli --cluster add-node` and `del-node` send.
@@ -250,6 +264,7 @@ def cluster_forget(request: Request) -> bytes | Steps:
     return respkv_forget(request)
 
 
+@command("RESPKV|RESET", flags=f"{_ADMIN} noscript")
 @command("CLUSTER|RESET [HARD | SOFT]", flags="admin noscript stale", since="3.0.0")
 def cluster_reset(request: Request) -> bytes:
     """Lets this node forget its cluster. It must have left the ring before."""

@@ -102,7 +102,7 @@ def hello(request: Request) -> bytes:
         "version": HELLO_VERSION,
         "proto": client.resp,
         "id": client.id,
-        "mode": "cluster",
+        "mode": "cluster" if request.context.cluster.is_spread else "standalone",
         "role": "master",
         "modules": [],
     }

@@ -6,12 +6,13 @@ What only the process knows comes from `context.facts`. Facts may be missing for
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from itertools import islice
 from typing import Any
 
 from respkv.commands.server.info_respkv import OWN_SECTIONS, flatten
 from respkv.commands.server.latency import histograms
+from respkv.databases import DATABASES
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.engine.plans.script import ask_node
@@ -82,7 +83,7 @@ def _server(context: Context) -> Fields:
         "redis_version": REDIS_VERSION,
         "redis_git_sha1": "00000000",
         **_zeros("redis_git_dirty redis_build_id"),
-        "redis_mode": "cluster",
+        "redis_mode": "cluster" if context.cluster.is_spread else "standalone",
         "os": facts.get("os", ""),
         "arch_bits": 64,
         "monotonic_clock": "POSIX clock_gettime",
@@ -277,15 +278,21 @@ def _latencystats(context: Context) -> Fields:
 
 def _keyspace(context: Context) -> Fields:
     """The keys of which this node has a copy, as in a Redis cluster. DBSIZE counts the keys of the whole cluster."""
-    store = context.store
-    keys, expires = store.keys_count(), sum(map(len, store.key_counts.volatile))
-    return {"db0": f"keys={keys},expires={expires},avg_ttl={_mean_ttl_ms(context)}"} if keys else {}
+    counts = context.store.key_counts
+    fields: Fields = {}
+    for database in range(DATABASES):
+        partitions = context.store.layout.partitions_behind(context.prefix_for(database))
+        if keys := sum(counts.live[partitions.start : partitions.stop]):
+            volatile = counts.volatile[partitions.start : partitions.stop]
+            expires, ttl_ms = sum(map(len, volatile)), _mean_ttl_ms(context, volatile)
+            fields[f"db{database}"] = f"keys={keys},expires={expires},avg_ttl={ttl_ms}"
+    return fields
 
 
-def _mean_ttl_ms(context: Context) -> int:
+def _mean_ttl_ms(context: Context, volatile: Iterable[Iterable[bytes]]) -> int:
     """Return the mean of a few keys. Expired keys that have not been removed yet count as 0."""
     store, now_ms = context.store, context.turn.wall_ms
-    expiring = (store.get(key) for names in store.key_counts.volatile for key in names)
+    expiring = (store.get(key) for names in volatile for key in names)
     ttls = [max((expiry_of(record) or 0) - now_ms, 0) for record in islice(expiring, TTL_SAMPLES)]
     return sum(ttls) // len(ttls) if ttls else 0
 
@@ -302,7 +309,7 @@ SECTIONS: dict[str, Callable[[Context], Fields]] = {
     "commandstats": _commandstats,
     "errorstats": _errorstats,
     "latencystats": _latencystats,
-    "cluster": lambda _: {"cluster_enabled": 1},
+    "cluster": lambda context: {"cluster_enabled": int(context.cluster.is_spread)},
     "keyspace": _keyspace,
     **OWN_SECTIONS,
 }

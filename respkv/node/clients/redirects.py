@@ -35,6 +35,12 @@ def is_cut_off(context: Context) -> bool:
     return len(context.live.usable()) == 1
 
 
+def check_cluster_support(command: Command) -> None:
+    """Refuse the commands of Redis Cluster, as a standalone Redis does."""
+    if command.shown_name.partition("|")[0] in {"cluster", "asking", "readonly", "readwrite"}:
+        raise ClientError("This instance has cluster support disabled")
+
+
 def check_membership(context: Context, client: Client, command: Command) -> None:
     """Close a client that wants keys, messages or the map from a node that has left its cluster.
 

@@ -22,7 +22,7 @@ from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS, TABLE, find, unknown_command, unknown_subcommand
 from respkv.engine.users import User
 from respkv.errors import ArgumentCountError, ClientError, TransactionAbortedError
-from respkv.node.clients.redirects import check_membership, check_place, is_redirected
+from respkv.node.clients.redirects import check_cluster_support, check_membership, check_place, is_redirected
 from respkv.resp.reader import RequestReader
 
 if TYPE_CHECKING:
@@ -549,6 +549,8 @@ def resolve(command: Command | None, words: list[bytes], client: Client, context
     if client.is_only_subscriber and not (command.subscribes or command.for_subscribers):
         allowed = "(P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET"
         raise ClientError(f"Can't execute '{command.shown_name}': only {allowed} are allowed in this context")
+    if command.group == "cluster" and not context.cluster.is_spread:
+        check_cluster_support(command)
     if not context.cluster.is_founded:
         check_membership(context, client, command)
     if is_redirected(context, client):

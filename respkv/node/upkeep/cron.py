@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from respkv import formats
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
 from respkv.config.settings import Settings
@@ -55,6 +56,7 @@ class Cron:
         self._store = coordinator.store
         self._turn = coordinator.turn
         self._background = background
+        self._coordinator = coordinator
         self._size = SizeEstimate(coordinator.store)
         self._warned_timeout_ms = 0
         """The `request-timeout` that the log has called too short."""
@@ -66,6 +68,8 @@ class Cron:
     def tick(self) -> None:
         self.due = self._turn.now + INTERVAL_S
         self._publish()
+        if self._coordinator.table.ring.format >= formats.DATABASES:
+            self._publish_sizes()
         self._check_lag()
         self._check_distance()
         self._divide_time()
@@ -80,6 +84,14 @@ class Cron:
         publish(published.HINTS, published.encode_hints({owner: len(rows) for owner, rows in hints.rows.items()}))
         if self._membership.application_value(self._me, published.REFUSES) != published.STOPPING:
             publish(published.REFUSES, self._replica.writes_disabled)
+
+    def _publish_sizes(self) -> None:
+        store = self._store
+        for database, name in enumerate(published.SIZES):
+            ranges = store.layout.ranges_of(database)
+            keys = sum(sum(store.key_counts.live[each.start : each.stop]) for each in ranges)
+            if keys or self._membership.application_value(self._me, name) is not None:
+                self._membership.publish(name, f"{keys},{sum(map(store.live_bytes, ranges))}")
 
     def _check_lag(self) -> None:
         """While this node's own turns are late, it must not conclude that other nodes are slow."""

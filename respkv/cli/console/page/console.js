@@ -123,6 +123,29 @@ function showCut() {
   });
 }
 
+// --- Databases.
+
+function showDatabases() {
+  const { databases } = data.status, names = (ids) => ids.map((id) => nameOf(nodeOf(id))).join("  ");
+  find("databases-card").hidden = !databases.length;
+  find("databases").tBodies[0].replaceChildren(...databases.map((each) => make("tr", {},
+    make("td", {}, String(each.number)),
+    make("td", {}, each.leader ? names([each.leader]) : "spread over the ring"),
+    make("td", { class: "extra" }, names(each.replicas) || "–"),
+    make("td", {}, `R=${each.r} W=${each.w}${each.has_quorum ? "" : ", not reached"}`),
+    make("td", { class: "extra" }, Object.entries(each.settings).map((pair) => pair.join(" ")).join(", ") || "–"),
+    make("td", { class: "number" }, count(each.keys)),
+    make("td", { class: "number extra" }, bytes(each.bytes)),
+  )));
+  const select = find("key-database"), numbers = [...new Set([0, ...databases.map((each) => each.number)])];
+  if (select.dataset.numbers === numbers.join()) return;
+  const before = Number(select.value);
+  select.dataset.numbers = numbers.join();
+  select.hidden = numbers.length < 2;
+  select.replaceChildren(...numbers.map((number) => make("option", { value: number }, `db${number}`)));
+  select.value = numbers.includes(before) ? before : 0;
+}
+
 // --- The ring and a key.
 
 function choose(id) {
@@ -133,7 +156,8 @@ function choose(id) {
 
 function showRing() {
   drawRing(find("ring"), {
-    nodes: nodes(), copies: data.status.cluster.n, holders, separated: data.separated, chosen, found: keyFound, choose, nameOf, stateOf,
+    nodes: nodes(), copies: data.status.cluster.n, holders, databases: data.status.cluster.is_spread ? null : data.status.databases,
+    separated: data.separated, chosen, found: keyFound, choose, nameOf, stateOf,
   });
   const table = find("replicas");
   table.hidden = !keyFound;
@@ -142,7 +166,8 @@ function showRing() {
     return;
   }
   const list = keyFound.preference_list.map((id) => nameOf(nodeOf(id))).join("  ");
-  setText(find("ring-note"), `Slot ${keyFound.slot}, partition ${keyFound.partition}. Preference list: ${list}`);
+  const place = keyFound.is_spread ? `Slot ${keyFound.slot}` : `Database ${keyFound.database}`;
+  setText(find("ring-note"), `${place}, partition ${keyFound.partition}. Preference list: ${list}`);
   table.tBodies[0].replaceChildren(...keyFound.replicas.map((replica) => make("tr", {},
     make("td", {}, String(keyFound.preference_list.indexOf(replica.id) + 1)),
     make("td", {}, nameOf(nodeOf(replica.id))),
@@ -169,7 +194,7 @@ function writtenAt(replica) {
 async function lookUp() {
   const name = keyName;
   if (name === null) return;
-  const found = await ask(`key?name=${encodeURIComponent(name)}`);
+  const found = await ask(`key?name=${encodeURIComponent(name)}&database=${find("key-database").value || 0}`);
   if (name === keyName) keyFound = found;
 }
 
@@ -274,6 +299,7 @@ async function refresh() {
   if (data.problem) for (const node of nodes()) Object.assign(node, { state: "down", keys: null });
   const seen = JSON.stringify([data.status.cluster, nodes().map((node) => node.state)]);
   if (seen !== holdersOf) [holders, holdersOf] = [await ask("ring"), seen];
+  showDatabases();
   if (!data.problem) await lookUp();
   showSummary();
   showRing();

@@ -2,7 +2,7 @@
 
 import { make, percent } from "./dom.js";
 
-const CENTRE = 250, BAND = 118, NODES = 180, ZONES = 222, SLOTS = 16384, SHORT = 6;
+const CENTRE = 250, BAND = 118, NODES = 180, ZONES = 222, SLOTS = 16384, DATABASES = 16, SHORT = 6;
 
 const at = (turn, radius) => {
   const angle = turn * 2 * Math.PI - Math.PI / 2;
@@ -11,6 +11,7 @@ const at = (turn, radius) => {
 const arc = (from, to, radius) => `M${at(from, radius)}A${radius} ${radius} 0 ${to - from > 0.5 ? 1 : 0} 1 ${at(to, radius)}`;
 
 const partsOf = (holders, id) => holders.filter(([, , nodes]) => nodes.includes(id));
+const partOf = ({ number, replicas }) => [number * SLOTS / DATABASES, (number + 1) * SLOTS / DATABASES - 1, replicas];
 const arcOf = ([first, last]) => arc(first / SLOTS, Math.min((last + 1) / SLOTS, first / SLOTS + 0.9999), BAND);
 
 function zoneArcs(places) {
@@ -31,7 +32,8 @@ function zoneArcs(places) {
 }
 
 // `chosen` is the id of a node or null, `found` the reply about a key or null.
-export function drawRing(place, { nodes, copies, holders, separated, chosen, found, choose, nameOf, stateOf }) {
+// `databases` is null unless the ring has no spread keys. It then shows these instead of slots.
+export function drawRing(place, { nodes, copies, holders, databases, separated, chosen, found, choose, nameOf, stateOf }) {
   const sorted = [...nodes].sort((a, b) => (a.zone ?? "").localeCompare(b.zone ?? ""));
   const places = sorted.map((node, index) => ({ node, turn: index / sorted.length }));
   const byId = new Map(nodes.map((node) => [node.id, node]));
@@ -39,12 +41,13 @@ export function drawRing(place, { nodes, copies, holders, separated, chosen, fou
   const svg = make("svg", { viewBox: "-40 0 580 500", role: "group", "aria-label": "The ring and its nodes" });
   svg.append(make("circle", { class: "band", cx: CENTRE, cy: CENTRE, r: BAND, pathLength: 128 }));
   if (!found) {
-    const parts = partsOf(holders, chosen);
+    const parts = partsOf(databases ? databases.map(partOf) : holders, chosen);
     const share = parts.reduce((sum, [first, last]) => sum + last + 1 - first, 0) / SLOTS;
+    const [amount, what] = databases ? [String(parts.length), "databases in use"] : [percent(share), "of the spread keys"];
     svg.append(
       make("path", { class: "held", d: parts.map(arcOf).join("") }),
-      make("text", { x: CENTRE, y: CENTRE - 11, class: "big" }, chosen ? percent(share) : `N=${copies}`),
-      make("text", { x: CENTRE, y: CENTRE + 12, class: "quiet" }, chosen ? `of all keys are on ${nameOf(byId.get(chosen))}` : "copies of each key"),
+      make("text", { x: CENTRE, y: CENTRE - 11, class: "big" }, chosen ? amount : `N=${copies}`),
+      make("text", { x: CENTRE, y: CENTRE + 12, class: "quiet" }, chosen ? `${what} are on ${nameOf(byId.get(chosen))}` : "copies of each key"),
     );
   }
   if (nodes.some((node) => node.zone)) svg.append(...zoneArcs(places));
@@ -55,7 +58,7 @@ export function drawRing(place, { nodes, copies, holders, separated, chosen, fou
   }
   const ranks = new Map();
   if (found) {
-    const turn = found.slot / SLOTS;
+    const turn = found.is_spread ? found.slot / SLOTS : (found.database + 0.5) / DATABASES;
     const [x, y] = at(turn, BAND);
     for (const replica of found.replicas) {
       ranks.set(replica.id, found.preference_list.indexOf(replica.id) + 1);
