@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import resource
 import signal
 import ssl
@@ -128,12 +127,11 @@ def test_a_file_of_redis_is_kept_and_the_own_one_is_not_mentioned(node):
 def test_a_failed_write_leaves_the_former_file(node):
     node.ask("SET", "a", 1)
     assert node.ask("SAVE") == b"OK"
-    node.ask("SET", "long", random.Random(1).randbytes(200_000))
-    # The child inherits the limit. The node writes nothing more to its commit log.
-    resource.prlimit(node.pid, resource.RLIMIT_FSIZE, (100_000, resource.RLIM_INFINITY))
-    assert "File too large" in str(node.ask("SAVE"))
-    resource.prlimit(node.pid, resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
-    assert node.info("persistence")["rdb_last_bgsave_status"] == "err"
+    node.ask("SET", "b", 1)
+    resource.prlimit(begin_stuck_snapshot(node), resource.RLIMIT_FSIZE, (1, 1))
+    node.ask("SCRIPT", "KILL")
+    wait_until("it has failed", lambda: node.info("persistence")["rdb_last_bgsave_status"] == "err")
+    wait_until("the log says why", lambda: "File too large" in node.log())
     assert [(each.name, keys_in(each)) for each in node.folder.glob("dump*")] == [("dump.rdb", [b"a"])]
 
 
