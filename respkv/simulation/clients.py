@@ -27,6 +27,7 @@ LEAVE_RATIO = 0.05
 READER_PATIENCE_S = 10.0
 READER_STEP_S = 0.002
 SPLIT_RATIO = 0.1
+SELECT_RATIO = 0.15
 
 
 class Connection:
@@ -42,6 +43,10 @@ class Connection:
         self.incarnation = process.incarnation
         self.number = next(history.connection_numbers)
         self.is_open = True
+        self.prefix = world.scenario.prefix(0)
+        """That of the database in which the next command runs."""
+        self.has_databases = False
+        """Whether the node has accepted a SELECT, so that the next ones cannot fail."""
         self.waiting: deque[Request] = deque()
         """The requests that may still be answered."""
         self._rng = rng
@@ -63,8 +68,15 @@ class Connection:
         transaction: list[Request] | None = None
         for words in commands:
             request = self.history.begin(
-                connection=self.number, order=self._sent, node=self.process.index, words=words, now=now
+                connection=self.number,
+                order=self._sent,
+                node=self.process.index,
+                words=words,
+                now=now,
+                prefix=self.prefix,
             )
+            if words[0] == b"SELECT" and self.has_databases:
+                self.prefix = world.scenario.prefix(int(words[1]))
             request.is_calm = words[0] in ADDING and world.is_connected()
             self._sent += 1
             self.waiting.append(request)
@@ -187,20 +199,41 @@ class Client:
             connection.close()
             self.start()
             return
-        connection.send(self._workload.batch(self._number))
+        commands = self._packet(connection)
+        connection.send(commands)
         self._heard_at = self._world.schedule.now
         self._world.schedule.after(GIVE_UP_S, self._give_up, connection, self._heard_at)
-        if self._rng.random() < EAGER_RATIO:
+        if self._rng.random() < EAGER_RATIO and commands[-1][0] != b"SELECT":
             self._think()
+
+    def _packet(self, connection: Connection) -> list[list[bytes]]:
+        """Return the next commands. The first SELECT goes alone, because it fails if the format cannot be switched."""
+        scenario, rng = self._world.scenario, self._rng
+        if len(scenario.databases) > 1 and self._world.schedule.now >= scenario.selects_from_s:
+            if connection.has_databases and rng.random() < SELECT_RATIO:
+                database = rng.choice(scenario.databases)
+                return [[b"SELECT", b"%d" % database], *self._workload.batch(self._number, scenario.prefix(database))]
+            if not connection.has_databases and rng.random() < 2 * SELECT_RATIO:
+                return [[b"SELECT", b"%d" % rng.choice(scenario.databases[1:])]]
+        return self._workload.batch(self._number, connection.prefix)
 
     def _on_replies(self, answered: list[Request]) -> None:
         """Remember contexts, and send the next packet after a pause once everything is answered."""
+        assert self.connection is not None
         for request in answered:
             self._workload.heard(request)
+            if request.words[0] == b"SELECT":
+                self._on_selected(self.connection, request)
         self._heard_at = self._world.schedule.now
-        assert self.connection is not None
         if not self.connection.waiting:
             self._think()
+
+    def _on_selected(self, connection: Connection, request: Request) -> None:
+        if request.outcome is not Outcome.DONE and connection.has_databases:
+            self._world.trace.problems.append(f"a SELECT failed after another one had succeeded: {request}")
+        elif request.outcome is Outcome.DONE and not connection.has_databases:
+            connection.has_databases = True
+            connection.prefix = self._world.scenario.prefix(int(request.words[1]))
 
     def _on_closed(self) -> None:
         self.connection = None
@@ -230,6 +263,11 @@ class Reader(Connection):
         while self.waiting and schedule.now < end:
             schedule.run_until(schedule.now + READER_STEP_S)
         return self.replies[begun:]
+
+    def select(self, database: int) -> None:
+        """Leave database 0 for another one."""
+        if database and (reply := self.ask([b"SELECT", b"%d" % database])) != [b"OK"]:
+            self.world.trace.problems.append(f"n{self.process.index}: SELECT {database} returned {reply}")
 
     @property
     def replies(self) -> list[object]:

@@ -7,6 +7,8 @@ from functools import reduce
 
 from xxhash import xxh64_intdigest
 
+from respkv import formats
+from respkv.databases import database_of, shown
 from respkv.datatypes.cells import take_body
 from respkv.datatypes.collection import merge, open_record
 from respkv.datatypes.parts import SortedSet
@@ -88,8 +90,8 @@ def check_replicas(world: World) -> Iterator[str]:
     for key in all_keys(world):
         records = {process.index: comparable(held_record(process, key), world) for process in world.primaries(key)}
         if len(set(records.values())) > 1:
-            shown = ", ".join(f"n{index} {describe(record)}" for index, record in records.items())
-            yield f"replicas of {key!r} differ: {shown}"
+            held = ", ".join(f"n{index} {describe(record)}" for index, record in records.items())
+            yield f"replicas of {key!r} differ: {held}"
 
 
 def comparable(record: bytes, world: World) -> bytes:
@@ -153,8 +155,16 @@ def check_trees(world: World) -> Iterator[str]:
 
 
 def check_surveys(world: World) -> Iterator[str]:
-    """Check that DBSIZE and SCAN return the keys of the whole cluster."""
-    records = {key: newest_record(world, key) for key in all_keys(world)}
+    """Check that DBSIZE and SCAN return the keys of the selected database, from the whole cluster."""
+    has_databases = all(node.cluster.ring.format >= formats.DATABASES for _, node in world.nodes())
+    if not has_databases and (early := [key for key in all_keys(world) if database_of(key)]):
+        yield f"keys of databases are stored in a format that has none: {early[:5]}"
+    for database in world.scenario.databases if has_databases else (0,):
+        yield from [f"database {database}: {violation}" for violation in _check_survey(world, database)]
+
+
+def _check_survey(world: World, database: int) -> Iterator[str]:
+    records = {shown(key): newest_record(world, key) for key in all_keys(world) if database_of(key) == database}
     slowest_ms = min(process.clock.read(world.schedule.now) for process in world.processes)
     visible = {key for key, record in records.items() if is_visible(record, slowest_ms)}
     surely = {key for key, record in records.items() if is_visible(record, world.furthest_wall_ms())}
@@ -162,6 +172,7 @@ def check_surveys(world: World) -> Iterator[str]:
     stored = sum(holds_value(record) for record in records.values())
     for process, count in zip(world.processes, SCAN_COUNTS, strict=False):
         reader = Reader(world, process)
+        reader.select(database)
         (size,) = reader.ask([b"DBSIZE"])
         if not isinstance(size, int) or not len(surely) <= size <= stored:
             yield f"DBSIZE on n{process.index} is {size}, there are {len(surely)} keys"

@@ -19,7 +19,7 @@ from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID
 from respkv.datatypes.parts import List, Stream
 from respkv.resp.replies import blobs_in
 from respkv.simulation.copies import newest_record
-from respkv.simulation.history import END, EXPIRING, NEVER, History, Outcome, Request
+from respkv.simulation.history import END, EXPIRING, NEVER, History, Outcome, Request, family_of
 from respkv.simulation.promises import is_done_before, is_excused, may_be_lost
 from respkv.simulation.world import World
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, is_visible
@@ -106,14 +106,14 @@ def stories(history: History, *, slack_s: float) -> dict[bytes, Story]:
     found: defaultdict[bytes, Story] = defaultdict(Story)
     for request in history.requests:
         if len(request.words) > 1 and request.words[1][:1] in FAMILIES:
-            found[request.words[1]].note(request, slack_s=slack_s)
+            found[request.stored(request.words[1])].note(request, slack_s=slack_s)
     return found
 
 
 def final_names(world: World, key: bytes) -> list[bytes]:
     """Return the elements that are there once everything is merged, those of lists and streams in their order."""
     record = newest_record(world, key)
-    part = open_record(record).parts.get(FAMILIES[key[:1]]) if is_visible(record, world.last_wall_ms()) else None
+    part = open_record(record).parts.get(FAMILIES[family_of(key)]) if is_visible(record, world.last_wall_ms()) else None
     if part is None:
         return []
     if isinstance(part, Stream):
@@ -133,7 +133,7 @@ def check_elements(world: World) -> Iterator[str]:
             if unknown or len(set(names)) < len(names):
                 wrong = unknown or names
                 yield f"{key!r} has elements that were never added, refused, or there twice: {wrong} {request}"
-        if key[:1] in {b"l", b"x"}:
+        if family_of(key) in {b"l", b"x"}:
             yield from _check_order(key, [*story.reads, end])
         if world.scenario.counts_exactly:
             yield from _check_pops(key, story)

@@ -10,6 +10,8 @@ import random
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from respkv import formats
+from respkv.databases import stored
 from respkv.simulation.clients import Reader
 from respkv.simulation.copies import held_record
 from respkv.simulation.process import Process
@@ -51,6 +53,8 @@ class Forgetting:
         self._world = world
         self._rng = rng
         self._uses = {b"f%d" % number: USES[number % len(USES)] for number in range(KEYS)}
+        scenario = world.scenario
+        self._database = scenario.databases[-1] if scenario.first_format >= formats.DATABASES else 0
         self._away: Process | None = None
         self._reaped: list[bytes] = []
         """The keys of which no node but the forgotten one had a record."""
@@ -97,7 +101,12 @@ class Forgetting:
         def reaped() -> list[bytes]:
             others = self._others()
             is_whole = len(others) == len(self._world.processes) - 1
-            return [key for key in self._uses if is_whole and not any(held_record(process, key) for process in others)]
+            prefix = self._world.scenario.prefix(self._database)
+            return [
+                key
+                for key in self._uses
+                if is_whole and not any(held_record(process, stored(prefix, key)) for process in others)
+            ]
 
         if self._repeat([[b"DEL", key] for key in self._uses]):
             self._wait(lambda: len(reaped()) == KEYS)
@@ -124,7 +133,8 @@ class Forgetting:
         """Send commands to a node that is not away. None stands for a missing reply."""
         self._wait(lambda: bool(self._others()))
         reader = Reader(self._world, self._rng.choice(self._others()))
-        replies = reader.ask(*commands)
+        selects = [[b"SELECT", b"%d" % self._database]] if self._database else []
+        replies = reader.ask(*selects, *commands)[len(selects) :]
         reader.close()
         return replies
 

@@ -10,6 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from respkv.databases import database_of, shown
 from respkv.simulation.clients import Reader
 from respkv.simulation.history import History, Outcome, Request
 from respkv.simulation.promises import is_done_before, is_excused
@@ -51,7 +52,7 @@ def stories(history: History) -> dict[bytes, Story]:
     for request in history.requests:
         keys = [word for word in request.words[1:] if word[:1] == b"g" and word[1:].isdigit()]
         if keys:
-            found[keys[0]].note(request)
+            found[request.stored(keys[0])].note(request)
     return found
 
 
@@ -78,9 +79,10 @@ def _check_deliveries(key: bytes, story: Story) -> Iterator[str]:
 
 def _check_end(world: World, key: bytes, story: Story) -> Iterator[str]:
     reader = Reader(world, world.processes[0])
+    reader.select(database_of(key))
     rest, pending = reader.ask(
-        [b"XREADGROUP", b"GROUP", b"g", b"checker", b"STREAMS", key, b">"],
-        [b"XPENDING", key, b"g", b"-", b"+", PENDING_MAX],
+        [b"XREADGROUP", b"GROUP", b"g", b"checker", b"STREAMS", shown(key), b">"],
+        [b"XPENDING", shown(key), b"g", b"-", b"+", PENDING_MAX],
     )
     reader.close()
     if not isinstance(pending, list):

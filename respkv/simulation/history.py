@@ -7,7 +7,8 @@ Keys belong to families, named by their first letter, because each command promi
 `n` keys that are only written with NX
 `e` registers whose expiry changes
 `m` counters in a hash or a sorted set
-`b` pairs of accounts, between which scripts move amounts. Their names are like `{b1}1` and `{b1}2`
+`b` pairs of accounts, between which scripts and transactions move amounts. Their names are like `{b1}1` and `{b1}2`,
+    or `b1:1` and `b1:2` in a database that is together
 `t` sets, `h` hashes, `z` sorted sets and `l` lists, whose elements are added once
 `g` streams with a consumer group
 
@@ -15,6 +16,9 @@ These families keep siblings if the scenario says so:
 `s` keys that are written with a context
 `o` keys that only one client writes
 `u` keys that are written with plain commands
+
+Requests have the words that clients sent. What is derived from them goes by the stored names of the keys, so equal
+names in two databases are two keys.
 """
 
 from __future__ import annotations
@@ -29,12 +33,19 @@ from typing import NamedTuple
 
 import hiredis
 
+from respkv.databases import SPREAD, database_of, prefix_of, shown, stored
+
 NEVER = math.inf
 ADDING = frozenset((b"INCR", b"INCRBY", b"APPEND"))
 WHOLE = b"rneou"
 """Families whose writes replace the whole value."""
 EXPIRING = {b"PEXPIRE": 0.001, b"EXPIRE": 1.0, b"PERSIST": 0.0}
 """Commands that change the expiry, and the unit of their argument in seconds."""
+
+
+def family_of(key: bytes) -> bytes:
+    """Return the family of a stored key."""
+    return shown(key)[:1]
 
 
 class Outcome(enum.Enum):
@@ -57,6 +68,8 @@ class Request:
     node: int
     words: list[bytes]
     invoked: float
+    prefix: bytes = SPREAD
+    """That of the selected database."""
     replied: float = NEVER
     reply: object = None
     outcome: Outcome = Outcome.OPEN
@@ -69,6 +82,9 @@ class Request:
     transaction: list[Request] | None = None
     """The requests that an EXEC answers."""
 
+    def stored(self, key: bytes) -> bytes:
+        return stored(self.prefix, key)
+
     def answer(self, reply: object, now: float) -> None:
         self.replied = now
         self.reply = reply
@@ -79,7 +95,7 @@ class Request:
     def __str__(self) -> str:
         line = b" ".join(word[:40] for word in self.words).decode("utf-8", "replace")
         end = f"{self.replied:.4f}" if self.replied < NEVER else "..."
-        place = f"#{self.number} n{self.node} connection {self.connection}.{self.order}"
+        place = f"#{self.number} n{self.node} connection {self.connection}.{self.order} db{database_of(self.prefix)}"
         return f"{place} [{self.invoked:.4f}, {end}] {line} -> {self.reply!r:.80}"
 
 
@@ -168,22 +184,24 @@ class History:
     def __init__(self) -> None:
         self.requests: list[Request] = []
         self._flushes: list[Request] = []
-        """Those that are FLUSHALL."""
+        """Those that are FLUSHALL or FLUSHDB."""
         self.connection_numbers = itertools.count()
 
-    def begin(self, *, connection: int, order: int, node: int, words: list[bytes], now: float) -> Request:
-        request = Request(len(self.requests), connection, order, node, words, now)
+    def begin(
+        self, *, connection: int, order: int, node: int, words: list[bytes], now: float, prefix: bytes
+    ) -> Request:
+        request = Request(len(self.requests), connection, order, node, words, now, prefix)
         self.requests.append(request)
-        if words[0] == b"FLUSHALL":
+        if words[0] in {b"FLUSHALL", b"FLUSHDB"}:
             self._flushes.append(request)
         return request
 
-    def flushes(self) -> list[Write]:
-        """Return FLUSHALL commands as deletions of every key."""
+    def flushes(self, prefix: bytes) -> list[Write]:
+        """Return the flushes of a database as deletions of every key."""
         return [
             Write(None, request, request.outcome is Outcome.DONE, is_flush=True)
             for request in self._flushes
-            if request.outcome is not Outcome.REFUSED
+            if request.outcome is not Outcome.REFUSED and (request.prefix == prefix or request.words[0] == b"FLUSHALL")
         ]
 
     def registers(self) -> list[tuple[bytes, Register]]:
@@ -192,10 +210,9 @@ class History:
         for request in self.requests:
             for key, effect in _effects_of(request):
                 if key[:1] in WHOLE:
-                    found[key].note(effect)
-        flushes = self.flushes()
-        for register in found.values():
-            register.writes += flushes
+                    found[request.stored(key)].note(effect)
+        for key, register in found.items():
+            register.writes += self.flushes(prefix_of(key))
         return sorted(found.items())
 
     def additions(self, family: bytes) -> list[tuple[bytes, Additions]]:
@@ -205,7 +222,7 @@ class History:
             name, key, *_ = [*request.words, b""]
             if key[:1] != family:
                 continue
-            additions = found.setdefault(key, Additions([], [], []))
+            additions = found.setdefault(request.stored(key), Additions([], [], []))
             if name in {b"GET", b"HGET", b"ZSCORE"}:
                 if isinstance(request.reply, bytes):
                     additions.reads.append((request, request.reply))

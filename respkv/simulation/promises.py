@@ -11,11 +11,26 @@ from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
+from respkv import formats
 from respkv.cluster.ring_paxos import ANSWER_S_MAX
 from respkv.cluster.state import FLUSH_LEAD_MS, SAVE_S
+from respkv.cluster.upgrades import UNUSED_MARK_S
 from respkv.coordinator.restamping import SLOW_S
+from respkv.databases import prefix_of
 from respkv.simulation.copies import held_record, value_seen
-from respkv.simulation.history import ADDING, BEGINNING, END, NEVER, History, Outcome, Read, Register, Request, Write
+from respkv.simulation.history import (
+    ADDING,
+    BEGINNING,
+    END,
+    NEVER,
+    History,
+    Outcome,
+    Read,
+    Register,
+    Request,
+    Write,
+    family_of,
+)
 from respkv.simulation.world import World
 from respkv.versions.records import siblings_in, value_of
 
@@ -38,7 +53,7 @@ class Order:
         scenario = world.scenario
         self.skew_s = world.skew_s()
         self.flushes_at_once = scenario.is_healthy
-        """Whether every node must have seen a FLUSHALL when it was answered. A node that was away learns of it on its
+        """Whether every node must have seen a flush when it was answered. A node that was away learns of it on its
         return."""
         self.flush_slack_s = self.skew_s + FLUSH_LEAD_MS / 1000 + SAME_MOMENT_S
         self.slack_s = 0.0 if scenario.writes_overlap else self.skew_s + SAME_MOMENT_S
@@ -68,9 +83,9 @@ def check_registers(world: World) -> Iterator[str]:
         final = Read(value_seen(world, key), END)
         yield from check_values(key, register, [*register.reads, final])
         winners = [write for write in register.writes if write.is_certain and write.value is not None]
-        if key[:1] == b"n" and scenario.counts_exactly and len(winners) > 1:
+        if family_of(key) == b"n" and scenario.counts_exactly and len(winners) > 1:
             yield f"{key!r} was won by {' and '.join(map(str, winners))}"
-        if key[:1] not in b"re":
+        if family_of(key) not in b"re":
             continue
         yield from check_expiry(key, register, order)
         if scenario.keeps_all_siblings and register.may_expire:
@@ -240,22 +255,29 @@ def check_counters(world: World) -> Iterator[str]:
 
 
 def check_transfers(world: World) -> Iterator[str]:
-    """Check that a script changes both of its keys or none: whatever it moves, the sum stays 0."""
+    """Check that a script or a transaction changes both of its accounts or none: the sum stays 0."""
     scenario = world.scenario
-    transfers = [request for request in world.history.requests if request.words[0] == b"EVAL"]
-    if scenario.counts_exactly:
-        yield from [
-            f"a script saw half of another one: {request}"
-            for request in transfers
-            if request.outcome is Outcome.DONE and request.reply
-        ]
+    pairs: set[tuple[bytes, ...]] = set()
+    for request in world.history.requests:
+        match request.words, request.transaction:
+            case [b"EVAL", _, _, *accounts, _], _:
+                seen = request.reply
+            case _, [Request(words=[b"DECRBY", one, _]), Request(words=[b"DECRBY", other, _])]:
+                accounts = [one, other]
+                # Transactions are not isolated if their keys keep siblings.
+                seen = isinstance(request.reply, list) and not scenario.keeps_all_siblings and sum(request.reply)
+            case _:
+                continue
+        pairs.add(tuple(map(request.stored, accounts)))
+        if scenario.counts_exactly and request.outcome is Outcome.DONE and seen:
+            yield f"a transfer saw half of another one: {accounts} {request}"
     # Replicas are repaired key by key, so losing one meanwhile may separate the two keys.
-    if scenario.keeps_all_siblings or scenario.loses_power or world.wipes() or world.history.flushes():
+    if scenario.keeps_all_siblings or scenario.loses_power or world.wipes():
         return
-    for accounts in sorted({(request.words[3], request.words[4]) for request in transfers}):
-        found = [int(value_seen(world, key) or 0) for key in accounts]
-        if sum(found):
-            yield f"{accounts} are {found}: half of a transfer is missing"
+    for pair in sorted(pairs):
+        found = [int(value_seen(world, key) or 0) for key in pair]
+        if sum(found) and not world.history.flushes(prefix_of(pair[0])):
+            yield f"{pair} are {found}: half of a transfer is missing"
 
 
 def amount_of(request: Request) -> int:
@@ -271,7 +293,7 @@ def check_beginnings(world: World) -> Iterator[str]:
         name, key, *rest = [*request.words, b"", b""]
         if name not in ADDING or request.outcome is not Outcome.DONE:
             continue
-        earliest = first.setdefault(key, request)
+        earliest = first.setdefault(request.stored(key), request)
         own = len(rest[0]) if name == b"APPEND" else int(rest[0] or 1)
         if request.is_calm and request.reply == own and earliest.replied < request.invoked:
             yield f"{key!r}: {request} found nothing, but {earliest}"
@@ -314,6 +336,9 @@ def check_patience(world: World) -> Iterator[str]:
             allowed_s += 2 * SAVE_S
         if request.words[0] == b"RESPKV" and request.words[1] in CHANGES_THE_RING:
             allowed_s += 2 * ANSWER_S_MAX
+        if request.words[0] == b"SELECT" and world.scenario.first_format < formats.DATABASES:
+            # It may wait for another switch of the format, and then for the marks and votes of its own.
+            allowed_s += UNUSED_MARK_S + SAVE_S + 2 * ANSWER_S_MAX
         begun = max(request.invoked, request.expected_after)
         if any(0 <= begun - start < STARTING_S for start in process.starts):
             # A node that starts keeps each command for up to `request-timeout` before it begins.
@@ -348,10 +373,10 @@ def stories(history: History) -> dict[bytes, Story]:
         match request.words:
             case [b"RESPKV", b"SIBLINGS", key] if isinstance(request.reply, list):
                 context, values = request.reply
-                found[key].reads.append((request, values))
-                found[key].seen.setdefault(context, frozenset(values))
+                found[request.stored(key)].reads.append((request, values))
+                found[request.stored(key)].seen.setdefault(context, frozenset(values))
             case [b"RESPKV", b"RESOLVE", key, _, value]:
-                found[key].writes[value] = request
+                found[request.stored(key)].writes[value] = request
             case _:
                 pass
     return found
@@ -369,9 +394,9 @@ def check_siblings(world: World) -> Iterator[str]:
     for key, story in sorted(stories(world.history).items()):
         yield from check_story(world, key, story)
     for key, register in world.history.registers():
-        if key[:1] in b"uo" or (key[:1] in b"re" and world.scenario.keeps_all_siblings):
+        if family_of(key) in b"uo" or (family_of(key) in b"re" and world.scenario.keeps_all_siblings):
             yield from check_last_write(world, key, register)
-        if key[:1] == b"o":
+        if family_of(key) == b"o":
             yield from check_single_writer(world, key, register)
 
 
@@ -409,9 +434,9 @@ def is_done_before(write: Request, later: Request) -> bool:
 
 
 def is_excused(world: World, request: Request) -> bool:
-    """Return whether an acknowledged write may be gone: by FLUSHALL, or because all its replicas lost it."""
+    """Return whether an acknowledged write may be gone: by a flush, or because all its replicas lost it."""
     slack_s = world.skew_s() + SAME_MOMENT_S + 1.0
-    if any(flush.request.replied + slack_s >= request.invoked for flush in world.history.flushes()):
+    if any(flush.request.replied + slack_s >= request.invoked for flush in world.history.flushes(request.prefix)):
         return True
     return may_be_lost(world, request)
 

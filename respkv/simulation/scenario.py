@@ -11,6 +11,7 @@ from respkv import formats
 from respkv.config.directives import BY_NAME
 from respkv.config.quorums import Quorums, configured_quorums
 from respkv.config.settings import Settings
+from respkv.databases import DATABASES, prefix_for
 
 TURN_S = (20e-6, 200e-6)
 BUSY_TURN_S = (0.0005, 0.004)
@@ -28,6 +29,10 @@ class Scenario:
     ring_size: int = 16
     first_format: int = formats.NEWEST
     """The cluster is founded as by a release that reads no newer format."""
+    databases: tuple[int, ...] = (0,)
+    """Those that clients select. They use the same names of keys in each."""
+    selects_from_s: float = 0.0
+    """Until this time clients stay in database 0. The first SELECT of another one switches an old format."""
     directives: dict[str, str] = field(default_factory=dict)
     skew_ms: float = 0.0
     """Wall clocks start up to this much fast or slow."""
@@ -100,6 +105,10 @@ class Scenario:
             base.replication_factor = factor
             found.append(configured_quorums(base, members=self.nodes))
         return found
+
+    def prefix(self, database: int) -> bytes:
+        """Return what precedes the stored names of the keys of a database."""
+        return prefix_for(database, is_spread=self.directives.get("cluster-enabled") != "no")
 
     @property
     def is_strict(self) -> bool:
@@ -227,6 +236,10 @@ class Scenario:
             )
             if getattr(self, name)
         ]
+        if self.databases != (0,):
+            features.append(f"databases={','.join(map(str, self.databases))}")
+        if self.first_format != formats.NEWEST:
+            features.append(f"format={self.first_format}")
         directives = [f"{name}={text}" for name, text in self.directives.items()]
         faults = "+".join(self.faults) or "healthy"
         return f"{self.nodes} nodes, {faults}, skew={self.skew_ms:.0f}ms {' '.join(features + directives)}"
@@ -307,11 +320,22 @@ def draw(seed: int, *, nodes: int | None = None, forced: Collection[str] = ()) -
     scenario = _with_factors(scenario, random.Random(f"factors {seed}"))
     if random.Random(f"sections {seed}").random() < 0.5:
         scenario = replace(scenario, section_cells=4)
+    scenario = _with_databases(scenario, random.Random(f"databases {seed}"))
     for name, (ratio, change) in RARE.items():
         own = random.Random(f"{name} {seed}")
         if own.random() < ratio or name in forced:
             scenario = change(scenario, own)
     return scenario
+
+
+def _with_databases(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Use two or three databases in half of the clusters."""
+    if rng.random() < 0.5:
+        return scenario
+    others = sorted(rng.sample(range(1, DATABASES), rng.choice((1, 1, 2))))
+    # With as many keys in each database, clients would collide less often.
+    keys = max(2, scenario.keys // 2)
+    return replace(scenario, databases=(0, *others), keys=keys, flushes=scenario.flushes or rng.random() < 0.15)
 
 
 def _with_factors(scenario: Scenario, rng: random.Random) -> Scenario:
@@ -469,6 +493,20 @@ def _with_all_siblings(scenario: Scenario, rng: random.Random) -> Scenario:
     return scenario.configured({"conflict-resolution": "siblings"}, without={"conflict-resolution-prefix"})
 
 
+def _with_old_format(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Found the cluster in an old format. Clients that select another database switch it during the load."""
+    return replace(
+        scenario.configured({}, without={"cluster-enabled"}),
+        first_format=rng.randrange(formats.BASE, formats.DATABASES),
+        selects_from_s=rng.uniform(0.0, scenario.load_s),
+    )
+
+
+def _with_no_cluster(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Keep the keys of database 0 together as well."""
+    return replace(scenario.configured({"cluster-enabled": "no"}), first_format=formats.NEWEST, selects_from_s=0.0)
+
+
 RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "operators": (0.03, _with_operator),
     "flapping": (0.03, _with_flapping),
@@ -479,6 +517,8 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "groups": (0.2, lambda scenario, _: replace(scenario, groups=True)),
     "bursts": (0.1, lambda scenario, _: replace(scenario, bursts=True)),
     "forgetting": (0.02, _with_forgetting),
+    "old format": (0.3, _with_old_format),
+    "no cluster": (0.12, _with_no_cluster),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

@@ -9,8 +9,10 @@ from dataclasses import dataclass
 
 import msgspec
 
+from respkv.databases import database_of, shown
 from respkv.datatypes import sections
 from respkv.ids import NodeId
+from respkv.placement.layout import Layout
 from respkv.simulation import copies, elements, groups, promises
 from respkv.simulation.clients import Client, Reader
 from respkv.simulation.faults import Faults
@@ -82,12 +84,20 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
         found[VIOLATIONS_MAX:] = [f"... and {len(found) - VIOLATIONS_MAX} more"]
     return Verdict(
         scenario=scenario,
-        violations=found,
+        violations=[_with_database_names(violation, scenario) for violation in found],
         virtual_s=world.schedule.now,
         requests=len(world.history.requests),
         digest=world.trace.digest,
         trace=[f"{when:10.4f}  {text}" for when, text in world.trace.lines],
     )
+
+
+def _with_database_names(text: str, scenario: Scenario) -> str:
+    """Show the prefixes of stored keys as `db3/`."""
+    for database in scenario.databases:
+        if prefix := scenario.prefix(database):
+            text = text.replace(repr(prefix)[2:-1], f"db{database}/")
+    return text
 
 
 def _play(world: World) -> list[str]:
@@ -142,7 +152,12 @@ def _wait_for_exchanges(world: World) -> str:
 
 
 def _unmet(world: World, before: dict[NodeId, dict[NodeId, int]]) -> str:
-    lists = [world.primaries_of(partition) for partition in range(world.scenario.ring_size)]
+    scenario, layout = world.scenario, Layout(world.scenario.ring_size)
+    placed = {partition for _, node in world.nodes() for partition in node.cluster.ring.partitions}
+    used = {
+        layout.home(each) for number in scenario.databases for each in layout.partitions_behind(scenario.prefix(number))
+    }
+    lists = [world.primaries_of(partition) for partition in used & placed]
     for process, node in world.nodes():
         met = node.anti_entropy.completed_at_ms
         others = {
@@ -160,11 +175,12 @@ def _unmet(world: World, before: dict[NodeId, dict[NodeId, int]]) -> str:
 
 def _read_everything(world: World) -> None:
     """Read every key from all replicas, so that read repair copies records that have one copy and no hint."""
-    keys: dict[int, list[bytes]] = {}
+    keys: dict[tuple[int, int], list[bytes]] = {}
     for key in copies.all_keys(world):
-        keys.setdefault(world.primaries(key)[0].index, []).append(key)
-    for index, owned in keys.items():
+        keys.setdefault((world.primaries(key)[0].index, database_of(key)), []).append(shown(key))
+    for (index, database), owned in keys.items():
         reader = Reader(world, world.processes[index])
+        reader.select(database)
         reader.ask([b"RESPKV", b"QUORUM", b"R", b"all", b"PR", b"0"])
         # GET repairs strings only. LLEN compares everything, and may then find that this is no list.
         for key, reply in zip(

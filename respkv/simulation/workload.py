@@ -12,6 +12,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
+from respkv.databases import SPREAD, stored
 from respkv.simulation.history import Request
 from respkv.simulation.scenario import Scenario
 from respkv.versions.vectors import encode_context
@@ -22,9 +23,10 @@ RARE = 0.03
 SINGLE_RATIO = 0.15
 BURST_RATIO = 0.2
 TRANSACTION_RATIO = 0.15
+TRANSFER_RATIO = 0.04
 FIRST_PORT = 7000
 """The port of the first node. The others use the ports after it."""
-ALONE = frozenset((b"FLUSHALL", b"CONFIG", b"RESPKV"))
+ALONE = frozenset((b"FLUSHALL", b"FLUSHDB", b"CONFIG", b"RESPKV"))
 """Commands that are never sent within a transaction."""
 UPDATES = (
     b"DEL %k",
@@ -66,7 +68,12 @@ COLLECTIONS: dict[str, tuple[list[bytes], ...]] = {
     "l": ([b"RPUSH %k %e", b"LPUSH %k %e %e"], [b"LREM %k 0 %o"], [b"LPOP %k", b"RPOP %k"], [b"LRANGE %k 0 -1"]),
 }
 """For each family: how to add, remove, pop and read elements."""
-TRANSFER = b"return redis.call('INCRBY', KEYS[1], -ARGV[1]) + redis.call('INCRBY', KEYS[2], ARGV[1])"
+TRANSFERS = (
+    b"return redis.call('INCRBY', ARGV[1], -ARGV[3]) + redis.call('INCRBY', ARGV[2], ARGV[3])",
+    b"return redis.call('INCRBY', KEYS[1], -ARGV[2]) + redis.call('INCRBY', ARGV[1], ARGV[2])",
+    b"return redis.call('INCRBY', KEYS[1], -ARGV[1]) + redis.call('INCRBY', KEYS[2], ARGV[1])",
+)
+"""One script for each number of declared keys."""
 ENDING = [b"DEL %k", b"PEXPIRE %k 100", b"PEXPIRE %k 1000", b"PERSIST %k", b"SET %k string"]
 """Commands that remove all elements, or change when that happens."""
 ELEMENTS_LEN = 8
@@ -87,6 +94,8 @@ class Workload:
         """The elements that were added last, by key."""
         self._delivered: defaultdict[bytes, deque[bytes]] = defaultdict(lambda: deque(maxlen=ELEMENTS_LEN))
         """The IDs of the entries that consumer groups got last, by stream."""
+        self._prefix = SPREAD
+        """That of the database for which commands are being drawn."""
         self._number = 0
         self._locks = 0
         choices: dict[Callable[[], list[bytes]], float] = {
@@ -108,6 +117,8 @@ class Workload:
             choices[self._group] = 8
         if scenario.flushes:
             choices[lambda: [b"FLUSHALL"]] = RARE
+        if scenario.flushes and len(scenario.databases) > 1:
+            choices[lambda: [b"FLUSHDB"]] = 3 * RARE
         if scenario.rules:
             choices[self._reconfigure] = RARE
         if scenario.factors:
@@ -120,8 +131,11 @@ class Workload:
         self._choices = list(choices)
         self._weights = list(choices.values())
 
-    def batch(self, client: int) -> list[list[bytes]]:
-        rng = self._rng
+    def batch(self, client: int, prefix: bytes) -> list[list[bytes]]:
+        """Return the commands of one packet, for the database with this prefix."""
+        rng, self._prefix = self._rng, prefix
+        if prefix and rng.random() < TRANSFER_RATIO:
+            return self._transfer_in_transaction()
         if self._scenario.bursts and rng.random() < BURST_RATIO:
             return self._burst()
         count = 1 if rng.random() < 0.6 else rng.randint(2, 8)
@@ -136,11 +150,14 @@ class Workload:
         """Remember the context of a reply, or the entries in it. All clients share them."""
         match request.words, request.reply:
             case [b"RESPKV", b"SIBLINGS", key], [bytes(context), list()]:
-                self._contexts[key].append(context)
+                self._contexts[request.stored(key)].append(context)
             case [b"XREADGROUP", *_], [[bytes(key), list(entries)]]:
-                self._delivered[key].extend(entry_id for entry_id, _ in entries)
+                self._delivered[request.stored(key)].extend(entry_id for entry_id, _ in entries)
             case _:
                 pass
+
+    def _stored(self, key: bytes) -> bytes:
+        return stored(self._prefix, key)
 
     def _key(self, family: str) -> bytes:
         # The square makes some keys hot.
@@ -172,9 +189,9 @@ class Workload:
             case b"%e":
                 self._number += 1
                 word = b"e%d" % self._number
-                self._elements[key].append(word)
+                self._elements[self._stored(key)].append(word)
             case b"%o":
-                word = self._rng.choice(self._elements[key])
+                word = self._rng.choice(self._elements[self._stored(key)])
             case _:
                 word = self._rng.choice(word.split(b"|")) if b"|" in word else word
         return word
@@ -235,7 +252,7 @@ class Workload:
     def _group(self) -> list[bytes]:
         """Add an entry to a stream, or do what the consumers of its group do."""
         rng, key = self._rng, self._key("g")
-        consumer, delivered = b"c%d" % rng.randint(1, 3), self._delivered[key]
+        consumer, delivered = b"c%d" % rng.randint(1, 3), self._delivered[self._stored(key)]
         match rng.randint(0, 9):
             case 0:
                 return [b"XGROUP", b"CREATE", key, b"g", b"0", b"MKSTREAM"]
@@ -250,8 +267,17 @@ class Workload:
 
     def _transfer(self) -> list[bytes]:
         """Move an amount between two accounts that were empty at the beginning. The reply is their sum."""
-        accounts = b"{%b}" % self._key("b")
-        return [b"EVAL", TRANSFER, b"2", accounts + b"1", accounts + b"2", b"%d" % self._rng.randint(1, 9)]
+        declared = self._rng.randint(0, 2) if self._prefix else 2
+        return [b"EVAL", TRANSFERS[declared], b"%d" % declared, *self._accounts(), b"%d" % self._rng.randint(1, 9)]
+
+    def _transfer_in_transaction(self) -> list[list[bytes]]:
+        (one, other), amount = self._accounts(), self._rng.randint(1, 9)
+        return [[b"MULTI"], [b"DECRBY", one, b"%d" % amount], [b"DECRBY", other, b"%d" % -amount], [b"EXEC"]]
+
+    def _accounts(self) -> tuple[bytes, bytes]:
+        """Only the spread database needs a hash tag to keep two keys together."""
+        pair = (b"%b:" if self._prefix else b"{%b}") % self._key("b")
+        return pair + b"1", pair + b"2"
 
     def _append(self) -> list[bytes]:
         key = self._key("a")
@@ -264,8 +290,8 @@ class Workload:
         rng, key = self._rng, self._key("s")
         if rng.random() < 0.5:
             return [b"RESPKV", b"SIBLINGS", key]
-        contexts = self._contexts[key]
-        context = rng.choice(contexts) if contexts and rng.random() < 0.9 else encode_context(key, b"")
+        contexts = self._contexts[self._stored(key)]
+        context = rng.choice(contexts) if contexts and rng.random() < 0.9 else encode_context(self._stored(key), b"")
         return [b"RESPKV", b"RESOLVE", key, context, self._value(key)]
 
     def _single(self, client: int) -> list[bytes]:

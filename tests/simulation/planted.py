@@ -35,10 +35,11 @@ from tests.simulation import (
 )
 from tests.simulation import test_rare_ring_changes as rare_rings
 from tests.simulation.bug import BUGS, Bug
-from tests.simulation.bugs import copies, handovers, quorums, repair, rings, siblings, storage, types
+from tests.simulation.bugs import copies, databases, handovers, quorums, repair, rings, siblings, storage, types
 
 FILES = (
     copies,
+    databases,
     handovers,
     quorums,
     repair,
