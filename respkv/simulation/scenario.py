@@ -313,6 +313,12 @@ def draw(seed: int, *, nodes: int | None = None, forced: Collection[str] = ()) -
         rules=RULES if rng.random() < 0.15 else (),
         memtable_bytes=rng.choice((1 << 26, 1 << 15, 1 << 13)),
     )
+    return _with_features(scenario, forced)
+
+
+def _with_features(scenario: Scenario, forced: Collection[str]) -> Scenario:
+    """Add what only some scenarios have. Each feature draws from its own random numbers."""
+    seed = scenario.seed
     scenario = _with_trees(scenario, random.Random(f"trees {seed}"))
     scenario = _with_siblings(scenario, random.Random(f"siblings {seed}"))
     scenario = _with_clocks(scenario, random.Random(f"clocks {seed}"))
