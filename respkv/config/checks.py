@@ -96,7 +96,7 @@ def start_problems(settings: Settings) -> Iterator[str]:
     for address in settings.bind:
         if not _can_be_looked_up(address):
             yield f"bind {address} is no IP address or host name"
-        if not settings.cluster_secret and not is_loopback(address):
+        if settings.cluster_nodes and not settings.cluster_secret and not is_loopback(address):
             yield (
                 f"bind {address} is open to other machines, "
                 "and without a cluster-secret anybody who reaches the cluster port "

@@ -212,9 +212,11 @@ def test_a_node_on_loopback_needs_no_secret(address: str) -> None:
 @pytest.mark.parametrize(
     "address", ["*", "0.0.0.0", "::", "10.0.0.1", "127.evil.example.com", "127.0.0.1.example", "localhost.example"]
 )
-def test_a_node_that_others_can_reach_needs_a_secret(address: str) -> None:
-    assert problem_of(bind=f"127.0.0.1 {address}").startswith(f"bind {address} is open to other machines")
-    assert problem_of(bind=f"127.0.0.1 {address}", cluster_secret=SECRET) == ""
+def test_a_member_of_a_cluster_that_others_can_reach_needs_a_secret(address: str) -> None:
+    member = {"bind": f"127.0.0.1 {address}", "cluster_nodes": "127.0.0.1:6379"}
+    assert problem_of(**member).startswith(f"bind {address} is open to other machines")
+    assert problem_of(**member, cluster_secret=SECRET) == ""
+    assert problem_of(bind=member["bind"]) == ""
 
 
 def test_ports_must_differ_and_leave_room_for_the_cluster_port() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -9,8 +10,10 @@ from pathlib import Path
 import pytest
 
 from respkv.server.main import EXIT_REFUSED
+from tests.processes.namespaces import ip, needs_namespace, run_in_namespace
 from tests.support.stock_conf import STOCK_FILES
-from tools.cluster.harness import NodeProcess, wait_until
+from tools.cluster.harness import HOST, NodeProcess, wait_until
+from tools.cluster.wire import Wire
 
 pytestmark = pytest.mark.cluster
 
@@ -67,3 +70,21 @@ def test_the_log_mentions_an_append_only_file_of_redis(tmp_path: Path) -> None:
     (node.folder / "appendonlydir").mkdir(parents=True)
     with serving(node):
         assert "appendonlydir is not loaded" in node.log()
+
+
+def alone_on_all_addresses(folder: Path) -> None:
+    address = "192.0.2.1"
+    ip(f"address add {address} dev lo")
+    node = NodeProcess("n1", folder=folder / "n1")
+    with serving(node, "--bind", "*", "-::*", "--protected-mode", "no"):
+        with Wire(socket.create_connection((address, node.port), timeout=60)) as wire:
+            assert wire.ask("GET", "k") == b"v"
+        socket.create_connection((HOST, node.cluster_port)).close()
+        with pytest.raises(ConnectionRefusedError):
+            socket.create_connection((address, node.cluster_port))
+        assert "set cluster-secret" in node.log()
+
+
+@needs_namespace
+def test_without_a_secret_only_the_port_for_clients_is_open_to_other_machines(tmp_path: Path) -> None:
+    run_in_namespace(alone_on_all_addresses, tmp_path)

@@ -61,6 +61,8 @@ CONTAINER_OPTIONS = [
     "--save --appendonly yes --appendfsync always --save",
     "--save '900 1' --save 300 10 --stop-writes-on-bgsave-error no",
     "--maxmemory 256mb --maxmemory-policy allkeys-lru --maxmemory-samples 10",
+    "--requirepass secret --masterauth secret --protected-mode no --bind 0.0.0.0",
+    "--bind * -::* --io-threads 4 --io-threads-do-reads yes --enable-debug-command yes",
     "--cluster-enabled yes --cluster-config-file nodes.conf --cluster-node-timeout 5000",
     "--user default on nopass ~* &* +@all --replica-announce-ip redis-0.redis --slave-read-only yes",
     "--replicaof no one --min-replicas-to-write 0 --hash-max-ziplist-entries 128 --activedefrag yes",
