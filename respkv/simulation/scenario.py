@@ -98,12 +98,12 @@ class Scenario:
 
     @cached_property
     def all_quorums(self) -> list[Quorums]:
-        """The quorums for every N and every pair of R and W that the load may configure."""
+        """The quorums for every N and every pair of R and W that the load may configure, in every database."""
         base = self.settings()
         found = [self.quorums, *(self.quorums._replace(r=read, w=write) for read, write in self.rules)]
-        for factor in self.factors:
+        for factor in (base.replication_factor, *self.factors):
             base.replication_factor = factor
-            found.append(configured_quorums(base, members=self.nodes))
+            found += [configured_quorums(base, members=self.nodes, database=number) for number in self.databases]
         return found
 
     def prefix(self, database: int) -> bytes:
@@ -185,8 +185,8 @@ class Scenario:
             or self.loses_power
             or "wipe" in self.faults
         )
-        quorum = self.quorums
-        return fixed and HINT_LIMITS.isdisjoint(self.directives) and quorum.r + quorum.w > quorum.n
+        overlap = all(quorum.r + quorum.w > quorum.n for quorum in self.all_quorums)
+        return fixed and overlap and HINT_LIMITS.isdisjoint(self.directives)
 
     @cached_property
     def reads_are_monotonic(self) -> bool:
@@ -513,6 +513,20 @@ def _with_no_cluster(scenario: Scenario, rng: random.Random) -> Scenario:
     return replace(scenario.configured({"cluster-enabled": "no"}), first_format=formats.NEWEST, selects_from_s=0.0)
 
 
+def _with_own_quorums(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Give a database quorums that overlap, but would not if one of them were taken from the cluster."""
+    scenario = _with_second_database(scenario)
+    read, write = ("one", "all") if scenario.directives["read-quorum"] != "one" else ("quorum", "quorum")
+    database = rng.choice(scenario.databases)
+    return scenario.configured({f"db{database}-read-quorum": read, f"db{database}-write-quorum": write})
+
+
+def _with_second_database(scenario: Scenario) -> Scenario:
+    """Return a scenario that has several databases from its start."""
+    databases = scenario.databases if len(scenario.databases) > 1 else (0, 1)
+    return replace(scenario, databases=databases, first_format=formats.NEWEST, selects_from_s=0.0)
+
+
 RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "operators": (0.03, _with_operator),
     "flapping": (0.03, _with_flapping),
@@ -525,6 +539,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "forgetting": (0.02, _with_forgetting),
     "old format": (0.3, _with_old_format),
     "no cluster": (0.12, _with_no_cluster),
+    "own quorums": (0.08, _with_own_quorums),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

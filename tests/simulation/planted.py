@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 from inspect import getattr_static
 
+from respkv.config.database_directives import OF_DATABASES
 from respkv.placement.ring import decode_ring
 from respkv.simulation.scenario import RARE, Scenario
 from respkv.simulation.verdict import Verdict, play
@@ -131,9 +132,11 @@ def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     """Return a scenario in which a bug can show."""
     if bug.rare:
         scenario = RARE[bug.rare][1](scenario, random.Random(scenario.seed))
-    # Anti-entropy and full hints would hide most bugs.
+    # Anti-entropy and full hints would hide most bugs, and so would the directives of single databases.
     directives = {
-        name: text for name, text in scenario.directives.items() if name not in {"max-hints-size", "read-repair"}
+        name: text
+        for name, text in scenario.directives.items()
+        if name not in {"max-hints-size", "read-repair", *OF_DATABASES}
     }
     directives |= {"anti-entropy-interval": "0", **bug.directives}
     return replace(
