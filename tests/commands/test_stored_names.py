@@ -82,14 +82,14 @@ def test_monitor_shows_the_database():
 
 @PLACES
 def test_the_slow_log_and_debug_use_the_names_of_clients(database, start):
-    world, key = World(3, slowlog_log_slower_than="0", enable_debug_command="yes"), start + b"k"
+    world = World(3, delay_s=(0.02, 0.02), slowlog_log_slower_than="1", enable_debug_command="yes")
+    key = start + b"k"
     client = connect(world, database)
     lines = [[b"SET", key, b"1"], [b"GET", key], [b"INCR", key], [b"MGET", key, key], [b"EVAL", b"return 1", b"1", key]]
     for words in lines:
         client(*words)
     logged = [entry[3] for entry in client("SLOWLOG", "GET", 100)]
-    assert all(words in logged for words in lines[2:])
-    assert all(words in lines for words in logged if words[0] in {b"SET", b"GET"})
+    assert [words for words in lines if words not in logged] == []
     assert b"encoding:int" in client("DEBUG", "OBJECT", key)
     assert str(connect(world, 1 - database)("DEBUG", "OBJECT", key)) == "ERR no such key"
 

@@ -155,3 +155,18 @@ def test_patterns_and_shard_channels_lead_to_no_other_database():
     assert client("SORT", "list", "BY", "nosort", "GET", PREFIX + b"*") == [None]
     script = "redis.call('spublish', ARGV[1], 'm') return redis.pcall('get', 'secret')"
     assert client("EVAL", script, 0, MARK + b"\x01channel") != b"one"
+
+
+def test_a_function_in_a_thread_keeps_its_database_and_shows_the_names_of_its_keys():
+    world = with_slow_scripts(3)
+    world.thread_s = 2.0
+    client, other, neighbour = connect(world), connect(world, 1, 1), connect(world, 2)
+    body = "for i = 1, 200 do redis.call('incr', keys[1]) end redis.call('set', 'undeclared', keys[1]) return keys"
+    client("FUNCTION", "LOAD", f"#!lua name=slow\nredis.register_function('slow', function(keys) {body} end)")
+    client.begin("FCALL", "slow", 1, "k")
+    world.run(1.0)
+    assert str(other("INCR", "k")).startswith("BUSY")
+    assert neighbour("INCR", "k") == 1
+    assert "[b'FCALL', b'slow', b'1', b'k']" in str(other("FUNCTION", "STATS"))
+    assert client.receive() == [b"k"]
+    assert (other("MGET", "k", "undeclared"), neighbour("KEYS", "*")) == ([b"200", b"k"], [b"k"])
