@@ -17,11 +17,12 @@ sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from tools.cluster.harness import HOST, ROOT, Cluster, running_cluster, wait_until
 from tools.faults.celery_shop import double
+from tools.programs import NPM_PACKAGES
 
 JOBS = 1000
 THREADS = 4
 PATIENCE_S = 120
-BULLMQ = ["bullmq@6", "ioredis@5"]
+BULLMQ = [f"{name}@{version}" for name, version in NPM_PACKAGES.items()]
 
 
 def lose_leader(cluster: Cluster, key: bytes, is_done: Callable[[int], bool]) -> None:

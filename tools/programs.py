@@ -1,7 +1,8 @@
 """Find and install the programs that tests need.
 
-`python -m tools.programs` installs `SERVERS` from conda-forge into `.programs`, with micromamba. With `--debian`, which
-is for CI, it first installs `PACKAGES` into the system. It exits with 1 if one of these programs stays missing.
+`python -m tools.programs` installs `SERVERS` from conda-forge into `.programs`, with micromamba, and `NPM_PACKAGES`
+with npm. With `--debian`, which is for CI, it first installs `PACKAGES` into the system. It exits with 1 if one of
+these programs stays missing.
 """
 
 from __future__ import annotations
@@ -26,12 +27,17 @@ PACKAGES = {
     "openssl": "openssl",
     "git": "git",
     "chromium": "chromium",
+    "node": "nodejs",
+    "npm": "npm",
 }
 """The Debian package of each program."""
 SERVERS = {"redis-7.2": ("redis-server", "7.2"), "redis-8": ("redis-server", "8"), "valkey-9": ("valkey-server", "9")}
 """Servers that are newer than Debian's: the name of the program and of its package in conda-forge, and the version."""
 SERVERS_FOLDER = Path(__file__).resolve().parents[1] / ".programs"
 """It is not on PATH, where Debian's redis-server is. Each server has its own folder, as all have a redis-server."""
+NPM_PACKAGES = {"bullmq": "6", "ioredis": "5"}
+"""Libraries for Node.js, and their versions."""
+NODE_MODULES = SERVERS_FOLDER / "npm" / "node_modules"
 POLICY = Path("/usr/sbin/policy-rc.d")
 
 
@@ -41,17 +47,24 @@ def missing() -> list[str]:
 
 
 def find(program: str) -> str | None:
-    """Return the path of one of `SERVERS`, or of a program on PATH."""
+    """Return the path of one of `SERVERS` or `NPM_PACKAGES`, or of a program on PATH."""
+    if program in NPM_PACKAGES:
+        # npm writes this file when all packages are complete.
+        is_installed = (NODE_MODULES / ".package-lock.json").exists() and (NODE_MODULES / program).exists()
+        return str(NODE_MODULES / program) if is_installed else None
     return shutil.which(SERVERS_FOLDER / program / "bin" / SERVERS[program][0] if program in SERVERS else program)
 
 
 def advice(programs: list[str]) -> str:
     """Say how to get these missing programs."""
     steps = []
-    if packages := sorted({PACKAGES.get(program, program) for program in programs if program not in SERVERS}):
+    own = SERVERS | NPM_PACKAGES
+    if packages := sorted({PACKAGES.get(program, program) for program in programs if program not in own}):
         steps.append(f"install Debian's {', '.join(packages)}")
     if any(program in SERVERS for program in programs):
         steps.append("run `.venv/bin/python -m tools.programs`, which needs micromamba")
+    elif any(program in NPM_PACKAGES for program in programs):
+        steps.append("run `.venv/bin/python -m tools.programs`, which needs npm")
     return f"{', '.join(programs)} missing: {' and '.join(steps)}"
 
 
@@ -134,14 +147,29 @@ def provide_servers() -> None:
         )
 
 
+def provide_npm_packages() -> None:
+    """Install `NPM_PACKAGES` if one is missing, or print why that is impossible."""
+    if all(map(find, NPM_PACKAGES)):
+        return
+    if not shutil.which("npm"):
+        print(f"{', '.join(NPM_PACKAGES)} missing: they are installed with npm, which is not on PATH")
+        return
+    packages = [f"{name}@{version}" for name, version in NPM_PACKAGES.items()]
+    print(f"installing npm's {', '.join(packages)}", flush=True)
+    NODE_MODULES.parent.mkdir(parents=True, exist_ok=True)
+    options = ["--loglevel=error", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix", str(NODE_MODULES.parent)]
+    subprocess.run(["npm", "install", *options, *packages], stdin=subprocess.DEVNULL, check=False)
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description="Install the programs that tests need.")
     parser.add_argument("--debian", action="store_true", help="also install Debian packages, which needs root")
-    wanted = list(SERVERS)
+    wanted = [*SERVERS, *NPM_PACKAGES]
     if parser.parse_args().debian:
         provide_packages()
         wanted += PACKAGES
     provide_servers()
+    provide_npm_packages()
     return 0 if all(map(find, wanted)) else 1
 
 

@@ -1,0 +1,54 @@
+"""Runs the programs of `tests/libraries/programs`. Each has its own process, because libraries keep global settings."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+from tools.cluster.harness import PATIENCE_S, ROOT
+from tools.programs import NODE_MODULES
+
+PROGRAMS = ROOT / "tests" / "libraries" / "programs"
+
+
+class Program:
+    """A running program. What it writes to stderr is part of the output of the test."""
+
+    def __init__(self, process: subprocess.Popen[bytes]) -> None:
+        self._process = process
+
+    def write(self, line: str) -> None:
+        self._process.stdin.write(f"{line}\n".encode())
+
+    def read(self) -> str:
+        """Wait for the next line of its output."""
+        assert select.select([self._process.stdout], [], [], PATIENCE_S)[0], "the program prints nothing"
+        line = self._process.stdout.readline()
+        assert line, "the program has ended"
+        return line.decode().strip()
+
+    def finish(self) -> int:
+        """End its input, and return its exit code."""
+        self._process.stdin.close()
+        return self._process.wait(PATIENCE_S)
+
+
+@contextlib.contextmanager
+def running_program(name: str, folder: Path, **variables: str) -> Iterator[Program]:
+    """Run a program with these environment variables. At the end, kill it and the workers that it has started."""
+    command = ["node" if name.endswith(".cjs") else sys.executable, PROGRAMS / name]
+    environment = os.environ | {"PYTHONPATH": str(PROGRAMS), "NODE_PATH": str(NODE_MODULES)} | variables
+    with subprocess.Popen(
+        command, cwd=folder, env=environment, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, process_group=0
+    ) as process:
+        try:
+            yield Program(process)
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
