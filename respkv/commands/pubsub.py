@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from respkv.commands.cluster.masters import SWITCH_CHANNEL
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command, container
 from respkv.engine.spec import ALL, FIRST
@@ -121,7 +122,7 @@ def _confirmation(request: Request, kind: int, name: bytes | None) -> bytes:
 def publish(request: Request) -> bytes:
     """Posts a message to a channel or a shard channel."""
     name, channel, message = request.words
-    return integer(request.context.messages.publish(_KINDS[name.upper()], channel, message))
+    return integer(request.context.messages.publish(_kind_to_publish(name, channel), channel, message))
 
 
 @at_leader("SPUBLISH")
@@ -129,9 +130,17 @@ def publish(request: Request) -> bytes:
 def publish_led(db: Keyspace, words: list[bytes]) -> bytes:
     """Publish a message together with the changes of a script or a transaction."""
     name, channel, message = words
-    kind = _KINDS[name.upper()]
+    kind = _kind_to_publish(name, channel)
     db.events.append((kind, channel, message))
     return integer(db.scripts.host.receivers(kind, channel))
+
+
+def _kind_to_publish(name: bytes, channel: bytes) -> int:
+    kind = _KINDS[name.upper()]
+    # Clients of Sentinel connect to the address in such a message, and send their password to it.
+    if channel == SWITCH_CHANNEL and kind == CHANNEL:
+        raise ClientError("only nodes publish to +switch-master")
+    return kind
 
 
 # --- PUBSUB

@@ -36,6 +36,7 @@ MODULES: Final = (
     "pubsub",
     "cluster.admin",
     "cluster.ring",
+    "cluster.sentinel",
     "scripting.scripts",
     "server.basic",
     "server.snapshots",

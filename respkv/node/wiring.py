@@ -14,6 +14,7 @@ from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
+from respkv.commands.cluster.masters import MasterSwitches
 from respkv.commands.legacy.fields import publish_ring_hash
 from respkv.commands.server.basic import SYNC, SYNCED
 from respkv.config.founders import MemberAddress
@@ -298,6 +299,7 @@ class Wiring:
             membership=self.membership,
             operations=self.operations,
             replica=self.replica,
+            on_routes=lambda: self.master_switches.follow_routes(),  # noqa: PLW0108 - it is built later
         )
         local, topology = self.local, self.topology
         self.anti_entropy = AntiEntropy(local, returns=topology.returns, is_flushing=self.flush.is_under_way, rng=rng)
@@ -403,6 +405,7 @@ class Wiring:
         context = self.context
         self.scripts = Scripts(turn=self._turn, texts=self._texts, host=host_of(context))
         self.command_stats = CommandStats(context)
+        self.master_switches = MasterSwitches(context)
         self.schedule = Schedule(self.coordinator, self.executor.keyspace.limits, self.clients, context.pause)
         self.forwarding = Forwarding(self.operations, self.executor, self.live)
         self.dispatcher = Dispatcher(

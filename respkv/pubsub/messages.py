@@ -10,7 +10,7 @@ a client that does not read is disconnected (`client-output-buffer-limit`).
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final, Literal
 
 import msgspec
@@ -71,6 +71,16 @@ class Messages:
                     body = body or bulk(channel) + bulk(text)
                     _push(clients, 4, _PATTERN_WORD + bulk(pattern), body)
         return count
+
+    def tell_each(self, channel: bytes, text_for: Callable[[Subscriber], bytes]) -> None:
+        """Send each subscriber of this node a text of its own. Other nodes get nothing."""
+        here = self._subscriptions.here
+        for client in here[CHANNEL].get(channel, ()):
+            _push([client], 3, _WORDS[CHANNEL], bulk(channel) + bulk(text_for(client)))
+        for pattern, clients in here[PATTERN].items():
+            if matches(pattern, channel):
+                for client in clients:
+                    _push([client], 4, _PATTERN_WORD + bulk(pattern), bulk(channel) + bulk(text_for(client)))
 
     def flush(self) -> None:
         """Send the messages of this turn to other nodes, all together for each node."""

@@ -44,6 +44,8 @@ def running_program(name: str, folder: Path, **variables: str) -> Iterator[Progr
     """Run a program with these environment variables. At the end, kill it and the workers that it has started."""
     command = ["node" if name.endswith(".cjs") else sys.executable, PROGRAMS / name]
     environment = os.environ | {"PYTHONPATH": str(PROGRAMS), "NODE_PATH": str(NODE_MODULES)} | variables
+    # Compiling the libraries takes most of the time, so the programs of a session share their bytecode.
+    environment |= {"PYTHONDONTWRITEBYTECODE": "", "PYTHONPYCACHEPREFIX": str(folder.parent / "bytecode")}
     with subprocess.Popen(
         command, cwd=folder, env=environment, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, process_group=0
     ) as process:

@@ -52,10 +52,13 @@ def answers(path: Path) -> bool:
 class StockConnection:
     """A client of redis-server, with the methods of `harness.Connection`."""
 
-    def __init__(self, path: Path) -> None:
-        self.socket = socket.socket(socket.AF_UNIX)
-        self.socket.settimeout(REPLY_S)
-        self.socket.connect(str(path))
+    def __init__(self, address: Path | tuple[str, int]) -> None:
+        if isinstance(address, Path):
+            self.socket = socket.socket(socket.AF_UNIX)
+            self.socket.settimeout(REPLY_S)
+            self.socket.connect(str(address))
+        else:
+            self.socket = socket.create_connection(address, REPLY_S)
         self.is_closed = False
 
     def __enter__(self) -> StockConnection:

@@ -7,6 +7,8 @@ import math
 from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.published import CLEANUP, DONE, HINTS, MOVES, MOVES_SINCE, TLS_PORT
 from respkv.commands.cluster.reports import Change
+from respkv.config.settings import Settings
+from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.errors import ClientError
 from respkv.ids import NodeId
@@ -39,12 +41,18 @@ def find_node(context: Context, word: bytes) -> NodeId:
     return found[0]
 
 
+def uses_tls(client: Client | None, settings: Settings) -> bool:
+    return bool(settings.tls_port) and client is not None and client.local_address.endswith(f":{settings.tls_port}")
+
+
+def port_of(member: MemberView, *, with_tls: bool) -> int:
+    return int((with_tls and member.application.get(TLS_PORT)) or member.address.port)
+
+
 def ports_for(request: Request, members: dict[NodeId, MemberView]) -> dict[NodeId, int]:
     """Return the port of each node for clients like this one: with TLS if it is connected with TLS."""
-    tls_port, client = request.context.settings.tls_port, request.client
-    if not tls_port or client is None or not client.local_address.endswith(f":{tls_port}"):
-        return {node: member.address.port for node, member in members.items()}
-    return {node: int(member.application.get(TLS_PORT) or member.address.port) for node, member in members.items()}
+    with_tls = uses_tls(request.client, request.context.settings)
+    return {node: port_of(member, with_tls=with_tls) for node, member in members.items()}
 
 
 def state_name(member: MemberView) -> str:

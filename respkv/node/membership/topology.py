@@ -10,6 +10,7 @@ them.
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from functools import cache, partial
 
 from respkv.cluster import published
@@ -47,7 +48,10 @@ class Topology:
         membership: Membership,
         operations: Operations,
         replica: Replica,
+        on_routes: Callable[[], None],
     ) -> None:
+        """`on_routes` is called when new routes are in use."""
+        self._on_routes = on_routes
         self._coordinator = operations.coordinator
         self._turn = turn = operations.coordinator.turn
         self._executor = executor
@@ -283,3 +287,4 @@ class Topology:
         self._replica.use_routes(table, me=view.me, distrusted=distrusted)
         self._hints.close(closed)
         self._handoff.use_members(usable=frozenset() if self._is_held else usable - {view.me}, set_aside=set_aside)
+        self._on_routes()

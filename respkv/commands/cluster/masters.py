@@ -1,0 +1,93 @@
+"""The node that Sentinel's clients are given as the master of each name, and the message that it has changed.
+
+Rule 1: A name stands for the leader of a database. Every node serves every database, so a client with an outdated
+answer only pays for a further hop.
+Rule 2: A node that cannot serve a database names no master for it. The client then asks the next node.
+Rule 3: Each node tells only its own subscribers of a change, as each Sentinel does.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from respkv.cluster.members import MemberView
+from respkv.commands.cluster.members import members_by_id, port_of, uses_tls
+from respkv.config.founders import is_unix_address, is_wildcard
+from respkv.config.settings import Settings
+from respkv.engine.client import Client
+from respkv.engine.context import Context
+from respkv.ids import NodeId
+from respkv.pubsub.subscriptions import Subscriber
+
+SWITCH_CHANNEL: Final = b"+switch-master"
+
+
+class Address(NamedTuple):
+    """Where a client connects to."""
+
+    host: str
+    port: int
+
+
+def databases_by_name(settings: Settings) -> dict[str, int]:
+    """Return all names of masters, and the database of each."""
+    return {"mymaster": 0} | {f"db{number}": number for number in range(settings.databases)}
+
+
+def master_of(context: Context, database: int) -> NodeId | None:
+    """Return the leader of a database, or of its first partition. Returns None if this node cannot serve it."""
+    table = context.coordinator.table
+    ring = table.ring
+    if not ring.epoch or not context.settings.has_tcp_ports:
+        return None
+    # In an older format the databases have no replicas yet. They get them when a client has connected and sent SELECT.
+    prefix = context.prefix_for(database if ring.together_count else 0)
+    partition = ring.layout.partitions_behind(prefix).start
+    route = table.routes[partition]
+    # Fallbacks alone can be a quorum, but they have none of the data.
+    return table.first_live[partition] if route.has_quorum() and route.primaries_up else None
+
+
+def address_for(client: Client, member: MemberView, settings: Settings) -> Address:
+    """Return the address at which a client reaches a node: with TLS if the client is connected with TLS."""
+    host = member.address.host
+    if is_wildcard(host):
+        # Such a node has no peers, so the client is connected to it.
+        loopback = "::1" if ":" in host else "127.0.0.1"
+        used = client.local_address.rpartition(":")[0].strip("[]")
+        host = loopback if is_unix_address(client.local_address) else used
+    return Address(host, port_of(member, with_tls=uses_tls(client, settings)))
+
+
+class MasterSwitches:
+    """Publishes `+switch-master`."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._named: dict[int, MemberView] = {}
+        """The last master of each database. It stays while this node names none."""
+
+    def follow_routes(self) -> None:
+        """Tell the subscribers of this node which masters have changed."""
+        context = self._context
+        names = databases_by_name(context.settings)
+        masters = {database: master_of(context, database) for database in names.values()}
+        members = members_by_id(context)
+        former = self._named
+        self._named = former | {database: members[node] for database, node in masters.items() if node in members}
+        for name, database in names.items():
+            old = former.get(database)
+            if old is not None and old.address != self._named[database].address:
+                # Its port for TLS may have arrived by gossip since it was named.
+                latest = next((member for member in members.values() if member.address == old.address), old)
+                self._publish(name, old=latest, new=self._named[database])
+
+    def _publish(self, name: str, *, old: MemberView, new: MemberView) -> None:
+        settings = self._context.settings
+
+        def text_for(client: Subscriber) -> bytes:
+            assert isinstance(client, Client)
+            words = (name, *address_for(client, old, settings), *address_for(client, new, settings))
+            return " ".join(map(str, words)).encode("utf-8", "surrogateescape")
+
+        self._context.messages.tell_each(SWITCH_CHANNEL, text_for)

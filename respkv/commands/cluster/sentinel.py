@@ -1,0 +1,123 @@
+"""SENTINEL: the subcommands with which clients of Redis Sentinel find their server. `masters` decides what they get.
+
+Rule 1: An entry begins with `name`, `ip`, `port`, `runid` and `flags`, in this order. Predis reads them by position.
+Rule 2: A known name without a master gets -IDONTKNOW. After a null, Predis would not ask the next node.
+Rule 3: These commands are not in @admin and @dangerous, unlike those of Sentinel. Here they are sent by the users of
+applications, and show no more than CLUSTER SLOTS does.
+"""
+
+from __future__ import annotations
+
+from respkv.cluster.members import MemberView
+from respkv.commands.cluster.masters import address_for, databases_by_name, master_of
+from respkv.commands.cluster.members import members_by_id, state_name
+from respkv.engine.context import Context, Request
+from respkv.engine.declare import command, container
+from respkv.errors import ClientError, as_text
+from respkv.ids import NodeId
+from respkv.resp.writer import EMPTY_ARRAY, bulk, encode, null_array, simple
+
+_FLAGS = "noscript loading stale"
+_TIPS = "nondeterministic_output"
+_CANNOT_SERVE = "this node cannot serve that database now; ask another node"
+
+container("SENTINEL", since="2.8.4")
+
+
+@command("SENTINEL|GET-MASTER-ADDR-BY-NAME master-name:string", flags=_FLAGS, since="2.8.4", tips=_TIPS)
+def get_master_address(request: Request) -> bytes:
+    """Returns the host and port of the leader of a database. Its name is dbN, or one of sentinel-names."""
+    if as_text(request.words[2]) not in databases_by_name(request.context.settings):
+        return null_array(request.resp)
+    member = members_by_id(request.context)[_named_master(request)]
+    host, port = address_for(request.connection, member, request.context.settings)
+    return encode([host, str(port)], request.resp)
+
+
+@command("SENTINEL|MASTER master-name:string", flags=_FLAGS, since="2.8.4", tips=_TIPS)
+def sentinel_master(request: Request) -> bytes:
+    """Returns the state of the leader of a database."""
+    (entry,) = _master_entries(request, {as_text(request.words[2]): _named_master(request)})
+    return encode(entry, request.resp)
+
+
+@command("SENTINEL|MASTERS", flags=_FLAGS, since="2.8.4", tips=_TIPS)
+def sentinel_masters(request: Request) -> bytes:
+    """Returns the leaders of all databases that this node can serve."""
+    names = databases_by_name(request.context.settings)
+    masters = {name: node for name, database in names.items() if (node := master_of(request.context, database))}
+    return encode(_master_entries(request, masters), request.resp)
+
+
+@command("SENTINEL|SLAVES master-name:string", flags=_FLAGS, since="2.8.0")
+@command("SENTINEL|REPLICAS master-name:string", flags=_FLAGS, since="5.0.0")
+def sentinel_replicas(request: Request) -> bytes:
+    """Returns an empty list, because every node is a master."""
+    _named_database(request)
+    return EMPTY_ARRAY
+
+
+@command("SENTINEL|SENTINELS master-name:string", flags=_FLAGS, since="2.8.4", tips=_TIPS)
+def sentinel_sentinels(request: Request) -> bytes:
+    """Returns the other nodes."""
+    _named_database(request)
+    entries = []
+    for member in _other_nodes(request.context):
+        flags = "s_down,sentinel,disconnected" if state_name(member) == "down" else "sentinel"
+        entries.append(_entry(request, member, name=member.address.node, flags=flags))
+    return encode(entries, request.resp)
+
+
+@command("SENTINEL|CKQUORUM master-name:string", flags=_FLAGS, since="2.8.4", tips=_TIPS)
+def check_quorum(request: Request) -> bytes:
+    """Checks whether this node reaches enough replicas of a database."""
+    context = request.context
+    usable = f"{1 + sum(state_name(member) != 'down' for member in _other_nodes(context))} usable Sentinels."
+    if master_of(context, _named_database(request)) is None:
+        raise ClientError(f"{usable} Too few replicas of the database can be reached", code="NOQUORUM")
+    return simple(f"OK {usable} Quorum and failover authorization can be reached")
+
+
+@command("SENTINEL|MYID", flags=_FLAGS, since="6.2.0")
+def sentinel_myid(request: Request) -> bytes:
+    """Returns the ID of a node."""
+    return bulk(request.context.me.encode())
+
+
+def _named_database(request: Request) -> int:
+    database = databases_by_name(request.context.settings).get(as_text(request.words[2]))
+    if database is None:
+        raise ClientError("No such master with that name")
+    return database
+
+
+def _named_master(request: Request) -> NodeId:
+    node = master_of(request.context, _named_database(request))
+    if node is None:
+        raise ClientError(_CANNOT_SERVE, code="IDONTKNOW")
+    return node
+
+
+def _other_nodes(context: Context) -> list[MemberView]:
+    """Return the other members, except for those that have left. Clients remember them as further Sentinels."""
+    others = context.cluster.ring.active - {context.me}
+    return [member for node, member in members_by_id(context).items() if node in others]
+
+
+def _entry(request: Request, member: MemberView, *, name: str, flags: str) -> dict[str, str]:
+    host, port = address_for(request.connection, member, request.context.settings)
+    return {"name": name, "ip": host, "port": str(port), "runid": member.address.node, "flags": flags}
+
+
+def _master_entries(request: Request, masters: dict[str, NodeId]) -> list[dict[str, str]]:
+    context = request.context
+    members = members_by_id(context)
+    common = {
+        "role-reported": "master",
+        "config-epoch": str(context.cluster.ring.epoch),
+        "num-slaves": "0",
+        "num-other-sentinels": str(len(_other_nodes(context))),
+        # Each node decides alone that a leader is down.
+        "quorum": "1",
+    }
+    return [_entry(request, members[node], name=name, flags="master") | common for name, node in masters.items()]
