@@ -41,7 +41,8 @@ _HOT_BY_PACKAGE: Final = {
     "actor operations read_repairs coordinator",
     "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",
-    "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers internal_names",
+    "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers "
+    "internal_names room usage",
     "engine": "spec client context forwarding catching_up",
     "engine.plans": "script_thread script",
     "commands": "hashes lists sets",
@@ -53,7 +54,7 @@ _HOT_BY_PACKAGE: Final = {
     "node.clients": "schedule redirects command_stats session transaction dispatch admission",
     "node.membership": "topology clock_watch",
     "node.peers": "late_calls rpc_server frame_handlers",
-    "node.upkeep": "expiry unloading persistence cron",
+    "node.upkeep": "expiry caches eviction unloading persistence cron",
     "node": "turns wiring node",
     "simulation": "schedule network process",
     "server": "sockets tls_port disk clients peers reactor",

@@ -156,6 +156,8 @@ class NodeStatistics:
     strangers_total: int = 0
     """Connections to the cluster port that did not know `cluster-secret`."""
     internal_errors_total: int = 0
+    evicted_keys: int = 0
+    """Keys that this node has evicted as their leader."""
     unloaded_records_total: int = 0
     """Records dropped from memory, which are still on disk."""
     output_limit_closes_total: int = 0

@@ -10,6 +10,7 @@
     python tools/benchmark.py --changes       latency while a cluster grows from three nodes to five, and shrinks again
     python tools/benchmark.py --publish       messages that reach 100 subscribers, through five nodes
     python tools/benchmark.py --repair        how soon replicas with a million keys are equal after one missed writes
+    python tools/benchmark.py --cache         hit rate, memory and disk of a cache under ten times its limit
     python tools/benchmark.py --databases     database 1 beside database 0, through its leader
     python tools/benchmark.py --million       a database with a million keys: turns while it is compared, moved, flushed
 
@@ -33,7 +34,7 @@ from pathlib import Path
 TOP = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(TOP))
 
-from tools.benchmarks import changes, databases, large, operations, publish, repair, returns  # noqa: E402
+from tools.benchmarks import cache, changes, databases, large, operations, publish, repair, returns  # noqa: E402
 from tools.benchmarks.servers import redis_server  # noqa: E402
 from tools.cluster.harness import running_cluster  # noqa: E402
 
@@ -65,6 +66,7 @@ MEASUREMENTS = {
     "changes": changes.run,
     "publish": publish.run,
     "repair": repair.run,
+    "cache": cache.run,
     "databases": databases.compare_rates,
     "million": databases.measure_million,
 }

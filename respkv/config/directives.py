@@ -441,13 +441,15 @@ class MemoryUse:
     node's copies of all databases that have no policy of their own, in memory and on disk together. Above it keys are
     deleted from the whole cluster: any (allkeys) or those with an expiry (volatile), and first the least recently used
     (lru), least frequently used (lfu), least recently modified (lrm), those that expire next (ttl), or random ones."""
-    maxmemory_samples = Integer("5", minimum=1, maximum=64)
-    """How many keys are compared for each one that is evicted. More follow the policy more closely, and take longer."""
-    lfu_log_factor = Integer("10", maximum=2**31 - 1)
-    """How slowly the use counter of a key grows under an lfu policy. With 10, it is at its maximum after about a
-    million uses."""
+    maxmemory_samples = Integer("5", minimum=1, maximum=64, unit="keys")
+    """How many keys are compared for each one that is evicted. Raise it to follow the policy more closely; lower it to
+    evict faster."""
+    lfu_log_factor = Integer("10", maximum=2**31 - 1, unit="uses")
+    """Under an lfu policy, each step of a key's counter takes this many more uses than the step before. Lower it to
+    tell rarely used keys apart; raise it if many keys have more than 300,000 uses, where 10 reaches the maximum."""
     lfu_decay_time = Integer("1", maximum=2**31 - 1, unit="minutes")
-    """The use counter of a key falls by one whenever the key was not used for this long. 0: it never falls."""
+    """The use counter of a key falls by one whenever the key was not used for this long. Raise it if popular keys
+    stay popular for hours; with 0 it never falls."""
     memtable_size = Memory("256mb", minimum=1024**2, maximum=16 * 1024**3)
     """New records are written to tables whenever the log has grown by this much. Raise it to write tables less often;
     lower it to start faster after a crash. If maxmemory is set, at most an eighth of it is used."""

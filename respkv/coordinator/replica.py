@@ -32,7 +32,7 @@ from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest
 from respkv.transport.turn import Turn
 from respkv.versions.clock import highest_credible
-from respkv.versions.records import ACTOR_AT, VERSION_BYTES, are_well_formed, identity, newest_stamp_of
+from respkv.versions.records import ACTOR_AT, VERSION_BYTES, are_well_formed, holds_value, identity, newest_stamp_of
 
 QUEUE_FULL: Final = "too many requests wait for the disk"
 NOT_HELD: Final = "not a replica of this partition"
@@ -96,6 +96,24 @@ class Replica:
         self.records_refused_total = 0
         self.writes_disabled = ""
         """Why writes are refused at present (no disk space), or empty."""
+        self.takes_deletions = False
+        """Whether records without a value are stored nevertheless, because they make room."""
+
+    def _refusal_to_store(self, pairs: list[bytes]) -> str:
+        """Return why [key, record, ...] cannot be stored at present, or "" if it can."""
+        return "" if self.takes_deletions and not any(map(holds_value, pairs[1::2])) else self.writes_disabled
+
+    def _take_deletions(self, pairs: list[bytes]) -> None:
+        """Store the deletions among records that are refused. They travel together with other writes."""
+        kept = [place for place in range(0, len(pairs), 2) if not holds_value(pairs[place + 1])]
+        keys = [pairs[place] for place in kept]
+        if self.takes_deletions and kept and self._load_queue.has_room_for(keys):
+            deletions = [word for place in kept for word in pairs[place : place + 2]]
+
+            def take() -> None:
+                self.take_held(deletions)
+
+            self._load_queue.when_loaded(keys, take)
 
     def use_routes(self, table: RouteTable, *, me: NodeId, distrusted: frozenset[NodeId] = frozenset()) -> None:
         self.holds = table.holds
@@ -107,7 +125,8 @@ class Replica:
     def write(self, peer: NodeId, sequence: int, body: bytes) -> None:
         """Store records of partitions that this node holds."""
         pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
-        if self.writes_disabled:
+        if self.writes_disabled and self._refusal_to_store(pairs):
+            self._take_deletions(pairs)
             self._refuse(peer, sequence, self.writes_disabled)
         elif self._load_queue.is_unneeded():
             self._merge(peer, sequence, pairs, body)
@@ -191,7 +210,7 @@ class Replica:
             msg = "asks to stand in for a node that is no other member"
             raise PeerProtocolError(msg)
         pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
-        if self.writes_disabled or not self._load_queue.has_room_for(pairs[::2]):
+        if self._refusal_to_store(pairs) or not self._load_queue.has_room_for(pairs[::2]):
             self._refuse(peer, sequence, self.writes_disabled or QUEUE_FULL)
             return
         self._load_queue.when_loaded(pairs[::2], lambda: self._keep(peer, sequence, owners, pairs), len(body))
@@ -285,6 +304,8 @@ class Replica:
         """Store records that this node lacks, from a read repair or a hint."""
         pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
         reason = self.refusal(peer, pairs[::2])
+        if reason and reason == self.writes_disabled and (reason := self._refusal_to_store(pairs)):
+            self._take_deletions(pairs)
         if not self._load_queue.has_room_for(pairs[::2]):
             reason = reason or QUEUE_FULL
         if not reason:

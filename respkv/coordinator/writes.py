@@ -71,6 +71,8 @@ class Writes:
         self.routes: list[Route] = []
         self.disabled = ""
         """Why this node stores no writes at present (no disk space), or empty."""
+        self.takes_deletions = False
+        """Whether it stores deletions nevertheless."""
         self.doubtful: set[bytes] = set()
         """The keys of a write while it fails. Commands that have seen it fail too, even if their own write has its
         quorum."""
@@ -197,20 +199,20 @@ class Writes:
                     batch.wait_for(other)
         return batch
 
-    def check(self, keys: list[bytes], quorum: Quorums | None) -> None:
+    def check(self, keys: list[bytes], quorum: Quorums | None, *, is_deletion: bool = False) -> None:
         """Raise a ClientError unless all these keys can be written now."""
-        self._check_all([self._layout.partition(key) for key in keys], quorum)
+        self._check_all([self._layout.partition(key) for key in keys], quorum, is_deletion=is_deletion)
 
-    def check_partition(self, partition: int, quorum: Quorums | None) -> None:
+    def check_partition(self, partition: int, quorum: Quorums | None, *, is_deletion: bool = False) -> None:
         route = self.routes[partition]
-        self._check(route, route.quorum_for(quorum))
+        self._check(route, route.quorum_for(quorum), is_deletion=is_deletion)
 
-    def _check_all(self, partitions: list[int], quorum: Quorums | None) -> None:
+    def _check_all(self, partitions: list[int], quorum: Quorums | None, *, is_deletion: bool = False) -> None:
         for route in dict.fromkeys([self.routes[partition] for partition in partitions]):
-            self._check(route, route.quorum_for(quorum))
+            self._check(route, route.quorum_for(quorum), is_deletion=is_deletion)
 
-    def _check(self, route: Route, quorum: Quorums) -> None:
-        if self.disabled and route.local_write:
+    def _check(self, route: Route, quorum: Quorums, *, is_deletion: bool = False) -> None:
+        if self.disabled and route.local_write and not (is_deletion and self.takes_deletions):
             raise OverloadedError(f"{self.disabled}; nothing was done")
         if self._skew_ms is not None:
             msg = f"this node's clock differs by {self._skew_ms} ms from the median of its peers, so it refuses writes"

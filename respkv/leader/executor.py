@@ -48,7 +48,7 @@ from respkv.leader.batching import CommandBatch, PartitionQueue, VersionCheck, q
 from respkv.leader.blocked import BlockedCommands
 from respkv.leader.events import Event
 from respkv.leader.internal_names import ELSEWHERE, WAIT
-from respkv.leader.jobs import HOPS_MAX, Job
+from respkv.leader.jobs import HOPS_MAX, Job, is_deletion
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.pubsub.messages import Message
 from respkv.resp.writer import INTERNAL_ERROR
@@ -190,12 +190,16 @@ class Executor:
         if not job.is_blind:
             self._reads.check_partition(partition, job.quorum)
         if job.is_write:
-            self._writes.check_partition(partition, job.quorum)
+            self._writes.check_partition(partition, job.quorum, is_deletion=self._is_exempt(job))
         queue = self._queues[partition]
         if len(queue.waiting) >= WAITING_MAX:
             raise OverloadedError("too many commands wait for this key; nothing was done")
         queue.waiting.append(job)
         self._ask_soon(queue)
+
+    def _is_exempt(self, job: Job) -> bool:
+        """Return whether this node refuses writes, but not this one."""
+        return self._writes.takes_deletions and is_deletion(job.words)
 
     def _ask_soon(self, queue: PartitionQueue) -> None:
         if queue.waiting and queue.batch is None and not queue.is_ready:
@@ -217,7 +221,11 @@ class Executor:
         ):
             return None
         if is_write:
-            if self._leaders[partition] != self._me or not self._writes.is_instant(route):
+            if (
+                self._leaders[partition] != self._me
+                or self._writes.takes_deletions
+                or not self._writes.is_instant(route)
+            ):
                 return None
             pairs = keyspace.pairs
             if pairs and len(pairs[-1]) > LONG_VALUE_BYTES and bytes_in(pairs) > RUN_BYTES_MAX * WRITTEN_RATIO:
@@ -396,13 +404,14 @@ class Executor:
         self._end_late(batch)
         keyspace.has_fragments = self._me not in route.primary_set
         self._merge(found)
-        write_error = self._write_error(batch, partition)
+        write_error = self._write_error(batch, partition, is_deletion=False)
+        deletion_error = write_error and self._write_error(batch, partition, is_deletion=True)
         served: list[Job] = []
         left_bytes = RUN_BYTES_MAX
         place = 0
         while place < len(batch.jobs):
             job = batch.jobs[place]
-            if job.is_write and write_error is not None:
+            if job.is_write and write_error is not None and (deletion_error is not None or not self._is_exempt(job)):
                 job.refuse(write_error)
             elif job.joined and left_bytes > 0:
                 batch.jobs[place : place + 1] = calls = self._run_joined(job, left_bytes)
@@ -493,14 +502,14 @@ class Executor:
                 # hints.
                 self.keyspace.pairs += news
 
-    def _write_error(self, batch: CommandBatch, partition: int) -> ClientError | None:
+    def _write_error(self, batch: CommandBatch, partition: int, *, is_deletion: bool) -> ClientError | None:
         """Return the error for writes if they are not possible now.
 
         The replicas may have changed since the commands arrived.
         """
         if any(job.is_write for job in batch.jobs):
             try:
-                self._writes.check_partition(partition, batch.quorum)
+                self._writes.check_partition(partition, batch.quorum, is_deletion=is_deletion)
             except ClientError as error:
                 return error
         return None

@@ -26,6 +26,12 @@ _TOO_LONG: Final = ClientError(
     "the command was carried out, but the replies of its pipeline are longer than client-output-buffer-limit allows; "
     "read less at a time"
 ).reply()
+_DELETIONS: Final = frozenset((b"DEL", b"UNLINK", b"@EXPIRED", b"@EVICT"))
+
+
+def is_deletion(words: list[bytes]) -> bool:
+    """Return whether a command only deletes keys, so that it runs although the disk is nearly full."""
+    return words[0].upper() in _DELETIONS
 
 
 class Sender:

@@ -24,6 +24,7 @@ from respkv.datatypes.parts import List, Part, SortedSet
 from respkv.errors import ClientError, WrongTypeError
 from respkv.leader.events import Event, Observer
 from respkv.leader.limits import Limits
+from respkv.leader.room import Room
 from respkv.leader.script_cache import Scripts
 from respkv.leader.undo import Undo
 from respkv.pubsub.messages import Message
@@ -114,6 +115,8 @@ class Keyspace:
         """On copies (see `engine.plans.scratch`): the keys that a command has looked for in vain."""
         self.observer: Observer | None = None
         """Set while keyspace notifications are on."""
+        self.room: Room | None = None
+        """Set while a database has a limit."""
         self.events: list[Event | Message] = []
         """What the observer has found and scripts have published. The caller of a command takes it from here."""
 
@@ -213,6 +216,19 @@ class Keyspace:
         else:
             self._put(key, records.tombstone(stamp=self._clock.next(), actor=self._local_actor.actor))
         return True
+
+    def evict(self, key: bytes) -> None:
+        """Delete the value of a key to make room, but no write that this node has not seen."""
+        record = self._store.get(key)
+        if records.is_collection(record):
+            self._clear(key, record)
+        elif records.is_plain(record) and not self.keeps_siblings(key):
+            self._clock.absorb(records.newest_stamp_of(record))
+            self._write(key, records.evicted(record, stamp=self._clock.next(), now_ms=self._turn.wall_ms))
+        else:
+            self._put(key, records.tombstone(stamp=self._clock.next(), actor=self._local_actor.actor))
+        if self.observer is not None:
+            self.events.append(("evicted", key))
 
     def has_expired(self, key: bytes) -> bool:
         """Return whether a key still holds a value that has expired."""

@@ -32,6 +32,7 @@ _CLASSES: Final = {
     "zunionstore zinterstore zdiffstore zrangestore geosearchstore georadiusstore",
     "t": "xadd xdel xtrim xsetid xgroup-create xgroup-destroy xgroup-setid xgroup-createconsumer xgroup-delconsumer",
     "x": "expired",
+    "e": "evicted",
     "n": "new",
 }
 CLASS_OF: Final = {event: letter for letter, events in _CLASSES.items() for event in events.split()}

@@ -34,6 +34,7 @@ from respkv.engine.snapshots import Snapshots
 from respkv.engine.table import COMMANDS, events_of
 from respkv.leader.executor import Executor
 from respkv.leader.notifications import Notifications
+from respkv.leader.room import Room
 from respkv.leader.script_cache import Scripts, Texts
 from respkv.metrics import NodeStatistics
 from respkv.node import turns
@@ -53,7 +54,9 @@ from respkv.node.peers.frame_handlers import FrameHandlers, Framing
 from respkv.node.peers.rpc_server import RpcServer
 from respkv.node.peers.scans import Scans
 from respkv.node.stopping import Stopping
+from respkv.node.upkeep.caches import Caches
 from respkv.node.upkeep.cron import Cron
+from respkv.node.upkeep.eviction import Eviction
 from respkv.node.upkeep.expiry import Expiry
 from respkv.node.upkeep.flush import Flush
 from respkv.node.upkeep.persistence import Persistence, Pressure
@@ -151,6 +154,7 @@ class Wiring:
         self._build_repair(rng)
         self._build_joining(address, listed=listed, saved=saved_addresses, config=founding_config)
         self._build_context(rng=rng, facts=facts if facts is not None else {})
+        self._build_caches(random.Random(actor))
         self._build_service()
         self._build_upkeep()
         self._connect(rng)
@@ -401,6 +405,25 @@ class Wiring:
             ),
         )
 
+    def _build_caches(self, rng: random.Random) -> None:
+        room = Room(self.store, settings=self.settings, rng=rng)
+        eviction = Eviction(
+            executor=self.executor,
+            operations=self.operations,
+            rows=self.rows,
+            usage=room.usage,
+            settings=self.settings,
+            statistics=self.statistics,
+            rng=rng,
+        )
+        self.caches = Caches(
+            self.local,
+            room=room,
+            eviction=eviction,
+            keyspace=self.executor.keyspace,
+            on_tick=lambda: self.dispatcher.resume_writers(),  # noqa: PLW0108 - it is built later
+        )
+
     def _build_service(self) -> None:
         context = self.context
         self.scripts = Scripts(turn=self._turn, texts=self._texts, host=host_of(context))
@@ -498,6 +521,7 @@ class Wiring:
             self.collection_sync_server,
             self.reaper,
             self.shortening,
+            self.caches,
             self.scripts.texts,
         )
         """The background work, in the order in which it runs."""
@@ -544,6 +568,7 @@ class Wiring:
             *self.cleanup.rpc_handlers(),
             *self.reaper.rpc_handlers(),
             *self.shortening.rpc_handlers(),
+            *self.caches.rpc_handlers(),
             *self.scripts.rpc_handlers(),
             *self.scripts.texts.rpc_handlers(),
             SYNC.served_by(lambda request, _: self._turn.when_durable(lambda: request.answer(SYNCED))),
@@ -584,6 +609,7 @@ class Wiring:
         self.executor.keyspace.observer = self.notifications if self.notifications.is_on else None
         self.hints.limit(settings.max_hints_size)
         self.store.bound(settings.maxmemory)
+        self.caches.follow_settings()
         membership.apply_settings(settings, self._turn.now)
         self.addresses.follow_ring()
         membership.publish(published.RING_EPOCH, cluster.ring.epoch)

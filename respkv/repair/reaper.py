@@ -181,7 +181,10 @@ class Reaper:
             return "a node lacks data"
         if self._local.cluster.ring.stage:
             return "partitions are moving"
-        return "this node is short of room" if self._local.replica.writes_disabled else ""
+        return "this node is short of room" if self._cannot_delete() else ""
+
+    def _cannot_delete(self) -> bool:
+        return bool(self._local.replica.writes_disabled) and not self._local.replica.takes_deletions
 
     def _grace_s(self) -> float:
         settings = self._local.cluster.settings
@@ -407,11 +410,7 @@ class Reaper:
 
         It answers when its log is durable.
         """
-        if (
-            look.epoch != self._local.cluster.ring.epoch
-            or self._local.replica.rebuilding
-            or self._local.replica.writes_disabled
-        ):
+        if look.epoch != self._local.cluster.ring.epoch or self._local.replica.rebuilding or self._cannot_delete():
             request.answer(b"-ERR this node has another ring, or lacks data or disk space\r\n")
             return
 

@@ -88,6 +88,9 @@ class OpenCollections:
             self._counted[key] = partition, size
             self.element_bytes[partition] += size
 
+    def counted_bytes(self, key: bytes) -> int:
+        return self._counted[key][1] if key in self._counted else 0
+
     def _uncount(self, key: bytes) -> None:
         self._uncounted.pop(key, None)
         if key in self._counted:

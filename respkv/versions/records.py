@@ -185,6 +185,14 @@ def with_expiry(record: bytes, *, stamp: int, expire_at_ms: int) -> bytes:
     )
 
 
+def evicted(record: bytes, *, stamp: int, now_ms: int) -> bytes:
+    """A plain record without its value, as if that had just expired.
+
+    It keeps its version. So unlike a tombstone it loses to every later write, also to one that is still on its way.
+    """
+    return record[:VERSION_BYTES] + b"\x02s" + _EXPIRY.pack(stamp, now_ms)
+
+
 def restamped(record: bytes, stamp: int, actor: bytes = b"") -> bytes:
     """The content of a plain record as a later version, by another actor if one is given."""
     version = pack_stamp(stamp) + (actor or record[ACTOR_AT:VERSION_BYTES])

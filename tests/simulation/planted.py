@@ -23,6 +23,7 @@ from tests.repair import test_ring_changes as moves
 from tests.simulation import (
     test_absences,
     test_anti_entropy,
+    test_caches,
     test_forgotten_nodes,
     test_handover,
     test_listings,
@@ -36,9 +37,10 @@ from tests.simulation import (
 )
 from tests.simulation import test_rare_ring_changes as rare_rings
 from tests.simulation.bug import BUGS, Bug
-from tests.simulation.bugs import copies, databases, handovers, quorums, repair, rings, siblings, storage, types
+from tests.simulation.bugs import caches, copies, databases, handovers, quorums, repair, rings, siblings, storage, types
 
 FILES = (
+    caches,
     copies,
     databases,
     handovers,
@@ -60,6 +62,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "both of two vote": test_ring_changes.test_of_two_nodes_a_dead_one_leaves,
     "copied directory votes": rare_rings.test_the_votes_of_a_copied_directory_do_not_count,
     "empty node counts": test_rare_orders.test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing,
+    "evicted key returns": partial(test_caches.test_an_evicted_key_does_not_return_with_a_replica_that_was_away, "cut"),
     "exchange gives, never takes": test_anti_entropy.test_only_keys_that_hints_did_not_repair_are_exchanged,
     "fold is an ordinary write": partial(
         test_shortening.test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_a_fold,

@@ -3,4 +3,5 @@
 `servers` starts the peers. `operations`, `large` and `publish` measure commands.
 `databases` measures a database that is together.
 `repair`, `returns` and `changes` measure what repairs, returning nodes and changes of the ring cost clients.
+`cache` measures the hit rate of a cache, and whether its memory and its disk level off.
 """

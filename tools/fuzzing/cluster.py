@@ -204,6 +204,14 @@ def _from_both(line: str, *, then_s: float = 0.0) -> Callable[[World], None]:
     return scene
 
 
+def _evict(world: World) -> None:
+    """Let nodes exchange the uses of keys, ask each other to shrink, and say that a database is full."""
+    _from_both("CONFIG SET maxmemory 3000 maxmemory-policy allkeys-lru; MGET plain brief a b c d e f", then_s=0.3)(
+        world
+    )
+    _from_both("CONFIG SET db0-maxmemory 1 db0-maxmemory-policy noeviction", then_s=0.3)(world)
+
+
 def _listen(world: World) -> None:
     for index in (0, 1):
         for line in ("SUBSCRIBE c", "PSUBSCRIBE c*", "CLIENT TRACKING ON BCAST"):
@@ -338,6 +346,7 @@ def frame_seeds() -> list[bytes]:
             "XREAD STREAMS log other 0 0"
         ),
         _call_directly,
+        _evict,
         _stop(0),
         _stop(1),
         _listen,

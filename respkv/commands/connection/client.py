@@ -137,7 +137,7 @@ def client_unpause(request: Request) -> bytes:
 @command("CLIENT|NO-EVICT <ON | OFF>", flags=_ADMIN, since="7.0.0")
 @command("CLIENT|NO-TOUCH <ON | OFF>", flags=_FLAGS, since="7.2.0")
 def client_no_touch(request: Request) -> bytes:
-    """Does nothing, because reads do not change the age of keys, and clients are not evicted."""
+    """Does nothing, because the reads of all clients count as uses, and clients are not evicted."""
     parse_choice(request.words[2], (b"ON", b"OFF"))
     return OK
 

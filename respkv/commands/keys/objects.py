@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from respkv.commands.shared.elements import elements_of
+from respkv.databases import database_of
 from respkv.datatypes.parts import Part
 from respkv.datatypes.sections import Cells
 from respkv.engine.declare import container, key_command
@@ -49,19 +50,24 @@ def refcount(db: Keyspace, words: list[bytes]) -> bytes:
 
 @key_command("OBJECT|IDLETIME key", flags="readonly", since="2.2.3", access=EITHER, tips="nondeterministic_output")
 def idletime(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns the time since the last write to a key."""
-    return (
-        integer(max(db.now_ms - milliseconds(stamp_of(db.version(words[2]))), 0) // 1000)
-        if db.exists(words[2])
-        else db.nil
-    )
+    """Returns the time since the last write to a key, or since its last use if its database evicts by use."""
+    key = words[2]
+    if not db.exists(key):
+        return db.nil
+    used_ms = milliseconds(stamp_of(db.version(key)))
+    if db.room is not None:
+        used_ms = db.room.usage.used_ms(db.partition(key), key, db.version(key))
+    return integer(max(db.now_ms - used_ms, 0) // 1000)
 
 
 @key_command("OBJECT|FREQ key", flags="readonly", since="4.0.0", access=EITHER, tips="nondeterministic_output")
 def freq(db: Keyspace, words: list[bytes]) -> bytes:
-    """Returns an error, because access frequencies are not counted."""
-    if not db.exists(words[2]):
+    """Returns the logarithmic use counter of a key, if its database has a limit and an lfu policy."""
+    key, room = words[2], db.room
+    if not db.exists(key):
         return db.nil
+    if room is not None and room.policy(database_of(key)).endswith("lfu"):
+        return integer(room.usage.frequency(db.partition(key), key, db.version(key), now_ms=db.now_ms))
     raise ClientError(
         "An LFU maxmemory policy is not selected, access frequency not tracked. "
         "Please note that when switching between policies at "

@@ -44,7 +44,9 @@ def run_script(db: Keyspace, script: Script, words: list[bytes], count: int) -> 
         if is_read_only and b"no-writes" not in flags:
             raise ClientError("Can not execute a script with write flag using *_ro command.")
         is_read_only = b"no-writes" in flags
-    return ScriptRun(db, declared, is_read_only=is_read_only).run(script, declared, words[3 + count :])
+    run = ScriptRun(db, declared, is_read_only=is_read_only)
+    run.allows_oom = flags is not None and b"allow-oom" in flags
+    return run.run(script, declared, words[3 + count :])
 
 
 @script_command("EVAL_RO script numkeys:integer [key ...] [arg ...]", since="7.0.0")

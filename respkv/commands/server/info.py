@@ -193,6 +193,7 @@ def _stats(context: Context) -> Fields:
         "instantaneous_output_kbps": float(facts.get("instantaneous_output_kbps", 0)),
         "rejected_connections": statistics.connections_rejected_total,
         "expired_keys": statistics.expired_keys,
+        "evicted_keys": statistics.evicted_keys,
         "evicted_clients": statistics.output_limit_closes_total,
         "keyspace_hits": statistics.keyspace_hits
         + coordinator.hits_total
@@ -205,7 +206,7 @@ def _stats(context: Context) -> Fields:
         "acl_access_denied_cmd": statistics.denials.get("command", 0),
         "acl_access_denied_key": statistics.denials.get("key", 0),
         "acl_access_denied_channel": statistics.denials.get("channel", 0),
-        **_zeros("sync_full sync_partial_ok sync_partial_err evicted_keys"),
+        **_zeros("sync_full sync_partial_ok sync_partial_err"),
         "pubsub_channels": len(context.subscriptions.here[CHANNEL]),
         "pubsub_patterns": len(context.subscriptions.here[PATTERN]),
         "pubsubshard_channels": len(context.subscriptions.here[SHARD_CHANNEL]),

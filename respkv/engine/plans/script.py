@@ -155,6 +155,8 @@ class ScriptRun(Caller):
         self._db = db
         self._scripts = scripts
         self._is_read_only = is_read_only
+        self.allows_oom = False
+        """Whether it has the flag allow-oom, and may add to a database that is full."""
         self._may_restart = scripts.may_restart and not scripts.has_restarted
         self._showable_bytes = SHOWN_BYTES_MAX if scripts.host.monitors else 0
         self._undo: Undo | None = db.new_undo() if self._showable_bytes else None
@@ -257,6 +259,11 @@ class ScriptRun(Caller):
             if key not in known:
                 self._admit(key)
         used = named if allowed.command.further_keys is None else named + self._admit_further(allowed, words)
+        if db.room is not None:
+            db.room.note_command(allowed.command.shown_name, named, is_blind=False)
+            # A script that has begun to write goes on, as in Redis. It may have taken what it is about to add.
+            if not self._written_bytes and not self.allows_oom and "denyoom" in allowed.command.flags:
+                db.room.check(named)
         if allowed.is_write:
             self._begin_write(used)
             if self._scripts.host.elements.is_full:

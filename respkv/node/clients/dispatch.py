@@ -11,9 +11,11 @@ from respkv.engine.forwarding import CommandJob, Forwarding
 from respkv.engine.monitor import show
 from respkv.engine.plans.script import TAKES_LONG, with_rights
 from respkv.engine.plans.script_thread import run_in_thread
+from respkv.engine.plans.transaction import with_stored_names
 from respkv.engine.spec import Command, Where
 from respkv.errors import ClientError, OverloadedError, error_from
-from respkv.leader.jobs import NO_ITEMS
+from respkv.leader.jobs import NO_ITEMS, is_deletion
+from respkv.leader.room import Room
 from respkv.node.clients.command_stats import CommandStats
 from respkv.node.clients.redirects import as_cluster_down, is_cut_off
 from respkv.node.clients.schedule import Schedule
@@ -34,6 +36,7 @@ class Dispatcher:
     """Runs commands for sessions."""
 
     __slots__ = (
+        "_held_writers",
         "command_stats",
         "context",
         "coordinator",
@@ -41,6 +44,7 @@ class Dispatcher:
         "forwarding",
         "overloaded",
         "redirects",
+        "room",
         "runs_plain",
         "schedule",
     )
@@ -60,6 +64,10 @@ class Dispatcher:
         """Whether sessions may run commands without the general path in this turn."""
         self.redirects = False
         """The value of `cluster-redirect` at the beginning of this turn."""
+        self.room: Room | None = None
+        """Set in turns that begin while a database has a limit."""
+        self._held_writers: dict[Session, None] = {}
+        """Sessions whose next command waits for eviction."""
 
     @property
     def notifies(self) -> bool:
@@ -77,6 +85,7 @@ class Dispatcher:
         self.runs_plain = (
             not (self.overloaded or self.context.monitors or self.notifies) and self.context.pause.until is None
         )
+        self.room = self.executor.keyspace.room
         self.redirects = self.context.settings.cluster_redirect
         if self.redirects and is_cut_off(self.context):
             self.runs_plain = False
@@ -88,6 +97,56 @@ class Dispatcher:
             return False
         policy = coordinator.local_actor.policy
         return not (policy.is_used and policy.keeps_siblings(key))
+
+    def admits_plain(self, key: bytes, *, is_set: bool) -> bool:
+        """Return whether a GET or SET may skip the general path. If so, it counts as a use of its key."""
+        room = self.room
+        if not self.is_plain(key) or (room is not None and is_set and room.is_short(key)):
+            return False
+        if room is not None:
+            room.note_use(key, is_blind=is_set)
+        return True
+
+    def admits_quick(self, command: Command, key: bytes) -> bool:
+        """The same for another command on one key."""
+        if self.room is not None and command.is_write and self.room.is_short(key):
+            return False
+        if self.redirects and not self.is_plain(key):
+            return False
+        self._note_uses(command, [key], is_blind=False)
+        return True
+
+    def _note_uses(self, command: Command, keys: list[bytes], *, is_blind: bool) -> None:
+        """Count a command as a use of its keys. Scripts count the commands that they call."""
+        if self.room is not None and command.group != "scripting":
+            self.room.note_command(command.shown_name, keys, is_blind=is_blind)
+
+    def must_wait_for_eviction(self, command: Command, words: list[bytes], session: Session) -> bool:
+        """Let a command wait if it may add data faster than it is evicted. `words` are the client's.
+
+        Raises OutOfMemoryError if it may add to a database that is full. A transaction is checked as a whole, at EXEC,
+        and a script at its first write.
+        """
+        room, lines = self.room, [(command, words)]
+        if session.transaction is not None:
+            lines = session.transaction if command.runs_queued else []
+        if room is None or not room.has_shortage() or session.is_admitted:
+            return False
+        is_behind = False
+        for each, line in with_stored_names(self.context, session.prefix, lines):
+            if "denyoom" in each.flags:
+                room.check(each.keys.of(line))
+            if "denyoom" in each.flags or (each.is_write and each.group == "scripting"):
+                is_behind = is_behind or room.is_behind(each.keys.of(line))
+        if not is_behind:
+            return False
+        self._held_writers[session] = None
+        return True
+
+    def resume_writers(self) -> None:
+        """Let the commands that wait for eviction try again."""
+        self.schedule.resumable |= self._held_writers
+        self._held_writers.clear()
 
     def start(
         self, command: Command, request: Request, keys: list[bytes], session: Session
@@ -110,6 +169,8 @@ class Dispatcher:
             # MONITOR shows a script before the commands that it calls.
             show(self.context, session.subject, command, command.with_shown_names(request.words))
         request.may_wait = not session.is_admitted
+        if self.room is not None:
+            self._note_uses(command, keys, is_blind=command.is_blind(request.words))
         if self.is_led(command, request.words, keys) and not (command.blocks and request.may_wait):
             # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is
             # written by itself.
@@ -162,7 +223,7 @@ class Dispatcher:
     def _split(self, command: Command, request: Request, keys: list[bytes]) -> Steps:
         """Run a command on each partition with its share of the keys, and join the replies."""
         self.coordinator.reads.check(keys, request.quorum)
-        self.coordinator.writes.check(keys, request.quorum)
+        self.coordinator.writes.check(keys, request.quorum, is_deletion=is_deletion(request.words))
         words, step = request.words, command.keys.step
         shares: dict[Any, list[bytes]] = {}
         for place in range(1, len(words), step):

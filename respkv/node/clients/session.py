@@ -153,7 +153,7 @@ class Session(Client):
         long_bytes_max = schedule.long_bytes_max()
         in_memory = coordinator.load_queue.is_unneeded()
         last_wins = not coordinator.local_actor.policy.is_used
-        all_plain = last_wins and not dispatcher.redirects
+        all_plain = last_wins and not dispatcher.redirects and dispatcher.room is None
         may_be_quick = may_be_plain and in_memory and last_wins
         position = sets = gets = quick = 0
         self._schedule.touch(self)
@@ -166,7 +166,11 @@ class Session(Client):
                 is_set = command is SET
                 is_simple = len(words) == (3 if is_set else 2)
                 key = stored(self.prefix, words[1]) if is_simple else b""
-                if is_simple and (in_memory or coordinator.is_ready(key)) and (all_plain or dispatcher.is_plain(key)):
+                if (
+                    is_simple
+                    and (in_memory or coordinator.is_ready(key))
+                    and (all_plain or dispatcher.admits_plain(key, is_set=is_set))
+                ):
                     user = BLIND_WRITES if is_set else READS
                     if pending and busy.get(key, user) != user:
                         break
@@ -233,7 +237,9 @@ class Session(Client):
         dispatcher, reply = self._dispatcher, None
         user = self.busy.get(key) if self.busy else None
         is_taken = user is not None and self._is_taken(key, dispatcher.executor.leader_of(key), is_write=is_write)
-        if is_taken or (dispatcher.redirects and not dispatcher.is_plain(key)):
+        if is_taken or (
+            (dispatcher.redirects or dispatcher.room is not None) and not dispatcher.admits_quick(command, key)
+        ):
             return False
         try:
             if user is None or user == READS:
@@ -361,6 +367,8 @@ class Session(Client):
             return True
         try:
             command = resolve(command, words, self, dispatcher.context)
+            if dispatcher.room is not None and dispatcher.must_wait_for_eviction(command, words, self):
+                return False
         except ClientError as error:
             if self.pending and command is not None and command.runs_queued:
                 # A pending WATCH would take effect after this EXEC, which has to end it.

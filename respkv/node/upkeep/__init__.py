@@ -2,6 +2,7 @@
 
 `persistence`  decides what a turn writes to the disk, and refuses writes while the disk is full or too slow.
 `unloading`    chooses the records that leave memory once it is full.
+`caches`       keeps databases within their limits; `eviction` chooses and deletes keys for it.
 `expiry`       drops expired values; `flush` drops what FLUSHALL removed.
 `cron`         publishes figures about the node once a second.
 """

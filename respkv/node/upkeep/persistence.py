@@ -153,7 +153,7 @@ def _size(entries: list[tuple[int, bytes]]) -> int:
 
 
 class Pressure:
-    """Refuses writes while the disk is full or too slow, and fallbacks take them.
+    """Refuses writes while the disk is full or too slow, and fallbacks take them. A full disk still takes deletions.
 
     Records that are not in the tables yet cannot leave memory. So memory grows with every write while a freeze does not
     end. `maxmemory` limits memory as long as the disk keeps up. If it does not, records may use twice as much, and at
@@ -197,3 +197,4 @@ class Pressure:
             text = f"this node refuses writes: {reason}" if reason else "this node takes writes again"
             self._turn.events.append(("warning", text))
         self._replica.writes_disabled = self._writes.disabled = reason
+        self._replica.takes_deletions = self._writes.takes_deletions = self._is_full and not self.is_stalled

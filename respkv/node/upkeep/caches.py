@@ -1,0 +1,274 @@
+"""Keeps databases within their limits, together with the other nodes. Pure.
+
+A leader has a quota for each database with a `dbN-maxmemory`: the share of the limit that falls to the partitions that
+it leads. A node whose copies exceed its own `maxmemory` gives each of their leaders a quota, which ends once it is met.
+`eviction` works the quotas off. If it cannot, the database is *full*, and commands that may add data are refused. If it
+is slower than the writers, it is *behind*, and these commands wait.
+
+Rule 1: Nothing runs, and nothing is sent, while no database has a limit.
+Rule 2: Nodes of earlier formats know none of these RPCs. In such a cluster each leader follows its own `maxmemory`, and
+knows only the uses of its own clients.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from typing import Final
+
+from respkv import formats
+from respkv.config.eviction import EVICTION_POLICIES, NO_EVICTION
+from respkv.coordinator.routes import RouteTable
+from respkv.databases import DATABASES
+from respkv.errors import PeerProtocolError
+from respkv.ids import NodeId
+from respkv.leader.keyspace import Keyspace
+from respkv.leader.room import SAMPLE_KEYS_MAX, Room
+from respkv.node.upkeep.eviction import Eviction, Quota
+from respkv.repair.local_node import LocalNode
+from respkv.resp.writer import OK
+from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
+from respkv.transport.steps import Rpc, RpcRequest
+
+USES: Final = RpcMethod("uses", argument=packed(dict[bytes, int]), answer=RAW)
+"""Tells a leader how often keys were used."""
+SHRINK: Final = RpcMethod("shrink", argument=packed(tuple[int, str, int, int]), answer=RAW)
+"""Asks a leader to evict from the partitions that the sender holds. The argument is: the databases, the policy, how
+many bytes may stay, and how many have to go at most."""
+SHORTAGE: Final = RpcMethod("shortage", argument=packed(tuple[int, int]), answer=RAW)
+"""A leader tells which databases are full, and in which eviction is behind."""
+
+EVICTING_S: Final = 0.001
+WRITING_S: Final = 0.01
+RESTING_S: Final = 0.1
+"""The time between two ticks: while there are keys to evict, after a write, and otherwise."""
+SAMPLE_S: Final = 0.1
+"""A sample that took a second would miss the uses of keys that a busy cache evicts within seconds."""
+SHRINK_S: Final = 0.05
+REPEAT_S: Final = 0.5
+VALID_S: Final = 2.0
+"""A shortage or a request to shrink ends after this time, unless its sender repeats it."""
+SLACK_SHARE: Final = 8
+SLACK_BYTES_MIN: Final = 256 << 10
+"""Writers wait once they have gained an eighth of the limit on eviction, and at least this much."""
+
+
+class _Watched:
+    """A quota, and whether eviction keeps up with it."""
+
+    def __init__(self, quota: Quota, *, databases: int) -> None:
+        self.quota = quota
+        self.databases = databases
+        self.until = math.inf
+        self.is_behind = False
+        self._lowest_bytes: int | None = None
+        """The lowest excess so far. After a limit was lowered, writers only wait if the excess grows."""
+
+    def observe(self, excess_bytes: int) -> None:
+        slack = max(self.quota.bytes_max // SLACK_SHARE, SLACK_BYTES_MIN)
+        lowest = excess_bytes if self._lowest_bytes is None else self._lowest_bytes
+        if self.is_behind and excess_bytes > max(lowest - slack, slack // 2):
+            return
+        self.is_behind = excess_bytes > lowest + slack
+        self._lowest_bytes = max(min(lowest, excess_bytes), 0)
+
+
+class Caches:
+    """Compares the databases with their limits, and exchanges uses and shortages with the other nodes."""
+
+    def __init__(
+        self, local: LocalNode, *, room: Room, eviction: Eviction, keyspace: Keyspace, on_tick: Callable[[], None]
+    ) -> None:
+        """`on_tick` lets the commands that wait for eviction try again."""
+        self._local = local
+        self._turn = local.turn
+        self._room = room
+        self._keyspace = keyspace
+        self._eviction = eviction
+        self._on_tick = on_tick
+        self._table: RouteTable | None = None
+        """The routes from which the quotas were made. None if the settings have changed since."""
+        self._led: list[int] = []
+        self._pooled: dict[NodeId, list[int]] = {}
+        """The partitions that this node's `maxmemory` limits, by leader."""
+        self._own: list[_Watched] = []
+        self._asked: dict[NodeId, _Watched] = {}
+        self._shortage = (0, 0)
+        self._heard_at: dict[NodeId, float] = {}
+        """When each other leader that lacks room has last said so."""
+        self._is_needed = False
+        self._is_evicting = False
+        self._newest = b""
+        self._ticked_at = self._sampled_at = self._shrunk_at = self._told_at = -math.inf
+
+    def follow_settings(self) -> None:
+        was_active = self._room.is_active
+        self._room.follow_settings()
+        self._table = None
+        if was_active or self._room.is_active:
+            self._wake()
+
+    def _wake(self) -> None:
+        self._is_needed, self._ticked_at = True, -math.inf
+        self._show_room()
+
+    def _show_room(self) -> None:
+        self._keyspace.room = self._room if self._room.is_active else None
+
+    def next_due(self) -> float:
+        if not self._is_needed:
+            return math.inf
+        has_changed = self._local.store.newest is not self._newest
+        pause_s = EVICTING_S if self._is_evicting else WRITING_S if has_changed else RESTING_S
+        return max(self._ticked_at + pause_s, self._turn.now)
+
+    def tick(self) -> None:
+        now = self._ticked_at = self._turn.now
+        self._newest = self._local.store.newest
+        self._follow_routes()
+        if now >= self._sampled_at + SAMPLE_S:
+            self._sampled_at = now
+            self._send_sample()
+        if now >= self._shrunk_at + SHRINK_S:
+            self._shrunk_at = now
+            self._check_pool()
+        self._tell(self._work())
+        for leader in [leader for leader, heard_at in self._heard_at.items() if now > heard_at + VALID_S]:
+            del self._heard_at[leader]
+            self._room.set_shortage(leader, full=0, behind=0)
+        self._show_room()
+        self._on_tick()
+        self._is_needed = self._room.is_active or len(self._asked) > 0
+
+    def _follow_routes(self) -> None:
+        local, room, table = self._local, self._room, self._local.table
+        if table is self._table:
+            return
+        self._table, layout = table, local.store.layout
+        room.use_leaders(table.first_live)
+        held = [partition for partition, holds in enumerate(table.holds) if holds]
+        self._led = [partition for partition in held if table.first_live[partition] == local.me]
+        room.usage.keep_only({each for each in self._led if room.sampled >> layout.database(each) & 1})
+        self._asked.clear()
+        self._pooled = {}
+        for partition in held:
+            if room.pooled >> layout.database(partition) & 1:
+                self._pooled.setdefault(table.first_live[partition], []).append(partition)
+        self._own = []
+        for database, limit in enumerate(room.limits):
+            if limit and (led := self._led_in(1 << database)):
+                count = layout.ring_size if led[0] < layout.ring_size else layout.width
+                quota = Quota(led, bytes_max=limit * len(led) // count, policy=room.policy(database))
+                self._own.append(_Watched(quota, databases=1 << database))
+
+    def _led_in(self, databases: int) -> list[int]:
+        """Return the partitions of some databases that this node leads."""
+        layout, is_spread = self._local.store.layout, self._local.cluster.is_spread
+        unused = layout.together(0) if is_spread else range(layout.ring_size)
+        return [each for each in self._led if databases >> layout.database(each) & 1 and each not in unused]
+
+    def _send(self, step: Rpc) -> None:
+        """Send an RPC whose answer does not matter, because the next one follows soon."""
+        if self._local.cluster.ring.format >= formats.DATABASES or list(step.nodes) == [self._local.me]:
+            self._local.operations.rpc.make(step, lambda _node, _answer: None)
+
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [
+            USES.served_by(self._serve_uses),
+            SHRINK.served_by(self._serve_shrink),
+            SHORTAGE.served_by(self._serve_shortage),
+        ]
+
+    # --- Uses.
+
+    def _send_sample(self) -> None:
+        local = self._local
+        by_leader: dict[NodeId, dict[bytes, int]] = {}
+        for key, count in self._room.take_sample().items():
+            by_leader.setdefault(local.table.first_live[local.store.partition(key)], {})[key] = count
+        for leader, uses in by_leader.items():
+            self._send(USES.to([leader], uses))
+
+    def _serve_uses(self, request: RpcRequest, uses: dict[bytes, int]) -> None:
+        if len(uses) > SAMPLE_KEYS_MAX:
+            raise PeerProtocolError("sends too large a sample of keys")
+        local = self._local
+        for key, count in uses.items():
+            partition = local.store.partition(key)
+            if local.table.first_live[partition] == local.me:
+                self._room.usage.note(partition, key, count, now_ms=self._turn.wall_ms)
+        request.answer(OK)
+
+    # --- The `maxmemory` of a node.
+
+    def _check_pool(self) -> None:
+        """If this node's copies take too much, ask all their leaders to evict the same fraction."""
+        settings = self._local.cluster.settings
+        shares = {leader: self._eviction.used_bytes(partitions) for leader, partitions in self._pooled.items()}
+        used = sum(shares.values())
+        if used <= settings.maxmemory:
+            return
+        for leader, share in shares.items():
+            if share > 0:
+                kept = share * settings.maxmemory // used
+                self._send(SHRINK.to([leader], (self._room.pooled, settings.maxmemory_policy, kept, share - kept)))
+
+    def _serve_shrink(self, request: RpcRequest, argument: tuple[int, str, int, int]) -> None:
+        databases, policy, kept_bytes, excess_bytes = argument
+        if policy not in EVICTION_POLICIES or policy == NO_EVICTION or min(databases, kept_bytes, excess_bytes) < 0:
+            raise PeerProtocolError("asks for an impossible eviction")
+        self._follow_routes()
+        databases &= self._room.poolable()
+        watched = self._asked.get(request.source)
+        if watched is None or (watched.databases, watched.quota.policy) != (databases, policy):
+            stored = self._local.table.stored
+            partitions = [each for each in self._led_in(databases) if request.source in stored(each)]
+            watched = _Watched(Quota(partitions, bytes_max=0, policy=policy), databases=databases)
+            watched.quota.place = self._turn.number
+            self._asked[request.source] = watched
+        # All replicas may ask for the same bytes, so they say how many may stay. But one that is still copying has
+        # fewer than this node, so no more go than it has asked for.
+        watched.quota.bytes_max = max(kept_bytes, self._eviction.used_bytes(watched.quota.partitions) - excess_bytes)
+        watched.until = self._turn.now + VALID_S
+        self._wake()
+        request.answer(OK)
+
+    # --- Quotas.
+
+    def _work(self) -> tuple[int, int]:
+        """Evict for each quota that is exceeded. Returns the databases that are full, and those that are behind."""
+        eviction, full, behind = self._eviction, 0, 0
+        self._is_evicting = False
+        for watched in [*self._own, *self._asked.values()]:
+            quota = watched.quota
+            excess_bytes = eviction.used_bytes(quota.partitions) - quota.bytes_max
+            watched.observe(excess_bytes)
+            if excess_bytes <= 0:
+                quota.candidates.clear()
+                watched.until = watched.until if watched.until == math.inf else -math.inf
+                continue
+            if quota.policy != NO_EVICTION:
+                eviction.step(quota, excess_bytes)
+            if quota.policy == NO_EVICTION or eviction.is_exhausted(quota) or (quota.has_failed and watched.is_behind):
+                full |= watched.databases
+            elif not quota.has_failed:
+                behind |= watched.databases if watched.is_behind else 0
+                self._is_evicting = True
+        self._asked = {node: watched for node, watched in self._asked.items() if self._turn.now < watched.until}
+        return full, behind & ~full
+
+    def _tell(self, shortage: tuple[int, int]) -> None:
+        local, now = self._local, self._turn.now
+        if shortage != self._shortage or (any(shortage) and now >= self._told_at + REPEAT_S):
+            self._shortage, self._told_at = shortage, now
+            self._room.set_shortage(local.me, full=shortage[0], behind=shortage[1])
+            self._send(SHORTAGE.to(sorted(local.live.usable() - {local.me}), shortage))
+
+    def _serve_shortage(self, request: RpcRequest, shortage: tuple[int, int]) -> None:
+        if not all(0 <= databases < 1 << DATABASES for databases in shortage):
+            raise PeerProtocolError("names databases that do not exist")
+        self._follow_routes()
+        self._heard_at[request.source] = self._turn.now
+        self._room.set_shortage(request.source, full=shortage[0], behind=shortage[1])
+        self._wake()
+        request.answer(OK)
