@@ -274,8 +274,8 @@ class Cluster:
     cluster_announce_bus_port = Integer("0", maximum=65535, at_start=True)
     """The port at which other nodes reach this node. 0: the value of cluster-port."""
     cluster_secret = Text("", at_start=True, sensitive=True, hidden=True, check=secret_problem)
-    """The secret that nodes use to recognise each other, the same on all nodes, of at least 16 characters. Without it the
-    port for other nodes is only on the loopback interface. CONFIG GET does not show it."""
+    """The secret that nodes use to recognise each other, the same on all nodes, of at least 16 characters. Without it
+    the port for other nodes is only on the loopback interface. CONFIG GET does not show it."""
     membership_protocol = Choice("gossip", choices=("gossip", "broadcast"), is_shared=True)
     """How nodes learn which others are up. `gossip`: every gossip-interval a node exchanges what it knows with three
     others. `broadcast`: with all others, which is faster, but the number of messages grows with the square of the
