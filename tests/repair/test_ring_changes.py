@@ -111,7 +111,7 @@ def test_a_plan_says_what_moves_and_fits_only_its_ring() -> None:
     shares = {node["id"]: (node["partitions_before"], node["partitions_after"]) for node in plan["nodes"]}
     assert shares[leaving][1] == 0
     assert plan["copies"] == shares[leaving][0]
-    assert sum(after for _, after in shares.values()) == 3 * plan["partitions"] == 3 * (64 + 15)
+    assert sum(after for _, after in shares.values()) == 3 * plan["partitions"] == 3 * 64
     assert client.ask(f"RESPKV LEAVE {leaving} EPOCH 7").startswith(
         b"-ERR the ring is now of epoch 1, and the plan was for 7"
     )

@@ -50,7 +50,7 @@ def offers_of(respkv, folder):
         cluster.wait_seen_down(cluster[1])
         wait_until("INFO has all its fields", lambda: _fills_info(node))
         found |= {*_commands(node), *_info(node), *_replies(node)}
-        found |= {f"directive {name.decode()}" for name in node.ask("CONFIG", "GET", "*")[::2]}
+        found |= {f"directive {name.decode()}" for name in node.ask("CONFIG", "GET", "*", "db*")[::2]}
         if "program respkv console" in found:
             found |= set(_console(respkv, node))
     return found

@@ -238,11 +238,11 @@ class Cluster:
     def __getitem__(self, index: int) -> NodeProcess:
         return self.nodes[index]
 
-    def add(self, *, host: str = HOST) -> NodeProcess:
-        """Start a node that joins the others."""
+    def add(self, *directives: str, host: str = HOST) -> NodeProcess:
+        """Start a node that joins the others, with additional directives for its first start."""
         name = f"n{len(self.nodes) + 1}"
         node = NodeProcess(name, folder=self._folder / name, host=host, directives=self._directives)
-        node.start()
+        node.start(*directives)
         self.nodes.append(node)
         return node
 

@@ -2,5 +2,6 @@
 
 `redis_cluster` has CLUSTER. `admin` has RESPKV, and `ring` its subcommands that change the ring.
 `sentinel` has SENTINEL, and `masters` decides which nodes it names.
-`members` summarizes the state of the members. `reports` has the replies of RESPKV that are JSON.
+`members` and `databases` summarize the state of the members and of the databases.
+`reports` has the replies of RESPKV that are JSON.
 """

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import msgspec
 
-from respkv.cluster.members import MemberState
+from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.published import BYTES, KEYS, REBUILDING, REFUSES, RING_EPOCH, STOPPING
 from respkv.cluster.upgrades import release_of
 from respkv.commands.cluster.databases import count_with_quorum, databases_in_use
@@ -299,27 +299,8 @@ def respkv_status(request: Request) -> bytes:
     context = request.context
     ring, members = context.cluster.ring, members_by_id(context)
     standing = standings(context)
-    present = [member for node, member in members.items() if standing[node] != "left"]
-    agreed = sum(
-        member.application.get(RING_EPOCH) == ring.epoch and member.state is MemberState.UP for member in present
-    )
     down = {node for node, member in members.items() if state_name(member) == "down"}
     shares = ring.sets_of_shares
-    short = sum(not down.isdisjoint(ring.names(replicas)) for replicas in shares) if down else 0
-    cluster = Cluster(
-        **context.coordinator.quorum._asdict(),
-        **legacy.cluster_fields(context),
-        sloppy=yes_or_no(context.coordinator.table.sloppy),
-        epoch=ring.epoch,
-        agreed=f"{agreed}/{len(present)}",
-        short_ratio=short / len(shares),
-        change=change_progress(context),
-        waits=ring.is_due and not ring.stage,
-        problem=(context.live.why_ring_is_stuck() if ring.epoch else "") or context.why_outside(),
-        format=ring.format,
-        is_spread=context.cluster.is_spread,
-        databases_with_quorum=count_with_quorum(context),
-    )
     owned = Counter(ring.members[replicas[0]].node for replicas in shares if replicas)
     outstanding, behind = context.live.hints_outstanding(), context.live.behind()
     zones, ports = {member.node: member.zone for member in ring.members}, ports_for(request, members)
@@ -354,7 +335,34 @@ def respkv_status(request: Request) -> bytes:
                 newest_format=release.newest_format or None,
             )
         )
-    return bulk(msgspec.json.encode(Status(cluster, nodes, databases_in_use(context))))
+    present = [member for node, member in members.items() if standing[node] != "left"]
+    return bulk(
+        msgspec.json.encode(Status(_describe_cluster(context, present, down), nodes, databases_in_use(context)))
+    )
+
+
+def _describe_cluster(context: Context, present: list[MemberView], down: set[NodeId]) -> Cluster:
+    """`present` are the members that have not left."""
+    ring = context.cluster.ring
+    agreed = sum(
+        member.application.get(RING_EPOCH) == ring.epoch and member.state is MemberState.UP for member in present
+    )
+    shares = ring.sets_of_shares
+    short = sum(not down.isdisjoint(ring.names(replicas)) for replicas in shares) if down else 0
+    return Cluster(
+        **context.coordinator.quorum._asdict(),
+        **legacy.cluster_fields(context),
+        sloppy=yes_or_no(context.coordinator.table.sloppy),
+        epoch=ring.epoch,
+        agreed=f"{agreed}/{len(present)}",
+        short_ratio=short / len(shares),
+        change=change_progress(context),
+        waits=ring.is_due and not ring.stage,
+        problem=(context.live.why_ring_is_stuck() if ring.epoch else "") or context.why_outside(),
+        format=ring.format,
+        is_spread=context.cluster.is_spread,
+        databases_with_quorum=count_with_quorum(context),
+    )
 
 
 @command("RESPKV|LATENCY", flags=_FLAGS)
