@@ -367,8 +367,7 @@ class Session(Client):
             return True
         try:
             command = resolve(command, words, self, dispatcher.context)
-            if dispatcher.room is not None and dispatcher.must_wait_for_eviction(command, words, self):
-                return False
+            is_behind = dispatcher.room is not None and dispatcher.must_wait_for_eviction(command, words, self)
         except ClientError as error:
             if self.pending and command is not None and command.runs_queued:
                 # A pending WATCH would take effect after this EXEC, which has to end it.
@@ -382,7 +381,7 @@ class Session(Client):
             self.queue(dispatcher.context, command, words)
             return True
         context = dispatcher.context
-        is_paused = context.pause.holds(command, self.transaction) and not self.is_admitted
+        is_paused = is_behind or (context.pause.holds(command, self.transaction) and not self.is_admitted)
         if is_paused or (
             schedule.is_starting and command.needs_others and schedule.must_wait_for_start(self, now=context.turn.now)
         ):
