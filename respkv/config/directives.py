@@ -72,6 +72,12 @@ def percentile_problem(word: str) -> str:
     return "latency-tracking-info-percentiles parameters should sit between [0.0,100.0]"
 
 
+def sentinel_name_problem(word: str) -> str:
+    if re.fullmatch("db[0-9]+", word):
+        return "names of the form dbN always stand for database N"
+    return "" if re.fullmatch("[!-~]{1,128}", word) else "a name has up to 128 ASCII characters, and no blanks"
+
+
 POLICIES = ("lww", "siblings")
 REPLICAS_MAX = 16
 PREFIX_BYTES_MAX = 256
@@ -306,6 +312,9 @@ class Cluster:
     other node. Cluster clients then find new nodes, and leave those that are cut off. Set it on all nodes if all your
     clients are cluster clients. Other clients do not follow -MOVED, unless they send RESPKV REDIRECT NO first. With
     `no`, every node answers for every key."""
+    sentinel_names = Words("mymaster", maximum=64, check=sentinel_name_problem)
+    """The names of masters that clients of Redis Sentinel may ask for, besides db0 to db15. They stand for the same
+    node as db0, and select no database. Set it on all nodes."""
     cluster_enabled = Choice("yes", choices=("yes", "no"), at_start=True)
     """With `no`, database 0 behaves like one Redis, as the others do, and clients see a standalone server. The nodes
     still form a cluster. It only counts when the cluster is founded."""

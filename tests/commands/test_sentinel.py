@@ -57,6 +57,14 @@ def test_all_nodes_name_the_leader_of_each_database(spread):
         assert [named(client, name) for name in ("db16", "db01", "DB1", "", b"\xff")] == [None] * 5
 
 
+def test_names_are_configured():
+    client = World(sentinel_names="cache queue", databases="2").connect()
+    assert [entry[1] for entry in client("SENTINEL", "MASTERS")] == [b"cache", b"queue", b"db0", b"db1"]
+    assert "dbN" in str(client("CONFIG", "SET", "sentinel-names", "db3"))
+    assert client("CONFIG", "SET", "sentinel-names", "main") == b"OK"
+    assert (named(client, "cache"), named(client, "main")) == (None, [LOOPBACK, b"7001"])
+
+
 @pytest.mark.parametrize("spread", ["yes", "no"])
 def test_each_subscriber_hears_once_of_each_new_leader(spread):
     world = World(5, cluster_enabled=spread)

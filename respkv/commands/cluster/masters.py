@@ -31,7 +31,7 @@ class Address(NamedTuple):
 
 def databases_by_name(settings: Settings) -> dict[str, int]:
     """Return all names of masters, and the database of each."""
-    return {"mymaster": 0} | {f"db{number}": number for number in range(settings.databases)}
+    return dict.fromkeys(settings.sentinel_names, 0) | {f"db{number}": number for number in range(settings.databases)}
 
 
 def master_of(context: Context, database: int) -> NodeId | None:

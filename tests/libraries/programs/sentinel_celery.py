@@ -13,6 +13,8 @@ url = ";".join(f"sentinel://{user}:{password}@{host}:{port}/{database}" for host
 options = {"master_name": os.environ["MASTER_NAME"], "sentinel_kwargs": {"username": user, "password": password}}
 app = Celery("sentinel_celery", broker=url, backend=url)
 app.conf.update(broker_transport_options=options, result_backend_transport_options=options)
+# Otherwise a task fails if its node ends while the result is written.
+app.conf.result_backend_always_retry = True
 
 
 @app.task(name="echo")
