@@ -7,6 +7,7 @@ import pytest
 
 from respkv.databases import DATABASES, prefix_for
 from respkv.node import turns
+from tests.simulation.scene import Scene
 from tests.support.harness import Connection, World
 from tests.support.stock import StockConnection, stock_server
 from tools.cluster.harness import HOST, free_ports, wait_until
@@ -133,6 +134,13 @@ def test_a_node_outside_a_cluster_names_nobody():
     world.add()
     client = world.connect(3)
     assert client.ask("SENTINEL MASTERS") == b"*0\r\n"
+
+
+def test_databases_have_masters_before_the_first_select_of_an_upgraded_cluster():
+    scene = Scene(first_format=2)
+    (before,) = scene.ask(0, "SENTINEL GET-MASTER-ADDR-BY-NAME db0")
+    assert scene.ask(0, "SENTINEL GET-MASTER-ADDR-BY-NAME db2", "SELECT 2") == [before, b"OK"]
+    assert len({tuple(scene.ask(0, f"SENTINEL GET-MASTER-ADDR-BY-NAME db{each}")[0]) for each in (1, 2, 3)}) == 3
 
 
 def test_clients_with_tls_get_the_ports_for_tls():
