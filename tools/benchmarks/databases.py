@@ -69,23 +69,17 @@ def measure_million() -> None:
         # With keys in another database, a flush has to sweep.
         write(first.port, "other", 1)
         differ(cluster, prefix="missed", count=1, database=DATABASE)
-        _probe("compared", cluster, lambda: _compare_all(first))
+        _probe("compared", cluster, lambda: first.ask("RESPKV", "REPAIR"), lambda: time.sleep(SWEEP_S))
         _probe("scanned", cluster, lambda: _expect_all(sum(1 for _ in client.scan_iter(count=1000))))
         first.ask("CONFIG", "SET", "max-hint-window", 3600, "sloppy-quorum", "yes")
         _move(cluster)
         _expect_all(sum(1 for _ in client.scan_iter("[km]*", count=1000)))
-        _probe("flushed", cluster, lambda: (client.flushdb(), time.sleep(SWEEP_S)))
+        _probe("flushed", cluster, client.flushdb, lambda: time.sleep(SWEEP_S))
 
 
 def _expect_all(count: int) -> None:
     if count != KEYS + 1:
         raise AssertionError(f"the database has {count:,} of {KEYS + 1:,} keys")
-
-
-def _compare_all(node: NodeProcess) -> None:
-    """Have all replicas compared."""
-    node.ask("RESPKV", "REPAIR")
-    time.sleep(SWEEP_S)
 
 
 def _move(cluster: Cluster) -> None:
@@ -100,13 +94,14 @@ def _move(cluster: Cluster) -> None:
             wait_until(f"{node.name} listens", node.connect, every_s=0.1)
         _probe("3 to 5 nodes", cluster, lambda: wait_for(5))
         leaving = [node.id for node in cluster.nodes[1:3]]
-        _probe("5 to 3 nodes", cluster, lambda: (first.ask("RESPKV", "LEAVE", *leaving), wait_for(3)))
+        _probe("5 to 3 nodes", cluster, lambda: first.ask("RESPKV", "LEAVE", *leaving), lambda: wait_for(3))
         latencies, failed = foreground.stop()
     print(f"{failed} of {len(latencies) + failed:,} requests failed meanwhile")
 
 
-def _probe(title: str, cluster: Cluster, work: Callable[[], object]) -> None:
+def _probe(title: str, cluster: Cluster, *steps: Callable[[], object]) -> None:
     probes, started = [Probe(node.port) for node in cluster.nodes], time.monotonic()
-    work()
+    for step in steps:
+        step()
     longest_ms = 1000 * max(probe.stop() for probe in probes)
     print(f"{title}: {time.monotonic() - started:.0f} s, longest turn {longest_ms:.0f} ms", flush=True)
