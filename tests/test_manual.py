@@ -35,6 +35,7 @@ import pytest
 from respkv.cli.processes import dying_with
 from respkv.config.conf_file import configure
 from respkv.config.directives import lookup
+from respkv.config.eviction import EVICTION_POLICIES
 from tools.generate_readme import MANUAL, PAGES, README, ROOT, generated
 
 LANGUAGES = {"console", "sh", "python", "conf", "text"}
@@ -72,6 +73,8 @@ INSTALL_BY_NAME = re.compile(r"""pipx?3? install (?:-\S+ +)*['"]?respkv(?![\w/-]
 """It would ask PyPI. A path, a wheel and `respkv @ URL` do not."""
 
 NOT_DIRECTIVES = {
+    *EVICTION_POLICIES,
+    "allow-oom",
     "sanitize-payload",
     "skip-sanitize-payload",
     *("apt-get", "import-linter", "lint-imports", "py-spy"),

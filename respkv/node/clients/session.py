@@ -166,11 +166,8 @@ class Session(Client):
                 is_set = command is SET
                 is_simple = len(words) == (3 if is_set else 2)
                 key = stored(self.prefix, words[1]) if is_simple else b""
-                if (
-                    is_simple
-                    and (in_memory or coordinator.is_ready(key))
-                    and (all_plain or dispatcher.admits_plain(key, is_set=is_set))
-                ):
+                is_ready = is_simple and (in_memory or coordinator.is_ready(key))
+                if is_ready and (all_plain or dispatcher.admits_plain(key, is_set=is_set)):
                     user = BLIND_WRITES if is_set else READS
                     if pending and busy.get(key, user) != user:
                         break
