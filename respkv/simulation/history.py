@@ -184,7 +184,7 @@ class History:
     def __init__(self) -> None:
         self.requests: list[Request] = []
         self._flushes: list[Request] = []
-        """Those that are FLUSHALL or FLUSHDB."""
+        """Those that are FLUSHALL or FLUSHDB, and one that stands for eviction."""
         self.connection_numbers = itertools.count()
 
     def begin(
@@ -195,6 +195,10 @@ class History:
         if words[0] in {b"FLUSHALL", b"FLUSHDB"}:
             self._flushes.append(request)
         return request
+
+    def allow_eviction(self, prefix: bytes) -> None:
+        """Let the keys of a database disappear at any time, as by a flush that was never answered."""
+        self._flushes.append(Request(-1, -3, 0, -1, [b"(eviction)"], invoked=-NEVER, prefix=prefix))
 
     def flushes(self, prefix: bytes) -> list[Write]:
         """Return the flushes of a database as deletions of every key."""

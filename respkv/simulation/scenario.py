@@ -17,6 +17,9 @@ TURN_S = (20e-6, 200e-6)
 BUSY_TURN_S = (0.0005, 0.004)
 JUMP_MS = 50.0
 """The fault `clock` sets a clock up to this much fast or slow, or up to `skew_ms` if that is more."""
+CACHE_BYTES = 4000
+"""Room for about a dozen keys."""
+CACHE_POLICIES = ("allkeys-lru", "allkeys-lfu", "allkeys-random")
 HINT_LIMITS = frozenset(("max-hints-size", "max-hint-window", "max-downtime"))
 
 
@@ -33,6 +36,8 @@ class Scenario:
     """Those that clients select. They use the same names of keys in each."""
     selects_from_s: float = 0.0
     """Until this time clients stay in database 0. The first SELECT of another one switches an old format."""
+    cache: int | None = None
+    """The database that evicts keys above its limit, if any."""
     directives: dict[str, str] = field(default_factory=dict)
     skew_ms: float = 0.0
     """Wall clocks start up to this much fast or slow."""
@@ -80,12 +85,18 @@ class Scenario:
 
     def settings(self) -> Settings:
         settings = Settings()
-        for name, text in self.directives.items():
+        for name, text in (self.directives | self._cache_directives()).items():
             settings.assign(BY_NAME[name], text.split())
         # The directive does not allow a value this small, but a few seconds of load must fill several memtables.
         settings.memtable_size = self.memtable_bytes
         settings.ring_size = self.ring_size
         return settings
+
+    def _cache_directives(self) -> dict[str, str]:
+        if self.cache is None:
+            return {}
+        policy = CACHE_POLICIES[self.seed % len(CACHE_POLICIES)]
+        return {f"db{self.cache}-maxmemory": str(CACHE_BYTES), f"db{self.cache}-maxmemory-policy": policy}
 
     def configured(self, directives: dict[str, str], *, without: Collection[str] = ()) -> Scenario:
         """Return this scenario with more directives, and `without` some that it has."""
@@ -181,6 +192,7 @@ class Scenario:
             or self.factors
             or self.moves
             or self.flushes
+            or self.cache is not None
             or self.operates
             or self.loses_power
             or "wipe" in self.faults
@@ -217,7 +229,7 @@ class Scenario:
     @cached_property
     def counts_exactly(self) -> bool:
         """Whether only one node at a time works on a key, so that no increment is lost or counted twice."""
-        return self.is_healthy and self.reads_overlap and not self.flushes
+        return self.is_healthy and self.reads_overlap and not self.flushes and self.cache is None
 
     def title(self) -> str:
         features = [
@@ -238,6 +250,8 @@ class Scenario:
         ]
         if self.databases != (0,):
             features.append(f"databases={','.join(map(str, self.databases))}")
+        if self.cache is not None:
+            features.append(f"cache={self.cache}")
         if self.first_format != formats.NEWEST:
             features.append(f"format={self.first_format}")
         directives = [f"{name}={text}" for name, text in self.directives.items()]
@@ -329,7 +343,8 @@ def _with_features(scenario: Scenario, forced: Collection[str]) -> Scenario:
     scenario = _with_databases(scenario, random.Random(f"databases {seed}"))
     for name, (ratio, change) in RARE.items():
         own = random.Random(f"{name} {seed}")
-        if own.random() < ratio or name in forced:
+        is_excluded = "old format" in forced and name in NEED_DATABASES
+        if (own.random() < ratio and not is_excluded) or name in forced:
             scenario = change(scenario, own)
     return scenario
 
@@ -521,12 +536,22 @@ def _with_own_quorums(scenario: Scenario, rng: random.Random) -> Scenario:
     return scenario.configured({f"db{database}-read-quorum": read, f"db{database}-write-quorum": write})
 
 
+def _with_cache(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Let one database evict keys all the time. The others must lose none."""
+    if scenario.forgets:
+        return scenario
+    scenario = _with_second_database(scenario)
+    return replace(scenario, cache=rng.choice(scenario.databases))
+
+
 def _with_second_database(scenario: Scenario) -> Scenario:
     """Return a scenario that has several databases from its start."""
     databases = scenario.databases if len(scenario.databases) > 1 else (0, 1)
     return replace(scenario, databases=databases, first_format=formats.NEWEST, selects_from_s=0.0)
 
 
+NEED_DATABASES = frozenset(("no cluster", "own quorums", "cache"))
+"""Features that take the place of an old format."""
 RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "operators": (0.03, _with_operator),
     "flapping": (0.03, _with_flapping),
@@ -540,6 +565,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "old format": (0.3, _with_old_format),
     "no cluster": (0.12, _with_no_cluster),
     "own quorums": (0.08, _with_own_quorums),
+    "cache": (0.08, _with_cache),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

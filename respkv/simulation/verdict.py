@@ -13,7 +13,7 @@ from respkv.databases import database_of, shown
 from respkv.datatypes import sections
 from respkv.ids import NodeId
 from respkv.placement.layout import Layout
-from respkv.simulation import copies, elements, groups, promises
+from respkv.simulation import caches, copies, elements, groups, promises
 from respkv.simulation.clients import Client, Reader
 from respkv.simulation.faults import Faults
 from respkv.simulation.forgetting import Forgetting
@@ -46,6 +46,8 @@ CHECKS = (
     promises.check_beginnings,
     promises.check_siblings,
     promises.check_patience,
+    caches.check_evictions,
+    caches.check_limit,
     copies.check_idle,
     copies.check_surveys,
     groups.check_groups,

@@ -62,6 +62,8 @@ class World:
         ]
         self.network.machines += self.processes
         self.history = History()
+        if scenario.cache is not None:
+            self.history.allow_eviction(scenario.prefix(scenario.cache))
 
     def start(self) -> None:
         for process in self.processes[: self._founders_count]:
