@@ -143,7 +143,10 @@ def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     }
     directives |= {"anti-entropy-interval": "0", **bug.directives}
     return replace(
-        scenario, faults=scenario.faults if bug.faults is None else bug.faults, directives=directives, **bug.changes
+        replace(scenario, cache=None),
+        faults=scenario.faults if bug.faults is None else bug.faults,
+        directives=directives,
+        **bug.changes,
     )
 
 
