@@ -16,8 +16,8 @@ from __future__ import annotations
 
 import contextlib
 import math
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from collections.abc import Callable, Generator
+from typing import Any, Final, NamedTuple
 
 from respkv import __version__, formats
 from respkv.cluster import published
@@ -147,6 +147,25 @@ class Upgrades:
         # The routes follow the new ring only later in this turn, and the former ones lack the databases.
         yield Pause(self._cluster.turn.now)
         return OK
+
+    def learn(self, number: int) -> Generator[Any, Any, bool]:
+        """Return whether any node may use a format. Raises a ClientError if this node cannot tell.
+
+        After this node has marked its directory, the others may have switched without it.
+        """
+        cluster = self._cluster
+
+        def is_known() -> bool:
+            return cluster.is_founded and (self.in_use >= number or cluster.directory_format < number)
+
+        if not is_known() and not (yield Until(is_known, cluster.turn.now + cluster.settings.request_timeout / 1000)):
+            if not cluster.is_founded:
+                raise ClientError("this node belongs to no cluster yet; nothing was done")
+            raise OverloadedError(
+                f"the other nodes may have switched to format {number}, and this one has not heard of it; "
+                "nothing was done"
+            )
+        return self.in_use >= number
 
     def obstacle(self, number: int) -> str:
         """Return why the cluster cannot switch to a format, as far as gossip tells, or nothing."""

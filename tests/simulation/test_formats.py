@@ -1,4 +1,4 @@
-"""The switch to format 3, with nodes of an earlier release, crashes and changes of the members."""
+"""The switch to a newer format, with nodes of an earlier release, crashes and changes of the members."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import random
 
 import pytest
 
+from respkv import formats
 from respkv.cluster.state import RING_FILE
 from respkv.errors import ConfigurationError
 from respkv.placement.ring import format_of_file
@@ -175,3 +176,30 @@ def test_a_node_of_an_earlier_release_that_asks_to_join_during_the_switch_is_not
     scene.run(15.0)
     assert scene.node(0).cluster.members_count == 3
     assert marks(scene) == [3, 3, 3, 2]
+
+
+def test_flushall_does_not_skip_databases_on_a_node_that_has_missed_the_switch() -> None:
+    scene = Scene(first_format=formats.BASE)
+    scene.send(0, "SELECT 1")
+    scene.wait_until(lambda: scene.node(2).cluster.directory_format == formats.DATABASES, step_s=0.0001)
+    scene.cut((0, 2), (1, 2))
+    scene.run(1.0)
+    scene.cut((2, 0), (2, 1))
+    scene.run(8.0)
+    assert scene.ask(0, "SELECT 1", "SET key value") == [b"OK", b"OK"]
+    assert scene.node(2).cluster.ring.format == formats.BASE
+    (refusal,) = scene.ask(2, "FLUSHALL")
+    assert "may have switched to format 4" in str(refusal)
+    scene.mend(*both_ways(2, 0, 1))
+    scene.wait_for_rest()
+    assert scene.ask(2, "FLUSHALL") == [b"OK"]
+    assert scene.ask(0, "GET key") == [None]
+
+
+def test_flushall_that_waits_for_its_node_to_join_removes_all_databases() -> None:
+    scene = Scene(nodes=4, newcomers=1, directives={"request-timeout": "8000"})
+    assert scene.ask(0, "SELECT 1", "SET key value") == [b"OK", b"OK"]
+    scene.process(3).start()
+    assert scene.ask(3, "FLUSHALL") == [b"OK"]
+    scene.wait_for_rest()
+    assert scene.ask(0, "GET key") == [None]

@@ -175,7 +175,8 @@ _flush_command = partial(
 @_flush_command("FLUSHALL [ASYNC | SYNC]")
 def flushall(request: Request) -> Steps:
     """Removes all keys from all databases."""
-    return _flush(request, range(DATABASES if request.context.upgrades.in_use >= formats.DATABASES else 1))
+    has_databases = yield from request.context.upgrades.learn(formats.DATABASES)
+    return (yield from _flush(request, range(DATABASES if has_databases else 1)))
 
 
 @_flush_command("FLUSHDB [ASYNC | SYNC]", lists_keys=True, in_script=on_leader.flushdb, further_keys=on_leader.all_keys)
