@@ -206,9 +206,12 @@ def _from_both(line: str, *, then_s: float = 0.0) -> Callable[[World], None]:
 
 def _evict(world: World) -> None:
     """Let nodes exchange the uses of keys, ask each other to shrink, and say that a database is full."""
-    _from_both("CONFIG SET maxmemory 3000 maxmemory-policy allkeys-lru; MGET plain brief a b c d e f", then_s=0.3)(
-        world
-    )
+    pairs = " ".join(f"k{number} v" for number in range(20))
+    for index in (1, 0):
+        ask(world, index, "CONFIG SET maxmemory 1500 maxmemory-policy allkeys-lru")
+        ask(world, index, f"MSET {pairs}")
+        run(world, 0.3)
+        ask(world, index, "CONFIG SET maxmemory 0")
     _from_both("CONFIG SET db0-maxmemory 1 db0-maxmemory-policy noeviction", then_s=0.3)(world)
 
 
