@@ -199,7 +199,13 @@ def test_flushall_does_not_skip_databases_on_a_node_that_has_missed_the_switch()
 def test_flushall_that_waits_for_its_node_to_join_removes_all_databases() -> None:
     scene = Scene(nodes=4, newcomers=1, directives={"request-timeout": "8000"})
     assert scene.ask(0, "SELECT 1", "SET key value") == [b"OK", b"OK"]
+    scene.cut(*both_ways(3, 0, 1, 2))
     scene.process(3).start()
-    assert scene.ask(3, "FLUSHALL") == [b"OK"]
+    client = scene.send(3, "FLUSHALL")
+    # A node that starts keeps the command for one `request-timeout` before it begins it.
+    scene.run(8.5)
+    scene.mend(*both_ways(3, 0, 1, 2))
+    scene.wait_until(lambda: not client.waiting)
+    assert client.replies == [b"OK"]
     scene.wait_for_rest()
     assert scene.ask(0, "GET key") == [None]
