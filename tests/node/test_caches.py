@@ -230,3 +230,14 @@ def test_nothing_runs_once_no_database_has_a_limit():
     limit(client, 1, 0, "allkeys-lru")
     world.run(3)
     assert all(node.caches.next_due() == float("inf") and node.executor.keyspace.room is None for node in world.nodes)
+
+
+def test_a_full_replica_stores_the_deletions_that_travel_with_other_writes():
+    world = World(3)
+    leader = leader_of(world, 1)
+    cache, full = connect(world, 1, leader), (leader + 1) % 3
+    fill(cache, "k", 2)
+    world.arrive(full, (turns.PRESSURE, 0))
+    assert cache.ask("APPEND new v", "DEL k0") == b":1\r\n:1\r\n"
+    world.run(0.1)
+    assert [node.store.keys_count() for node in world.nodes] == [1 if index == full else 2 for index in range(3)]

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 
+from respkv import formats
+from respkv.coordinator.rpc import RpcClient
 from respkv.databases import prefix_for
+from respkv.node.upkeep.caches import SHORTAGE, SHRINK, USES
 from tests.simulation.scene import Scene, both_ways
 
 VALUE = "v" * 800
@@ -95,3 +99,21 @@ def test_the_next_leader_decides_whether_a_database_is_full():
     assert ask(scene, second, "DEL k0 k1") == [2]
     scene.run(0.5)
     assert ask(scene, third, "SET a 1") == [b"OK"]
+
+
+def test_in_an_earlier_format_leaders_evict_without_telling_each_other(monkeypatch):
+    names = set()
+    serve = RpcClient.on_request
+
+    def note(self, peer, sequence, body):
+        names.add(msgspec.msgpack.decode(body)[0].decode())
+        serve(self, peer, sequence, body)
+
+    monkeypatch.setattr(RpcClient, "on_request", note)
+    scene = Scene(nodes=3, first_format=2, directives={"maxmemory": "30000", "maxmemory-policy": "allkeys-lru"})
+    assert scene.ask(0, *(f"SET k{number} {VALUE}" for number in range(100))) == [b"OK"] * 100
+    scene.run(3)
+    assert 20 <= scene.ask(1, "DBSIZE")[0] <= 30
+    assert scene.node(0).cluster.ring.format < formats.DATABASES
+    assert names
+    assert names.isdisjoint((USES.name, SHRINK.name, SHORTAGE.name))
