@@ -3,6 +3,7 @@
 import pytest
 
 from respkv.databases import MARK, prefix_for
+from respkv.engine.plans import script_thread
 from respkv.leader import key_names
 from tests.support.harness import World
 from tests.support.slow_scripts import with_slow_scripts
@@ -136,6 +137,30 @@ def test_a_transaction_starts_again_for_the_undeclared_keys_of_its_scripts():
     scripts = [["EVAL", "return redis.call('incr', ARGV[1])", 0, f"c:{number}"] for number in range(50)]
     assert execute(client, ["INCR", "other"], ["RPUSH", "list", "a"], *scripts) == [2, 1, *range(1, 51)]
     assert client("MGET", "other", "c:49") == [b"2", b"50"]
+
+
+SUM_OF_KEYS = """
+local sum = 0
+for i = 0, 119 do sum = sum + redis.call('get', 'c:' .. i) end
+return redis.call('incrby', 'other', sum)
+"""
+
+
+@pytest.mark.parametrize("is_cold", [False, True], ids=["slow", "on disk"])
+def test_a_script_in_a_thread_finds_its_undeclared_keys_one_by_one(is_cold):
+    """Each run fails at the first key that has no copy yet, because it adds nil."""
+    client = connect(on_disk() if is_cold else with_slow_scripts(3))
+    if not is_cold:
+        fill(client)
+    assert client("EVAL", SUM_OF_KEYS, 0) == 7141
+    assert client("GET", "other") == b"7141"
+
+
+def test_the_search_for_undeclared_keys_has_a_limit(monkeypatch):
+    monkeypatch.setattr(script_thread, "SEARCHES_MAX", 20)
+    client = connect(on_disk())
+    assert "it used further keys" in str(client("EVAL", SUM_OF_KEYS, 0))
+    assert client("GET", "other") == b"1"
 
 
 @pytest.mark.parametrize("way", ["alone", "script", "transaction"])

@@ -43,6 +43,8 @@ from respkv.versions.records import ABSENT, identity, is_visible
 
 THREADS_MAX: Final = 4
 """How many scripts may run in threads of one node. Each may take as much memory as all short ones together."""
+SEARCHES_MAX: Final = 1000
+"""How often a script may start again with further keys. One that fails on a missing key finds only one in each run."""
 KILLED: Final = "Script killed by user with SCRIPT KILL..."
 ABANDONED: Final = (
     f"the script was ended because its client has left, and it has run for {ABANDONED_S:.0f} s; nothing was done"
@@ -70,7 +72,8 @@ def run_in_thread(request: Request, command: Command, reply: bytes) -> Steps:
 
 
 def _run_until_done(request: Request, script: _LongScript) -> Steps:
-    for _ in range(RESTARTS_MAX):
+    restarts_count = searches_count = 0
+    while restarts_count < RESTARTS_MAX and searches_count < SEARCHES_MAX:
         try:
             run = yield from script.run()
             is_done = run.is_complete() and (yield from script.write_back(run))
@@ -85,6 +88,11 @@ def _run_until_done(request: Request, script: _LongScript) -> Steps:
         if run.names.is_lacking:
             script.listing = yield from _list_keys(request)
         script.keys = run.used + needed.keys
+        if len(script.keys) > len(run.records):
+            searches_count += 1
+        else:
+            restarts_count += 1
+        script.watch(run)
     raise ClientError(
         "each time the script ran, it used further keys, or others had changed its keys; nothing was done"
     )
@@ -135,7 +143,7 @@ class _LongScript:
             left_s = busy_at - context.turn.now
             run.ended.timeout_s = min(left_s, RESERVED_S / 5) if left_s > 0 else RESERVED_S / 5
             if not (yield run.ended):
-                self._watch(run)
+                self.watch(run)
                 yield from self._isolate(busy if context.turn.now >= busy_at else HOLD)
         context.turn.events += run.take_log()
         if run.failure is not None:
@@ -144,7 +152,7 @@ class _LongScript:
             raise ClientError(KILLED)
         return run
 
-    def _watch(self, run: _Run) -> None:
+    def watch(self, run: _Run) -> None:
         """Log a script that is still running, and what it has logged.
 
         Raises ClientError if it is ended because its client has left.
