@@ -19,7 +19,7 @@ CASES = [
 ]
 CACHE_DATABASE = 15
 # A busy machine must not make a command fail, because these programs repeat none.
-PATIENT = ["--request-timeout", "20000", "--gossip-interval", "1000"]
+PATIENT = ["--request-timeout", "20000", "--lua-time-limit", "20000", "--gossip-interval", "1000"]
 
 
 @pytest.fixture(scope="module", params=["yes", "no"], ids=["own database", "cluster-enabled no"])

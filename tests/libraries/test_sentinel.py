@@ -19,7 +19,7 @@ IOREDIS = pytest.mark.stock("node", "ioredis")
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
     # A busy machine must not make a command fail. An ended process is noticed by its closed port.
-    directives = ["--request-timeout", "20000", "--gossip-interval", "500"]
+    directives = ["--request-timeout", "20000", "--lua-time-limit", "20000", "--gossip-interval", "500"]
     with running_cluster(tmp_path_factory.mktemp("sentinel"), count=3, directives=directives) as cluster:
         assert cluster[0].ask("ACL", "SETUSER", "app", "on", ">secret", "~*", "&*", "+@all", "-@admin") == b"OK"
         for node in cluster.nodes:
