@@ -1,7 +1,7 @@
 """Measure a database that is together: its rates beside those of database 0, and what a million keys cost.
 
 The rates of both are measured through the leader of database 1. With a million keys, each node is sent PING all the
-time, and the longest answer shows its longest turn.
+time, and the most processor time that it uses before an answer shows its longest turn.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 from tools.benchmarks.changes import CHANGE_S, LOOK_S, members_at_rest
@@ -68,6 +69,7 @@ def measure_million() -> None:
         write(first.port, "key", KEYS, database=DATABASE)
         # With keys in another database, a flush has to sweep.
         write(first.port, "other", 1)
+        wait_until("all replicas have all keys", lambda: all(map(_has_all, cluster.nodes)), within_s=CHANGE_S)
         differ(cluster, prefix="missed", count=1, database=DATABASE)
         _probe("compared", cluster, lambda: first.ask("RESPKV", "REPAIR"), lambda: time.sleep(SWEEP_S))
         _probe("scanned", cluster, lambda: _expect_all(sum(1 for _ in client.scan_iter(count=1000))))
@@ -75,6 +77,10 @@ def measure_million() -> None:
         _move(cluster)
         _expect_all(sum(1 for _ in client.scan_iter("[km]*", count=1000)))
         _probe("flushed", cluster, client.flushdb, lambda: time.sleep(SWEEP_S))
+
+
+def _has_all(node: NodeProcess) -> bool:
+    return node.info("keyspace").get(f"db{DATABASE}", "").startswith(f"keys={KEYS},")
 
 
 def _expect_all(count: int) -> None:
@@ -99,8 +105,14 @@ def _move(cluster: Cluster) -> None:
     print(f"{failed} of {len(latencies) + failed:,} requests failed meanwhile")
 
 
+def _processor_s(pid: int) -> float:
+    """Return the processor time of a node's main thread. Unlike the clock, it does not count other processes."""
+    return int(Path(f"/proc/{pid}/schedstat").read_text(encoding="ascii").split()[0]) / 1e9
+
+
 def _probe(title: str, cluster: Cluster, *steps: Callable[[], object]) -> None:
-    probes, started = [Probe(node.port) for node in cluster.nodes], time.monotonic()
+    probes = [Probe(node.port, clock=partial(_processor_s, node.pid)) for node in cluster.nodes]
+    started = time.monotonic()
     for step in steps:
         step()
     longest_ms = 1000 * max(probe.stop() for probe in probes)

@@ -40,8 +40,9 @@ READS = {
 class Probe(threading.Thread):
     """Sends PING to a node all the time. The longest answer shows the longest turn."""
 
-    def __init__(self, port: int) -> None:
+    def __init__(self, port: int, *, clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__(daemon=True)
+        self._clock = clock
         self._client = redis.Redis(port=port, socket_timeout=60)
         self._seconds: list[float] = []
         self._is_stopped = False
@@ -55,12 +56,12 @@ class Probe(threading.Thread):
 
     def run(self) -> None:
         while not self._is_stopped:
-            started = time.monotonic()
+            started = self._clock()
             try:
                 self._client.ping()
             except redis.RedisError:
                 return
-            self._seconds.append(time.monotonic() - started)
+            self._seconds.append(self._clock() - started)
             time.sleep(PROBE_S)
 
     def take(self) -> str:
