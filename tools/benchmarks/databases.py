@@ -70,8 +70,9 @@ def measure_million() -> None:
         # With keys in another database, a flush has to sweep.
         write(first.port, "other", 1)
         wait_until("all replicas have all keys", lambda: all(map(_has_all, cluster.nodes)), within_s=CHANGE_S)
-        differ(cluster, prefix="missed", count=1, database=DATABASE)
         _probe("compared", cluster, lambda: first.ask("RESPKV", "REPAIR"), lambda: time.sleep(SWEEP_S))
+        # An exchange that began during the load has ended by now. It would be counted, too.
+        differ(cluster, prefix="missed", count=1, database=DATABASE)
         _probe("scanned", cluster, lambda: _expect_all(sum(1 for _ in client.scan_iter(count=1000))))
         first.ask("CONFIG", "SET", "max-hint-window", 3600, "sloppy-quorum", "yes")
         _move(cluster)
