@@ -40,7 +40,7 @@ whatever they are."""
 class ReplyQueue:
     """A client connection, as the coordinator sees it."""
 
-    __slots__ = ("busy", "last", "nil", "pending")
+    __slots__ = ("busy", "last", "last_led", "nil", "pending")
 
     def __init__(self, nil: bytes) -> None:
         """`nil` is the reply for missing keys."""
@@ -48,6 +48,8 @@ class ReplyQueue:
         self.last: Any = None
         """For RESPKV LAST and WAIT: the batch or batches of the last read or write, or the node that it was passed on
         to."""
+        self.last_led: int | None = None
+        """The partition of the last command that a leader has run. Its database decides how many copies there are."""
         self.pending: deque[ReplySlot] = deque()
         self.busy: dict[bytes, str] = {}
         """What uses each key of the pending commands: READS, BLIND_WRITES, ONE_COMMAND, or the id of the leader that

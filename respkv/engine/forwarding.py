@@ -342,7 +342,7 @@ class CommandJob(Job):
         if client is None:
             return
         if self.last is not None:
-            client.last = self.last
+            client.last, client.last_led = self.last, self.partition
         if self.has_replaced and not self.reply.startswith(b"-"):
             for key in self.keys:
                 client.contexts.forget(key, self.seen)

@@ -105,7 +105,9 @@ def _count_copies(request: Request, last: Any) -> int:
     if all(isinstance(batch, WriteBatch) for batch in batches):
         return int(max(min(batch.tally.acks for batch in batches) - 1, 0))
     # Another node has coordinated the write. WAIT begins after all earlier replies, so W replicas have it.
-    return (request.quorum or request.context.coordinator.table.quorums_behind(request.prefix)).w - 1
+    table, partition = request.context.coordinator.table, request.connection.last_led
+    usual = table.quorums_behind(request.prefix) if partition is None else table.quorums(partition)
+    return (request.quorum or usual).w - 1
 
 
 @command("MODULE|LIST", flags="admin noscript", since="4.0.0", tips="nondeterministic_output_order")
