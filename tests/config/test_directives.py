@@ -209,7 +209,7 @@ def test_config_get_finds_names_and_aliases_by_pattern() -> None:
         b"n-val",
     ]
     assert [name for name, _ in found] == names
-    assert len(Settings().matching([b"*"], matches=matches)) == len(ACCEPTED)
+    assert len(Settings().matching([b"*"], matches=matches)) == len(ACCEPTED.keys() - OF_DATABASES.keys())
 
 
 def test_config_get_does_not_show_the_cluster_secret() -> None:
