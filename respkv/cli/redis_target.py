@@ -27,7 +27,10 @@ _LIBRARY_NAME: Final = re.compile(rb"#!.*?\bname=(\S+)")
 def _payload_bytes_max(cluster: RedisNode) -> int:
     """Return `proto-max-bulk-len`, or its default if CONFIG is renamed, as it often is."""
     question = (b"CONFIG", b"GET", b"proto-max-bulk-len")
-    return Settings().proto_max_bulk_len if is_unknown(*cluster.ask(question)) else int(cluster.demand(*question)[1])
+    (reply,) = cluster.ask(question)
+    if is_unknown(reply):
+        return Settings().proto_max_bulk_len
+    return int((reply if isinstance(reply, list) else cluster.demand(*question))[1])
 
 
 class Writer:
