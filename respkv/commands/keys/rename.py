@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from respkv import formats
 from respkv.commands.shared.options import options_in
-from respkv.databases import database_of, shown, stored
+from respkv.databases import DATABASES, database_of, shown, stored
 from respkv.engine.context import Request
 from respkv.engine.declare import command, internal, write_command
 from respkv.engine.plans.cross_partition import run_across
@@ -57,6 +57,12 @@ def _copy_across(request: Request, entry: Command) -> Steps:
     return bytes(reply)
 
 
+def _check_same_database(key: bytes, word: bytes) -> None:
+    number = parse_integer(word)
+    if number != database_of(key):
+        raise ClientError(_OTHER_DATABASE if 0 <= number < DATABASES else "DB index is out of range")
+
+
 def _with_words(request: Request, words: list[bytes]) -> Request:
     return Request(request.context, words, client=request.client, resp=request.resp, quorum=request.quorum)
 
@@ -78,8 +84,8 @@ def copy(db: Keyspace, words: list[bytes]) -> bytes:
     for option, arguments in options_in(words[3:], _COPY_OPTIONS):
         if option == b"REPLACE":
             replaces = True
-        elif parse_integer(arguments[0]) != database_of(source):
-            raise ClientError(_OTHER_DATABASE)
+        else:
+            _check_same_database(source, arguments[0])
     if source == destination:
         raise ClientError(_SAME)
     if not db.exists(source) or (db.exists(destination) and not replaces):
@@ -108,7 +114,8 @@ def _move_across(request: Request, _: Command) -> Steps:
 def move(_: Keyspace, words: list[bytes]) -> bytes:
     """Moves a key to another database."""
     # Only scripts call this function.
-    raise ClientError(_SAME if parse_integer(words[2]) == database_of(words[1]) else _OTHER_DATABASE)
+    _check_same_database(words[1], words[2])
+    raise ClientError(_SAME)
 
 
 @internal(_MOVE_KEY, keys=KeyPositions(1, 2, 1), event=KeyEvents("move_from move_to", omits_del=True))
