@@ -155,9 +155,7 @@ def test_they_start_from_a_backup(cluster: Cluster, ours: Any, program: str, tmp
 
 
 @pytest.mark.stock("valkey-9")
-def test_other_databases_of_a_valkey_cluster_are_not_passed_over(
-    cluster: Cluster, ours: Any, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_other_databases_of_a_valkey_cluster_are_not_passed_over(cluster: Cluster, ours: Any, tmp_path: Path) -> None:
     port, bus = free_ports(2)
     options = ["--port", str(port), "--cluster-enabled", "yes", "--cluster-port", str(bus), "--cluster-databases", "4"]
     theirs: Any
@@ -165,7 +163,7 @@ def test_other_databases_of_a_valkey_cluster_are_not_passed_over(
         theirs.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
         wait_until("the cluster is ready", lambda: theirs.cluster("info")["cluster_state"] == "ok")
         theirs.set("a", 2)
-        assert respkv("import", f"redis://{HOST}:{port}", "-p", cluster[0].port) == 1
-        assert "has keys in these databases: 2 (1 keys)" in capsys.readouterr().err
+        assert respkv("import", f"redis://{HOST}:{port}", "-p", cluster[0].port) == 0
+        assert (ours.get("a"), cluster[0].client(db=2).get("a")) == (None, b"2")
         assert respkv("import", f"redis://{HOST}:{port}/2", "-p", cluster[0].port) == 0
     assert ours.get("a") == b"2"

@@ -40,6 +40,7 @@ def dialler(cluster: Cluster, *, secret: str = SECRET, me: str | None = None) ->
         me=me or cluster[1].id,
         nonce=os.urandom(NONCE_BYTES),
         process=Process(is_new=False, started_ms=time.time_ns() // 1_000_000),
+        format=cluster[0].ring().format,
     )
 
 

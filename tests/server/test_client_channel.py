@@ -17,7 +17,7 @@ from respkv.server.sockets import READ, WRITE, Sockets
 
 
 @contextlib.contextmanager
-def connected(*, authenticated: bool) -> Iterator[tuple[ClientChannel, Clients, socket.socket]]:
+def connected(*, authenticated: bool, pair=socket.socketpair) -> Iterator[tuple[ClientChannel, Clients, socket.socket]]:
     """A client's channel, all clients, and the client's end of the connection."""
     node: Any = SimpleNamespace(
         clients={1: SimpleNamespace(authenticated=authenticated, out_bytes=0, unfinished_bytes=0, topics={})},
@@ -26,7 +26,7 @@ def connected(*, authenticated: bool) -> Iterator[tuple[ClientChannel, Clients, 
     )
     sockets = Sockets(node=node, settings=Settings(), on_event=lambda _level, _text: None)
     clients = Clients(sockets)
-    ours, theirs = socket.socketpair()
+    ours, theirs = pair()
     ours.setblocking(False)
     with theirs:
         channel = clients.by_id[1] = ClientChannel(clients, ours, client_id=1)
@@ -35,15 +35,22 @@ def connected(*, authenticated: bool) -> Iterator[tuple[ClientChannel, Clients, 
         sockets.close()
 
 
+def tcp_pair():
+    """Return both ends of a connection with small buffers. Only TCP tells what the other side has not taken."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        ours = socket.create_connection(listener.getsockname())
+        ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+        return ours, listener.accept()[0]
+
+
 def test_a_stranger_is_closed_with_its_last_reply_on_the_way() -> None:
     """What it leaves unread became too much while the kernel's buffer was full."""
-    with connected(authenticated=True) as (channel, clients, theirs):
-        channel.send([bytes(1 << 18)])
+    with connected(authenticated=True, pair=tcp_pair) as (channel, clients, _):
+        channel.send([bytes(1 << 17)])
         assert channel.interest == READ | WRITE
         clients.sockets.node.clients[1].authenticated = False
-        taken = 0
-        while taken < 1 << 17:
-            taken += len(theirs.recv(1 << 18))
+        channel.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 18)
         channel.ready(WRITE)
         assert clients.by_id == {}
         assert clients.sockets.node.statistics.output_limit_closes_total == 1
