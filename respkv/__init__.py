@@ -10,6 +10,7 @@ Imports go down only. Packages on one line do not import each other.
 `engine`                 what a command is, who may run it, and how it reaches its keys
 `leader`                 runs the commands of a partition in order
 `repair` | `pubsub`      making copies equal again | messages to subscribers
+`consensus`              Paxos for the writes of linearizable databases
 `coordinator`            quorums: reads and writes
 `cluster`                the ring, the shared config, gossip, failure detection
 `storage`                commit log, memory, tables, hints

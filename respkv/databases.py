@@ -2,7 +2,8 @@
 
 The keys of a database are either *spread* over the ring by their slots, or *together*: they have the same replicas and
 the same leader. Only database 0 can be spread, and its keys are stored as clients name them. A key of a database that
-is together is stored behind a prefix: `MARK`, and the number of the database.
+is together is stored behind a prefix: `MARK`, and the number of the database. That byte also
+tells the keys of a linearizable database, and its two hidden records (see `consensus.ballots`).
 
 Rule 1: Sessions and scripts add the prefix once, after the check of rights. All code behind them sees stored names, and
 calls `shown` for each one that it gives to a client.
@@ -19,6 +20,10 @@ MARK: Final = b"\xf7\x9c\x1e\xd4\x83\xb6\x0b\xe9"
 _FIRST_BYTE: Final = 0xF7
 NUMBER_AT: Final = 8
 PREFIX_BYTES: Final = 9
+_LINEARIZABLE: Final = 0x10
+HIDDEN: Final = 0x20
+_KINDS_END: Final = 0x30
+"""The first two are added to the number."""
 ESCAPED: Final = 0xFF
 """Stands in the place of the number in an escaped key."""
 SPREAD: Final = b""
@@ -29,6 +34,16 @@ _ESCAPE: Final = MARK + bytes((ESCAPED,))
 def prefix_for(database: int, *, is_spread: bool) -> bytes:
     """Return the prefix of a database. `is_spread` tells how the cluster keeps database 0."""
     return SPREAD if is_spread and not database else MARK + bytes((database,))
+
+
+def linearizable_prefix(database: int) -> bytes:
+    """Return the prefix of a database while it is linearizable."""
+    return MARK + bytes((_LINEARIZABLE + database,))
+
+
+def hidden_key(database: int, name: bytes) -> bytes:
+    """Return the stored name of a record about a database, which no client can name."""
+    return MARK + bytes((HIDDEN + database,)) + name
 
 
 def is_marked(key: bytes) -> bool:
@@ -49,7 +64,12 @@ def shown(key: bytes) -> bytes:
 
 def is_together(key: bytes) -> bool:
     """Return whether a stored key belongs to a database that is together."""
-    return is_marked(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] < DATABASES
+    return is_marked(key) and len(key) >= PREFIX_BYTES and key[NUMBER_AT] < _KINDS_END
+
+
+def is_linearizable(key: bytes) -> bool:
+    """Return whether a stored key, or a prefix, belongs to a linearizable database."""
+    return is_together(key) and key[NUMBER_AT] >= _LINEARIZABLE
 
 
 def prefix_of(key: bytes) -> bytes:
@@ -59,4 +79,4 @@ def prefix_of(key: bytes) -> bytes:
 
 def database_of(key: bytes) -> int:
     """Return the number of the database of a stored key, or of a prefix."""
-    return key[NUMBER_AT] if is_together(key) else 0
+    return key[NUMBER_AT] % DATABASES if is_together(key) else 0

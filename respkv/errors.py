@@ -129,6 +129,13 @@ class ClockSkewError(ClientError):
     code = "CLOCKSKEW"
 
 
+class ConsistencyChangedError(OverloadedError):
+    """A command has met a change of `dbN-consistency`."""
+
+    def __init__(self) -> None:
+        super().__init__("the consistency of this database is being changed; nothing was done")
+
+
 class TransactionAbortedError(ClientError):
     """EXEC fails, because a command could not be queued or EXEC itself was wrong."""
 

@@ -21,6 +21,7 @@ import msgspec
 from respkv.cluster.saved_file import SavedFile
 from respkv.config import shared_config
 from respkv.config.changes import Staged
+from respkv.config.database_directives import AVAILABLE, LINEARIZABLE, Databases
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig
 from respkv.errors import ClientError, PeerProtocolError
@@ -102,6 +103,7 @@ class ClusterState:
         """Whether the others removed this node from the ring while it was away, and have not added it again."""
         self.has_old_copies = self.is_founded and ring.is_outsider(me)
         """Whether this node may hold copies from before it was removed from the ring."""
+        self._has_shown_consistency = False
         self.is_leaving = False
         """Whether this node is about to start again without a cluster."""
         self.first_ring: Ring | None = None
@@ -134,6 +136,20 @@ class ClusterState:
         If several did, they would disturb.
         """
         return next((node for node in self.live_peers() if node in self.ring.voters), None) == self.me
+
+    def show_consistency(self) -> None:
+        """Let the directives `dbN-consistency` say what the ring says, with a warning if they were set otherwise."""
+        if not self.is_founded:
+            return
+        for directive in Databases.consistency.each:
+            wanted, is_linearizable = self.settings.value(directive), directive.database in self.ring.linearizable
+            if (wanted == LINEARIZABLE) != is_linearizable:
+                text = LINEARIZABLE if is_linearizable else AVAILABLE
+                self.settings.update({directive.name: text})
+                if wanted and not self._has_shown_consistency:
+                    said = f"{directive.name} is {text}, not {wanted} as the file says. Only CONFIG SET changes it"
+                    self.turn.events.append(("warning", said))
+        self._has_shown_consistency = True
 
     # --- the shared config
 
@@ -247,6 +263,12 @@ class ClusterState:
                 )
             )
         )
+
+    def is_ring_saved(self) -> bool:
+        return self._ring_file.is_saved
+
+    def when_ring_saved(self, action: Callable[[], None]) -> None:
+        self._ring_file.when_saved(action)
 
     def is_saved(self) -> bool:
         return self._config_file.is_saved

@@ -45,8 +45,10 @@ from respkv.leader.internal_names import (
     RELEASE,
     REMOVE,
     RESERVE,
+    SETTLE,
     TAKE,
     UNREAD,
+    VERSIONS,
     WAIT,
 )
 from respkv.leader.key_names import NotListedError
@@ -228,6 +230,18 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
         undo.run()
         raise NotReadyError(keys=asked[asked_count:])
     return reply
+
+
+@internal(VERSIONS, keys=_COUNTED, flags="readonly")
+def versions(db: Keyspace, words: list[bytes]) -> bytes:
+    """Return for each key whether it exists, and its version."""
+    return bulks([b"%d%b" % (db.exists(key), db.version(key)) for key in words[2:]])
+
+
+@internal(SETTLE, flags="readonly")
+def settle(_: Keyspace, __: list[bytes]) -> bytes:
+    """Do nothing. `leader.linearizable` proposes a write for it, even if that is empty."""
+    return OK
 
 
 def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max: int) -> bytes:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from respkv.databases import is_linearizable
 from respkv.engine.context import Request
 from respkv.engine.declare import command
 from respkv.engine.monitor import show
-from respkv.engine.plans.cross_partition import exclusively
+from respkv.engine.plans.cross_partition import exclusively, lead_or_raise
 from respkv.engine.plans.quorum_read import heading
 from respkv.engine.plans.transaction import (
     Watched,
@@ -20,11 +21,16 @@ from respkv.engine.plans.transaction import (
 )
 from respkv.engine.spec import EITHER, Queued
 from respkv.errors import ClientError, TransactionAbortedError
-from respkv.leader.internal_names import APART
+from respkv.leader.internal_names import APART, VERSIONS
+from respkv.resp.replies import blobs_in
 from respkv.resp.writer import EMPTY_ARRAY, OK
 from respkv.transport.steps import Read, Steps
 
 _FLAGS = "noscript loading stale fast allow_busy"
+_NOT_ONE_STEP = (
+    ": a transaction in a linearizable database runs as one step on its leader, "
+    "so it cannot use other databases, FLUSHDB, or commands about the node or the connection"
+)
 
 
 @command("MULTI", flags=_FLAGS, group="transactions", since="1.2.0", immediate=True, keeps_caching=True)
@@ -63,6 +69,9 @@ def exec_(request: Request) -> bytes | Steps:
             tracking.follow(client, entry.keys.of(words), reads=entry.is_tracked, writes=entry.is_write)
         tracking.end_exception(client)
     keys = together(request, named, watched)
+    is_exact = any(map(is_linearizable, [*watched, *(key for entry, words in named for key in entry.keys.of(words))]))
+    if is_exact and not keys:
+        raise TransactionAbortedError(_NOT_ONE_STEP)
     if keys or watched:
         request.quorum = client.quorum_of(request.context, is_write=_writes(queued))
     if keys:
@@ -78,6 +87,8 @@ def _writes(queued: Queued) -> bool:
 
 def _or_apart(steps: Steps, request: Request, queued: Queued, watched: Mapping[bytes, Watched]) -> Steps:
     reply = yield from steps
+    if reply == APART and is_linearizable(request.prefix):
+        raise TransactionAbortedError(": it lists keys that the leader cannot list in one step")
     return (yield from _apart(request, queued, watched)) if reply == APART else reply
 
 
@@ -105,10 +116,15 @@ def watch(request: Request) -> Steps:
     if client.transaction is not None:
         raise ClientError("WATCH inside MULTI is not allowed")
     keys = list(dict.fromkeys(request.words[1:]))
-    found = yield Read(keys, keep=heading)
-    for key, record in zip(keys, found, strict=True):
+    if is_linearizable(keys[0]):
+        (reply,) = yield from lead_or_raise([[VERSIONS, b"%d" % len(keys), *keys]])
+        versions = [(each[1:], each[:1] == b"1") for each in blobs_in(reply)]
+    else:
+        found = yield Read(keys, keep=heading)
+        versions = [watched_in(key, record, request) for key, record in zip(keys, found, strict=True)]
+    for key, version in zip(keys, versions, strict=True):
         # If a key is watched twice, the version of the first WATCH counts.
-        client.watched.setdefault(key, watched_in(key, record, request))
+        client.watched.setdefault(key, version)
     return OK
 
 

@@ -10,6 +10,8 @@ from typing import Any
 from respkv.config.directive import Choice, DatabaseDirective, Memory, PerDatabase, Quorum
 from respkv.config.eviction import EVICTION_POLICIES
 
+AVAILABLE, LINEARIZABLE = "available", "linearizable"
+
 
 class Databases:
     """Databases.
@@ -18,6 +20,10 @@ class Databases:
     cluster. They are unset by default, and "" unsets them again.
     """
 
+    consistency = PerDatabase(Choice("", choices=(AVAILABLE, LINEARIZABLE)), is_shared=False)
+    """With `linearizable`, a majority of the replicas decides each command, and the minority refuses them. Unset is
+    `available`. It can only change while the database is empty and all members are up. In a file, it only counts when
+    the cluster is founded."""
     read_quorum = PerDatabase(Quorum(""))
     """R for the keys of this database, instead of read-quorum."""
     write_quorum = PerDatabase(Quorum(""))

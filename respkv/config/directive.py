@@ -353,9 +353,12 @@ class DatabaseDirective(Directive[T | None]):
 class PerDatabase(Generic[T]):
     """Declares `dbN-NAME` for each database, with the arguments of another kind of directive."""
 
-    def __init__(self, kind: Directive[T]) -> None:
+    def __init__(self, kind: Directive[T], *, is_shared: bool = True) -> None:
+        """One that is not shared is kept in the ring."""
         self.kind = kind
-        self.each = tuple(DatabaseDirective("", is_shared=True, kind=kind, database=each) for each in range(DATABASES))
+        self.each = tuple(
+            DatabaseDirective("", is_shared=is_shared, kind=kind, database=each) for each in range(DATABASES)
+        )
         """The directives, by the number of their database."""
 
     def __set_name__(self, owner: type, name: str) -> None:

@@ -10,7 +10,7 @@ import copy
 from collections.abc import Callable, Mapping
 from typing import Any, TypeVar
 
-from respkv.config.database_directives import OF_DATABASES
+from respkv.config.database_directives import LINEARIZABLE, OF_DATABASES, Databases
 from respkv.config.directive import AnyDirective, PerDatabase
 from respkv.config.directives import ACCEPTED, STORED, AllGroups, lookup
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, is_loopback, is_wildcard, parse_founder
@@ -44,6 +44,10 @@ class Settings(SupersededValues, AllGroups):  # The groups tell the type checker
 
     def value(self, directive: AnyDirective) -> Any:
         return getattr(self, directive.attribute)
+
+    def linearizable(self) -> tuple[int, ...]:
+        """Return the databases that are set to be linearizable."""
+        return tuple(each.database for each in Databases.consistency.each if self.value(each) == LINEARIZABLE)
 
     def of_database(self, family: PerDatabase[T], database: int) -> T | None:
         """Return the value of a directive in `Databases` for one database, or None if it is unset."""

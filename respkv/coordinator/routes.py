@@ -7,7 +7,7 @@ replicas and quorums are the same share a route, and so a batch in each turn.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from respkv.config.quorums import Quorums, joint_quorums
@@ -43,6 +43,8 @@ class View:
     hint_holders: Mapping[NodeId, frozenset[NodeId]] = field(default_factory=dict)
     """For each live node that may lack hinted writes: the nodes that may hold these."""
     sloppy: bool = True
+    is_linearizable: bool = False
+    """Whether it is the view for a linearizable database, which has neither fallbacks nor hints."""
 
     def changes_since(self, former: View) -> frozenset[NodeId]:
         """Return the nodes of which this node believed something else before.
@@ -70,6 +72,7 @@ class Route:
         "counting",
         "fallback_peers",
         "instant_read",
+        "is_linearizable",
         "local_confirms",
         "local_fallback",
         "local_owners",
@@ -101,6 +104,8 @@ class Route:
         of each replica set in `placement.sizes`.
         """
         me, primaries = view.me, placement.stored
+        self.is_linearizable = view.is_linearizable
+        """If so, only `consensus` writes to the replicas."""
         self.stored_set = frozenset(primaries)
         """The nodes that writes are sent to."""
         self.primary_set = core = frozenset(placement.counting)
@@ -113,7 +118,7 @@ class Route:
         owners_of: dict[NodeId, tuple[NodeId, ...]] = {}
         free = [*fallbacks, *(node for node in whole if node not in core)] if view.sloppy else []
         for owner in primaries:
-            if owner in up or owner in view.forgotten:
+            if owner in up or owner in view.forgotten or view.is_linearizable:
                 continue
             if free:
                 owners_of[free.pop(0)] = (owner,)
@@ -145,7 +150,7 @@ class Route:
         self._compute_reads(view, counting=counting, counting_fallbacks=counting_fallbacks, last=free[:forgotten])
 
     def quorum_for(self, wanted: Quorums | None) -> Quorums:
-        if wanted is None:
+        if wanted is None or self.is_linearizable:
             return self.quorum
         if not self.spare:
             return wanted
@@ -202,7 +207,7 @@ class Route:
         # A fallback does not know what it lacks, so it has to ask a primary.
         self.instant_read = (
             self.local_read and me in self.primary_set and quorum.r <= 1 and quorum.pr <= 1 and me not in view.stale
-        )
+        ) and not view.is_linearizable
         self.turn_peer = 0
         self.reading: ReadBatch | None = None
         self.read_batches: dict[Quorums, ReadBatch] = {}
@@ -235,6 +240,7 @@ class PartitionRoute:
             placement.sizes,
             quorums,
             tuple(able[:down]),
+            view.is_linearizable,
         )
         """What partitions with the same route have in common."""
         route = shared.get(self.sharing)
@@ -285,6 +291,7 @@ class RouteTable:
         by_object: dict[object, PartitionRoute] = {}
         found: list[PartitionRoute] = []
         spread_count = ring.size
+        strict = replace(view, sloppy=False, hint_holders={}, forgotten=frozenset(), is_linearizable=True)
         for number, (preference, placement) in enumerate(zip(preferences, placements, strict=True)):
             # All spread partitions have the quorums of the first one.
             first = ring.layout.partitions_of_set(number).start if spread_count <= number < len(ring.sets) else 0
@@ -293,9 +300,10 @@ class RouteTable:
             partition_route = by_object.get(key)
             if partition_route is None:
                 needed = tuple([self.quorums(first, replicas=size) for size in placement.sizes])
-                value: object = (placement, preference, needed)
+                seen = strict if first and ring.layout.database(first) in ring.linearizable else view
+                value: object = (placement, preference, needed, seen is strict)
                 partition_route = kept.get(value) or PartitionRoute(
-                    placement, preference, view=view, quorums=needed, shared=shared
+                    placement, preference, view=seen, quorums=needed, shared=shared
                 )
                 by_object[key] = self._partition_routes[value] = partition_route
             found.append(partition_route)
@@ -329,7 +337,11 @@ class RouteTable:
         Routes, moves, rebuilds and connections all get their quorums here.
         """
         count = self._replica_count if replicas is None else replicas
-        return self._rule(count, self.ring.layout.database(partition))
+        database = self.ring.layout.database(partition)
+        if count and partition >= self.ring.size and database in self.ring.linearizable:
+            majority = count // 2 + 1
+            return Quorums(count, majority, majority, majority, majority)
+        return self._rule(count, database)
 
     def quorums_behind(self, prefix: bytes) -> Quorums:
         """Return the quorums of the database with this prefix."""

@@ -23,7 +23,7 @@ from respkv.coordinator.request_stats import RequestStats
 from respkv.coordinator.restamping import Restamping
 from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import refusal
-from respkv.errors import ClockSkewError, OverloadedError, PeerProtocolError
+from respkv.errors import ClockSkewError, ConsistencyChangedError, OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.resp.writer import OK
 from respkv.storage.hints import HintBook
@@ -37,6 +37,12 @@ from respkv.versions.clock import HybridClock
 from respkv.versions.records import stamp_of, stamped
 
 _encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def _check_available(route: Route) -> None:
+    """Refuse a command that began before its database became linearizable."""
+    if route.is_linearizable:
+        raise ConsistencyChangedError
 
 
 class Writes:
@@ -109,6 +115,7 @@ class Writes:
         batch: WriteBatch | None = route.writing
         if batch is None:
             self._check(route, route.quorum)
+            _check_available(route)
             batch = self._open(route, None)
         clock = self._clock
         clock.last += 1
@@ -134,6 +141,8 @@ class Writes:
         """Write records for an operation. Returns their batches. The operation hears of each that is not `instant`."""
         partitions = [self._layout.partition(key) for key, _ in pairs]
         self._check_all(partitions, quorum)
+        for partition in partitions:
+            _check_available(self.routes[partition])
         batches: dict[int, WriteBatch] = {}
         local: list[int] = []
         merged: list[bytes] = []

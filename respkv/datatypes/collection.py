@@ -200,6 +200,11 @@ class Collection:
         deltas, self._deltas, self._replaced, self._told = self._deltas, [], [], 0
         return deltas
 
+    def peek_deltas(self) -> list[bytes]:
+        """Return what `take_deltas` would, but let `go_back` still undo it."""
+        self._end_change()
+        return self._deltas.copy()
+
     def mark(self) -> Mark:
         """Return what `go_back` needs to undo later changes, until the next `take_deltas`."""
         self._keep_touched()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from respkv.config.founders import is_unix_address
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import ReplyQueue
-from respkv.databases import SPREAD, database_of
+from respkv.databases import SPREAD, database_of, is_linearizable
 from respkv.engine.read_contexts import CausalContexts
 from respkv.engine.spec import Command, Queued
 from respkv.engine.users import DEFAULT_USER, User
@@ -211,7 +211,7 @@ class Client(ReplyQueue):
             and self.chosen_quorums is None
             and not self.readonly
         )
-        is_usual = self.tracking is None and not self.is_only_subscriber
+        is_usual = self.tracking is None and not self.is_only_subscriber and not is_linearizable(self.prefix)
         self.has_fast_path = is_plain and is_usual and self.reply_mode == "on" and not self.closing
 
     def quorum_of(self, context: Context, *, is_write: bool) -> Quorums | None:

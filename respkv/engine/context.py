@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -18,7 +18,7 @@ from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
-from respkv.databases import DATABASES, SPREAD, prefix_for
+from respkv.databases import DATABASES, SPREAD, linearizable_prefix, prefix_for
 from respkv.engine.client import Client
 from respkv.engine.pause import ClientPause
 from respkv.engine.renames import Renames
@@ -131,6 +131,10 @@ class Context:
     """Forget the cluster, for CLUSTER RESET."""
     found_cluster: Callable[[], None]
     """Begin a cluster with this node, for RESPKV FOUND."""
+    change_consistency: Callable[[int, bool], Steps]
+    """Make a database linearizable if the second argument is true, and otherwise available."""
+    closed_databases: Callable[[], Collection[int]]
+    """Return the databases whose clients may not write, because their consistency is being changed."""
     has_left: Callable[[], bool]
     """Return whether this node was forgotten or reset, and looks for no other cluster."""
     why_outside: Callable[[], str]
@@ -145,6 +149,8 @@ class Context:
         return self.executor.keyspace.limits
 
     def prefix_for(self, database: int) -> bytes:
+        if database in self.cluster.ring.linearizable:
+            return linearizable_prefix(database)
         return prefix_for(database, is_spread=self.cluster.is_spread)
 
     def parse_database(self, word: bytes, *, is_internal: bool = False) -> int:

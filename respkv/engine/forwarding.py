@@ -115,6 +115,10 @@ class Forwarding:
         job.hops_count = HOPS_MAX - 1
         self._send_soon(job, node)
 
+    def pass_through(self, job: Job, node: NodeId) -> None:
+        """Run a command on the leader that another node sees."""
+        self._send_soon(job, node)
+
     def _send_soon(self, job: Job, node: NodeId) -> None:
         if self._waits and job.words[0] == RELEASE:
             # It must not overtake the wait that it ends.

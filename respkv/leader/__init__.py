@@ -2,6 +2,7 @@
 
 `executor`        runs commands in batches that share one version check and one write.
 `batching`        has these batches, and the queue of each partition.
+`linearizable`    runs the batches of a linearizable database; `asking` gets their keys from a majority.
 `jobs`            are commands on their way to the leader and back.
 `keyspace`        is what a command sees and changes; `limits` bounds its values and replies.
 `undo`            measures what a script or a transaction has changed, and can take it back.

@@ -98,6 +98,11 @@ class CommandBatch:
         self._list_keys()
         return others
 
+    def keep_only(self, jobs: list[Job]) -> None:
+        """Remove all other commands. No version check may be under way."""
+        self.jobs = jobs
+        self._list_keys()
+
     def split(self) -> list[CommandBatch]:
         """Return a batch for each queue, which takes the place of this one. No version check may be under way."""
         if len(self.queues) == 1:

@@ -24,6 +24,7 @@ from typing import Final
 
 import msgspec
 
+from respkv.databases import is_linearizable
 from respkv.errors import BusyScriptError, ClientError, QuorumTimeoutError
 from respkv.leader.internal_names import (
     AGAIN,
@@ -158,6 +159,8 @@ class BlockedCommands:
         wait = decode_wait(job.words[1])
         # It may be listed already, if it was renewed or the link was broken.
         self._waits.discard(wait.token)
+        if self._keyspace.rehearsal is not None and not wait.milliseconds and not wait.is_renewed:
+            return False  # Its nil has to be confirmed now.
         is_disputed = job.partition in self._disputed
         if wait.has_lost_leader or is_disputed:
             wait = msgspec.structs.replace(wait, has_lost_leader=False)
@@ -350,6 +353,10 @@ class BlockedCommands:
             # Do not time out while the key has elements and this wait has not had its turn.
             self._waits.set_due(waiting, self._turn.now + LOOK_S)
             return
+        if is_linearizable(waiting.job.keys[0]) and not waiting.wait.is_renewed:
+            # Another leader may have got elements meanwhile, so it runs once more.
+            self._run_again([waiting])
+            return
         self._let_go(waiting, comes_back=waiting.wait.is_renewed)
         waiting.job.reply = AGAIN
         waiting.job.finish()
@@ -382,6 +389,11 @@ class BlockedCommands:
             self._let_go(each, comes_back=each.job.is_wanted())
             each.job.words = msgspec.structs.replace(each.wait, milliseconds=milliseconds).words()
         self._resume([each.job for each in sorted(waiting) if each.job.is_wanted()])
+
+    def end_all(self, *prefixes: bytes) -> None:
+        """End the waits and reservations for the keys with these prefixes. Their clients repeat the waits."""
+        self.shorten_reservations(lambda key, _: key.startswith(prefixes), until=self._turn.now)
+        self.follow_leaders(lambda key: not key.startswith(prefixes))
 
     def follow_leaders(self, leads: Callable[[bytes], bool]) -> None:
         """End the waits for keys that other nodes lead now.

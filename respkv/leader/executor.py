@@ -20,7 +20,7 @@ may no longer hear this node.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from functools import partial
 from itertools import takewhile
 from typing import Any, Final
@@ -33,9 +33,11 @@ from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import Route, RouteTable
 from respkv.coordinator.tallies import NO_REPLICA
+from respkv.databases import is_linearizable, linearizable_prefix, prefix_for
 from respkv.datatypes.folding import Crowded
 from respkv.errors import (
     ClientError,
+    ConsistencyChangedError,
     NoQuorumError,
     NoScriptError,
     NotReadyError,
@@ -50,6 +52,7 @@ from respkv.leader.events import Event
 from respkv.leader.internal_names import ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, is_deletion
 from respkv.leader.keyspace import Keyspace, Run
+from respkv.leader.notifications import EXPIRED
 from respkv.pubsub.messages import Message
 from respkv.resp.writer import INTERNAL_ERROR
 from respkv.transport.bounds import bytes_in
@@ -65,6 +68,8 @@ WRITTEN_RATIO: Final = 32
 replicas."""
 FORWARDED_VERSION_S: Final = 0.02
 """The maximum age of a forwarded version (rule 6). A command may miss what other nodes wrote in this time."""
+FURTHER_RESTARTS: Final = 100
+"""In a linearizable database no script may see a key that was not asked about, so it starts again more often."""
 SYNCS_MAX: Final = 5
 """How often a batch waits for this node and a replica to agree on a collection. While other nodes write to it, they
 might never agree."""
@@ -86,14 +91,9 @@ class Executor:
     ) -> None:
         """`fetch` gets scripts from other nodes. `growing` run the commands that may add to a collection."""
         store, turn = coordinator.store, coordinator.turn
-        self._coordinator = coordinator
-        self._replica = replica
-        self._me = coordinator.me
-        self._store = store
-        self._load_queue = coordinator.load_queue
-        self._turn = turn
-        self._reads = coordinator.reads
-        self._writes = coordinator.writes
+        self._coordinator, self._replica, self._me = coordinator, replica, coordinator.me
+        self._store, self._load_queue, self._turn = store, coordinator.load_queue, turn
+        self._reads, self._writes = coordinator.reads, coordinator.writes
         keyspace = self.keyspace = Keyspace(
             store=store,
             clock=coordinator.clock,
@@ -113,9 +113,12 @@ class Executor:
         by the owner."""
         self.repair: Callable[[dict[bytes, Inequality]], None] = lambda _: None
         """Makes such copies equal while commands go on. Set by the owner."""
+        self.decide: Callable[[CommandBatch], None]
+        """Takes over a batch of a linearizable database (see `linearizable`). Set by the owner."""
         self._queues = queues_of(store.layout)
         self._routes: list[Route] = []
         self._epoch = 0
+        self._linearizable: tuple[int, ...] = ()
         self._has_new_routes = False
         """Whether commands that wait may have another leader now."""
         self._leaders: list[NodeId] = []
@@ -147,6 +150,13 @@ class Executor:
         self._routes, self._leaders, self._epoch = table.routes, table.first_live, table.ring.epoch
         self.keyspace.places = table.places
         self._has_new_routes = True
+        for database in sorted(set(self._linearizable) ^ set(table.ring.linearizable)):
+            queue = self._queues[table.ring.layout.first(database)]
+            jobs, queue.waiting = queue.waiting, []
+            for job in jobs:
+                job.fail(ConsistencyChangedError())
+            self.waits.end_all(prefix_for(database, is_spread=False), linearizable_prefix(database))
+        self._linearizable = table.ring.linearizable
 
     def apply_settings(self, settings: Settings) -> None:
         self._coordinator.apply_settings(settings)
@@ -187,6 +197,8 @@ class Executor:
     def submit(self, job: Job) -> None:
         """Run a command after those that wait already. Raises ClientError if it cannot run."""
         partition = job.partition = self.keyspace.partition(job.keys[0])
+        if self._routes[partition].is_linearizable != is_linearizable(job.keys[0]):
+            raise ConsistencyChangedError
         if not job.is_blind:
             self._reads.check_partition(partition, job.quorum)
         if job.is_write:
@@ -274,7 +286,10 @@ class Executor:
         ready, self._ready = self._ready, []
         shared: dict[Any, list[PartitionQueue]] = {}
         for queue in ready:
-            shared.setdefault(self._sharing_key(queue), []).append(queue)
+            if queue.waiting:
+                shared.setdefault(self._sharing_key(queue), []).append(queue)
+            else:
+                queue.is_ready = False
         # All batches are formed before one runs, because that may add commands to the other queues.
         batches = [
             (
@@ -292,12 +307,13 @@ class Executor:
         ]
         for batch, is_confirmed in batches:
             scripts = [job.script for job in batch.jobs if job.script]
+            begin = self.decide if self._routes[batch.queues[0].partition].is_linearizable else self.load_and_ask
             if is_confirmed:
                 self._run(batch, [])
             elif scripts:
-                self.fetch(scripts, partial(self.load_and_ask, batch))
+                self.fetch(scripts, partial(begin, batch))
             else:
-                self.load_and_ask(batch)
+                begin(batch)
         return True
 
     def _sharing_key(self, queue: PartitionQueue) -> tuple[Any, Quorums | None, tuple[bool, bool, bool], bool]:
@@ -308,6 +324,7 @@ class Executor:
         only with each other.
         """
         jobs, route, is_alone = queue.waiting, self._routes[queue.partition], queue.is_alone
+        is_alone = is_alone or route.is_linearizable
         queue.is_alone = is_write = has_quorum = is_cold = False
         is_confirmed, is_blind, may_be_cold = True, jobs[0].is_blind, not self._load_queue.is_unneeded()
         for job in jobs:
@@ -404,6 +421,36 @@ class Executor:
         self._end_late(batch)
         keyspace.has_fragments = self._me not in route.primary_set
         self._merge(found)
+        self._run_jobs(batch, partition)
+        pairs = self._take_changes()
+        before = list(
+            dict.fromkeys([queue.last for queue in batch.queues if queue.last is not None and queue.last.open])
+        )
+        if pairs:
+            batch.follow(self._writes.lead(batch, pairs, batch.quorum, after=before))
+        elif before:
+            batch.wait_for(before)
+        else:
+            batch.written()
+        self.go_on(batch)
+
+    def rehearse(self, batch: CommandBatch, *, known: Container[bytes]) -> list[bytes]:
+        """Run a batch of a linearizable database, and undo it. Returns what it would change.
+
+        Scripts may also use the `known` keys without starting again.
+        """
+        self.flush()
+        self.keyspace.has_fragments = False
+        self.keyspace.begin_rehearsal(known)
+        try:
+            self._run_jobs(batch, batch.queues[0].partition)
+        finally:
+            write = self.keyspace.end_rehearsal()
+        return write
+
+    def _run_jobs(self, batch: CommandBatch, partition: int) -> None:
+        """Run the commands in order. Afterwards the batch has those that have a reply, and waits that were served."""
+        keyspace = self.keyspace
         write_error = self._write_error(batch, partition, is_deletion=False)
         deletion_error = write_error and self._write_error(batch, partition, is_deletion=True)
         served: list[Job] = []
@@ -432,17 +479,6 @@ class Executor:
             # A command that began to wait in this batch may have been served in it, too.
             batch.jobs = [job for job in dict.fromkeys(batch.jobs + served) if job.reply]
             self.waits.end_run()
-        pairs = self._take_changes()
-        before = list(
-            dict.fromkeys([queue.last for queue in batch.queues if queue.last is not None and queue.last.open])
-        )
-        if pairs:
-            batch.follow(self._writes.lead(batch, pairs, batch.quorum, after=before))
-        elif before:
-            batch.wait_for(before)
-        else:
-            batch.written()
-        self.go_on(batch)
 
     def _run_job(self, job: Job, served: list[Job]) -> bool:
         """Run a command unless it has to wait. Waiting commands that can end because of it are added to `served`.
@@ -461,6 +497,9 @@ class Executor:
                 job.keys = list(dict.fromkeys(job.keys + needed.keys))
                 job.script = needed.script
                 job.restarts_left -= bool(needed.keys)
+                if keyspace.rehearsal is not None and job.restarts_left <= -FURTHER_RESTARTS:
+                    job.refuse(ClientError("each time the command ran, it used further keys; nothing was done"))
+                    return True
                 if not needed.keys and not needed.script:
                     self._resting_turn = self._turn.number
                 return False
@@ -522,7 +561,9 @@ class Executor:
         try:
             if self._store.elements.is_full:
                 self.check_room(job.run, job.keys)
-            if not job.restarts_left:
+            if keyspace.rehearsal is not None:
+                self._delete_expired(job)
+            elif not job.restarts_left:
                 keyspace.scripts.has_restarted = True
             job.reply = keyspace.call(job.run, job.words, job.keys)
         except ClientError as error:
@@ -542,6 +583,15 @@ class Executor:
         job.has_replaced = keyspace.has_replaced
         if keyspace.events:
             job.events, keyspace.events = keyspace.events, []
+
+    def _delete_expired(self, job: Job) -> None:
+        """Delete the expired keys of a command, so that no later leader with a slower clock sees them again."""
+        keyspace = self.keyspace
+        for key in job.keys if job.words[0] != EXPIRED else ():
+            if keyspace.delete_expired(key):
+                keyspace.end()
+                if keyspace.observer is not None:
+                    keyspace.events.append(("expired", key))
 
     def check_room(self, run: Run, keys: list[bytes]) -> None:
         """Raise an error if a command would add to a large collection while large collections fill the memory."""

@@ -11,7 +11,7 @@ Rule 3: A collection without elements does not exist either, and has lost its ex
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import cast
 
 from respkv.coordinator.actor import LocalActor
@@ -71,10 +71,8 @@ class Keyspace:
         statistics: CoordinatorStatistics,
         rng: random.Random,
     ) -> None:
-        self._statistics = statistics
-        self._store, self._clock, self._turn = store, clock, turn
-        self._local_actor, self.rng = local_actor, rng
-        self.limits = Limits()
+        self._store, self._clock, self._turn, self._statistics = store, clock, turn, statistics
+        self._local_actor, self.rng, self.limits = local_actor, rng, Limits()
         self.scripts: Scripts
         self.asked: list[bytes] | None = None
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
@@ -113,6 +111,10 @@ class Keyspace:
         """For each partition the place of this node among its replicas."""
         self.missing: set[bytes] | None = None
         """On copies (see `engine.plans.scratch`): the keys that a command has looked for in vain."""
+        self.rehearsal: Undo | None = None
+        """Set while commands of a linearizable database run. It is told of each key before that changes."""
+        self.known: Container[bytes] = ()
+        """During a rehearsal: keys that need no version check."""
         self.observer: Observer | None = None
         """Set while keyspace notifications are on."""
         self.room: Room | None = None
@@ -189,6 +191,7 @@ class Keyspace:
         partition, record = self._locate(key)
         if not records.is_visible(record, self._turn.wall_ms):
             return False
+        self._keep(partition, key)
         if not records.is_collection(record):
             changed = records.without_expired_value(record, self._turn.wall_ms)
             self._write(key, records.with_expiry(changed, stamp=self._clock.next(), expire_at_ms=at_ms))
@@ -235,14 +238,23 @@ class Keyspace:
         return records.holds_value(self._store.get(key)) and not self._visible(key)
 
     def delete_expired(self, key: bytes) -> bool:
-        """Delete a collection if it has expired. Returns whether it had."""
-        is_expired = self.has_expired(key) and records.is_collection(self._store.get(key))
-        if is_expired:
-            self._clear(key, self._store.get(key))
-        return is_expired
+        """Delete a collection that has expired, or in a linearizable database any value. Returns whether it did."""
+        record = self._store.get(key)
+        if not self.has_expired(key) or not (records.is_collection(record) or self.rehearsal is not None):
+            return False
+        if records.is_collection(record):
+            self._clear(key, record)
+        else:
+            self._write(key, records.tombstone(stamp=self._clock.next(), actor=self._local_actor.actor))
+        return True
+
+    def _keep(self, partition: int, key: bytes) -> None:
+        if self.rehearsal is not None:
+            self.rehearsal.keep(partition, key)
 
     def _clear(self, key: bytes, record: bytes) -> None:
         partition = self.partition(key)
+        self._keep(partition, key)
         collection = self._store.open(partition, key)
         collection.clear(self._version(partition, record))
         self._changed.append((partition, key, collection))
@@ -321,6 +333,7 @@ class Keyspace:
             self.delete(key)
         elif records.is_collection(record):
             partition, context = self.partition(key), open_record(seen).context
+            self._keep(partition, key)
             collection = self._store.open(partition, key)
             for kind in list(collection.parts):
                 part = collection.part(kind, self._version(partition, record))
@@ -368,7 +381,7 @@ class Keyspace:
 
     def add_to_string(self, key: bytes, amount: bytes, total: bytes) -> None:
         """Add to the number in a string, which is `total` afterwards. Increments on both sides of a cut add up."""
-        if self.keeps_siblings(key):
+        if self.keeps_siblings(key) or self.rehearsal is not None:
             self.set_string(key, total, self.expire_at_ms(key))
             return
         part = self._write_again(key, STRING)
@@ -405,6 +418,8 @@ class Keyspace:
 
         One that changes often in a turn is opened instead.
         """
+        if self.rehearsal is not None:
+            return None
         if key in self.collections or (len(self.pairs) > 5 and self.pairs[-6] == key) or self.keeps_siblings(key):
             return None
         return self._store.packed(self.partition(key), record) if records.is_collection(record) else b""
@@ -422,7 +437,9 @@ class Keyspace:
         self._write(key, record)
 
     def _write(self, key: bytes, record: bytes) -> None:
-        self._store.merge(self.partition(key), key, record)
+        partition = self.partition(key)
+        self._keep(partition, key)
+        self._store.merge(partition, key, record)
         pairs = self.pairs
         if (
             pairs
@@ -436,6 +453,8 @@ class Keyspace:
 
     def resolve(self, key: bytes, value: bytes, seen: bytes) -> None:
         """Replace those siblings of a string that a context covers."""
+        if self.rehearsal is not None:
+            raise ClientError("the keys of a linearizable database have no siblings")
         self.has_replaced = True
         record = records.string(value, stamp=self._clock.next(), actor=self._local_actor.actor)
         self._write(key, self._local_actor.replaced(key, record, seen))
@@ -532,6 +551,7 @@ class Keyspace:
 
     def _write_part(self, partition: int, key: bytes, record: bytes, *, kind: int, is_new: bool) -> Part:
         """Return the elements of a key to change them. If it is new, remove first what was there."""
+        self._keep(partition, key)
         collection = self._store.open(partition, key)
         # The clock is already past the stamps of a key that was changed since the last `take`.
         version = self._version(partition, ABSENT if key in self.collections else record)
@@ -594,4 +614,23 @@ class Keyspace:
             for key in self.collections:
                 store.elements.close(key, store.add_packed)
             self.collections.clear()
+        return pairs
+
+    # --- linearizable databases
+
+    def begin_rehearsal(self, known: Container[bytes]) -> None:
+        """Let the next commands change nothing for good. Call `take` before."""
+        self.known = known
+        self.rehearsal = Undo(self._store, pairs=[], events=[], collections=self.collections, outdated=self._outdated)
+
+    def end_rehearsal(self) -> list[bytes]:
+        """Return [key, record, ...] for everything that was changed since `begin_rehearsal`, and undo it."""
+        undo, self.rehearsal, self.known = self.rehearsal, None, ()
+        assert undo is not None
+        pairs, self.pairs = self.pairs, []
+        self._taken = self._clock.last
+        for key, collection in self.collections.items():
+            for delta in collection.peek_deltas():
+                pairs += (key, delta)
+        undo.run()
         return pairs

@@ -12,7 +12,7 @@ from __future__ import annotations
 import random
 from typing import Final
 
-from respkv.config.database_directives import Databases
+from respkv.config.database_directives import LINEARIZABLE, Databases
 from respkv.config.eviction import NO_EVICTION
 from respkv.config.settings import Settings
 from respkv.databases import DATABASES, database_of
@@ -67,7 +67,8 @@ class Room:
 
     def may_evict(self, database: int) -> bool:
         """Return whether a database may lose keys to any limit, of its own or of a node."""
-        return self._own_policy(database) != NO_EVICTION
+        is_linearizable = self._settings.of_database(Databases.consistency, database) == LINEARIZABLE
+        return not is_linearizable and self._own_policy(database) != NO_EVICTION
 
     def policy(self, database: int) -> str:
         """Return what happens to a database above its own limit."""

@@ -20,6 +20,7 @@ from respkv.commands.server.basic import SYNC, SYNCED
 from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig, floors_in, libraries_in
+from respkv.consensus.acceptor import Acceptor
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
@@ -33,6 +34,7 @@ from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
 from respkv.engine.table import COMMANDS, events_of
 from respkv.leader.executor import Executor
+from respkv.leader.linearizable import Linearizable
 from respkv.leader.notifications import Notifications
 from respkv.leader.room import Room
 from respkv.leader.script_cache import Scripts, Texts
@@ -46,6 +48,7 @@ from respkv.node.clients.session import Session
 from respkv.node.clients.transaction import run_transaction
 from respkv.node.membership.addresses import Addresses
 from respkv.node.membership.clock_watch import ClockWatch
+from respkv.node.membership.consistency import ConsistencyChanges
 from respkv.node.membership.founding import Founding
 from respkv.node.membership.handover import Handover
 from respkv.node.membership.joining import Joining
@@ -246,6 +249,7 @@ class Wiring:
             hints=self.hints,
             coordinator=self.coordinator,
             replica=self.replica,
+            acceptor=Acceptor(self.coordinator, self.replica, self.cluster),
             operations=self.operations,
             cluster=self.cluster,
             membership=self.membership,
@@ -322,6 +326,7 @@ class Wiring:
         self.moving = Moving(local, self.anti_entropy)
         self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
         self.ring_changes = RingChanges(local, self.ring_paxos)
+        self.consistency_changes = ConsistencyChanges(local, self.ring_paxos)
         self.downtime = Downtime(local, rebuild=self.rebuild, save_file=self._save)
 
     def _build_joining(
@@ -397,6 +402,8 @@ class Wiring:
             meet=self.joining.meet,
             leave_cluster=self.joining.leave,
             found_cluster=self.founding.found_alone,
+            change_consistency=self.consistency_changes.change,
+            closed_databases=self.consistency_changes.closed,
             has_left=self.joining.has_left,
             why_outside=self.joining.problem,
             mark_node=self.downtime.mark,
@@ -431,6 +438,13 @@ class Wiring:
         self.master_switches = MasterSwitches(context)
         self.schedule = Schedule(self.coordinator, self.executor.keyspace.limits, self.clients, context.pause)
         self.forwarding = Forwarding(self.operations, self.executor, self.live)
+        self.linearizable = Linearizable(
+            self.local,
+            self.executor,
+            self.collection_syncs,
+            pass_on=self.forwarding.pass_through,
+            rng=random.Random(self.coordinator.actor),
+        )
         self.dispatcher = Dispatcher(
             context, command_stats=self.command_stats, schedule=self.schedule, forwarding=self.forwarding
         )
@@ -497,6 +511,7 @@ class Wiring:
         self.operations.lead = self.coordinator.request_stats.lead = self.forwarding.run_words
         self.executor.keyspace.scripts = self.scripts
         self.executor.redirect = self.forwarding.redirect
+        self.executor.decide = self.linearizable.begin
         catching_up = CatchingUp(self.local, self.executor, self.collection_syncs, self.forwarding)
         self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
         self.coordinator.writes.on_long_hinted = self.handoff.expect
@@ -523,6 +538,7 @@ class Wiring:
             self.shortening,
             self.caches,
             self.scripts.texts,
+            self.linearizable,
         )
         """The background work, in the order in which it runs."""
         self.waiting: tuple[Waiting, ...] = (
@@ -566,6 +582,9 @@ class Wiring:
             *TransferServer(local, may_set_aside=lambda: self.rebuild.may_set_aside).rpc_handlers(),
             *self.replica.rpc_handlers(),
             *self.cleanup.rpc_handlers(),
+            *local.acceptor.rpc_handlers(),
+            *self.linearizable.rpc_handlers(),
+            *self.consistency_changes.rpc_handlers(),
             *self.reaper.rpc_handlers(),
             *self.shortening.rpc_handlers(),
             *self.caches.rpc_handlers(),
@@ -602,6 +621,7 @@ class Wiring:
 
     def _apply_changes(self) -> None:
         settings, cluster, membership = self.settings, self.cluster, self.membership
+        cluster.show_consistency()
         self._turn.apply_settings(settings)
         self.executor.apply_settings(settings)
         self.admission.apply_limits()

@@ -2,7 +2,8 @@
 
 The partitions of the spread database come first, and each has an equal share of the slots. Then each database that is
 together has some of its own, in the order 1 to 15 and 0. They keep hash trees, scans and copies as small as those of
-the ring, but are placed and led as one: see `Layout.home`.
+the ring, but are placed and led as one: see `Layout.home`. The first of them has only the hidden records of a
+linearizable database, so these are never listed, counted or flushed.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from __future__ import annotations
 from binascii import crc_hqx
 from typing import Final
 
-from respkv.databases import DATABASES, NUMBER_AT, is_marked, is_together, shown
+from respkv.databases import DATABASES, HIDDEN, NUMBER_AT, is_marked, is_together, shown
 from respkv.placement.slots import key_slot, partition_shift
 
 WIDTH_MAX: Final = 256
@@ -38,7 +39,8 @@ class Layout:
         if not is_together(key) or not self.width:
             return key_slot(shown(key)) >> self._shift
         # Hash tags would only make the partitions unequal.
-        return self.first(key[NUMBER_AT]) + (crc_hqx(key, 0) & self.width - 1)
+        number = key[NUMBER_AT]
+        return self.first(number) + (0 if number >= HIDDEN else 1 + crc_hqx(key, 0) % (self.width - 1))
 
     def home(self, partition: int) -> int:
         """Return the first of the partitions that always have the same replicas and the same leader as this one.
@@ -46,6 +48,10 @@ class Layout:
         Keys with the same home can be used together, in one command, script or transaction.
         """
         return partition if partition < self.ring_size else partition - (partition - self.ring_size) % self.width
+
+    def is_hidden(self, partition: int) -> bool:
+        """Return whether a partition is for hidden records. They always stay in memory."""
+        return partition >= self.ring_size and self.home(partition) == partition
 
     def home_of(self, key: bytes) -> int:
         return self.home(self.partition(key))
@@ -59,12 +65,12 @@ class Layout:
         return range(self.first(database), self.first(database) + self.width)
 
     def partitions_behind(self, prefix: bytes) -> range:
-        """Return the partitions of the database with this prefix."""
-        return self.together(prefix[NUMBER_AT]) if prefix else range(self.ring_size)
+        """Return the partitions with the keys of the database with this prefix."""
+        return self.together(prefix[NUMBER_AT])[1:] if prefix else range(self.ring_size)
 
     def ranges_of(self, database: int) -> list[range]:
         """Return all partitions in which a database can have keys, whether it is spread or together."""
-        return [self.together(database)] if database else [range(self.ring_size), self.together(0)]
+        return [self.together(database)[1:]] if database else [range(self.ring_size), self.together(0)[1:]]
 
     def database(self, partition: int) -> int:
         return 0 if partition < self.ring_size else ((partition - self.ring_size) // self.width + 1) % DATABASES

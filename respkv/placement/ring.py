@@ -104,6 +104,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     """The format of what the members store and send. It never goes down: see `cluster.upgrades`."""
     together_count: int = 0
     """How many databases are together: none before `formats.DATABASES`, then all but database 0, or all."""
+    linearizable: tuple[int, ...] = ()
+    """The databases whose writes are decided by a majority, in order."""
 
     @property
     def size(self) -> int:
@@ -321,7 +323,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     def _encode_with(self, *, mark: int) -> bytes:
         """Encode the fields of `_Packed`. Optional ones at the end are left out, so that earlier releases read it."""
-        optional = [self.format, mark, self.together_count]
+        optional = [self.format, mark, self.together_count, self.linearizable]
         while optional and optional[-1] == _OPTIONAL_DEFAULTS[len(optional) - 1]:
             optional.pop()
         moves = [(partition, *following) for partition, following in self.moves]
@@ -344,6 +346,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         found = [f"{node[:8]} {change}" for change, nodes in changes.items() for node in nodes]
         if self.stage != former.stage:
             found.append(_STAGE_NEWS[self.stage])
+        found += [f"database {each} is linearizable" for each in self.linearizable if each not in former.linearizable]
+        found += [f"database {each} is available" for each in former.linearizable if each not in self.linearizable]
         if self.format != former.format:
             found.append(f"the cluster uses format {self.format}")
         return ", ".join(found)
@@ -399,6 +403,10 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         added = tuple(tuple(places[index] for index in replicas) for replicas in sets)
         is_due = self.is_due or len(added[0]) < self.replica_count
         return msgspec.structs.replace(self, sets=self.sets + added, together_count=count, is_due=is_due)
+
+    def with_consistency(self, database: int, *, is_linearizable: bool) -> Ring:
+        others = set(self.linearizable) - {database}
+        return self._next(linearizable=tuple(sorted(others | {database} if is_linearizable else others)))
 
     def with_disks(self, disks: Mapping[NodeId, str]) -> Ring:
         """Return this ring with the names of the directories of some nodes."""
@@ -484,9 +492,10 @@ class _Packed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_field
     mark: int = 0
     """Only in a file: the newer format that the next ring may have."""
     together_count: int = 0
+    linearizable: tuple[int, ...] = ()
 
 
-_OPTIONAL_DEFAULTS = (formats.BASE, 0, 0)
+_OPTIONAL_DEFAULTS = (formats.BASE, 0, 0, ())
 _encode = msgspec.msgpack.Encoder().encode
 _decoder = msgspec.msgpack.Decoder(_Packed)
 
@@ -528,7 +537,8 @@ def decode_ring(data: bytes) -> Ring:
     moves = tuple((row[0], row[1:]) for row in _unpack(packed.moves, count=packed.moves_count) if row)
     sets = _unpack(packed.sets, count=count)
     change = packed.stage, moves, packed.is_due
-    ring = Ring(packed.epoch, packed.cluster, packed.members, sets, *change, packed.format, packed.together_count)
+    databases = packed.together_count, packed.linearizable
+    ring = Ring(packed.epoch, packed.cluster, packed.members, sets, *change, packed.format, *databases)
     problem = _problem(ring)
     if problem:
         raise msgspec.ValidationError(problem)
@@ -567,6 +577,9 @@ def _problem(ring: Ring) -> str:
         return "ring with a partition that belongs to nobody in it"
     if any(len(set(replicas)) != len(replicas) or bool(replicas) != bool(ring.epoch) for replicas in different):
         return "ring with an impossible replica set"
+    together = range(int(ring.is_spread), DATABASES) if ring.together_count else ()
+    if list(ring.linearizable) != [database for database in together if database in ring.linearizable]:
+        return "ring with a linearizable database that is not together"
     moved = [partition for partition, _ in ring.moves]
     if moved != sorted(set(moved)) or max(moved, default=0) >= len(ring.sets) or not 0 <= ring.stage <= BOTH:
         return "ring with an impossible change"

@@ -46,7 +46,7 @@ from respkv.repair.differences import (
 )
 from respkv.repair.local_node import Leaf, LocalNode, is_sendable
 from respkv.transport.rpc_methods import Answer, Argument, RpcHandler, RpcMethod
-from respkv.transport.steps import Rest, Rpc, RpcRequest, Steps
+from respkv.transport.steps import Rest, Rpc, RpcRequest, Steps, Until
 from respkv.versions.records import is_plain
 
 BUSY = b"-BUSY it compares itself with another node\r\n"
@@ -138,6 +138,9 @@ class Exchange:
     def _run(self) -> Generator[Any, Any, None]:
         local = self._local
         yield from local.follow_changes()
+        if local.cluster.ring.stage and not local.cluster.is_ring_saved():
+            # A comparison must not count for a stage that a loss of power could make this node forget.
+            yield Until(local.cluster.is_ring_saved, local.turn.now + ROOTS_S)
         partitions = local.shared_with(self.peer, self.only)
         self.figures.partitions_compared = len(partitions)
         mine, theirs = yield from self._compare_roots(partitions)
@@ -363,7 +366,7 @@ class ExchangeServer:
             self._look = local.store.changes.rounds
         is_current = yield from local.follow_changes(look=self._look, until=local.turn.now + FOLLOW_S)
         self._asked_at = local.turn.now
-        if not is_current:
+        if not is_current or (local.cluster.ring.stage and not local.cluster.is_ring_saved()):
             return NOT_YET
         self._look = None
         self._epoch = wanted.epoch if wanted.epoch == local.table.ring.epoch else 0

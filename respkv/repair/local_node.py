@@ -22,6 +22,7 @@ from respkv.cluster.gossip import Membership
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.cluster.state import ClusterState
 from respkv.cluster.upgrades import Upgrades
+from respkv.consensus.acceptor import Acceptor
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
@@ -88,6 +89,7 @@ class LocalNode:
     hints: HintBook
     coordinator: Coordinator
     replica: Replica
+    acceptor: Acceptor
     operations: Operations
     cluster: ClusterState
     membership: Membership

@@ -8,6 +8,8 @@ Rule 2: a comparison counts only if both nodes knew of the stage when it began. 
 that do not.
 Rule 3: progress is published when the copies are on the disk. After a restart it begins again, and hash trees show what
 is missing.
+Rule 4: the promise and the proposal of a linearizable database are fetched apart from that. A comparison leaves out
+records that keep changing.
 """
 
 from __future__ import annotations
@@ -16,10 +18,12 @@ import math
 from functools import partial
 
 from respkv.cluster.published import DONE, MOVES, MOVES_SINCE
+from respkv.consensus.rounds import Rounds
 from respkv.placement.ring import BOTH, COPY, Ring
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.local_node import LocalNode
 from respkv.repair.partition_transfer import PartitionTransfer, sources_needed
+from respkv.transport.steps import Steps
 
 LOOK_S = 0.1
 
@@ -35,6 +39,9 @@ class Moving:
         self._transfer: PartitionTransfer | None = None
         self._is_done = self._is_ending = False
         self._look_at = 0.0
+        self._lacking_ballots: set[int] = set()
+        """The linearizable databases whose hidden records this node has yet to fetch in this stage."""
+        self._is_fetching = False
 
     def next_due(self) -> float:
         ring = self._local.cluster.ring
@@ -59,6 +66,8 @@ class Moving:
         self._epoch = ring.epoch
         self._is_done = self._is_ending = False
         self._local.membership.publish(MOVES, "")
+        moving = {ring.layout.database(ring.layout.partitions_of_set(number).start) for number in self._joined(ring)}
+        self._lacking_ballots = moving.intersection(ring.linearizable) if ring.stage == BOTH else set()
         if ring.stage == COPY:
             gained = ring.gained_by(self._local.me)
             # If some data is there already, comparing it is cheaper than copying everything again.
@@ -78,7 +87,32 @@ class Moving:
         """Return whether this node has done its part of the stage."""
         if self._transfer is not None:
             return self._transfer.tick()
-        return ring.stage != BOTH or self._has_compared(ring)
+        if self._lacking_ballots and not self._is_fetching:
+            self._is_fetching = True
+            self._local.operations.start(self._fetch_ballots(ring), on_done=self._fetched)
+        return ring.stage != BOTH or (not self._lacking_ballots and self._has_compared(ring))
+
+    def _joined(self, ring: Ring) -> list[int]:
+        """Return the numbers of the replica sets that move, and that this node will belong to."""
+        me = ring.places.get(self._local.me)
+        return [number for number, following in ring.moves if me in following]
+
+    def _fetch_ballots(self, ring: Ring) -> Steps:
+        local = self._local
+        for database in sorted(self._lacking_ballots):
+            home = ring.layout.first(database)
+            present = set(ring.placements[home].present) - local.live.lost
+            live = sorted(present & local.live.usable())
+            shown = (yield from Rounds(database, local.operations, local.acceptor).collect(live)) if live else {}
+            pairs = [word for each in shown.values() for word in each]
+            yield from local.when_loaded(pairs[::2], partial(local.replica.take_held, pairs))
+            needed = min(sources_needed(local.table.quorums(home)), len(present))
+            if self._epoch == ring.epoch == local.table.ring.epoch and len(shown) >= needed:
+                self._lacking_ballots.discard(database)
+        return b""
+
+    def _fetched(self, _: bytes) -> None:
+        self._is_fetching = False
 
     def _has_compared(self, ring: Ring) -> bool:
         """Return whether this node was compared with enough present replicas of each partition that it will hold."""

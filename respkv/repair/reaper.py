@@ -5,6 +5,10 @@ long do not count, because they are rebuilt when they return. `tombstone-grace` 
 measured in calm time (see `calm`).
 
 All replicas delete only what is still exactly what the leader asked about, and log each deletion.
+
+In a linearizable database a tombstone goes only if no replica's proposal names its key, and all have the same promise
+on their disks. Otherwise a later leader could bring an older write again. Its collections are never settled, because
+that could undo a proposed removal.
 """
 
 from __future__ import annotations
@@ -17,9 +21,12 @@ from functools import partial
 from typing import Any, Final
 
 import msgspec
+from xxhash import xxh64_intdigest
 
 from respkv.config.shared_config import marked_nodes
+from respkv.consensus.ballots import writes_in
 from respkv.coordinator.rpc import is_error
+from respkv.databases import database_of, is_linearizable
 from respkv.datatypes.folding import Crowded
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair import tombstones
@@ -277,11 +284,18 @@ class Reaper:
                 continue
             record = store.get(key)
             decided = self._decide(record, age_ms)
+            if decided == SETTLE and is_linearizable(key):
+                continue
             if decided != KEEP and hints.rows and hints.is_held(key):
                 self._obstacle = HINTS_ARE_HELD
             elif decided != KEEP:
-                self._found.append(Candidate(key, record_hash(key, record), decided))
+                self._found.append(Candidate(key, self._hash(key, record), decided))
                 self._keys_under_way.add(key)
+
+    def _hash(self, key: bytes, record: bytes) -> int:
+        """Return what all replicas must have in common: the record, and in a linearizable database the ballot."""
+        ballot = self._local.acceptor.ballot(database_of(key)) if is_linearizable(key) else b""
+        return record_hash(key, record) ^ (xxh64_intdigest(ballot) if ballot else 0)
 
     def _decide(self, record: bytes, age_ms: int) -> int:
         """Return what to do with a record now: KEEP, REAP or SETTLE."""
@@ -391,7 +405,7 @@ class Reaper:
         # What this node has written since, even in this turn, may reach the others after the request.
         get, keys = local.store.get, [each.key for each in batch.candidates]
         records = yield from local.when_loaded(keys, lambda: {key: get(key) for key in keys})
-        agreed = [each for each in batch.candidates if record_hash(each.key, records[each.key]) == each.hash]
+        agreed = [each for each in batch.candidates if self._hash(each.key, records[each.key]) == each.hash]
         for each in agreed:
             if each.plan == SETTLE and is_collection(records[each.key]):
                 each.plan = RAISE_FLOOR
@@ -414,13 +428,18 @@ class Reaper:
             request.answer(b"-ERR this node has another ring, or lacks data or disk space\r\n")
             return
 
+        databases = sorted({database_of(each.key) for each in look.batch if is_linearizable(each.key)})
+
         def answer() -> None:
-            agreements = bytes(map(self._agrees, look.batch)) + self._local.coordinator.actor
+            proposals = [writes_in(self._local.acceptor.proposal(database)) for database in databases]
+            named = {key for proposal in proposals for write in proposal for key in write[::2]}
+            agreements = bytes([self._agrees(each, named) for each in look.batch]) + self._local.coordinator.actor
             self._local.turn.when_durable(lambda: request.answer(agreements))
 
         self._local.load_queue.when_loaded([each.key for each in look.batch], answer)
 
-    def _agrees(self, candidate: Candidate) -> bool:
+    def _agrees(self, candidate: Candidate, named: set[bytes]) -> bool:
+        """`named` are the keys in this node's proposals."""
         local, key = self._local, candidate.key
         record = local.store.get(key)
         if local.hints.rows and local.hints.is_held(key):
@@ -428,7 +447,8 @@ class Reaper:
         if not local.replica.holds[local.store.partition(key)]:
             return not record
         return (
-            record_hash(key, record) == candidate.hash
+            self._hash(key, record) == candidate.hash
+            and key not in named
             and tombstones.plan(record, wall_ms=local.turn.wall_ms) == candidate.plan
         )
 
@@ -453,7 +473,7 @@ class Reaper:
         tombstones.raise_reaped_stamp(reap.below, store=store, turn=self._local.turn)
         for key, expected, decided in map(msgspec.structs.astuple, reap.batch):
             partition, record = store.partition(key), store.get(key)
-            if not self._local.replica.holds[partition] or record_hash(key, record) != expected:
+            if not self._local.replica.holds[partition] or self._hash(key, record) != expected:
                 continue
             if decided == REAP:
                 dropped.append(key)

@@ -195,9 +195,7 @@ class Rebuild:
             self._cancel()
             self._epoch = ring.epoch
             held = [partition for partition in ring.partitions if self._local.me in table.primaries(partition)]
-            self._transfer = PartitionTransfer(
-                self._local, held, sources_needed=lambda each: sources_needed(self._local.table.quorums(each))
-            )
+            self._transfer = PartitionTransfer(self._local, held, sources_needed=self._sources_needed)
         # With a single replica there is nothing to copy, but the cluster may have another ring by now.
         if (
             self._transfer.tick()
@@ -213,6 +211,12 @@ class Rebuild:
             self._transfer.is_over = True
         self._transfer = None
         self._is_finishing = False
+
+    def _sources_needed(self, partition: int) -> int:
+        """The leader of a linearizable database may still count an answer that this node has forgotten, so read all."""
+        table = self._local.table
+        quorums = table.quorums(partition)
+        return quorums.n if table.routes[partition].is_linearizable else sources_needed(quorums)
 
     def _finish(self, transfer: PartitionTransfer) -> None:
         if transfer.is_over or self._mark() > self.set_aside:

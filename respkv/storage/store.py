@@ -161,7 +161,8 @@ class Store:
         return self._record_bytes + self.elements.bytes
 
     def keys_count(self) -> int:
-        return sum(self.key_counts.live)
+        live, layout = self.key_counts.live, self.layout
+        return sum(live) - (sum(live[layout.ring_size :: layout.width]) if layout.width else 0)
 
     def live_bytes(self, partitions: Iterable[int]) -> int:
         """What the keys with a value take in some partitions, in memory or in the tables. Tombstones do not count."""
@@ -397,7 +398,7 @@ class Store:
             return
         self.trees.replace(partition, key, ABSENT, identity(record))
         self._came_unchanged(record)
-        if memory_bytes_max and self.used_bytes > memory_bytes_max:
+        if memory_bytes_max and self.used_bytes > memory_bytes_max and not self.layout.is_hidden(partition):
             self.resident = False
             self.key_counts.count_row(partition, key, record)
             return
@@ -463,6 +464,8 @@ class Store:
 
         The first ones have to be removed through `unload`.
         """
+        if self.layout.is_hidden(partition):
+            return 0
         found = (
             key
             for key in keys

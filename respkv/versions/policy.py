@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from respkv.databases import shown
+from respkv.databases import is_linearizable, shown
 
 SIBLINGS_WORD: Final = "siblings"
 
@@ -28,7 +28,9 @@ class ConflictPolicy:
         """Whether any key keeps siblings."""
 
     def keeps_siblings(self, key: bytes) -> bool:
-        """Whether all concurrent writes of a key are kept. The prefixes apply in all databases."""
+        """Whether all concurrent writes of a key are kept. The prefixes apply in all available databases."""
+        if is_linearizable(key):
+            return False
         name = shown(key)
         for prefix, keeps in self._prefixes:
             if name.startswith(prefix):

@@ -111,7 +111,7 @@ def test_deleted_and_flushed_records_leave_the_trees(
         fill(store, second, at_once=True)
         assert_right(store)
     else:
-        assert store.trees.spoilt == {*range(RING_SIZE), *store.layout.together(0)}
+        assert store.trees.spoilt == {*range(RING_SIZE), *store.layout.together(0)[1:]}
 
 
 def write(store: Store, *keys: bytes, stamp: int = 5) -> None:

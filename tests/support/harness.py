@@ -13,6 +13,7 @@ from collections.abc import Callable
 from typing import Any
 
 import hiredis
+import msgspec
 from xxhash import xxh64_intdigest
 
 from respkv import formats
@@ -187,6 +188,8 @@ class World:
             format_in_use=formats.NEWEST,
             is_spread=named.get("cluster-enabled") != "no",
         )
+        linearizable = [number for number in range(16) if named.get(f"db{number}-consistency") == "linearizable"]
+        self.ring = msgspec.structs.replace(self.ring, linearizable=tuple(linearizable))
         self.processes = [Process(self, address, named) for address in self.addresses]
         self.by_node = {process.address.node: process for process in self.processes}
         for process in self.processes:

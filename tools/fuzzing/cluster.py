@@ -296,6 +296,7 @@ def _call_directly(world: World) -> None:
         ),
         "shorten-floor": encode([[key, identity(record), record[:16]]]),
         "large-take": key,
+        "resign": encode(2),
         "format": encode([node.cluster.ring.epoch, node.cluster.ring.format]),
         "mark": peer.me.encode(),
     }
@@ -350,6 +351,11 @@ def frame_seeds() -> list[bytes]:
         ),
         _call_directly,
         _evict,
+        _from_both(
+            "CONFIG SET db1-consistency linearizable db2-consistency linearizable db3-consistency linearizable; "
+            "SELECT 1; INCR a; SELECT 2; SADD a b; GET c; SELECT 3; WATCH a; SET a b; SELECT 0",
+            then_s=0.3,
+        ),
         _stop(0),
         _stop(1),
         _listen,

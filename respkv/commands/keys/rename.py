@@ -10,13 +10,13 @@ from typing import Any, Final
 
 from respkv import formats
 from respkv.commands.shared.options import options_in
-from respkv.databases import DATABASES, database_of, shown, stored
+from respkv.databases import DATABASES, database_of, is_linearizable, prefix_of, shown, stored
 from respkv.engine.context import Request
 from respkv.engine.declare import command, internal, write_command
 from respkv.engine.plans.cross_partition import run_across
 from respkv.engine.spec import BOTH, READ, WRITE, Command, KeyPositions, Where
 from respkv.engine.table import INTERNAL
-from respkv.errors import ClientError
+from respkv.errors import ClientError, CrossSlotError
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import NO_EVENT, KeyEvents
 from respkv.resp.numbers import parse_integer
@@ -34,7 +34,10 @@ def _name_in(request: Request, database: int, key: bytes) -> Generator[Step, Any
     context = request.context
     if database:
         yield from context.upgrades.require(formats.DATABASES, f"database {database}")
-    return stored(context.prefix_for(database), shown(key))
+    prefix = context.prefix_for(database)
+    if prefix != prefix_of(key) and (is_linearizable(prefix) or is_linearizable(key)):
+        raise CrossSlotError("a key cannot be moved or copied into or out of a linearizable database in one step")
+    return stored(prefix, shown(key))
 
 
 def _copy_where(words: list[bytes]) -> Where:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Generator, Sequence
 from functools import partial
 from itertools import islice
+from typing import Any
 
 from respkv import formats
 from respkv.commands.keys import on_leader
@@ -13,14 +14,16 @@ from respkv.commands.keys.listings import PIECE_ROWS_MAX, RANDOM_ROWS
 from respkv.commands.keys.partition_walk import WINDOW_MAX, Walk, partitions_in_scope, spread_in_scope
 from respkv.commands.shared.options import parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, parse_pattern, parse_scan
-from respkv.databases import DATABASES, database_of, shown
+from respkv.databases import DATABASES, database_of, is_linearizable, linearizable_prefix, shown
 from respkv.datatypes.names import CURSOR_BITS
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command
+from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.errors import OverloadedError
+from respkv.leader.internal_names import SETTLE
 from respkv.resp.numbers import parse_cursor
 from respkv.resp.writer import OK, array, bulk, integer
-from respkv.transport.steps import Steps, Write
+from respkv.transport.steps import Step, Steps, Write
 
 WINDOW_MIN = 32
 SCAN_KEYS_MAX = 100_000
@@ -41,6 +44,7 @@ FLUSHED_PER_WRITE = 500
 def keys(request: Request) -> Steps:
     """Returns all key names that match a pattern."""
     context = request.context
+    yield from _settle(request.prefix)
     walk = Walk(request, pattern=parse_pattern(request.words[1]))
     pending = dict.fromkeys(partitions_in_scope(request), 0)
     size_max = context.settings.client_output_buffer_limit.normal.hard_bytes
@@ -73,6 +77,7 @@ def scan(request: Request) -> Steps:
     context = request.context
     cursor = parse_cursor(request.words[1])
     pattern, wanted_count, kind = parse_scan(request.words[2:], of_keys=True)
+    yield from _settle(request.prefix)
     hash_bits = CURSOR_BITS - (context.cluster.ring.size.bit_length() - 1)
     base = context.store.layout.partitions_behind(request.prefix).start
     first, prefix = base + (cursor >> hash_bits), cursor & (1 << hash_bits) - 1
@@ -122,6 +127,7 @@ def scan(request: Request) -> Steps:
 )
 def dbsize(request: Request) -> Steps:
     """Returns the number of keys in the database."""
+    yield from _settle(request.prefix)
     return integer((yield from count_keys(Walk(request), partitions_in_scope(request))))
 
 
@@ -136,6 +142,7 @@ def dbsize(request: Request) -> Steps:
 def randomkey(request: Request) -> Steps:
     """Returns a random key name from the database."""
     walk, rng = Walk(request), request.context.rng
+    yield from _settle(request.prefix)
     counts = yield from ask_counts(walk, partitions_in_scope(request))
     weights = {
         number: max(counted.counts) / len(group)
@@ -188,6 +195,9 @@ def flushdb(request: Request) -> Steps:
 def _flush(request: Request, databases: Sequence[int]) -> Steps:
     parse_mode(request.words[1:], (b"SYNC", b"ASYNC"))
     cluster = request.context.cluster
+    for database in [database for database in databases if database in cluster.ring.linearizable]:
+        yield from _delete_all(request, linearizable_prefix(database))
+        databases = [other for other in databases if other != database]
     pending = dict.fromkeys(spread_in_scope(request.context), 0)
     if 0 in databases and cluster.is_spread and len(pending) < cluster.ring.size:
         # A floor removes everything. To remove a part of the keys, delete each of them.
@@ -199,3 +209,20 @@ def _flush(request: Request, databases: Sequence[int]) -> Steps:
                 yield Write([(key, request.tombstone()) for key in found])
         databases = databases[1:]
     return (yield from cluster.flush(databases)) if databases else OK
+
+
+def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any, None]:
+    """Delete the keys of a linearizable database through its leader. A floor would not be one of its decided writes."""
+    yield from _settle(prefix)
+    walk, pending = Walk(request), dict.fromkeys(request.context.store.layout.partitions_behind(prefix), 0)
+    while pending:
+        pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
+        if found := [key for piece in pieces for key in piece.keys if key.startswith(prefix)]:
+            yield from lead_or_raise([[b"DEL", *found]])
+    yield from _settle(prefix)
+
+
+def _settle(prefix: bytes) -> Generator[Step, Any, None]:
+    """Bring the last write of a linearizable database into the stores of the replicas, which list its keys."""
+    if is_linearizable(prefix):
+        yield from lead_or_raise([[SETTLE, prefix]])

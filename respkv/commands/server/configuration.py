@@ -11,7 +11,7 @@ from respkv.commands.legacy.fields import note_ignored
 from respkv.config import changes
 from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
-from respkv.config.database_directives import OF_DATABASES
+from respkv.config.database_directives import LINEARIZABLE, OF_DATABASES, Databases
 from respkv.config.directives import BY_NAME, lookup
 from respkv.config.redis_directives import WITHOUT_EFFECT, WITHOUT_MEANING
 from respkv.coordinator.request_stats import CoordinatorStatistics
@@ -73,6 +73,15 @@ def config_set(request: Request) -> Steps:
         text = f"The operating system is not able to handle the specified number of clients, try with {clients_max}"
         raise changes.refusal("maxclients", text)
     contexts = _read_certificates(context, staged)
+    for directive in Databases.consistency.each:
+        if directive.name in staged.node:
+            is_linearizable = staged.node[directive.name] == LINEARIZABLE
+            try:
+                reply = yield from context.change_consistency(directive.database, is_linearizable)
+            except ClientError as error:
+                raise changes.refusal(directive.name, str(error)) from None
+            if reply != OK:
+                return reply
     reply = yield from context.cluster.change(staged)
     if reply == OK:
         context.changed_directives.update(staged.cluster, staged.node)

@@ -17,13 +17,13 @@ from typing import Any, Final
 import msgspec
 
 from respkv.coordinator.rpc import TIMED_OUT, TOO_LATE
-from respkv.databases import prefix_of, stored
+from respkv.databases import is_linearizable, prefix_of, stored
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import finish_move, new_token, release, reserving
 from respkv.engine.plans.scratch import check_words
 from respkv.engine.spec import Command
 from respkv.engine.table import find_with_subcommand
-from respkv.errors import ClientError, SyntaxProblemError
+from respkv.errors import ClientError, NoQuorumError, SyntaxProblemError
 from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.internal_names import AGAIN, ELSEWHERE, MOVE, NOTHING, RELEASE
 from respkv.leader.wait_list import Wait
@@ -31,7 +31,7 @@ from respkv.resp.numbers import NUMKEYS_TEXT, parse_at_least, parse_double
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import null_array
 from respkv.transport.steps import Lead, Result, Step, Steps
-from respkv.versions.records import LIST, SORTED_SET
+from respkv.versions.records import LIST, SORTED_SET, STREAM
 
 Commands = dict[bytes, list[bytes]]
 """A command for each key."""
@@ -123,17 +123,19 @@ class Blocked:
         context, client = request.context, request.connection
         self._waits = waits
         client.unblock, client.blocked_words = self._end, self._shown_words
-        reply, late_count = b"", 0
+        reply, late_count, is_renewed = b"", 0, False
+        is_exact = is_linearizable(next(iter(waits[0].commands)))
         try:
             while True:
                 left_s = max(min(self._deadline, until) - context.turn.now, 0.0)
                 late_count += not left_s
-                if (
-                    self._reply is not None
-                    or self.is_gone
-                    or (not left_s and (reply == AGAIN or late_count > LATE_TRIES_MAX))
-                ):
+                # The leader of a linearizable database confirms only the end of a wait that is not renewed.
+                has_nothing = not left_s and reply == AGAIN and not (is_exact and is_renewed)
+                is_late = late_count > LATE_TRIES_MAX
+                if self._reply is not None or self.is_gone or has_nothing or (is_late and not is_exact):
                     return waits[0], self._reply or null_array(request.resp)
+                if is_late:
+                    return waits[0], NoQuorumError("no leader has confirmed that there is nothing to take").reply()
                 answer: Result[tuple[Wait, bytes]] = Result()
                 milliseconds, is_renewed = math.ceil(min(left_s, WAIT_MAX_S) * 1000), left_s > WAIT_MAX_S + ROUNDING_S
                 for wait in waits:
@@ -148,7 +150,9 @@ class Blocked:
                     # A reply that was lost may have been a reservation.
                     if wait is not first or (reply == TIMED_OUT and len(waits) > 1):
                         self._release(wait)
-                if reply != AGAIN and reply not in LOST:
+                # A silent leader may have taken an element. Taking another one would run the command twice.
+                is_unknown = is_exact and reply == TIMED_OUT and (first.kind != STREAM or first.needs_keys)
+                if is_unknown or (reply != AGAIN and reply not in LOST):
                     return first, reply
         finally:
             client.unblock = None
@@ -212,7 +216,8 @@ def pop_across(request: Request, command: Command) -> Steps:
         )
     else:
         _, reply = yield from blocked.find([blocked.new_wait(commands, kind, new_token(request))])
-    if blocked.is_gone and reply not in NOTHING and not reply.startswith(b"-"):
+    # In a linearizable database others may have seen that the element was taken, so it stays taken.
+    if blocked.is_gone and reply not in NOTHING and not reply.startswith(b"-") and not is_linearizable(keys[0]):
         yield Lead([_giving_back(reply, commands[keys[0]], place=place, kind=kind)])
         return null_array(request.resp)
     return reply

@@ -23,6 +23,7 @@ from typing import Any, Final
 
 import msgspec
 
+from respkv.databases import is_linearizable
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise, raise_error, release
 from respkv.engine.plans.scratch import Scratch
@@ -196,7 +197,7 @@ class _LongScript:
         """Write what the script has changed, unless others have changed its keys. Returns whether that is done."""
         self._last = None  # Its changes can be taken once only.
         changes, keys = run.scratch.take_changes(), self.keys
-        if not changes:
+        if not changes and not (keys and is_linearizable(keys[0])):
             return True
         # The script cannot tell why a key is missing. So FLUSHALL or a new tombstone does not make it start again.
         watched = [

@@ -43,7 +43,9 @@ class Admission:
         """Whether the node is stopping, and closes each client between two commands."""
         self.kept_open: set[int] = set()
         """Clients that have sent SHUTDOWN. Scripts take the end of such a connection for the end of the process."""
-        self._is_dismissing = self._has_followed_ring = False
+        self._is_dismissing = False
+        self._linearizable: tuple[int, ...] | None = None
+        """The linearizable databases that the prefixes of clients follow, or None before the first ring."""
 
     def open(self, out: Departures, client_id: int, address: str, *, local_address: str) -> None:
         """Accept a new client, or tell it why not."""
@@ -65,17 +67,18 @@ class Admission:
         self.clients[client_id] = session
 
     def follow_ring(self) -> None:
-        """Correct what clients have selected before this node had a ring."""
+        """Give clients the present prefixes of their databases. Some may have selected one before there was a ring."""
         context = self._dispatcher.context
         ring = context.cluster.ring
-        if self._has_followed_ring or not ring.epoch:
+        if not ring.epoch or self._linearizable == ring.linearizable:
             return
-        self._has_followed_ring = True
+        self._linearizable = ring.linearizable
         for session in list(self.clients.values()):
             if session.database and not ring.together_count:
                 # Its next SELECT switches the format, or tells why not.
                 context.close_client(session.id)
             session.prefix = context.prefix_for(session.database)
+            session.update_fast_path()
 
     def open_internal(self, client_id: int) -> None:
         """Accept a connection of the node's own process for SAVE, whatever the limit on clients is."""

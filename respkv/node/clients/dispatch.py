@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Any, Final
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import BLIND_WRITES, ONE_COMMAND, READS, ReplySlot
+from respkv.databases import is_linearizable, prefix_of
 from respkv.engine.context import Context, Request
 from respkv.engine.forwarding import CommandJob, Forwarding
 from respkv.engine.monitor import show
@@ -13,7 +15,7 @@ from respkv.engine.plans.script import TAKES_LONG, with_rights
 from respkv.engine.plans.script_thread import run_in_thread
 from respkv.engine.plans.transaction import with_stored_names
 from respkv.engine.spec import Command, Where
-from respkv.errors import ClientError, OverloadedError, error_from
+from respkv.errors import ClientError, ConsistencyChangedError, OverloadedError, error_from
 from respkv.leader.jobs import NO_ITEMS, is_deletion
 from respkv.leader.room import Room
 from respkv.node.clients.command_stats import CommandStats
@@ -36,6 +38,7 @@ class Dispatcher:
     """Runs commands for sessions."""
 
     __slots__ = (
+        "_closed",
         "_held_writers",
         "command_stats",
         "context",
@@ -66,6 +69,7 @@ class Dispatcher:
         """The value of `cluster-redirect` at the beginning of this turn."""
         self.room: Room | None = None
         """Set in turns that begin while a database has a limit."""
+        self._closed: Collection[int] = ()
         self._held_writers: dict[Session, None] = {}
         """Sessions whose next command waits for eviction."""
 
@@ -85,6 +89,8 @@ class Dispatcher:
         self.runs_plain = (
             not (self.overloaded or self.context.monitors or self.notifies) and self.context.pause.until is None
         )
+        self._closed = self.context.closed_databases()
+        self.runs_plain = self.runs_plain and not self._closed
         self.room = self.executor.keyspace.room
         self.redirects = self.context.settings.cluster_redirect
         if self.redirects and is_cut_off(self.context):
@@ -165,6 +171,9 @@ class Dispatcher:
     ) -> bytes | ReplySlot | None:
         if self.overloaded and keys and not session.is_admitted:
             raise OverloadedError(self.overloaded)
+        if self._closed and session.database in self._closed and command.may_write(session.transaction):
+            session.end_transaction()
+            raise ConsistencyChangedError
         if self.context.monitors and "skip_monitor" in command.flags:
             # MONITOR shows a script before the commands that it calls.
             show(self.context, session.subject, command, command.with_shown_names(request.words))
@@ -174,7 +183,9 @@ class Dispatcher:
         if self.is_led(command, request.words, keys) and not (command.blocks and request.may_wait):
             # Only MSET writes several keys blindly. A client reads keys that keep siblings one by one, so each is
             # written by itself.
-            if len(keys) == 1 or (self._are_together(keys) and not command.is_blind(request.words)):
+            if len(keys) == 1 or (
+                self._are_together(keys) and (is_linearizable(keys[0]) or not command.is_blind(request.words))
+            ):
                 return self.lead(command, request.words, keys, session, quorum=request.quorum).waiting.reply_slot
             return self._run(command, request, self._split(command, request, keys), session)
         result = command.handler(request)
@@ -193,7 +204,7 @@ class Dispatcher:
         where = command.where_of(words)
         if where is Where.COPIES:
             return False
-        if where is Where.HERE:
+        if where is Where.HERE and not _are_linearizable(command, keys):
             policy = self.coordinator.local_actor.policy
             needs_leader = self.notifies or (policy.is_used and any(map(policy.keeps_siblings, keys)))
             if not (command.is_write and needs_leader):
@@ -202,6 +213,10 @@ class Dispatcher:
 
     def users_of(self, command: Command, words: list[bytes], keys: list[bytes]) -> dict[bytes, str]:
         """Return who uses each key of a command, as in `ReplyQueue.busy`."""
+        if _are_linearizable(command, keys):
+            # A connection's commands on such a database keep their order, whatever their keys are.
+            is_led = self.is_led(command, words, keys)
+            return {prefix_of(keys[0]): self.executor.leader_of(keys[0]) if is_led else ONE_COMMAND}
         if self.is_led(command, words, keys):
             return {key: self.executor.leader_of(key) for key in keys}
         write = BLIND_WRITES if command.is_blind(words) else ONE_COMMAND
@@ -247,6 +262,10 @@ class Dispatcher:
         waiting = _Waiting(self, command, request.words, session)
         self.context.operations.start(steps, on_done=waiting.end, quorum=request.quorum, client=request.client)
         return waiting.reply_slot
+
+
+def _are_linearizable(command: Command, keys: list[bytes]) -> bool:
+    return bool(keys) and is_linearizable(keys[0]) and command.group != "pubsub"
 
 
 def _writing(step: Write) -> Steps:

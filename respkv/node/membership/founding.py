@@ -97,6 +97,7 @@ class Founding:
         ):
             return ""
         places = sorted(f"{address.host}:{address.cluster_port}" for address in self._listed)
+        places += [f"db{database}-consistency linearizable" for database in self._cluster.settings.linearizable()]
         places += [] if self._cluster.is_spread else ["cluster-enabled no"]
         return hashlib.sha1("\n".join(places).encode(), usedforsecurity=False).hexdigest()
 
@@ -126,7 +127,7 @@ class Founding:
             if answer.founders != digest:
                 raise NotYetError(
                     f"{host_and_port(address.host, address.port)} has other addresses in cluster-nodes, "
-                    "differs in cluster-enabled, or was told to wait"
+                    "differs in cluster-enabled or dbN-consistency, or was told to wait"
                 )
             members.append(Member(node, answer.zone))
         if me.node != min(member.node for member in members):
@@ -153,6 +154,8 @@ class Founding:
             format_in_use=max(min([self.newest_format, *other_formats]), formats.BASE),
             is_spread=cluster.is_spread,
         )
+        if ring.together_count:
+            ring = msgspec.structs.replace(ring, linearizable=cluster.settings.linearizable())
         config, warning = for_format(self._config, ring.format)
         if warning and cluster.first_ring is None:
             cluster.turn.events.append(("warning", warning))

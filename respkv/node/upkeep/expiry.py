@@ -8,6 +8,7 @@ Rule 2: a node whose clock is ahead of its peers' uses the median of their clock
 be lost, because hash trees treat a copy with its value and one without as equal.
 Rule 3: the elements of a collection are removed by its leader only, like by any command. A replica that removed them by
 itself would lose those of which another node has changed the expiry.
+Rule 4: in a linearizable database that also holds for strings, because a key must not return when the leader changes.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from typing import Final
 
 from respkv.cluster.gossip import Membership
 from respkv.coordinator.operations import Operations
+from respkv.databases import is_linearizable
 from respkv.errors import ClientError
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
@@ -181,7 +183,7 @@ class Expiry:
         if not keys:
             return
         store, coordinator, wall_ms = self._store, self._coordinator, self._wall_ms()
-        expired = store.expire_keys(keys, wall_ms)
+        expired = store.expire_keys([key for key in keys if not is_linearizable(key)], wall_ms)
         self._statistics.expired_keys += len(expired)
         self._tracking.expired(expired)
         if self._notifications.is_on:
@@ -203,7 +205,7 @@ class Expiry:
         at_ms = first_expiry_ms(record)
         if at_ms <= wall_ms:
             at_ms = _retry_ms(at_ms, wall_ms)
-            if is_collection(record) and key not in self._deleting:
+            if _needs_leader(key, record) and key not in self._deleting:
                 self._delete_collection(partition, key)
         self._key_counts.postpone(partition, key, at_ms, now_ms=wall_ms)
 
@@ -230,13 +232,15 @@ class Expiry:
         """Return whether a read quorum may lack acknowledged writes, because replicas are away or wait for hints."""
         table = self._coordinator.table
         route = table.routes[partition]
-        if not table.sloppy and route.quorum.r + route.quorum.w > route.quorum.n:
+        if route.is_linearizable or (not table.sloppy and route.quorum.r + route.quorum.w > route.quorum.n):
             return False
         return route.spread_count + route.local_confirms < route.quorum.n or bool(route.consulted)
 
     def _deleted(self, key: bytes, reply: bytes) -> None:
         self._deleting.discard(key)
         self._statistics.expired_keys += reply == ONE
+        if reply == ONE and is_linearizable(key):
+            self._tracking.expired([key])
 
     # --- keys that the timetable has left out
 
@@ -280,12 +284,16 @@ class Expiry:
             if key in shard or record < self._store.floors[partition] or not will_expire(record):
                 continue
             at_ms = first_expiry_ms(record)
-            if at_ms <= wall_ms and is_collection(record) and not can_delete:
+            if at_ms <= wall_ms and _needs_leader(key, record) and not can_delete:
                 self._key_counts.cold_timetable.add(key, wall_ms + RETRY_MS_MAX)
             elif at_ms <= wall_ms or tick_of(at_ms) >= left_out_ms:
                 self._key_counts.cold_timetable.add(key, max(at_ms, wall_ms))
                 urgent_count += at_ms < wall_ms + SWEEP_LEAD_MS
         return urgent_count
+
+
+def _needs_leader(key: bytes, record: bytes) -> bool:
+    return is_collection(record) or is_linearizable(key)
 
 
 def _retry_ms(expired_ms: int, wall_ms: int) -> int:

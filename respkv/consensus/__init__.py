@@ -1,0 +1,10 @@
+"""Deciding the writes of linearizable databases, by Paxos. Pure.
+
+A store only ever holds decided writes. They all belong to one order, so merging copies is always right, and read
+repair, anti-entropy and copying treat these databases like all others.
+
+`ballots`   the two hidden records of a database: its promise and its proposal
+`proposer`  what a leader asks of the replicas, and what it concludes from their answers
+`acceptor`  what a replica answers
+`rounds`    brings a request to the replicas, and waits for a majority
+"""

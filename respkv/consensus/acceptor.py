@@ -1,0 +1,170 @@
+"""What a replica of a linearizable database answers to those who want to lead it. Pure.
+
+Rule 1: It refuses ballots below its promise.
+Rule 2: It grants a promise or a proposal once that is on its disk, whatever `appendfsync` says.
+Rule 3: It only answers nodes with the same ring, and nobody while it lacks data that it has acknowledged.
+Rule 4: It gives a new promise only to the node that it sees as the leader, so that two nodes do not outbid each other
+for ever. Safety does not depend on this rule.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from functools import partial
+from typing import Annotated, Final
+
+import msgspec
+
+from respkv.cluster.state import ClusterState
+from respkv.consensus.ballots import Kind, Write, ballot_of, new_promise, promise_key, proposal_key, writes_in
+from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.replica import Replica, check_pairs
+from respkv.databases import DATABASES, linearizable_prefix
+from respkv.errors import PeerProtocolError
+from respkv.ids import NodeId
+from respkv.storage.log_format import LOG_WRITES
+from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
+from respkv.transport.steps import RpcRequest
+from respkv.versions.records import FORM_AT, VALUE, VALUE_EXPIRING, holds_value
+
+_encode: Final = msgspec.msgpack.Encoder().encode
+
+
+class Verdict(enum.IntEnum):
+    """Whether a request was granted, or why not."""
+
+    GRANTED = 0
+    OUTBID = 1
+    """The replica has promised a higher ballot."""
+    OTHER_LEADER = 2
+    OTHER_RING = 3
+    UNABLE = 4
+    """It is no replica, lacks data or disk space, or must not merge what the caller holds."""
+
+
+class Question(msgspec.Struct, array_like=True):
+    """A request about one database, by the ring of an epoch."""
+
+    database: Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
+    epoch: int
+    kind: Kind
+    record: bytes
+
+
+class Answer(msgspec.Struct, array_like=True):
+    """`promise` comes with OUTBID and for SHOW, `proposal` for PROMISE and SHOW."""
+
+    verdict: Verdict
+    promise: bytes = b""
+    proposal: bytes = b""
+
+
+BALLOT: Final = RpcMethod("ballot", argument=packed(Question), answer=packed(Answer))
+Reply = Callable[[Answer], None]
+
+
+def check_hidden(database: int, *, promise: bytes, proposal: bytes, wall_ms: int) -> Write:
+    """Return the decided write of a proposal. Raises PeerProtocolError if a record is malformed. Both may be absent."""
+    for record, form in ((promise, VALUE), (proposal, VALUE_EXPIRING)):
+        if record:
+            check_pairs([b"", record], wall_ms=wall_ms)
+            if record[FORM_AT] != form:
+                raise PeerProtocolError("a promise or a proposal of another form")
+    prefix, writes = linearizable_prefix(database), writes_in(proposal)
+    for write in writes:
+        check_pairs(write, wall_ms=wall_ms)
+        if not all(key.startswith(prefix) for key in write[::2]):
+            raise PeerProtocolError("proposes a key of another database")
+    return writes.decided
+
+
+class Acceptor:
+    """This node as a replica of the linearizable databases."""
+
+    def __init__(self, coordinator: Coordinator, replica: Replica, cluster: ClusterState) -> None:
+        self._coordinator = coordinator
+        self._replica = replica
+        self._cluster = cluster
+        self._store = coordinator.store
+        self._turn = coordinator.turn
+        self._keys = [[promise_key(database), proposal_key(database)] for database in range(DATABASES)]
+
+    def hidden_keys(self, database: int) -> list[bytes]:
+        """Return the keys that have to be in memory for the next three methods."""
+        return self._keys[database]
+
+    def promise(self, database: int) -> bytes:
+        return self._store.held(self._store.layout.first(database), self._keys[database][0])
+
+    def proposal(self, database: int) -> bytes:
+        return self._store.held(self._store.layout.first(database), self._keys[database][1])
+
+    def ballot(self, database: int) -> bytes:
+        """Return the highest ballot that this node has heard of. A repair may bring a proposal before its promise."""
+        return max(ballot_of(self.promise(database)), ballot_of(self.proposal(database)))
+
+    def rpc_handlers(self) -> list[RpcHandler]:
+        return [BALLOT.served_by(self._serve)]
+
+    def _serve(self, request: RpcRequest, question: Question) -> None:
+        record, is_proposal = question.record, question.kind == Kind.PROPOSE
+        if not record and question.kind != Kind.SHOW:
+            raise PeerProtocolError("asks without a ballot")
+        promise, proposal = (b"", record) if is_proposal else (record, b"")
+        decided = check_hidden(question.database, promise=promise, proposal=proposal, wall_ms=self._turn.wall_ms)
+
+        def reply(answer: Answer) -> None:
+            request.answer(BALLOT.encode_answer(answer))
+
+        def answer() -> None:
+            if refusal := self.refusal(request.source, question):
+                reply(refusal)
+            else:
+                self._store.merge_pairs(decided)
+                self.grant(request.source, question, reply, decided=decided)
+
+        self._coordinator.load_queue.when_loaded([*self._keys[question.database], *decided[::2]], answer, len(record))
+
+    def refusal(self, source: NodeId, question: Question) -> Answer | None:
+        """Return the answer to a question that is not granted."""
+        database, kind, replica, table = question.database, question.kind, self._replica, self._coordinator.table
+        if not question.epoch == table.ring.epoch == self._cluster.ring.epoch:
+            return Answer(Verdict.OTHER_RING)
+        home = self._store.layout.first(database)
+        is_able = table.routes[home].is_linearizable and table.holds[home] and not replica.rebuilding
+        if not is_able or source in replica.distrusted or self._lacks_room(question):
+            return Answer(Verdict.UNABLE)
+        if kind == Kind.SHOW:
+            return None
+        ballot, promised = ballot_of(question.record), self.ballot(database)
+        if kind in {Kind.CANVASS, Kind.PROMISE} and ballot != promised and table.first_live[home] != source:
+            return Answer(Verdict.OTHER_LEADER)
+        return Answer(Verdict.OUTBID, self.promise(database)) if ballot < promised else None
+
+    def _lacks_room(self, question: Question) -> bool:
+        """Return whether the disk is too full for a proposal. Deletions make room, and so they are taken."""
+        if not self._replica.writes_disabled or question.kind != Kind.PROPOSE:
+            return False
+        return not self._replica.takes_deletions or any(map(holds_value, writes_in(question.record).proposed[1::2]))
+
+    def grant(self, source: NodeId, question: Question, reply: Reply, *, decided: Write) -> None:
+        """Carry out a question that was not refused in this turn. The store has the write that a proposal carries."""
+        database, kind, record = question.database, question.kind, question.record
+        if kind in {Kind.CANVASS, Kind.CONFIRM}:
+            reply(Answer(Verdict.GRANTED))
+            return
+        if kind == Kind.SHOW:
+            # From now on this node must refuse older rings, also after a loss of power.
+            shown = Answer(Verdict.GRANTED, self.promise(database), self.proposal(database))
+            self._cluster.when_ring_saved(partial(reply, shown))
+            return
+        keys = self._keys[database]
+        news = [keys[1], record] if kind == Kind.PROPOSE else []
+        if ballot_of(record) > ballot_of(self.promise(database)):
+            news += (keys[0], new_promise(ballot_of(record), source))
+        self._store.merge_pairs(news)
+        if news:
+            self._turn.log.append((LOG_WRITES, _encode(decided + news)))
+        granted = Answer(Verdict.GRANTED, proposal=self.proposal(database) if kind == Kind.PROMISE else b"")
+        self._turn.when_durable(partial(reply, granted))

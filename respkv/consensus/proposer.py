@@ -1,0 +1,111 @@
+"""The decisions of the leader of a linearizable database. Pure: it knows neither nodes nor time.
+
+Its methods are generators. They yield requests, and are sent the answers of a majority that has granted each. If there
+is no such majority, the caller closes the generator and calls `give_up`.
+
+Rule 1: Each proposal carries the write before it, which replicas merge into their stores. So every decided write is in
+the stores of a majority, or in the highest proposal of any majority.
+Rule 2: A leader without a ballot gets promises from a majority. It proposes their highest proposal again under its own
+ballot, with both writes, and stamps above it from then on.
+Rule 3: After that, it merges what a majority holds of a key before it first uses the key.
+Rule 4: Commands that have changed nothing reply once a majority has confirmed the ballot, in a round that began after
+they ran. A ballot in the question of rule 3 would not do: before its answer, a repair can bring half of a later
+leader's transaction.
+Rule 5: A leader that lacks an answer drops its ballot, so that nothing builds on a write of unknown fate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable
+from typing import Final
+
+from respkv.consensus.ballots import (
+    NO_BALLOT,
+    Kind,
+    Proposal,
+    Request,
+    Write,
+    ballot_of,
+    new_promise,
+    new_proposal,
+    writes_in,
+)
+from respkv.ids import NodeId
+from respkv.versions.clock import HybridClock
+from respkv.versions.records import newest_stamp_of, stamp_of, stamped
+
+Learning = Generator[Request | Write, list[bytes], None]
+"""Besides requests, it yields writes that are decided. The caller merges each into its store before it goes on."""
+KNOWN_BYTES_MAX: Final = 32 << 20
+KEY_OVERHEAD_BYTES: Final = 100
+
+
+class Proposer:
+    """The state of one node as the leader of one database."""
+
+    def __init__(self, me: NodeId, clock: HybridClock, actor: Callable[[], bytes]) -> None:
+        self._me = me
+        self._clock = clock
+        self._actor = actor
+        self._promise = b""
+        """What a majority has promised to this node, or nothing."""
+        self._last = Proposal([], [])
+        """The last proposal that was decided."""
+        self.known: set[bytes] = set()
+        """Some of the keys of which the store has all decided writes (rule 3)."""
+        self._known_bytes = 0
+
+    @property
+    def ballot(self) -> bytes:
+        """Its ballot, or NO_BALLOT until it has taken over."""
+        return ballot_of(self._promise) if self._promise else NO_BALLOT
+
+    @property
+    def is_at_rest(self) -> bool:
+        """Whether its last proposal names no key. Until then, the last write may be in no store but its own."""
+        return not self._last.decided and not self._last.proposed
+
+    def take_over(self, highest_seen: bytes) -> Learning:
+        """Get a ballot above one that this node has seen, and finish what earlier leaders may have decided."""
+        clock = self._clock
+        clock.absorb(stamp_of(highest_seen) if highest_seen else 0)
+        promise = new_promise(stamped(clock.next(), self._actor()), self._me)
+        # A node that the others do not see as the leader must not store a promise, because repairs would spread it.
+        yield Request(Kind.CANVASS, promise)
+        highest = max((yield Request(Kind.PROMISE, promise)))
+        clock.absorb(newest_stamp_of(highest))
+        found = writes_in(highest)
+        yield found.decided
+        yield from self._decide(ballot_of(promise), found)
+        self._promise = promise
+
+    def propose(self, write: Write) -> Learning:
+        """Decide the next write. An empty one only brings the last one into the stores."""
+        return self._decide(self.ballot, Proposal(self._last.proposed, write))
+
+    def _decide(self, ballot: bytes, proposal: Proposal) -> Learning:
+        yield Request(Kind.PROPOSE, new_proposal(ballot, self._clock.next(), proposal))
+        self._last = proposal
+        yield proposal.proposed
+
+    def confirm(self) -> Learning:
+        """Make sure that no other leader had decided anything when this was called."""
+        yield Request(Kind.CONFIRM, self._promise)
+
+    def unknown(self, keys: Iterable[bytes]) -> list[bytes]:
+        """Return the keys about which a majority has to be asked."""
+        if self._known_bytes > KNOWN_BYTES_MAX:
+            self._forget_keys()
+        return [key for key in keys if key not in self.known]
+
+    def note_asked(self, keys: Iterable[bytes]) -> None:
+        for key in keys:
+            self.known.add(key)
+            self._known_bytes += len(key) + KEY_OVERHEAD_BYTES
+
+    def give_up(self) -> None:
+        self._promise, self._last = b"", Proposal([], [])
+        self._forget_keys()
+
+    def _forget_keys(self) -> None:
+        self.known, self._known_bytes = set(), 0

@@ -1,0 +1,145 @@
+"""Brings a request to the replicas of a linearizable database, and waits until a majority has granted it. Pure.
+
+Rule 1: The leader grants its own request before it sends it. A replica that has lost its data copies from all others,
+and so gets back every promise and proposal for which the leader may still count it.
+Rule 2: While the database moves, a round needs a majority of both replica sets. With a new ring the request is sent
+again, and the answers are counted anew.
+Rule 3: A leader that the new ring has left out may finish its round, but needs all replicas for that (see rule 1).
+Rule 4: There are no fallbacks and no hints.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from functools import partial
+from typing import Any, Final
+
+from respkv.consensus.acceptor import BALLOT, Acceptor, Answer, Question, Verdict, check_hidden
+from respkv.consensus.ballots import Kind, Request, writes_in
+from respkv.coordinator.operations import Operations
+from respkv.errors import RespkvError
+from respkv.ids import NodeId
+from respkv.transport.steps import Pause, Result, Step
+from respkv.versions.records import stamp_of
+
+RETRY_S: Final = 0.01
+"""The pause before replicas are asked again that had another ring, or whose link has broken."""
+
+
+class NoMajorityError(RespkvError):
+    """A round has failed."""
+
+    def __init__(self, *, was_stored: bool, follower: NodeId = "") -> None:
+        super().__init__("no majority")
+        self.was_stored = was_stored
+        """Whether any replica may have the request. If so, a proposal may still be decided."""
+        self.follower = follower
+        """A replica that sees another node as the leader, if there was one."""
+
+
+class _Tally:
+    """The answers to one attempt."""
+
+    __slots__ = ("_counting", "_needed", "_waiting", "ended", "granted", "refusals")
+
+    def __init__(self, counting: frozenset[NodeId], *, needed: int) -> None:
+        self._counting = counting
+        self._needed = needed
+        self._waiting = set(counting)
+        self.granted: list[bytes] = []
+        self.refusals: dict[NodeId, Verdict] = {}
+        self.ended: Result[None] = Result()
+
+    @property
+    def is_reached(self) -> bool:
+        return len(self.granted) >= self._needed
+
+    def take(self, node: NodeId, answer: Answer | None) -> None:
+        if node not in self._waiting:
+            return
+        self._waiting.remove(node)
+        if answer is not None and answer.verdict == Verdict.GRANTED:
+            self.granted.append(answer.proposal)
+        elif answer is not None:
+            self.refusals[node] = answer.verdict
+        if not self.ended.is_set and (self.is_reached or len(self.granted) + len(self._waiting) < self._needed):
+            self.ended.set(None)
+
+
+class Rounds:
+    """The rounds of this node about one database."""
+
+    def __init__(self, database: int, operations: Operations, acceptor: Acceptor) -> None:
+        self._database = database
+        self._operations = operations
+        self._coordinator = operations.coordinator
+        self._acceptor = acceptor
+        self._home = operations.coordinator.store.layout.first(database)
+        self.highest_refusal = b""
+        """The highest promise that any replica has named in a refusal, even after its round had ended."""
+
+    def run(self, request: Request) -> Generator[Step, Any, list[bytes]]:
+        """Return the proposals in the answers of a majority. Raises NoMajorityError."""
+        coordinator, turn = self._coordinator, self._coordinator.turn
+        deadline, was_stored = turn.now + coordinator.request_timeout_s, False
+        while True:
+            begun: Result[_Tally | Verdict] = Result()
+            keys = self._acceptor.hidden_keys(self._database)
+            coordinator.load_queue.when_loaded(keys, partial(self._begin, request, begun, was_stored=was_stored))
+            yield begun
+            tally = begun.value
+            if isinstance(tally, _Tally):
+                was_stored, tally.ended.timeout_s = True, max(deadline - turn.now, 0.0)
+                yield tally.ended
+                if tally.is_reached:
+                    return tally.granted
+            refusals = tally.refusals if isinstance(tally, _Tally) else {coordinator.me: tally}
+            followers = [node for node, verdict in refusals.items() if verdict == Verdict.OTHER_LEADER]
+            is_final = bool(followers) or not {Verdict.OUTBID, Verdict.UNABLE}.isdisjoint(refusals.values())
+            if turn.now >= deadline or (is_final and Verdict.OTHER_RING not in refusals.values()):
+                raise NoMajorityError(was_stored=was_stored, follower=min(followers, default=""))
+            yield Pause(turn.now + RETRY_S)
+
+    def _begin(self, request: Request, begun: Result[_Tally | Verdict], *, was_stored: bool) -> None:
+        """Send the request, unless this node has to refuse it."""
+        acceptor, table, me = self._acceptor, self._coordinator.table, self._coordinator.me
+        route, question = table.routes[self._home], Question(self._database, table.ring.epoch, *request)
+        is_left_out = was_stored and request.kind == Kind.PROPOSE and me not in route.primary_set
+        needed = route.quorum.n if is_left_out else route.quorum.pw
+        refusal = None if is_left_out else acceptor.refusal(me, question)
+        if refusal is not None or len(route.counting) < needed:
+            begun.set(Verdict.UNABLE if refusal is None else refusal.verdict)
+            return
+        tally = _Tally(route.counting, needed=needed)
+        if not is_left_out:
+            decided = writes_in(request.record).decided if request.kind == Kind.PROPOSE else []
+            acceptor.grant(me, question, partial(tally.take, me), decided=decided)
+        # New replicas that do not count yet get proposals too, so that they have less to catch up.
+        asked = [node for node in route.write_peers if request.kind == Kind.PROPOSE or node in route.counting]
+        if asked:
+            self._operations.rpc.make(BALLOT.to(asked, question, check=self._check), partial(self._answered, tally))
+        begun.set(tally)
+
+    def _check(self, answer: Answer) -> None:
+        if answer.promise or answer.proposal:
+            wall_ms = self._coordinator.turn.wall_ms
+            check_hidden(self._database, promise=answer.promise, proposal=answer.proposal, wall_ms=wall_ms)
+
+    def _answered(self, tally: _Tally, node: NodeId, answer: Any) -> None:
+        if not isinstance(answer, Answer):
+            answer = None if answer is None else Answer(Verdict.UNABLE)
+        elif answer.verdict == Verdict.OUTBID and answer.promise:
+            self._coordinator.clock.absorb(stamp_of(answer.promise))
+            self.highest_refusal = max(self.highest_refusal, answer.promise)
+        tally.take(node, answer)
+
+    def collect(self, sources: list[NodeId]) -> Generator[Step, Any, dict[NodeId, list[bytes]]]:
+        """Ask replicas for both hidden records. Returns [key, record, ...] of those that have shown them."""
+        question = Question(self._database, self._coordinator.table.ring.epoch, Kind.SHOW, b"")
+        answers = yield BALLOT.to(sources, question, check=self._check)
+        keys = self._acceptor.hidden_keys(self._database)
+        return {
+            node: [word for pair in zip(keys, (each.promise, each.proposal), strict=True) if pair[1] for word in pair]
+            for node, each in answers.items()
+            if isinstance(each, Answer) and each.verdict == Verdict.GRANTED
+        }
