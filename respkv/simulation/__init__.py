@@ -19,4 +19,9 @@ A seed decides everything, so each failure can be repeated.
 `caches`      checks of a database that evicts keys
 `groups`      checks of consumer groups
 `verdict`     one run of a seed, from the start of the cluster to the checks
+
+Linearizable databases:
+
+`one_redis`        a model of one Redis server
+`linearizability`  the search for an order of a history in which that model gives the same replies
 """
