@@ -25,6 +25,8 @@ PAIRS = 5
 REQUESTS = {1: 50_000, 16: 300_000}
 TESTS = ("set", "get", "incr", "lpush")
 SWEEP_S = 10.0
+FULL_PACE = ("--handoff-rate-min", "64mb")
+"""Background work does not slow down for clients. That shortens the run, and makes no turn shorter."""
 
 
 def leader_of(cluster: Cluster, database: int) -> NodeProcess:
@@ -62,7 +64,7 @@ def measure_million() -> None:
     """Compare, move and flush a database with a million keys, and print the longest turns."""
     with (
         tempfile.TemporaryDirectory() as name,
-        running_cluster(Path(name), count=3, directives=WITHOUT_HINTS) as cluster,
+        running_cluster(Path(name), count=3, directives=(*WITHOUT_HINTS, *FULL_PACE)) as cluster,
     ):
         first = cluster[0]
         client = first.client(db=DATABASE)
