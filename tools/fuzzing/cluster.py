@@ -215,6 +215,13 @@ def _evict(world: World) -> None:
     _from_both("CONFIG SET db0-maxmemory 1 db0-maxmemory-policy noeviction", then_s=0.3)(world)
 
 
+def _decide(world: World) -> None:
+    """Make databases linearizable, so that the first node leads one of them and follows in another."""
+    for index, database in ((1, 1), (0, 2), (1, 3)):
+        ask(world, index, f"CONFIG SET db{database}-consistency linearizable")
+    _from_both("SELECT 1; INCR a; SELECT 2; SADD a b; GET c; SELECT 3; WATCH a; SET a b", then_s=0.3)(world)
+
+
 def _listen(world: World) -> None:
     for index in (0, 1):
         for line in ("SUBSCRIBE c", "PSUBSCRIBE c*", "CLIENT TRACKING ON BCAST"):
@@ -351,11 +358,7 @@ def frame_seeds() -> list[bytes]:
         ),
         _call_directly,
         _evict,
-        _from_both(
-            "CONFIG SET db1-consistency linearizable db2-consistency linearizable db3-consistency linearizable; "
-            "SELECT 1; INCR a; SELECT 2; SADD a b; GET c; SELECT 3; WATCH a; SET a b; SELECT 0",
-            then_s=0.3,
-        ),
+        _decide,
         _stop(0),
         _stop(1),
         _listen,
