@@ -13,6 +13,7 @@
     python tools/benchmark.py --cache         hit rate, memory and disk of a cache under ten times its limit
     python tools/benchmark.py --databases     database 1 beside database 0, through its leader
     python tools/benchmark.py --million       a database with a million keys: turns while it is compared, moved, flushed
+    python tools/benchmark.py --linearizable  a linearizable database beside etcd: writes, reads, a killed leader
 
 Both servers use `appendfsync everysec`. A round measures redis-server and then respkv. The ratio is computed for each
 round, because the speed of a machine changes with time. Nothing else should run meanwhile.
@@ -34,7 +35,17 @@ from pathlib import Path
 TOP = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(TOP))
 
-from tools.benchmarks import cache, changes, databases, large, operations, publish, repair, returns  # noqa: E402
+from tools.benchmarks import (  # noqa: E402
+    cache,
+    changes,
+    databases,
+    large,
+    linearizable,
+    operations,
+    publish,
+    repair,
+    returns,
+)
 from tools.benchmarks.servers import redis_server  # noqa: E402
 from tools.cluster.harness import running_cluster  # noqa: E402
 
@@ -69,6 +80,7 @@ MEASUREMENTS = {
     "cache": cache.run,
     "databases": databases.compare_rates,
     "million": databases.measure_million,
+    "linearizable": linearizable.run,
 }
 """What the other options measure."""
 REQUESTS_OF_SLOW = {"lrange_100": 40_000, "lrange_600": 10_000, "mset": 40_000}

@@ -2,7 +2,7 @@
 
 `python -m tools.programs` installs `SERVERS` from conda-forge into `.programs`, with micromamba, and `NPM_PACKAGES`
 with npm. With `--debian`, which is for CI, it first installs `PACKAGES` into the system. It exits with 1 if one of
-these programs stays missing.
+these programs stays missing. `--etcd` installs only etcd, which one benchmark needs and no test.
 """
 
 from __future__ import annotations
@@ -33,6 +33,8 @@ PACKAGES = {
 """The Debian package of each program."""
 SERVERS = {"redis-7.2": ("redis-server", "7.2"), "redis-8": ("redis-server", "8"), "valkey-9": ("valkey-server", "9")}
 """Servers that are newer than Debian's: the name of the program and of its package in conda-forge, and the version."""
+ETCD = {"etcd": ("etcd", "3")}
+"""Like `SERVERS`. An etcd on PATH is preferred, so that any release can be measured."""
 SERVERS_FOLDER = Path(__file__).resolve().parents[1] / ".programs"
 """It is not on PATH, where Debian's redis-server is. Each server has its own folder, as all have a redis-server."""
 NPM_PACKAGES = {"bullmq": "6", "ioredis": "5"}
@@ -52,19 +54,23 @@ def find(program: str) -> str | None:
         # npm writes this file when all packages are complete.
         is_installed = (NODE_MODULES / ".package-lock.json").exists() and (NODE_MODULES / program).exists()
         return str(NODE_MODULES / program) if is_installed else None
+    if program in ETCD:
+        return shutil.which(program) or shutil.which(SERVERS_FOLDER / program / "bin" / program)
     return shutil.which(SERVERS_FOLDER / program / "bin" / SERVERS[program][0] if program in SERVERS else program)
 
 
 def advice(programs: list[str]) -> str:
     """Say how to get these missing programs."""
     steps = []
-    own = SERVERS | NPM_PACKAGES
+    own = SERVERS | ETCD | NPM_PACKAGES
     if packages := sorted({PACKAGES.get(program, program) for program in programs if program not in own}):
         steps.append(f"install Debian's {', '.join(packages)}")
     if any(program in SERVERS for program in programs):
         steps.append("run `.venv/bin/python -m tools.programs`, which needs micromamba")
     elif any(program in NPM_PACKAGES for program in programs):
         steps.append("run `.venv/bin/python -m tools.programs`, which needs npm")
+    if any(program in ETCD for program in programs):
+        steps.append("install Debian's etcd-server, or run `.venv/bin/python -m tools.programs --etcd`")
     return f"{', '.join(programs)} missing: {' and '.join(steps)}"
 
 
@@ -122,9 +128,9 @@ def provide_packages() -> None:
         print(advice(absent))
 
 
-def provide_servers() -> None:
-    """Install the missing ones of `SERVERS`, or print why that is impossible."""
-    for name, (package, version) in SERVERS.items():
+def provide_servers(servers: dict[str, tuple[str, str]]) -> None:
+    """Install the missing ones of `SERVERS` or `ETCD`, or print why that is impossible."""
+    for name, (package, version) in servers.items():
         if find(name):
             continue
         if not shutil.which("micromamba"):
@@ -164,11 +170,16 @@ def provide_npm_packages() -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description="Install the programs that tests need.")
     parser.add_argument("--debian", action="store_true", help="also install Debian packages, which needs root")
+    parser.add_argument("--etcd", action="store_true", help="install only etcd, for tools/benchmark.py --linearizable")
+    arguments = parser.parse_args()
+    if arguments.etcd:
+        provide_servers(ETCD)
+        return 0 if find("etcd") else 1
     wanted = [*SERVERS, *NPM_PACKAGES]
-    if parser.parse_args().debian:
+    if arguments.debian:
         provide_packages()
         wanted += PACKAGES
-    provide_servers()
+    provide_servers(SERVERS)
     provide_npm_packages()
     return 0 if all(map(find, wanted)) else 1
 

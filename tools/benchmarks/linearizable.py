@@ -1,0 +1,102 @@
+"""Measure a linearizable database on three nodes, beside three nodes of etcd and redis-server with appendfsync always.
+
+One client, `load.c`, measures all three, each through its leader. LINEARIZABLE_KEYS, LINEARIZABLE_SECONDS and
+LINEARIZABLE_ROUNDS scale the run.
+"""
+
+from __future__ import annotations
+
+import os
+import statistics
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+
+from tools import programs
+from tools.benchmarks.databases import leader_of
+from tools.benchmarks.servers import Etcd, etcd_cluster, redis_server
+from tools.cluster.harness import Cluster, NodeProcess, running_cluster, wait_until
+
+DATABASE = 2
+CLIENTS = 50
+KEYS = int(os.environ.get("LINEARIZABLE_KEYS", "100000"))
+SECONDS = float(os.environ.get("LINEARIZABLE_SECONDS", "2"))
+ROUNDS = int(os.environ.get("LINEARIZABLE_ROUNDS", "5"))
+ATTEMPT_S = 0.1
+"""The timeout of a write after the leader was killed. A write that was sent to the dead leader may never return."""
+
+
+def _rate(client: Path, protocol: str, port: int, *, operation: str, seconds: float) -> float:
+    arguments = (client, protocol, operation, port, DATABASE, CLIENTS, KEYS, seconds)
+    return float(subprocess.run(list(map(str, arguments)), stdout=subprocess.PIPE, check=True, timeout=600).stdout)
+
+
+def _summary(figures: Sequence[float]) -> str:
+    return f"{statistics.median(figures):.2f} ({min(figures):.2f}-{max(figures):.2f})"
+
+
+def _compare_rates(client: Path, cluster: Cluster, etcd: Etcd, redis_port: int) -> None:
+    def rates(operation: str, seconds: float) -> list[float]:
+        leaders = ("resp", leader_of(cluster, DATABASE).port), ("grpc", etcd.leader().port), ("resp", redis_port)
+        return [_rate(client, protocol, port, operation=operation, seconds=seconds) for protocol, port in leaders]
+
+    # Each key is written once, so that every read finds a value.
+    rates("write", 0)
+    print(f"{'':6} {'respkv':>10} {'etcd':>10} {'redis-server':>12}  {'respkv / etcd':20}  respkv / redis-server")
+    for operation in ("write", "read"):
+        rounds = [rates(operation, SECONDS) for _ in range(ROUNDS)]
+        ours, of_etcd, of_redis = (statistics.median(column) for column in zip(*rounds, strict=True))
+        to_etcd, to_redis = (_summary([each[0] / each[peer] for each in rounds]) for peer in (1, 2))
+        print(f"{operation:6} {ours:8,.0f}/s {of_etcd:8,.0f}/s {of_redis:10,.0f}/s  {to_etcd:20}  {to_redis}")
+
+
+def _write(node: NodeProcess, timeout_s: float) -> bool:
+    with node.connect(timeout_s=timeout_s) as wire:
+        return wire.ask_all([("SELECT", DATABASE), ("SET", "probe", 1)]) == [b"OK", b"OK"]
+
+
+def _failover_s(
+    nodes: Sequence[NodeProcess], leader: NodeProcess, write: Callable[[NodeProcess, float], bool]
+) -> float:
+    """Kill the leader, and return the time until a write through another node succeeds. Then start it again."""
+    other = next(node for node in nodes if node is not leader)
+    started = time.monotonic()
+    leader.kill()
+    wait_until("a write succeeds", partial(write, other, ATTEMPT_S), every_s=0.01)
+    elapsed_s = time.monotonic() - started
+    leader.start()
+    wait_until(f"{leader.name} serves again", partial(write, leader, 10 * ATTEMPT_S))
+    return elapsed_s
+
+
+def _compare_failovers(cluster: Cluster, etcd: Etcd) -> None:
+    ours, of_etcd = [], []
+    for _ in range(ROUNDS):
+        ours.append(_failover_s(cluster.nodes, leader_of(cluster, DATABASE), _write))
+        cluster.wait_ready()
+        of_etcd.append(_failover_s(etcd.nodes, etcd.leader(), etcd.write))
+    print(f"seconds from kill -9 of the leader to a write: respkv {_summary(ours)}, etcd {_summary(of_etcd)}")
+
+
+def run() -> None:
+    """Print the rates of writes and reads, and what a killed leader costs."""
+    program = programs.find("etcd")
+    if program is None:
+        raise SystemExit(programs.advice(["etcd"]))
+    print(subprocess.run([program, "--version"], capture_output=True, text=True, check=True).stdout.splitlines()[0])
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        client = folder / "load"
+        subprocess.run(["cc", "-O2", "-o", client, Path(__file__).with_name("load.c")], check=True)
+        directives = [f"--db{DATABASE}-consistency", "linearizable"]
+        with (
+            running_cluster(folder / "respkv", count=3, directives=directives) as cluster,
+            etcd_cluster(program, folder / "etcd") as etcd,
+            redis_server(folder / "redis", "--appendfsync", "always") as redis_port,
+        ):
+            wait_until("the database has a leader", partial(_write, cluster[0], 10 * ATTEMPT_S))
+            _compare_rates(client, cluster, etcd, redis_port)
+            _compare_failovers(cluster, etcd)
