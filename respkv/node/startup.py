@@ -30,9 +30,16 @@ from respkv.node.restore import LogRecord, Restoration, Row
 from respkv.placement.ring import Member, Ring, decode_ring, format_of_file, unfounded_ring
 from respkv.repair.downtime import SEEN_FILE
 from respkv.repair.rebuild import SET_ASIDE_FILE
-from respkv.storage.small_files import COMPLETE_NAME, DAMAGE_KNOWN_NAME, FORMAT_NAME, decode_format, encode_format
+from respkv.storage.small_files import (
+    COMPLETE_NAME,
+    COPIED_NAME,
+    DAMAGE_KNOWN_NAME,
+    FORMAT_NAME,
+    decode_format,
+    encode_format,
+)
 
-FILES_ABOUT_DATA = (COMPLETE_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE)
+FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE)
 """Small files that are wrong without the data beside them."""
 FILES_ABOUT_CLUSTER = (SHARED_CONFIG_FILE, VOTES_FILE, SCRIPTS_FILE, SET_ASIDE_FILE)
 """Small files that are wrong in another cluster."""
@@ -219,6 +226,8 @@ class Startup:
         if not is_complete and (self._mark or not settings.accept_data_loss):
             is_damaged = bool(damages) or DAMAGE_KNOWN_NAME in files
             node.rebuild.begin("; ".join(damages) or self._why_incomplete(is_damaged=is_damaged), is_damaged=is_damaged)
+        if files.get(COPIED_NAME):
+            node.rebuild.note_copy(is_accepted=settings.accept_data_loss)
         node.downtime.restore(files.get(SEEN_FILE, b""))
         node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
         return node

@@ -321,7 +321,11 @@ class Wiring:
             ripe_age_ms=self.reaper.ripe_age_ms,
         )
         self.rebuild = Rebuild(
-            local, on_change=self._on_rebuild_change, on_complete=self._on_rebuilt, restart=self._start_again
+            local,
+            on_change=self._on_rebuild_change,
+            on_complete=self._on_rebuilt,
+            restart=self._start_again,
+            save_file=self._save,
         )
         self.moving = Moving(local, self.anti_entropy)
         self.cleanup = Cleanup(local, freeze_soon=self.freeze_soon)
@@ -644,4 +648,5 @@ class Wiring:
             self.tracking.forget_all()
             self._out.purge_below = (self._out.purge_below or {}) | risen
         self.admission.follow_ring()
+        self.rebuild.follow_ring()
         self.topology.plan_recompute()

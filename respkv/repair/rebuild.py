@@ -11,6 +11,8 @@ Rule 3: a damaged node marks itself if the other replicas have everything that w
 may be older than tombstones that were deleted everywhere. Otherwise it keeps them, and merges what the others have.
 Rule 4: the copy is complete when it is on the disk, because nobody checks it again.
 Rule 5: a node that was perhaps away for too long is held: it counts once it has the shared config of a majority.
+Rule 6: a copied directory may lack promises and proposals, so it counts as damaged on a replica of a linearizable
+database. The ring in the copy may be old too, so this applies to each ring until all members have the same one.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ from respkv.config.shared_config import mark_of, marked_nodes
 from respkv.ids import NodeId
 from respkv.repair.local_node import LocalNode
 from respkv.repair.partition_transfer import PartitionTransfer, sources_needed
+from respkv.storage.small_files import COPIED_NAME
 
 SET_ASIDE_FILE = "set-aside"
 REPORT_S = 2.0
@@ -41,6 +44,7 @@ class Rebuild:
         on_change: Callable[[], None],
         on_complete: Callable[[], None],
         restart: Callable[[], None],
+        save_file: Callable[[str, bytes], None],
     ) -> None:
         """Start with a node that has all its data.
 
@@ -50,6 +54,9 @@ class Rebuild:
         self._on_change = on_change
         self._on_complete = on_complete
         self._restart = restart
+        self._save_file = save_file
+        self._is_copy = False
+        """Whether the directory is a copy that rule 6 still applies to."""
         self._transfer: PartitionTransfer | None = None
         self._epoch = 0
         """The epoch of the ring for which it copies."""
@@ -100,6 +107,34 @@ class Rebuild:
         text = f"this node does not count until it has heard from a majority whether it must be rebuilt: {reason}"
         self._local.turn.events.append(("warning", text))
 
+    def note_copy(self, *, is_accepted: bool) -> None:
+        """Note that the directory is a copy. With `is_accepted`, the operator wants it used as it is."""
+        self._is_copy = True
+        if is_accepted:
+            self._trust_copy()
+        self.follow_ring()
+
+    def follow_ring(self) -> None:
+        """Apply rule 6, before this node answers anything by a new ring."""
+        if self._is_copy and not self.is_damaged and self._shares_linearizable():
+            self.begin("its directory is a copy, and it is a replica of a linearizable database", is_damaged=True)
+
+    def _shares_linearizable(self) -> bool:
+        """Return whether this node and others are replicas of a linearizable database."""
+        ring = self._local.cluster.ring
+        sets = [ring.placements[ring.layout.first(database)].stored for database in ring.linearizable]
+        return any(self._local.me in replicas and len(replicas) > 1 for replicas in sets)
+
+    def _all_have_this_ring(self) -> bool:
+        local, ring = self._local, self._local.cluster.ring
+        others = ring.active - local.live.lost - {local.me}
+        epochs = {local.membership.application_value(node, published.RING_EPOCH) for node in others}
+        return others <= local.live.usable() and epochs <= {ring.epoch}
+
+    def _trust_copy(self) -> None:
+        self._is_copy = False
+        self._save_file(COPIED_NAME, b"")
+
     def tick(self) -> None:
         now, mark = self._local.turn.now, self._mark()
         self._look_at = now + LOOK_S
@@ -108,6 +143,8 @@ class Rebuild:
             return
         if self.is_held:
             self._judge()
+        if self._is_copy and not self.needed and self._all_have_this_ring():
+            self._trust_copy()
         if self.needed and self._local.cluster.ring.epoch:
             self._copy(may_finish=not self.is_damaged or bool(mark) or not self._marks_itself())
         elif mark and not self.is_held:
@@ -115,7 +152,7 @@ class Rebuild:
             self._local.operations.start(self._local.cluster.report_rebuilt(self.set_aside))
 
     def next_due(self) -> float:
-        return self._look_at if self.lacks_data or self._mark() else math.inf
+        return self._look_at if self.lacks_data or self._is_copy or self._mark() else math.inf
 
     def _set_aside(self) -> None:
         """Restart once the mark is on the disk. Until then nobody may use the data of this node."""
@@ -221,6 +258,8 @@ class Rebuild:
     def _finish(self, transfer: PartitionTransfer) -> None:
         if transfer.is_over or self._mark() > self.set_aside:
             return
+        if self._is_copy and self._shares_linearizable():
+            self._trust_copy()
         self.needed = self.is_damaged = False
         self._on_change()
         self._on_complete()

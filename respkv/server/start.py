@@ -35,6 +35,7 @@ from respkv.server.config_file import ConfigFile
 from respkv.server.logfile import LogFile
 from respkv.storage.directory import DataDirectory, Recovery
 from respkv.storage.log import CommitLog
+from respkv.storage.small_files import COPIED_NAME
 from respkv.storage.tables import Tables, TablesOptions
 
 DAMAGES_KEPT_MAX = 1000
@@ -77,6 +78,7 @@ def build(
     if directory.is_copied:
         # Since it was copied, the original may have voted for another ring.
         directory.forget(VOTES_FILE)
+        directory.keep(COPIED_NAME, b"1")
         logfile.write(
             "notice", "this directory is a copy, so the node votes for the ring again once the others know it"
         )

@@ -16,6 +16,8 @@ DAMAGE_KNOWN_NAME: Final = "damage-known"
 """Damage in log segments that still exist, one line each. An earlier start reported it and deleted `complete`."""
 INODE_NAME: Final = "inode"
 """The inode of the directory's lock. A copied directory has another one."""
+COPIED_NAME: Final = "copied"
+"""Unless it is empty: the directory is a copy, and may lack what the original has acknowledged since."""
 LOSSES_NAME: Final = "losses"
 """Damage that a start found outside of the log, one line each. The first start that goes on in spite of it deletes the
 file."""
