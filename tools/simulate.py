@@ -3,6 +3,7 @@
 python tools/simulate.py --seeds 1:200                    # seeds 1 to 199
 python tools/simulate.py --seed 81273 -v                  # one seed, with its last events
 python tools/simulate.py --seeds 1:200 --with operators   # every seed with a rare feature
+python tools/simulate.py --seeds 1:200 --linearizable     # short seeds with a linearizable database
 python tools/simulate.py --planted                        # check that planted bugs are found
 """
 
@@ -24,6 +25,7 @@ if "--planted" not in sys.argv:
     # Planted bugs replace functions, which compiled files do not notice.
     load_compiled()
 
+from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.scenario import RARE, draw
 from respkv.simulation.verdict import Verdict, play
 
@@ -32,7 +34,7 @@ if "--planted" in sys.argv:
     from tests.simulation.bug import BUGS
     from tests.simulation.planted import SCENES, expose, fails_its_scene
 
-VIOLATION_CHARACTERS_MAX = 2000
+VIOLATION_CHARACTERS_MAX = 5000
 TRACE_LINES = 150
 PLANTED_SEEDS_MAX = 120
 
@@ -50,7 +52,11 @@ def seed_range(text: str) -> range:
 def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = False) -> tuple[Verdict, float]:
     """Play one seed. Return the verdict and the processor time in seconds."""
     started = time.process_time()
-    verdict = play(draw(seed, nodes=options.nodes, forced=options.forced), keep_trace=keep_trace)
+    if options.linearizable:
+        scenario = draw_linearizable(seed, nodes=options.nodes)
+    else:
+        scenario = draw(seed, nodes=options.nodes, forced=options.forced)
+    verdict = play(scenario, keep_trace=keep_trace)
     return verdict, time.process_time() - started
 
 
@@ -135,7 +141,9 @@ def main(arguments: list[str]) -> int:
     parser.add_argument(
         "--nodes", type=int, choices=range(1, 10), metavar="N", help="use this many nodes, whatever the seed says"
     )
-    parser.add_argument(
+    kinds = parser.add_mutually_exclusive_group()
+    kinds.add_argument("--linearizable", action="store_true", help="play short seeds with a linearizable database")
+    kinds.add_argument(
         "--with", dest="forced", action="append", default=[], choices=RARE, help="add a rare feature to every seed"
     )
     parser.add_argument(

@@ -22,6 +22,10 @@ A seed decides everything, so each failure can be repeated.
 
 Linearizable databases:
 
-`one_redis`        a model of one Redis server
-`linearizability`  the search for an order of a history in which that model gives the same replies
+`linearizable_scenario`  what a seed means with `--linearizable`
+`linearizable_workload`  the commands and scripts that clients send
+`linearizable_load`      those clients, and the checks of their history, of progress and of reaping
+`decisions`              checks that stores hold only decided writes
+`one_redis`              a model of one Redis server
+`linearizability`        the search for an order of a history in which that model gives the same replies
 """

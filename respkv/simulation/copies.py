@@ -8,7 +8,7 @@ from functools import reduce
 from xxhash import xxh64_intdigest
 
 from respkv import formats
-from respkv.databases import database_of, shown
+from respkv.databases import database_of, is_linearizable, shown
 from respkv.datatypes.cells import take_body
 from respkv.datatypes.collection import merge, open_record
 from respkv.datatypes.parts import SortedSet
@@ -77,6 +77,11 @@ def value_seen(world: World, key: bytes) -> bytes | None:
 
 
 def all_keys(world: World) -> list[bytes]:
+    """Return the stored keys, except those of a linearizable database: a minority may lack them until they are used."""
+    return [key for key in _stored_keys(world) if not is_linearizable(key)]
+
+
+def _stored_keys(world: World) -> list[bytes]:
     found: set[bytes] = set()
     for process, node in world.nodes():
         for shard in node.store.shards:
@@ -139,7 +144,7 @@ def check_trees(world: World) -> Iterator[str]:
         while not store.update_trees(store.changes.count()):
             pass
         roots = [0] * store.layout.count
-        for key in all_keys(world):
+        for key in _stored_keys(world):
             record = held_record(process, key)
             if record:
                 roots[store.partition(key)] ^= item_hash(xxh64_intdigest(key), record)
@@ -228,6 +233,7 @@ def _miscounts(process: Process, node: Node) -> Iterator[str]:
     keys = {key for shard in node.store.shards for key in shard}
     if not node.store.resident:
         keys |= process.disk.row_keys()
+    keys = {key for key in keys if not node.store.layout.is_hidden(node.store.partition(key))}
     counted, held = node.store.keys_count(), sum(holds_value(held_record(process, key)) for key in keys)
     if held != counted:
         yield f"{counted} live keys are counted, {held} are there"

@@ -14,6 +14,8 @@ from respkv.simulation.world import World
 AWAY_S = (9.0, 15.0)
 AWAY_TOGETHER_S = 3.0
 PAUSES = 9
+LEADER_RATIO = 0.6
+"""How often a fault of one process is aimed at the leader of the linearizable database."""
 FREE_BYTES = 1 << 40
 
 
@@ -57,7 +59,7 @@ class Faults:
                 healing()
 
         self._healings.append(heal)
-        self._world.schedule.after(seconds, heal)
+        self._world.schedule.after(seconds * self._world.scenario.fault_length_ratio, heal)
 
     def _living(self) -> list[Process]:
         return [process for process in self._world.processes if process.node is not None]
@@ -65,7 +67,12 @@ class Faults:
     def _victims(self) -> list[Process]:
         """Return a random process that runs, or nothing if all nodes are down."""
         living = self._living()
-        return [self._rng.choice(living)] if living else []
+        return [self._one_of(living)] if living else []
+
+    def _one_of(self, living: list[Process]) -> Process:
+        if self._world.scenario.linearizable is not None and self._rng.random() < LEADER_RATIO:
+            living = [each for each in living if each.node and each.node.linearizable.led()] or living
+        return self._rng.choice(living)
 
     # --- Processes and machines.
 
@@ -75,7 +82,7 @@ class Faults:
         if not living:
             return
         # Sometimes all nodes die at once, as when a rack fails.
-        victims = living if self._rng.random() < 0.1 else [self._rng.choice(living)]
+        victims = living if self._rng.random() < 0.1 else [self._one_of(living)]
         for process in victims:
             process.kill(power_lost=power_lost)
             self._heal_after(self._rng.choice((0.05, 0.5, 2.0, 6.0)) * self._rng.uniform(0.5, 1.5), process.start)
@@ -93,10 +100,29 @@ class Faults:
         """
         world = self._world
         may_again = world.scenario.is_strict and "power" not in world.scenario.faults and world.is_whole()
-        if may_again or not world.wipes():
+        if world.scenario.linearizable is not None:
+            if may_again or not world.wipes() or not world.scenario.clients:
+                self._lose_data(wiped=True)
+        elif may_again or not world.wipes():
             for process in self._victims():
                 process.kill(wiped=all(node.cluster.ring.voters != {process.me} for _, node in world.nodes()))
                 self._heal_after(self._rng.uniform(0.05, 3.0), process.start)
+
+    def damage(self) -> None:
+        """A process is killed, and half of its log is unreadable."""
+        self._lose_data(wiped=False)
+
+    def _lose_data(self, *, wiped: bool) -> None:
+        """Take the data of as many nodes as a linearizable database and the voters of the ring can lose."""
+        world = self._world
+        if not world.is_whole() or any(node.cluster.ring.is_due for _, node in world.nodes()):
+            return
+        count = min(quorum.n for quorum in world.scenario.all_quorums) // 2
+        count = min(count, *((len(node.cluster.ring.voters) - 1) // 2 for _, node in world.nodes()))
+        for _ in range(count if not world.scenario.clients else min(count, 1)):
+            process = self._one_of(self._living())
+            process.kill(wiped=wiped, damaged=not wiped)
+            self._heal_after(self._rng.uniform(0.05, 3.0), process.start)
 
     def away(self) -> None:
         """A process is down for longer than `max-downtime`, so that the others remove tombstones without it."""
@@ -114,7 +140,8 @@ class Faults:
     def stop(self) -> None:
         """A process is paused (SIGSTOP)."""
         for process in self._victims():
-            process.stop(self._rng.choice((0.1, 0.5, 2.0, 5.0)) * self._rng.uniform(0.5, 1.5))
+            seconds = self._rng.choice((0.1, 0.5, 2.0, 5.0)) * self._rng.uniform(0.5, 1.5)
+            process.stop(seconds * self._world.scenario.fault_length_ratio)
 
     def returns(self) -> None:
         """Pause the other replicas in turn, so that two that lack the same hinted writes are the first to answer."""
@@ -169,9 +196,19 @@ class Faults:
 
     def cut(self) -> None:
         """One node, several nodes or one direction between two nodes is cut off."""
+        self._cut(self._sides(), breaks=self._rng.random() < 0.5)
+
+    def isolate(self) -> None:
+        """One node, most often a leader, is cut off from all others or from all but one."""
+        rng = self._rng
+        for process in self._victims():
+            others = [other.index for other in self._world.processes if other is not process]
+            others = rng.sample(others, max(1, len(others) - (rng.random() < 0.3)))
+            there, back = [(process.index, other) for other in others], [(other, process.index) for other in others]
+            self._cut(rng.choice((there + back, there + back, there, back)), breaks=rng.random() < 0.8)
+
+    def _cut(self, pairs: Pairs, *, breaks: bool) -> None:
         world, rng = self._world, self._rng
-        pairs = self._sides()
-        breaks = rng.random() < 0.5
         seconds = rng.choice((0.2, 1.0, 5.0)) * rng.uniform(0.5, 1.5)
         world.trace.note(f"cut {'(breaking links)' if breaks else '(stalling)'} for {seconds:.2f} s: {pairs}")
         world.network.cut(pairs, breaks=breaks)

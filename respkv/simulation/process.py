@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import math
 import random
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
@@ -100,6 +101,8 @@ class Process(Machine):
         self.newest_format: int = formats.NEWEST
         """With a lower one, the next process acts like an earlier release."""
         self.channels: dict[int, Channel] = {}
+        self.on_turn: Callable[[turns.Departures], None] = lambda departures: None
+        """Lets a check look at the node after each turn."""
         self.starts: list[float] = []
         """When each process of this node was started."""
         self.power_cuts: list[float] = []
@@ -283,6 +286,7 @@ class Process(Machine):
         arrivals, self._mail = mail[:MAIL_PER_TURN_MAX], mail[MAIL_PER_TURN_MAX:]
         departures = node.turn(now + self.monotonic_offset, self.clock.read(now), arrivals)
         self._busy_until = now + self._rng.uniform(*self._scenario.turn_s)
+        self.on_turn(departures)
         self._obey(departures)
         if self.node is None:
             return

@@ -38,6 +38,10 @@ class Scenario:
     """Until this time clients stay in database 0. The first SELECT of another one switches an old format."""
     cache: int | None = None
     """The database that evicts keys above its limit, if any."""
+    linearizable: int | None = None
+    """The linearizable database, if any. It has clients of its own."""
+    cuts_link: bool = False
+    """Whether one link between replicas of that database is cut at the end, to check that it goes on."""
     directives: dict[str, str] = field(default_factory=dict)
     skew_ms: float = 0.0
     """Wall clocks start up to this much fast or slow."""
@@ -54,8 +58,11 @@ class Scenario:
     """The kinds of fault that may happen (see `faults`). An empty tuple means a healthy cluster."""
     fault_pause_s: float = 2.0
     """Mean time between two faults."""
+    fault_length_ratio: float = 1.0
+    """Faults last this part of their usual time."""
     load_s: float = 10.0
     clients: int = 6
+    """The clients of `databases`."""
     think_s: float = 0.08
     """Mean pause of a client between two packets."""
     keys: int = 8
@@ -87,6 +94,8 @@ class Scenario:
         settings = Settings()
         for name, text in (self.directives | self._cache_directives()).items():
             settings.assign(BY_NAME[name], text.split())
+        if self.linearizable is not None:
+            settings.assign(BY_NAME[f"db{self.linearizable}-consistency"], ["linearizable"])
         # The directive does not allow a value this small, but a few seconds of load must fill several memtables.
         settings.memtable_size = self.memtable_bytes
         settings.ring_size = self.ring_size
@@ -144,6 +153,12 @@ class Scenario:
     def is_healthy(self) -> bool:
         """Whether nothing fails except clocks and delays. RESPKV REBUILD restarts a node, so it counts as a fault."""
         return not self.faults and not self.operates and not self.moves
+
+    @property
+    def expects_no_errors(self) -> bool:
+        """Whether every command on the linearizable database has to succeed, even while the ring changes."""
+        is_patient = self.directives.get("request-timeout", "1000") == "1000" and "maxmemory" not in self.directives
+        return not self.faults and not self.operates and is_patient and self.skew_ms <= 100 and self.sync_s[1] < 0.1
 
     @property
     def moves(self) -> bool:
@@ -236,6 +251,7 @@ class Scenario:
             name
             for name in (
                 "bursts",
+                "cuts_link",
                 "echoes",
                 "factors",
                 "flushes",
@@ -252,6 +268,8 @@ class Scenario:
             features.append(f"databases={','.join(map(str, self.databases))}")
         if self.cache is not None:
             features.append(f"cache={self.cache}")
+        if self.linearizable is not None:
+            features.append(f"linearizable={self.linearizable}")
         if self.first_format != formats.NEWEST:
             features.append(f"format={self.first_format}")
         directives = [f"{name}={text}" for name, text in self.directives.items()]
@@ -544,13 +562,21 @@ def _with_cache(scenario: Scenario, rng: random.Random) -> Scenario:
     return replace(scenario, cache=rng.choice(scenario.databases))
 
 
+def _with_linearizable(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Add a linearizable database. It promises nothing if a majority of its replicas are rebuilt at once."""
+    if scenario.forgets or scenario.operates or "max-downtime" in scenario.directives:
+        return scenario
+    database = rng.choice([number for number in range(1, DATABASES) if number not in scenario.databases])
+    return replace(scenario, linearizable=database, first_format=formats.NEWEST, selects_from_s=0.0, flushes=False)
+
+
 def _with_second_database(scenario: Scenario) -> Scenario:
     """Return a scenario that has several databases from its start."""
     databases = scenario.databases if len(scenario.databases) > 1 else (0, 1)
     return replace(scenario, databases=databases, first_format=formats.NEWEST, selects_from_s=0.0)
 
 
-NEED_DATABASES = frozenset(("no cluster", "own quorums", "cache"))
+NEED_DATABASES = frozenset(("no cluster", "own quorums", "cache", "linearizable"))
 """Features that take the place of an old format."""
 RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "operators": (0.03, _with_operator),
@@ -566,6 +592,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "no cluster": (0.12, _with_no_cluster),
     "own quorums": (0.08, _with_own_quorums),
     "cache": (0.08, _with_cache),
+    "linearizable": (0.05, _with_linearizable),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 import traceback
-from collections.abc import Callable
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 import msgspec
@@ -17,9 +17,10 @@ from respkv.simulation import caches, copies, elements, groups, promises
 from respkv.simulation.clients import Client, Reader
 from respkv.simulation.faults import Faults
 from respkv.simulation.forgetting import Forgetting
+from respkv.simulation.linearizable_load import LinearizableLoad
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.workload import Workload
-from respkv.simulation.world import World
+from respkv.simulation.world import STEP_S, World
 
 START_S = 1.2
 """When the load begins. Most nodes can serve clients by then."""
@@ -32,7 +33,6 @@ READ_S = 1.0
 EXCHANGES_INTERVALS = 3
 EXCHANGES_S = 15.0
 """Extra time for pairs of nodes of which one was busy or briefly out of reach."""
-STEP_S = 0.1
 VIOLATIONS_MAX = 12
 CHECKS = (
     copies.check_replicas,
@@ -75,8 +75,10 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
     usual = sections.CELLS_MAX
     sections.CELLS_MAX = scenario.section_cells
     world = World(scenario, keep_trace=keep_trace)
+    load = None if scenario.linearizable is None else LinearizableLoad(world, scenario.linearizable)
     try:
-        found = _play(world)
+        found = _play(world, load) if scenario.clients or load is None else list(_play_alone(world, load))
+        found += load.check_history() if load else ()
     except Exception:
         found = [traceback.format_exc()]
     finally:
@@ -88,7 +90,7 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
         scenario=scenario,
         violations=[_with_database_names(violation, scenario) for violation in found],
         virtual_s=world.schedule.now,
-        requests=len(world.history.requests),
+        requests=len(world.history.requests) + (len(load.history.requests) if load else 0),
         digest=world.trace.digest,
         trace=[f"{when:10.4f}  {text}" for when, text in world.trace.lines],
     )
@@ -102,7 +104,28 @@ def _with_database_names(text: str, scenario: Scenario) -> str:
     return text
 
 
-def _play(world: World) -> list[str]:
+def _play_alone(world: World, load: LinearizableLoad) -> Iterator[str]:
+    """Play a scenario that has only a linearizable database. Few of its checks need a cluster at rest."""
+    scenario, schedule = world.scenario, world.schedule
+    world.start()
+    world.wait(lambda: "" if world.is_founded() else "starting", DRAIN_S)
+    load.start()
+    faults = Faults(world, random.Random(world.rng.random()))
+    faults.start()
+    world.grow()
+    schedule.run_until(schedule.now + scenario.load_s)
+    world.trace.note("healing")
+    faults.end()
+    yield from load.finish()
+    if (scenario.cuts_link or scenario.reaps) and (unrest := world.wait(world.unrest, REST_S)):
+        yield f"not at rest {REST_S} s after everything was healed: {unrest}"
+    elif scenario.cuts_link:
+        yield from load.check_cut_link()
+    elif scenario.reaps:
+        yield from load.check_reaping()
+
+
+def _play(world: World, load: LinearizableLoad | None) -> list[str]:
     scenario, schedule = world.scenario, world.schedule
     world.start()
     schedule.run_until(START_S)
@@ -112,6 +135,8 @@ def _play(world: World) -> list[str]:
     ]
     for client in clients:
         client.start()
+    if load:
+        load.start()
     faults = Faults(world, random.Random(world.rng.random()))
     faults.start()
     world.grow()
@@ -121,12 +146,13 @@ def _play(world: World) -> list[str]:
     schedule.run_until(schedule.now + scenario.load_s)
     world.trace.note("healing")
     faults.end()
+    world.trace.problems += load.finish() if load else ()
     schedule.run_until(schedule.now + 1.0)
     for client in clients:
         client.stop()
     world.trace.note("the load ends")
-    _wait(world, lambda: next(iter(_unanswered(clients)), ""), DRAIN_S)
-    if unrest := _wait(world, world.unrest, REST_S):
+    world.wait(lambda: next(iter(_unanswered(clients)), ""), DRAIN_S)
+    if unrest := world.wait(world.unrest, REST_S):
         return [f"not at rest {REST_S} s after everything was healed: {unrest}"]
     schedule.run_until(schedule.now + ROUTES_S)
     if scenario.compares_trees and (missing := _wait_for_exchanges(world)):
@@ -137,7 +163,7 @@ def _play(world: World) -> list[str]:
         _read_everything(world)
     schedule.run_until(schedule.now + copies.last_expiry_s(world))
     # Wait again: a tombstone that is removed right now is still on some of the replicas.
-    if unrest := _wait(world, world.unrest, REST_S):
+    if unrest := world.wait(world.unrest, REST_S):
         return [f"not at rest {REST_S} s after the last value expired: {unrest}"]
     return (
         _unanswered(clients) + [violation for check in CHECKS for violation in check(world)] + list(forgetting.check())
@@ -148,8 +174,8 @@ def _wait_for_exchanges(world: World) -> str:
     """Wait until every pair of replicas has compared its hash trees. Return who has not done so in time."""
     # Earlier comparisons may have later times, because clocks were set back.
     before = {process.me: dict(node.anti_entropy.completed_at_ms) for process, node in world.nodes()}
-    return _wait(
-        world, lambda: _unmet(world, before), EXCHANGES_INTERVALS * world.settings.anti_entropy_interval + EXCHANGES_S
+    return world.wait(
+        lambda: _unmet(world, before), EXCHANGES_INTERVALS * world.settings.anti_entropy_interval + EXCHANGES_S
     )
 
 
@@ -207,17 +233,6 @@ def _repair_everything(world: World) -> None:
     is_whole = told.get("is_done") and not told["unreached"] and not told["total"]["failures"]
     if not is_whole:
         world.trace.problems.append(f"a repair at rest is not done {EXCHANGES_S} s later: {reply!r}")
-
-
-def _wait(world: World, find_obstacle: Callable[[], str], seconds: float) -> str:
-    """Let time pass until `find_obstacle` returns an empty string.
-
-    If that does not happen in time, return its last answer.
-    """
-    end = world.schedule.now + seconds
-    while (obstacle := find_obstacle()) and world.schedule.now < end:
-        world.schedule.run_until(world.schedule.now + STEP_S)
-    return obstacle
 
 
 def _unanswered(clients: list[Client]) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import random
+from collections.abc import Callable
 
 from respkv.cluster.members import MemberState
 from respkv.cluster.published import CLEANUP
@@ -22,6 +23,7 @@ from respkv.simulation.workload import FIRST_PORT
 SKEW_MAX_MS = 2000.0
 """Clocks that are further apart are corrected before the end. Otherwise a run would wait hours for keys to expire."""
 SKEW_MENDED_MS = 20.0
+STEP_S = 0.1
 CLIENT_DELAY_S = (0.00005, 0.0004)
 
 
@@ -86,6 +88,16 @@ class World:
 
     def client_delay(self) -> float:
         return self.rng.uniform(*CLIENT_DELAY_S)
+
+    def wait(self, find_obstacle: Callable[[], str], seconds: float) -> str:
+        """Let time pass until `find_obstacle` returns an empty string.
+
+        If that does not happen in time, return its last answer.
+        """
+        end = self.schedule.now + seconds
+        while (obstacle := find_obstacle()) and self.schedule.now < end:
+            self.schedule.run_until(self.schedule.now + STEP_S)
+        return obstacle
 
     # --- Clocks.
 
@@ -159,6 +171,11 @@ class World:
         return (
             "sees partitions move" if ring.stage or node.ring_changes.replica_count(ring) != ring.replica_count else ""
         )
+
+    def is_founded(self) -> bool:
+        """Return whether all founders run, are members and can reach each other."""
+        is_started = len(self.present) == self._founders_count and self.is_connected()
+        return is_started and all(process.me in node.cluster.members for process, node in self.nodes())
 
     def is_connected(self) -> bool:
         """Return whether every node runs and can reach every other one."""

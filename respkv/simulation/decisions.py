@@ -1,0 +1,64 @@
+"""Checks after every turn that the store of a linearizable database holds only decided writes.
+
+It does not ask the leader. A write counts as decided once a majority has logged a proposal of it.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from functools import partial
+
+import msgspec
+
+from respkv.consensus.ballots import proposal_key, writes_in
+from respkv.databases import linearizable_prefix, shown
+from respkv.node.turns import Departures
+from respkv.placement.layout import Layout
+from respkv.simulation.linearizable_workload import KEYS
+from respkv.simulation.process import Process
+from respkv.simulation.world import World
+from respkv.storage.log_format import LOG_WRITES
+from respkv.versions.records import describe, newest_stamp_of
+
+
+class Decisions:
+    """Follows the proposals in all logs, and compares the stores with them."""
+
+    def __init__(self, world: World, database: int) -> None:
+        self._world = world
+        self._proposal_key = proposal_key(database)
+        self._majority = min(quorum.n for quorum in world.scenario.all_quorums) // 2 + 1
+        layout, prefix = Layout(world.scenario.ring_size), linearizable_prefix(database)
+        self._places = [(layout.partition(prefix + key), prefix + key) for key in KEYS]
+        self._holders: defaultdict[bytes, set[int]] = defaultdict(set)
+        self._decided: set[tuple[bytes, int]] = set()
+        """The key and the stamp of each record in a decided write."""
+        self._checked: set[bytes] = set()
+        for process in world.processes:
+            process.on_turn = partial(self._on_turn, process)
+
+    def _on_turn(self, process: Process, departures: Departures) -> None:
+        for kind, body in departures.log:
+            if kind == LOG_WRITES and self._proposal_key in body:
+                pairs = msgspec.msgpack.decode(body)
+                for key, record in zip(pairs[::2], pairs[1::2], strict=True):
+                    if key == self._proposal_key:
+                        self._count(record, process.index)
+        assert process.node is not None
+        shards = process.node.store.shards
+        for partition, key in self._places:
+            record = shards[partition].get(key)
+            if record and record not in self._checked:
+                self._checked.add(record)
+                if (key, newest_stamp_of(record)) not in self._decided:
+                    self._world.trace.problems.append(
+                        f"n{process.index} at {self._world.schedule.now:.4f} s holds a write of {shown(key)!r} that "
+                        f"is not decided: {describe(record)}"
+                    )
+
+    def _count(self, proposal: bytes, index: int) -> None:
+        holders = self._holders[proposal]
+        holders.add(index)
+        if len(holders) == self._majority:
+            write = writes_in(proposal).proposed
+            self._decided.update(zip(write[::2], map(newest_stamp_of, write[1::2]), strict=True))

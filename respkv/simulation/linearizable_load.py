@@ -1,0 +1,217 @@
+"""The clients of a linearizable database, and the checks of what they were told."""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from collections.abc import Callable, Iterator
+
+from respkv.databases import linearizable_prefix
+from respkv.simulation.clients import GIVE_UP_S, Connection
+from respkv.simulation.copies import held_record
+from respkv.simulation.decisions import Decisions
+from respkv.simulation.history import NEVER, History, Request
+from respkv.simulation.linearizability import UNKNOWN, Operation, check
+from respkv.simulation.linearizable_workload import BLOCKING, KEYS, SCRIPTS, LinearizableWorkload, Packet
+from respkv.simulation.process import Process
+from respkv.simulation.world import World
+
+PROGRESS_S = 5.0
+"""A leader's clients succeed within this time after healing, and while one link is cut."""
+LINK_CUT_S = 6.5
+PROBE_S = 0.2
+REAPING_S = 60.0
+PATIENCE_S = (0.2, 1.0, 3.0)
+"""After one of these times a client leaves a blocking pop that has no timeout."""
+LEAVE_RATIO = 0.1
+CLOCK_TICK_S = 0.002
+STEPS_MAX = 300_000
+
+
+def _is_endless(words: list[bytes]) -> bool:
+    return words[0] in BLOCKING and words[-1] == b"0"
+
+
+class _Client:
+    """Sends packets one after the other, and connects anew when it loses its connection."""
+
+    def __init__(
+        self, load: LinearizableLoad, draw: Callable[[], list[Packet]], *, think_s: float, home: Process | None = None
+    ) -> None:
+        """Without a `home` it goes from node to node."""
+        self._load, self._world, self._rng = load, load.world, load.rng
+        self._draw, self._think_s, self._home = draw, think_s, home
+        self._connection: Connection | None = None
+        self._packets: deque[Packet] = deque()
+        self._is_thinking = False
+        self.is_stopped = False
+        self.succeeded_at = -NEVER
+        """When it sent the last packet that was answered without an error."""
+        self._think()
+
+    @property
+    def is_waiting(self) -> bool:
+        return self._connection is not None and self._connection.is_alive and bool(self._connection.waiting)
+
+    def _think(self) -> None:
+        if not self._is_thinking:
+            self._is_thinking = True
+            self._world.schedule.after(self._rng.expovariate(1.0 / self._think_s), self._act)
+
+    def _act(self) -> None:
+        self._is_thinking = False
+        if self.is_stopped:
+            return
+        if self._connection is None or not self._connection.is_open:
+            self._connect()
+        else:
+            self._packets = self._packets or deque(self._draw())
+            self._send(self._connection, self._packets.popleft())
+
+    def _connect(self) -> None:
+        process = self._home or self._rng.choice(self._world.processes)
+        if process.node is None or process.me not in process.node.cluster.members:
+            self._think()
+            return
+        connection = self._connection = Connection(self._world, process, self._load.history, self._rng)
+        connection.on_replies, connection.on_closed = self._on_replies, self._think
+        connection.prefix = linearizable_prefix(self._load.database)
+        self._packets.clear()
+        self._send(connection, [[b"SELECT", b"%d" % self._load.database]])
+
+    def _send(self, connection: Connection, packet: Packet) -> None:
+        connection.send(packet)
+        patience_s = self._rng.choice(PATIENCE_S) if _is_endless(packet[-1]) else GIVE_UP_S
+        self._world.schedule.after(patience_s, self._give_up, connection, connection.waiting[-1])
+
+    def _on_replies(self, answered: list[Request]) -> None:
+        connection = self._connection
+        if connection is None or connection.waiting or not answered:
+            return
+        last = answered[-1]
+        is_select, has_failed = last.words[0] == b"SELECT", isinstance(last.reply, Exception)
+        if is_select and not has_failed:
+            self._act()
+            return
+        if not has_failed:
+            self.succeeded_at = last.invoked
+        if is_select or (self._home is None and self._rng.random() < LEAVE_RATIO):
+            connection.close()
+        self._think()
+
+    def _give_up(self, connection: Connection, request: Request) -> None:
+        if request in connection.waiting:
+            if not _is_endless(request.words):
+                self._world.trace.problems.append(f"no answer within {GIVE_UP_S} s: {connection.waiting[0]}")
+            connection.close()
+            self._think()
+
+
+class LinearizableLoad:
+    """The part of a run that concerns its linearizable database. The methods that check yield violations."""
+
+    def __init__(self, world: World, database: int) -> None:
+        self.world = world
+        self.database = database
+        self.history = History()
+        self.rng = random.Random(f"linearizable load {world.scenario.seed}")
+        self._workload = LinearizableWorkload(self.rng)
+        self._clients: list[_Client] = []
+        Decisions(world, database)
+
+    def start(self) -> None:
+        scenario = self.world.scenario
+        self._clients = [
+            _Client(self, self._workload.packets, think_s=scenario.think_s) for _ in range(self.rng.randint(3, 5))
+        ]
+        if not scenario.clients and (scenario.leavers or scenario.factors):
+            self._clients.append(_Client(self, self._change_ring, think_s=scenario.load_s / 6))
+
+    def _change_ring(self) -> list[Packet]:
+        scenario, rng = self.world.scenario, self.rng
+        if scenario.factors:
+            return [[[b"CONFIG", b"SET", b"replication-factor", b"%d" % rng.choice(scenario.factors)]]]
+        if rng.random() < 0.2:
+            return [[[b"RESPKV", rng.choice((b"REBALANCE", b"CANCEL"))]]]
+        return [[[b"RESPKV", b"LEAVE", rng.choice(self.world.processes[: scenario.leavers]).me.encode()]]]
+
+    def finish(self) -> Iterator[str]:
+        """End the load of a cluster that was just healed. Check that it makes progress, and read all keys."""
+        self._stop()
+        if not self._succeeds(lambda: [[[b"INCR", b"probe"]]], within_s=PROGRESS_S):
+            yield f"no write succeeded within {PROGRESS_S} s after healing"
+        if not self._succeeds(lambda: [[[b"MULTI"], *self._workload.reads(), [b"EXEC"]]], within_s=GIVE_UP_S):
+            yield f"the keys could not be read within {GIVE_UP_S} s after healing"
+        self.world.wait(lambda: "busy" * any(client.is_waiting for client in self._clients), GIVE_UP_S)
+
+    def _stop(self) -> None:
+        for client in self._clients:
+            client.is_stopped = True
+
+    def _probes(self, draw: Callable[[], list[Packet]]) -> list[_Client]:
+        """Start a client on each node, so that one of them is the leader's."""
+        probes = [_Client(self, draw, think_s=PROBE_S, home=process) for process in self.world.present]
+        self._clients += probes
+        return probes
+
+    def _succeeds(self, draw: Callable[[], list[Packet]], *, within_s: float) -> bool:
+        probes = self._probes(draw)
+        failure = self.world.wait(lambda: "none" * all(probe.succeeded_at < 0 for probe in probes), within_s)
+        self._stop()
+        return not failure
+
+    def check_cut_link(self) -> Iterator[str]:
+        """Cut a link between two replicas of a cluster at rest, in one direction or both. Writes have to go on."""
+        world, schedule, rng = self.world, self.world.schedule, self.rng
+        one, other = rng.sample(world.primaries(linearizable_prefix(self.database))[:3], 2)
+        pairs = [(one.index, other.index), (other.index, one.index)][: rng.randint(1, 2)]
+        breaks, cut_at = rng.random() < 0.5, schedule.now
+        world.trace.note(f"cut {'(breaking links)' if breaks else '(stalling)'}: {pairs}")
+        world.network.cut(pairs, breaks=breaks)
+        probes = self._probes(lambda: [[[b"INCR", b"probe"]]])
+
+        def stall() -> str:
+            last = max(cut_at, *(probe.succeeded_at for probe in probes))
+            return f"no write has succeeded since {last:.3f} s" * (schedule.now > last + PROGRESS_S)
+
+        world.wait(lambda: "" if stall() else "writing", LINK_CUT_S)
+        if stall():
+            yield f"with only {pairs} cut, {stall()}"
+        self._stop()
+        world.network.mend(pairs, breaks=breaks)
+
+    def check_reaping(self) -> Iterator[str]:
+        """Delete all keys. No node may keep a record of them."""
+        world, prefix = self.world, linearizable_prefix(self.database)
+
+        def remains() -> str:
+            held = ((each, key) for each, _ in world.nodes() for key in KEYS if held_record(each, prefix + key))
+            return next((f"n{process.index} holds a record of {key!r}" for process, key in held), "")
+
+        if not self._succeeds(lambda: [[[b"DEL", *KEYS]]], within_s=PROGRESS_S):
+            yield "the keys could not be deleted at rest"
+        elif left := world.wait(remains, REAPING_S):
+            yield f"{REAPING_S} s after all keys were deleted, {left}"
+
+    def check_history(self) -> Iterator[str]:
+        operations = list(_operations(self.history))
+        clock_error_s = self.world.skew_s() + CLOCK_TICK_S
+        for finding in check(operations, scripts=SCRIPTS, clock_error_s=clock_error_s, steps_max=STEPS_MAX):
+            yield finding.text
+        if self.world.scenario.expects_no_errors:
+            for operation in operations:
+                if isinstance(operation.reply, Exception) and (operation.did_nothing or operation.is_unknown):
+                    yield f"an error without any fault: {operation}"
+
+
+def _operations(history: History) -> Iterator[Operation]:
+    for request in history.requests:
+        if not request.is_queued and request.words[0] not in (b"SELECT", b"MULTI", b"CONFIG", b"RESPKV"):
+            yield Operation(
+                client=f"{request.connection} of n{request.node}",
+                words=request.words if request.transaction is None else (),
+                transaction=[queued.words for queued in request.transaction or ()],
+                invoked_s=request.invoked,
+                replied_s=request.replied,
+                reply=UNKNOWN if request.replied == NEVER else request.reply,
+            )
