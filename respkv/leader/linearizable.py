@@ -8,7 +8,7 @@
 
 Rule 1: A write enters the store when it is decided, never before.
 Rule 2: Commands whose write was proposed and not decided get -TIMEOUT. All others have done nothing. They are tried
-again, here or at the next leader, and get -NOQUORUM when their time is up.
+again, here or at the next leader, and get -NOQUORUM when their time is up, or at once if they came before such a write.
 Rule 3: A leader with nothing to do proposes empty writes, until its last write is in the stores and no proposal names a
 key. Only then are tombstones reaped.
 Rule 4: A new leader lets the former one finish its batch, if it can reach it. So a move or a return causes no error.
@@ -242,6 +242,7 @@ class _Leadership:
                 yield from self._learn(proposer.propose(write))
             except NoMajorityError as failure:
                 if failure.was_stored and write:
+                    self._fail_earlier_reads(batch)
                     self._fail_writes(batch, UNDECIDED)
                 raise
             self._owner.proposals_total += 1
@@ -255,6 +256,15 @@ class _Leadership:
             return None
         self._end_late(batch, self._turn.now)
         return self._executor.rehearse(batch, known=self.proposer.known)
+
+    @staticmethod
+    def _fail_earlier_reads(batch: CommandBatch) -> None:
+        """If a read were tried again, it could see a write that its connection has sent after it."""
+        last = max([place for place, job in enumerate(batch.jobs) if job.is_write], default=0)
+        failed = [job for job in batch.jobs[:last] if not job.is_write]
+        batch.keep_only([job for place, job in enumerate(batch.jobs) if job.is_write or place >= last])
+        for job in failed:
+            job.fail(NO_MAJORITY)
 
     @staticmethod
     def _fail_writes(batch: CommandBatch, error: ClientError) -> None:

@@ -214,9 +214,10 @@ class Dispatcher:
     def users_of(self, command: Command, words: list[bytes], keys: list[bytes]) -> dict[bytes, str]:
         """Return who uses each key of a command, as in `ReplyQueue.busy`."""
         if _are_linearizable(command, keys):
-            # A connection's commands on such a database keep their order, whatever their keys are.
-            is_led = self.is_led(command, words, keys)
-            return {prefix_of(keys[0]): self.executor.leader_of(keys[0]) if is_led else ONE_COMMAND}
+            # A connection's commands on such a database keep their order, whatever their keys are. Only those of one
+            # turn travel together. A later one could take another way, and overtake them while the leader changes.
+            user = f"{self.executor.leader_of(keys[0])} {self.context.turn.number}"
+            return {prefix_of(keys[0]): user if self.is_led(command, words, keys) else ONE_COMMAND}
         if self.is_led(command, words, keys):
             return {key: self.executor.leader_of(key) for key in keys}
         write = BLIND_WRITES if command.is_blind(words) else ONE_COMMAND

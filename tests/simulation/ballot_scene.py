@@ -1,0 +1,168 @@
+"""A linearizable database in which a test decides who leads, and which messages arrive.
+
+Safety must not depend on the failure detector or on the order of messages. So a scene sets each node's view of the
+leader, and intercepts single messages while gossip goes on. That makes it independent of seeds and of gossip's timing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+import msgspec
+
+from respkv.consensus.acceptor import BALLOT
+from respkv.consensus.ballots import Kind, writes_in
+from respkv.databases import linearizable_prefix
+from respkv.node import turns
+from respkv.simulation.clients import Reader
+from respkv.simulation.copies import held_record
+from respkv.transport import frames
+from tests.simulation.scene import Scene
+
+DATABASE = 2
+PREFIX = linearizable_prefix(DATABASE)
+DIRECTIVES = {"db2-consistency": "linearizable", "anti-entropy-interval": "0", "max-hint-window": "0"}
+
+
+@dataclass(frozen=True)
+class Message:
+    """A message between two nodes, with the header of its frame."""
+
+    source: int
+    target: int
+    header: bytes
+    kind: int
+    sequence: int
+    body: bytes
+
+    @property
+    def rpc(self) -> str:
+        return msgspec.msgpack.decode(self.body)[0].decode() if self.kind == frames.REQUEST else ""
+
+    def asks(self, *kinds: Kind) -> bool:
+        return self.rpc == BALLOT.name and self._question().kind in kinds
+
+    def proposes(self, key: str) -> bool:
+        return self.asks(Kind.PROPOSE) and PREFIX + key.encode() in writes_in(self._question().record).proposed[::2]
+
+    def packed(self) -> bytes:
+        return frames.pack_message(self.kind, self.sequence, self.body)
+
+    def _question(self):
+        return BALLOT.decode_argument(msgspec.msgpack.decode(self.body)[1])
+
+
+class Trap:
+    """Keeps the messages for which a condition holds. They are lost unless they are delivered later."""
+
+    def __init__(self, scene: BallotScene, condition: Callable[[Message], bool]) -> None:
+        self._scene = scene
+        self._condition = condition
+        self._is_set = True
+        self.caught: list[Message] = []
+
+    def catches(self, message: Message) -> bool:
+        is_caught = self._is_set and self._condition(message)
+        self.caught += [message] * is_caught
+        return is_caught
+
+    def remove(self) -> None:
+        self._is_set = False
+
+    def deliver(self) -> None:
+        """Remove the trap, and let the messages in it arrive."""
+        self.remove()
+        for message in self.caught:
+            self._scene.deliver(message)
+
+
+class BallotScene(Scene):
+    """A cluster whose database 2 is linearizable. `replicas` are its replicas, of which the first one leads."""
+
+    def __init__(self, count: int = 3, *, directives: dict[str, str] | None = None, **scenario) -> None:
+        """`count` is the number of replicas, and by default also that of nodes."""
+        directives = DIRECTIVES | {"replication-factor": str(count)} | (directives or {})
+        super().__init__(directives=directives, **{"nodes": count} | scenario)
+        self.replicas = [process.index for process in self.world.primaries(PREFIX)]
+        self._side: set[int] | None = None
+        self._traps: list[Trap] = []
+        self._headers: dict[int, bytes] = {}
+        self._send, self.world.network.send = self.world.network.send, self._intercept
+
+    # --- Clients.
+
+    def begin(self, index: int, *lines: str) -> Reader:
+        """Send commands to the database without waiting."""
+        return self.send(index, f"SELECT {DATABASE}", *lines)
+
+    def end(self, reader: Reader) -> list[object]:
+        """Wait for the replies to `begin`. An error is returned as its first word."""
+        self.wait_until(lambda: not reader.waiting, step_s=0.001)
+        return [str(reply).split()[0] if isinstance(reply, Exception) else reply for reply in reader.replies[1:]]
+
+    def call(self, index: int, line: str) -> object:
+        """Return the reply to a command, before the leader has time to propose an empty write."""
+        return self.end(self.begin(index, line))[0]
+
+    def rest(self) -> None:
+        """Let the leader bring its last write into the stores that it reaches."""
+        self.run(0.6)
+
+    # --- Leaders.
+
+    def follow(self, leader: int, *nodes: int) -> None:
+        """Let nodes see one as the leader, until their view of the members changes."""
+        for node in map(self.node, nodes):
+            for partition in node.store.layout.together(DATABASE):
+                node.local.table.first_live[partition] = self.process(leader).me
+
+    def lead(self, leader: int, *followers: int) -> None:
+        """Let a node lead some others. Nothing but gossip reaches the remaining nodes, which keep their views."""
+        self.follow(leader, leader, *followers)
+        self._side = {leader, *followers}
+
+    def reconnect(self) -> None:
+        """Let messages reach all nodes again."""
+        self._side = None
+
+    # --- Messages.
+
+    def trap(self, condition: Callable[[Message], bool]) -> Trap:
+        self._traps.append(Trap(self, condition))
+        return self._traps[-1]
+
+    def deliver(self, message: Message) -> None:
+        frame = message.header + message.packed()
+        self.process(message.target).deliver((turns.PEER_FRAME, self.process(message.source).me, frame))
+
+    def repair(self, key: str, *, source: int, target: int) -> None:
+        """Send one record to another replica, as read repair does."""
+        body = msgspec.msgpack.encode([PREFIX + key.encode(), self.held(source, key)])
+        self.deliver(Message(source, target, self._headers[source], frames.REPAIR, 0, body))
+        self.run(0.005)
+
+    def _intercept(self, link, frame: bytes, *, control: bool = False) -> None:
+        source, target = link.source.index, link.target.index
+        header = self._headers[source] = frame[: frames.HEADER_BYTES]
+        messages = [Message(source, target, header, *each) for each in frames.messages(frame)]
+        if passing := [message.packed() for message in messages if self._passes(message)]:
+            self._send(link, header + b"".join(passing), control=control)
+
+    def _passes(self, message: Message) -> bool:
+        if any(trap.catches(message) for trap in self._traps):
+            return False
+        return message.kind == frames.GOSSIP or self._side is None or {message.source, message.target} <= self._side
+
+    # --- Stores.
+
+    def held(self, index: int, key: str) -> bytes:
+        return held_record(self.process(index), PREFIX + key.encode())
+
+    def lose_power(self, index: int) -> None:
+        """Restart a node without any of the log that it has not synced."""
+        process = self.process(index)
+        del process.disk.log[max(process.disk.synced - process.disk.log_start, 0) :]
+        process.kill(power_lost=True)
+        process.disk.slowness = 1.0
+        process.start()
