@@ -211,6 +211,9 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
         if command is not None and command.load_script is not None:
             # If this node has to ask others for the text, it has to do so before the first command.
             command.load_script(db, line)
+        if command is not None and db.rehearsal is not None:
+            # In a linearizable database, full memory must not refuse only a part of the transaction.
+            scripts.host.check_room(command.run, command.keys.of(line))
         if command is not None and command.lists_keys:
             try:
                 scripts.names.check(db, lists_all=command.name == "KEYS")
@@ -257,7 +260,8 @@ def _execute_lines(db: Keyspace, lines: list[list[bytes]], *, written_bytes_max:
             continue
         try:
             if command is not None and command.run is not None:
-                scripts.host.check_room(command.run, named)
+                if db.rehearsal is None:
+                    scripts.host.check_room(command.run, named)
                 if command.group == "scripting" and scripts.clock() > end:
                     raise ClientError(
                         f"the scripts of this transaction have run for {ABANDONED_S:.0f} s; this one did nothing"

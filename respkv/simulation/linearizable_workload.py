@@ -34,6 +34,7 @@ def _follow(call: Call, keys: Words, _arguments: Words) -> object:
 
 
 _SCRIPTS = {
+    b"peek": (b"return redis.call('GET', 'e')", Script(lambda call, *_: call(b"GET", b"e"), undeclared=(b"e",))),
     b"lock": (
         b"return redis.call('SET', KEYS[1], ARGV[1], 'NX', 'PX', ARGV[2]) and redis.call('INCR', KEYS[2]) or 0",
         Script(_lock),
@@ -56,7 +57,7 @@ FAMILIES = {
     "locks": "MGET owner fence, SET owner %v NX PX 100|400, EVAL lock 2 owner fence %v 100|400|5000, "
     "EVAL unlock 1 owner %o, EVAL unlock 1 owner %o, GET owner",
     "expiry": "GET e, GET e, SET e %v PX 20|100|400, SET e %v NX, PEXPIRE e 50|300, PERSIST e, PTTL e, EXISTS e, "
-    "SET e %v KEEPTTL",
+    "SET e %v KEEPTTL, EVAL peek 1 a",
     "money": "MGET m1 m2 p, EVAL transfer 0 1|10|100, EVAL transfer 1 m1 1000, EVAL follow 1 p, SET p m1|m2",
     "hashes": "HGETALL h, HSET h %v 1 %v 2, HSET h f|g %v, HDEL h %o, HDEL h f|g %o, HINCRBY h n 1|10, HGET h f|n, "
     "HLEN h, DEL|PERSIST|EXISTS h",

@@ -25,7 +25,7 @@ from respkv.engine.monitor import line_of
 from respkv.engine.plans.cross_partition import new_token, release
 from respkv.engine.spec import FIRST, Command, Where
 from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find_with_subcommand
-from respkv.errors import ClientError, CrossSlotError, NotReadyError, RespkvError
+from respkv.errors import ClientError, CrossSlotError, NotReadyError, OutOfMemoryError, RespkvError
 from respkv.leader.events import CALLED
 from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
 from respkv.leader.key_names import HeldNames, NotListedError
@@ -56,6 +56,10 @@ SPELLINGS_MAX: Final = 2000
 
 class _EndedError(RespkvError):
     """The script has to end, for the reason in the text. Unlike a ClientError, the script cannot catch this."""
+
+
+class _NoRoomError(_EndedError):
+    """The script has written to a linearizable database, and full memory refuses its next write."""
 
 
 class _Allowed:
@@ -207,6 +211,8 @@ class ScriptRun(Caller):
     def _end(self, ended: _EndedError) -> bytes:
         """Undo what the script has written, and let it run in a thread, or raise an error."""
         self._take_back()
+        if isinstance(ended, _NoRoomError):
+            raise OutOfMemoryError
         if self._scripts.may_move(self._ready):
             return self._take_long()
         raise ClientError(f"the script was ended because {ended}; nothing was done")
@@ -267,7 +273,7 @@ class ScriptRun(Caller):
         if allowed.is_write:
             self._begin_write(used)
             if self._scripts.host.elements.is_full:
-                self._scripts.host.check_room(allowed.run, named)
+                self._check_room(allowed, named)
             self._written_bytes += sum(len(word) for word in words)
             _check_written(self._written_bytes)
         if self.clock() > self.end:
@@ -285,6 +291,14 @@ class ScriptRun(Caller):
             if self._scripts.transaction is not None:
                 self._scripts.transaction.written_bytes(used)
         return reply
+
+    def _check_room(self, allowed: _Allowed, named: list[bytes]) -> None:
+        try:
+            self._scripts.host.check_room(allowed.run, named)
+        except OutOfMemoryError:
+            if self._written_bytes and self._db.rehearsal is not None:
+                raise _NoRoomError from None
+            raise
 
     def _show(self, words: list[bytes]) -> None:
         """Add a line for MONITOR. The last one says that there are further calls."""
