@@ -39,10 +39,11 @@ _HOT_BY_PACKAGE: Final = {
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "coordinator": "routes tallies batches request_stats rpc comparisons deadlines fallbacks replica reads writes "
     "actor operations read_repairs coordinator",
+    "consensus": "proposer rounds",
     "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",
     "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers "
-    "internal_names room usage",
+    "internal_names asking linearizable room usage",
     "engine": "spec client context forwarding catching_up",
     "engine.plans": "script_thread script",
     "commands": "hashes lists sets",
