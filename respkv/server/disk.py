@@ -18,6 +18,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from pathlib import Path
+from queue import SimpleQueue
 from typing import Final, Generic, TypeVar
 
 import trio
@@ -102,9 +103,10 @@ class Disk:
         tables: Tables,
         directory: Path,
         post: Callable[[Arrival], None],
+        post_from_thread: Callable[[Arrival], None] | None = None,
         crash_hook: Callable[[str], None] = _no_crash,
     ) -> None:
-        """`post` receives the arrivals.
+        """`post` receives the arrivals. With `post_from_thread`, the end of a sync does not pass through trio.
 
         Tests can end the process in `crash_hook`, which is called with the name of each step.
         """
@@ -112,9 +114,10 @@ class Disk:
         self._tables = tables
         self._directory = directory
         self._post = post
+        self._post_from_thread = post_from_thread
         self._crash_hook = crash_hook
-        self._syncs: _Queue[int] = _Queue()
-        """The number of the last turn that has to become durable."""
+        self._syncs: SimpleQueue[int | None] = SimpleQueue()
+        """The numbers of turns that have to become durable. None ends their thread."""
         self._drops: _Queue[int] = _Queue()
         """The segment below which the log is deleted."""
         self._freezes: _Queue[tuple[Freeze, int]] = _Queue()
@@ -122,7 +125,6 @@ class Disk:
         self._purges: _Queue[dict[range, bytes]] = _Queue()
         self._floors: dict[range, bytes] = {}
         """The latest stamp below which some partitions are to be purged."""
-        """The stamp below which rows are deleted."""
         self._loads: _Queue[tuple[trio.Event, int, list[tuple[int, bytes]]]] = _Queue()
         """(end of the read, token, keys)."""
         self._scans: _Queue[tuple[trio.Event, tuple[int, int, int, int]]] = _Queue()
@@ -131,8 +133,6 @@ class Disk:
         """The ends of the loads and scans whose results were not reported yet."""
         self._threads = trio.CapacityLimiter(math.inf)
         """Each task uses one thread at most. It must not wait for other users of trio's default limiter."""
-        self._log_thread = trio.CapacityLimiter(1)
-        """The log cannot sync and delete at the same time."""
         self._is_quiet = False
         self._free_bytes = free_disk_bytes(directory)
         self._keys_loaded_total = self._rows_written_total = self._rows_scanned_total = 0
@@ -148,9 +148,7 @@ class Disk:
             self._begin(self._freezes, (departures.freeze, self._log.rotate()))
             self._crash_hook("after_rotate")
         if departures.sync:
-            # Turns that end during a sync share the next one.
-            self._syncs.jobs.clear()
-            self._begin(self._syncs, departures.sync)
+            self._syncs.put(departures.sync)
         for token, keys in departures.loads:
             self._begin(self._loads, (self._begin_read(), token, keys))
         for scan in departures.scans:
@@ -169,16 +167,16 @@ class Disk:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether no job waits or runs. The reactor asks in every turn, so a yes is remembered."""
+        """Whether no task has work. The reactor asks in every turn, so a yes is remembered."""
         if not self._is_quiet:
-            queues = (self._syncs, self._loads, self._freezes, self._drops, self._scans, self._purges, self._saves)
+            queues = (self._loads, self._freezes, self._drops, self._scans, self._purges, self._saves)
             self._is_quiet = all(queue.is_idle for queue in queues)
         return self._is_quiet
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Work until cancelled. A StorageError is raised in an exception group."""
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._syncs.serve, self._sync)
+            nursery.start_soon(self._run_syncs)
             nursery.start_soon(self._drops.serve, self._drop)
             nursery.start_soon(self._freezes.serve, self._write_freeze)
             nursery.start_soon(self._purges.serve, self._purge)
@@ -213,14 +211,31 @@ class Disk:
 
     # --- the log
 
-    async def _sync(self, turn: int) -> None:
-        await trio.to_thread.run_sync(self._log.sync, limiter=self._log_thread)
-        self._crash_hook("after_sync")
-        self._post((LOG_DURABLE, turn))
+    async def _run_syncs(self) -> None:
+        """Keep one thread for syncs. Clients wait for each, and the way through trio took longer than the disk."""
+        post = self._post_from_thread or functools.partial(trio.lowlevel.current_trio_token().run_sync_soon, self._post)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(functools.partial(trio.to_thread.run_sync, self._sync, post, limiter=self._threads))
+            try:
+                await trio.sleep_forever()
+            finally:
+                self._syncs.put(None)
+
+    def _sync(self, post: Callable[[Arrival], None]) -> None:
+        while True:
+            turn = self._syncs.get()
+            # Turns that have ended during a sync share the next one.
+            while turn is not None and not self._syncs.empty():
+                turn = self._syncs.get()
+            if turn is None:
+                return
+            self._log.sync()
+            self._crash_hook("after_sync")
+            post((LOG_DURABLE, turn))
 
     async def _drop(self, segment: int) -> None:
         self._crash_hook("before_drop")
-        await trio.to_thread.run_sync(self._log.drop_below, segment, limiter=self._log_thread)
+        await trio.to_thread.run_sync(self._log.drop_below, segment, limiter=self._threads)
         self._crash_hook("after_drop")
 
     # --- to the tables

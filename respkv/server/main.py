@@ -194,7 +194,13 @@ def _run(start: Start, logfile: LogFile, supervision: Supervision) -> int:
         )
         facts["supervisor"] = supervision.supervisor
         sockets = Sockets(node=node, settings=settings, on_event=logfile.write)
-        disk = Disk(log=log, tables=tables, directory=directory.path, post=sockets.post)
+        disk = Disk(
+            log=log,
+            tables=tables,
+            directory=directory.path,
+            post=sockets.post,
+            post_from_thread=sockets.post_from_thread,
+        )
         reactor = Reactor(sockets, Clients(sockets), Peers(sockets, secret=secret, certificates=certificates), disk)
         _open_ports(reactor, certificates, clients=client_listeners, tls_clients=tls_listeners, nodes=peer_listeners)
         take_over_collector()

@@ -7,6 +7,7 @@ import os
 import select
 import socket
 import time
+from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -108,6 +109,7 @@ class Sockets:
         """Those of all ports."""
         self._channels: dict[int, Channel] = {}
         self._listeners: list[ListenerChannel] = []
+        self._from_threads: deque[turns.Arrival] = deque()
         self._is_woken = False
         self._wake_descriptor = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self.epoll.register(self._wake_descriptor, READ)
@@ -144,6 +146,8 @@ class Sockets:
                 self._is_woken = False
                 with contextlib.suppress(BlockingIOError):
                     os.eventfd_read(descriptor)
+                while self._from_threads:
+                    self.arrivals.append(self._from_threads.popleft())
 
     def take(self) -> list[turns.Arrival]:
         """Return what has arrived since the last turn.
@@ -161,6 +165,11 @@ class Sockets:
         if not self._is_woken:
             self._is_woken = True
             os.eventfd_write(self._wake_descriptor, 1)
+
+    def post_from_thread(self, arrival: turns.Arrival) -> None:
+        """Add an arrival from any thread."""
+        self._from_threads.append(arrival)
+        os.eventfd_write(self._wake_descriptor, 1)
 
     def listen(self, listener: socket.socket, accept: Callable[[socket.socket, str], None]) -> None:
         listener.setblocking(False)
