@@ -39,7 +39,7 @@ _HOT_BY_PACKAGE: Final = {
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
     "coordinator": "routes tallies batches request_stats rpc comparisons deadlines fallbacks replica reads writes "
     "actor operations read_repairs coordinator",
-    "consensus": "proposer rounds",
+    "consensus": "ballots proposer acceptor rounds",
     "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",
     "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers "

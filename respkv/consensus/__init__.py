@@ -5,6 +5,7 @@ repair, anti-entropy and copying treat these databases like all others.
 
 `ballots`   the two hidden records of a database: its promise and its proposal
 `proposer`  what a leader asks of the replicas, and what it concludes from their answers
+`messages`  the questions and answers between them
 `acceptor`  what a replica answers
 `rounds`    brings a request to the replicas, and waits for a majority
 """

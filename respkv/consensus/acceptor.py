@@ -9,58 +9,26 @@ for ever. Safety does not depend on this rule.
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Callable
 from functools import partial
-from typing import Annotated, Final
+from typing import Final
 
 import msgspec
 
 from respkv.cluster.state import ClusterState
 from respkv.consensus.ballots import Kind, Write, ballot_of, new_promise, promise_key, proposal_key, writes_in
+from respkv.consensus.messages import BALLOT, Answer, Question, Verdict
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica, check_pairs
 from respkv.databases import DATABASES, linearizable_prefix
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId
 from respkv.storage.log_format import LOG_WRITES
-from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
+from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import RpcRequest
 from respkv.versions.records import FORM_AT, VALUE, VALUE_EXPIRING, holds_value
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-
-
-class Verdict(enum.IntEnum):
-    """Whether a request was granted, or why not."""
-
-    GRANTED = 0
-    OUTBID = 1
-    """The replica has promised a higher ballot."""
-    OTHER_LEADER = 2
-    OTHER_RING = 3
-    UNABLE = 4
-    """It is no replica, lacks data or disk space, or must not merge what the caller holds."""
-
-
-class Question(msgspec.Struct, array_like=True):
-    """A request about one database, by the ring of an epoch."""
-
-    database: Annotated[int, msgspec.Meta(ge=0, lt=DATABASES)]
-    epoch: int
-    kind: Kind
-    record: bytes
-
-
-class Answer(msgspec.Struct, array_like=True):
-    """`promise` comes with OUTBID and for SHOW, `proposal` for PROMISE and SHOW."""
-
-    verdict: Verdict
-    promise: bytes = b""
-    proposal: bytes = b""
-
-
-BALLOT: Final = RpcMethod("ballot", argument=packed(Question), answer=packed(Answer))
 Reply = Callable[[Answer], None]
 
 

@@ -14,8 +14,9 @@ from collections.abc import Generator
 from functools import partial
 from typing import Any, Final
 
-from respkv.consensus.acceptor import BALLOT, Acceptor, Answer, Question, Verdict, check_hidden
+from respkv.consensus.acceptor import Acceptor, check_hidden
 from respkv.consensus.ballots import Kind, Request, writes_in
+from respkv.consensus.messages import BALLOT, Answer, Question, Verdict
 from respkv.coordinator.operations import Operations
 from respkv.errors import RespkvError
 from respkv.ids import NodeId

@@ -213,7 +213,8 @@ class Disk:
 
     async def _run_syncs(self) -> None:
         """Keep one thread for syncs. Clients wait for each, and the way through trio took longer than the disk."""
-        post = self._post_from_thread or functools.partial(trio.lowlevel.current_trio_token().run_sync_soon, self._post)
+        token = trio.lowlevel.current_trio_token()
+        post = self._post_from_thread or (lambda arrival: token.run_sync_soon(self._post, arrival))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(functools.partial(trio.to_thread.run_sync, self._sync, post, limiter=self._threads))
             try:
