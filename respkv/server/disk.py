@@ -3,7 +3,7 @@
 Rule 1: `obey` writes the log before the frames and replies of the turn are sent. All other work is done by the tasks of
 `run`.
 Rule 2: Calls that hold the GIL (writing and scanning tables) run on the event loop in short batches. Calls that release
-it (sync, reads of single keys, flush) run in threads.
+it (sync, reads of single keys, flush) run in threads. Syncs have a thread of their own.
 Rule 3: FLUSHED is reported after the results of all reads that began before the flush ended. The node may then drop the
 records from memory, and an older read may not have seen them in the tables.
 Rule 4: Errors are not handled: they end the process.

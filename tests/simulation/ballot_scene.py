@@ -11,8 +11,8 @@ from dataclasses import dataclass
 
 import msgspec
 
-from respkv.consensus.acceptor import BALLOT
 from respkv.consensus.ballots import Kind, writes_in
+from respkv.consensus.messages import BALLOT
 from respkv.databases import linearizable_prefix
 from respkv.node import turns
 from respkv.simulation.clients import Reader
