@@ -131,8 +131,8 @@ class Context:
     """Forget the cluster, for CLUSTER RESET."""
     found_cluster: Callable[[], None]
     """Begin a cluster with this node, for RESPKV FOUND."""
-    change_consistency: Callable[[int, bool], Steps]
-    """Make a database linearizable if the second argument is true, and otherwise available."""
+    change_consistency: Callable[[Mapping[int, bool]], Steps]
+    """Make databases linearizable (true) or available, all of them or none."""
     closed_databases: Callable[[], Collection[int]]
     """Return the databases whose clients may not write, because their consistency is being changed."""
     has_left: Callable[[], bool]

@@ -404,9 +404,9 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         is_due = self.is_due or len(added[0]) < self.replica_count
         return msgspec.structs.replace(self, sets=self.sets + added, together_count=count, is_due=is_due)
 
-    def with_consistency(self, database: int, *, is_linearizable: bool) -> Ring:
-        others = set(self.linearizable) - {database}
-        return self._next(linearizable=tuple(sorted(others | {database} if is_linearizable else others)))
+    def with_consistency(self, switched: Iterable[int]) -> Ring:
+        """Return the next ring, in which these databases have the other consistency."""
+        return self._next(linearizable=tuple(sorted(set(self.linearizable).symmetric_difference(switched))))
 
     def with_disks(self, disks: Mapping[NodeId, str]) -> Ring:
         """Return this ring with the names of the directories of some nodes."""

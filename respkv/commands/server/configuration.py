@@ -73,15 +73,14 @@ def config_set(request: Request) -> Steps:
         text = f"The operating system is not able to handle the specified number of clients, try with {clients_max}"
         raise changes.refusal("maxclients", text)
     contexts = _read_certificates(context, staged)
-    for directive in Databases.consistency.each:
-        if directive.name in staged.node:
-            is_linearizable = staged.node[directive.name] == LINEARIZABLE
-            try:
-                reply = yield from context.change_consistency(directive.database, is_linearizable)
-            except ClientError as error:
-                raise changes.refusal(directive.name, str(error)) from None
-            if reply != OK:
-                return reply
+    if named := [each for each in Databases.consistency.each if each.name in staged.node]:
+        wanted = {each.database: staged.node[each.name] == LINEARIZABLE for each in named}
+        try:
+            reply = yield from context.change_consistency(wanted)
+        except ClientError as error:
+            raise changes.refusal(named[0].name, str(error)) from None
+        if reply != OK:
+            return reply
     reply = yield from context.cluster.change(staged)
     if reply == OK:
         context.changed_directives.update(staged.cluster, staged.node)

@@ -12,7 +12,7 @@ the other kind.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Generator
+from collections.abc import Collection, Generator, Mapping
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -67,29 +67,36 @@ class ConsistencyChanges:
             self._closed = {number: each for number, each in self._closed.items() if each[0] >= epoch and each[1] > now}
         return self._closed
 
-    def change(self, database: int, is_linearizable: bool) -> Steps:  # noqa: FBT001
-        """Change a database. Raises a ClientError that says why not."""
+    def change(self, wanted: Mapping[int, bool]) -> Steps:
+        """Make databases linearizable (true) or available, in one ring. Raises a ClientError that says why not."""
         local = self._local
-        if is_linearizable:
+        if any(wanted.values()):
             yield from local.upgrades.require(formats.DATABASES, "a linearizable database")
         ring = local.cluster.ring
-        if (database in ring.linearizable) == is_linearizable:
+        switched = [each for each, is_linearizable in wanted.items() if (each in ring.linearizable) != is_linearizable]
+        if not switched:
             return OK
-        members, closing = sorted(ring.places), Closing(database, ring.epoch, is_closed=True)
+        members, closings = sorted(ring.places), [Closing(each, ring.epoch, is_closed=True) for each in switched]
         try:
-            yield from self._ask(members, closing)
+            for closing in closings:
+                yield from self._ask(members, closing)
             yield Pause(local.turn.now + PAUSE_S)
-            held = yield from self._ask(members, closing)
-            if holders := [node[:8] for node, each in held.items() if each.keys_count]:
-                raise ClientError(
-                    f"database {database} has keys on {', '.join(holders)}, and its consistency can only change while "
-                    "it is empty. Copy it to another database with `respkv import --into`, or use FLUSHDB"
-                )
-            yield from self._ring_paxos.choose(ring.with_consistency(database, is_linearizable=is_linearizable))
+            for closing in closings:
+                yield from self._check_empty(members, closing)
+            yield from self._ring_paxos.choose(ring.with_consistency(switched))
         except ClientError:
-            yield CLOSE.to(members, Closing(database, ring.epoch, is_closed=False))
+            for database in switched:
+                yield CLOSE.to(members, Closing(database, ring.epoch, is_closed=False))
             raise
-        return (yield from self._spread(members, closing))
+        return (yield from self._spread(members, closings[0]))
+
+    def _check_empty(self, members: list[NodeId], closing: Closing) -> Generator[Step, Any, None]:
+        held = yield from self._ask(members, closing)
+        if holders := [node[:8] for node, each in held.items() if each.keys_count]:
+            raise ClientError(
+                f"database {closing.database} has keys on {', '.join(holders)}, and its consistency can only change "
+                "while it is empty. Copy it to another database with `respkv import --into`, or use FLUSHDB"
+            )
 
     def _ask(self, members: list[NodeId], closing: Closing) -> Generator[Step, Any, dict[NodeId, Holding]]:
         answers: dict[NodeId, Any] = dict.fromkeys(members)
