@@ -121,8 +121,16 @@ def hincrby(db: Keyspace, words: list[bytes]) -> bytes:
     number = increment + (0 if value is None else parse_integer(value, "hash value is not an integer"))
     if not INTEGER_MIN <= number <= INTEGER_MAX:
         raise ClientError("increment or decrement would overflow")
-    db.write(words[1], HASH).add(words[2], b"%d" % increment, b"%d" % number)
+    _add(db, words, amount=b"%d" % increment, result=b"%d" % number)
     return integer(number)
+
+
+def _add(db: Keyspace, words: list[bytes], *, amount: bytes, result: bytes) -> None:
+    fields = db.write(words[1], HASH)
+    if db.has_one_order:
+        fields.put(words[2], result)
+    else:
+        fields.add(words[2], amount, result)
 
 
 @write_command(
@@ -145,7 +153,7 @@ def hincrbyfloat(db: Keyspace, words: list[bytes]) -> bytes:
     except ClientError:
         raise ClientError("hash value is not a float") from None
     total = format_float(add_floats(before, increment))
-    db.write(words[1], HASH).add(words[2], words[3], total)
+    _add(db, words, amount=words[3], result=total)
     return bulk(total)
 
 

@@ -130,6 +130,11 @@ class Keyspace:
     def nil(self) -> bytes:
         return null(self.resp)
 
+    @property
+    def has_one_order(self) -> bool:
+        """Whether no two leaders write at once. Then an increment writes its result, and no total for each leader."""
+        return self.rehearsal is not None
+
     def begin(
         self, asked: list[bytes] | None, *, resp: int, seen: bytes | None = None, missing: set[bytes] | None = None
     ) -> None:
@@ -381,7 +386,7 @@ class Keyspace:
 
     def add_to_string(self, key: bytes, amount: bytes, total: bytes) -> None:
         """Add to the number in a string, which is `total` afterwards. Increments on both sides of a cut add up."""
-        if self.keeps_siblings(key) or self.rehearsal is not None:
+        if self.keeps_siblings(key) or self.has_one_order:
             self.set_string(key, total, self.expire_at_ms(key))
             return
         part = self._write_again(key, STRING)
