@@ -111,10 +111,16 @@ class Acceptor:
         return Answer(Verdict.OUTBID, self.promise(database)) if ballot < promised else None
 
     def _lacks_room(self, question: Question) -> bool:
-        """Return whether the disk is too full for a proposal. Deletions make room, and so they are taken."""
+        """Return whether the disk is too full for a proposal. Deletions make room, and so they are taken.
+
+        So is the first proposal of a ballot. It repeats an earlier one, and reads and deletions wait for it.
+        """
         if not self._replica.writes_disabled or question.kind != Kind.PROPOSE:
             return False
-        return not self._replica.takes_deletions or any(map(holds_value, writes_in(question.record).proposed[1::2]))
+        if not self._replica.takes_deletions:
+            return True
+        is_first = ballot_of(question.record) > ballot_of(self.proposal(question.database))
+        return not is_first and any(map(holds_value, writes_in(question.record).proposed[1::2]))
 
     def grant(self, source: NodeId, question: Question, reply: Reply, *, decided: Write) -> None:
         """Carry out a question that was not refused in this turn. The store has the write that a proposal carries."""
