@@ -14,17 +14,19 @@ Rule 4: A reservation ends after a timeout, because the node that made it may ha
 new leader.
 Rule 5: Several commands like LMOVE can move elements of one key at the same time. Each reserves its own. They join only
 as long as no other command waits for the key.
+Rule 6: A script that takes long reserves all of a linearizable database. Otherwise a pipeline's command on a free key
+would overtake the one before it.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import msgspec
 
-from respkv.databases import is_linearizable
+from respkv.databases import is_linearizable, prefix_of
 from respkv.errors import BusyScriptError, ClientError, QuorumTimeoutError
 from respkv.leader.internal_names import (
     AGAIN,
@@ -36,6 +38,7 @@ from respkv.leader.internal_names import (
     MOVE,
     NOTHING,
     RELEASE,
+    SETTLE,
     WAIT,
 )
 from respkv.leader.jobs import Job
@@ -51,6 +54,11 @@ LOOK_S: Final = 0.1
 """How often a leader looks whether the streams of XREADGROUP still exist. FLUSHALL and a plain SET do not run here."""
 COLLECT_S: Final = 0.4
 """How long a leader waits for the repetition of waits that are on their way."""
+
+
+def _first_behind(prefix: bytes, keys: Iterable[bytes]) -> list[bytes]:
+    """Return the first key with this prefix, or nothing."""
+    return next(([key] for key in keys if key.startswith(prefix)), [])
 
 
 class BlockedCommands:
@@ -135,15 +143,15 @@ class BlockedCommands:
         if job.words[0] == WAIT and self._is_queued(job):
             return True
         reserved, held_keys = self._keyspace.reserved, self._held_keys
-        if (
-            job.words[0] in {INSIDE, RELEASE}
-            or not any(key in reserved or key in held_keys for key in job.keys)
-            or self._may_join(job)
-        ):
+        if job.words[0] in {INSIDE, RELEASE, SETTLE} or not (reserved or held_keys):
             return False
-        busy = self._keyspace.busy
+        keys, busy = job.keys, self._keyspace.busy
+        if self._keyspace.rehearsal is not None:
+            keys = [key for each in (reserved, held_keys, busy) for key in _first_behind(prefix_of(keys[0]), each)]
+        if not any(key in reserved or key in held_keys for key in keys) or self._may_join(job):
+            return False
         if busy:
-            for key in busy.keys() & job.keys:
+            for key in busy.keys() & keys:
                 job.refuse(BusyScriptError(is_function=busy[key]))
                 return True
         self._held.append(job)
@@ -181,7 +189,10 @@ class BlockedCommands:
         """Return whether a command may use reserved keys: it has reserved them itself, or all of them move elements."""
         words, key = job.words, job.keys[0]
         if words[0] == ISOLATE:
-            return all(self._keyspace.reserved.get(each, {}).keys() == {words[-3]} for each in job.keys)
+            keys, reserved = job.keys, self._keyspace.reserved
+            if self._keyspace.rehearsal is not None:
+                keys = _first_behind(prefix_of(key), reserved) or keys  # Rule 6.
+            return all(reserved.get(each, {}).keys() == {words[-3]} for each in keys)
         if words[0] == WAIT:
             words = next(iter(decode_wait(words[1]).commands.values()))
         moving = [element for _, element in self._keyspace.reserved.get(key, {}).values()]

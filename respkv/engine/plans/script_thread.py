@@ -68,6 +68,9 @@ def run_in_thread(request: Request, command: Command, reply: bytes) -> Steps:
     except ClientError as error:
         script.log_end("has failed", reason=f": {error}")
         raise
+    finally:
+        if script.keeps_reservation:
+            script.release()
     script.log_end("has ended")
     return reply
 
@@ -79,7 +82,8 @@ def _run_until_done(request: Request, script: _LongScript) -> Steps:
             run = yield from script.run()
             is_done = run.is_complete() and (yield from script.write_back(run))
         finally:
-            script.release()
+            if not script.keeps_reservation:
+                script.release()
         if is_done:
             request.context.notifications.publish(run.keyspace.events)
             return run.reply
@@ -118,6 +122,8 @@ class _LongScript:
         self._started = request.context.turn.now
         self.keys = list(dict.fromkeys(command.keys.of(request.words) or filter(None, [request.prefix])))
         """All are together. The first one tells the script its database."""
+        self.keeps_reservation = bool(self.keys) and is_linearizable(self.keys[0])
+        """Whether it has reserved the whole database, so that it can take further keys without a deadlock."""
         self.listing: bytes | None = None
         """The names of all keys of the database, once the script has asked for them."""
         self._last: _Run | None = None
