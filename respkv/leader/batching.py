@@ -13,7 +13,7 @@ from respkv.coordinator.batches import WriteBatch
 from respkv.coordinator.routes import Route
 from respkv.errors import ClientError, QuorumTimeoutError
 from respkv.leader.events import Event
-from respkv.leader.jobs import Job
+from respkv.leader.jobs import NO_ITEMS, Job
 from respkv.placement.layout import Layout
 from respkv.pubsub.messages import Message
 from respkv.versions.records import is_identity
@@ -27,6 +27,7 @@ class CommandBatch:
         "_layout",
         "_publish",
         "_writes_left",
+        "events",
         "jobs",
         "keys",
         "partitions",
@@ -56,6 +57,8 @@ class CommandBatch:
         self._writes_left = 1
         self.syncs_count = 0
         """How often it has waited because a large collection differed between replicas."""
+        self.events: list[Event | Message] = NO_ITEMS
+        """Events that belong to no reply: keys of a linearizable database that were found expired."""
         self.queues = queues
         self.quorum = quorum
         self.routes = routes
@@ -153,6 +156,8 @@ class CommandBatch:
         self._writes_left -= 1
         if self._writes_left > 0:
             return
+        if self.events:
+            self._publish(self.events)
         jobs, self.jobs = self.jobs, []
         for job in jobs:
             if job.events:
@@ -201,7 +206,7 @@ class VersionCheck:
 class PartitionQueue:
     """The commands on the partitions with one home, which is `partition`."""
 
-    __slots__ = ("batch", "is_alone", "is_ready", "last", "partition", "waiting")
+    __slots__ = ("batch", "is_alone", "is_ready", "last", "partition", "singles_count", "waiting")
 
     def __init__(self, partition: int) -> None:
         self.partition = partition
@@ -212,6 +217,8 @@ class PartitionQueue:
         """The commands whose version check is under way."""
         self.is_alone = False
         """Whether the next batch takes no commands on other partitions."""
+        self.singles_count = 0
+        """How many of the next rehearsals run only one command, because a write was too long for a proposal."""
         self.last: WriteBatch | None = None
         """The last write that needed other nodes."""
 

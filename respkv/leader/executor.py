@@ -134,6 +134,8 @@ class Executor:
         self._routes_count = 0
         self._resting_turn = -1
         """The last turn in which scripts took too long, or a batch made too many bytes."""
+        self._expired: list[Event | Message] = []
+        """The events of the keys that the present rehearsal has found expired."""
         self._ready: list[PartitionQueue] = []
         """The queues that start their next version check at the end of this turn."""
 
@@ -421,7 +423,7 @@ class Executor:
         self._end_late(batch)
         keyspace.has_fragments = self._me not in route.primary_set
         self._merge(found)
-        self._run_jobs(batch, partition)
+        self._run_jobs(batch, partition, bytes_max=RUN_BYTES_MAX)
         pairs = self._take_changes()
         before = list(
             dict.fromkeys([queue.last for queue in batch.queues if queue.last is not None and queue.last.open])
@@ -441,20 +443,22 @@ class Executor:
         """
         self.flush()
         self.keyspace.has_fragments = False
+        batch.events = self._expired = []
         self.keyspace.begin_rehearsal(known)
         try:
-            self._run_jobs(batch, batch.queues[0].partition)
+            queue = batch.queues[0]
+            self._run_jobs(batch, queue.partition, bytes_max=1 if queue.singles_count else RUN_BYTES_MAX)
         finally:
             write = self.keyspace.end_rehearsal()
         return write
 
-    def _run_jobs(self, batch: CommandBatch, partition: int) -> None:
+    def _run_jobs(self, batch: CommandBatch, partition: int, *, bytes_max: int) -> None:
         """Run the commands in order. Afterwards the batch has those that have a reply, and waits that were served."""
         keyspace = self.keyspace
         write_error = self._write_error(batch, partition, is_deletion=False)
         deletion_error = write_error and self._write_error(batch, partition, is_deletion=True)
         served: list[Job] = []
-        left_bytes = RUN_BYTES_MAX
+        left_bytes = bytes_max
         place = 0
         while place < len(batch.jobs):
             job = batch.jobs[place]
@@ -591,7 +595,8 @@ class Executor:
             if keyspace.delete_expired(key):
                 keyspace.end()
                 if keyspace.observer is not None:
-                    keyspace.events.append(("expired", key))
+                    # The command may have to wait or to start again, but the deletion is written with this batch.
+                    self._expired.append(("expired", key))
 
     def check_room(self, run: Run, keys: list[bytes]) -> None:
         """Raise an error if a command would add to a large collection while large collections fill the memory."""

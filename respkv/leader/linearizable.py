@@ -27,7 +27,7 @@ from respkv.consensus.ballots import Request, Write, ballot_of, node_of
 from respkv.consensus.proposer import Learning, Proposer
 from respkv.consensus.rounds import NoMajorityError, Rounds
 from respkv.databases import linearizable_prefix
-from respkv.errors import ClientError, NoQuorumError, OverloadedError, QuorumTimeoutError
+from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.asking import ask_majority
 from respkv.leader.batching import CommandBatch
@@ -58,7 +58,7 @@ UNDECIDED: Final = QuorumTimeoutError(
     "no majority of the replicas has confirmed the write in time; all of it or none of it takes effect"
 )
 _NOT_SENT: Final = NoQuorumError("the leader has not got a large collection from the others yet; nothing was done")
-_TOO_LONG: Final = OverloadedError(
+_TOO_LONG: Final = ClientError(
     "the write is too long for a linearizable database (proto-max-bulk-len, peer-queue-limit); nothing was done"
 )
 
@@ -233,10 +233,7 @@ class _Leadership:
         write = yield from self._local.when_loaded(batch.keys, partial(self._rehearse, batch))
         if write is None:
             raise NoMajorityError(was_stored=False)
-        if bytes_in(write) > self._turn.record_bytes_max // WRITES_PER_PROPOSAL:
-            self._give_up()
-            self._fail_writes(batch, _TOO_LONG)
-            raise NoMajorityError(was_stored=False)
+        self._check_length(batch, write)
         if write or (not proposer.is_at_rest and any(job.words[0] == SETTLE for job in batch.jobs)):
             try:
                 yield from self._learn(proposer.propose(write))
@@ -249,6 +246,19 @@ class _Leadership:
         elif batch.jobs:
             yield from self._learn(proposer.confirm())
         batch.written()
+
+    def _check_length(self, batch: CommandBatch, write: Write) -> None:
+        """If a write is too long for a proposal, run its commands again one by one, and refuse only the long ones."""
+        queue = batch.queues[0]
+        is_single, queue.singles_count = queue.singles_count > 0, max(queue.singles_count - 1, 0)
+        if bytes_in(write) <= self._turn.record_bytes_max // WRITES_PER_PROPOSAL:
+            return
+        self._give_up()
+        if is_single:
+            self._fail_writes(batch, _TOO_LONG)
+        else:
+            queue.singles_count = sum(job.count() for job in batch.jobs)
+        raise NoMajorityError(was_stored=False)
 
     def _rehearse(self, batch: CommandBatch) -> Write | None:
         """Return what the commands would change, or None if this node may have lost its copy meanwhile."""

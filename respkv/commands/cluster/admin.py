@@ -30,7 +30,7 @@ from respkv.config.directive import QUORUM_WORDS
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.config.shared_config import mark_of
 from respkv.coordinator.batches import ReadBatch, WriteBatch
-from respkv.databases import database_of, is_together, shown
+from respkv.databases import database_of, is_linearizable, is_together, shown
 from respkv.datatypes.causal_context import CausalContext, context_of
 from respkv.datatypes.collection import merge
 from respkv.engine.context import Context, Request
@@ -215,6 +215,8 @@ def respkv_quorum(request: Request) -> bytes:
     if not words:
         quorum = client.quorum_of(context, is_write=False) or default
         sloppy, chosen = context.coordinator.table.sloppy, client.chosen_quorums is not None
+        if is_linearizable(request.prefix):
+            quorum, sloppy, chosen = default, False, False
         return encode({**quorum._asdict(), "sloppy": yes_or_no(sloppy), "chosen": yes_or_no(chosen)}, request.resp)
     is_default = [word.upper() for word in words] == [b"DEFAULT"]
     client.chosen_quorums = None if is_default else _parse_quorums(default, client.chosen_quorums or {}, words)
