@@ -12,7 +12,7 @@ from __future__ import annotations
 import random
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from respkv import formats
 from respkv.cluster.published import DISK
@@ -43,6 +43,10 @@ FILES_ABOUT_DATA = (COMPLETE_NAME, COPIED_NAME, DAMAGE_KNOWN_NAME, SEEN_FILE)
 """Small files that are wrong without the data beside them."""
 FILES_ABOUT_CLUSTER = (SHARED_CONFIG_FILE, VOTES_FILE, SCRIPTS_FILE, SET_ASIDE_FILE)
 """Small files that are wrong in another cluster."""
+_PROMISE_ENDS: Final = (
+    "accept-data-loss: linearizable databases may have lost acknowledged writes. A lock may get a second holder, and a "
+    "fencing token may be given twice"
+)
 
 
 class Startup:
@@ -226,6 +230,8 @@ class Startup:
         if not is_complete and (self._mark or not settings.accept_data_loss):
             is_damaged = bool(damages) or DAMAGE_KNOWN_NAME in files
             node.rebuild.begin("; ".join(damages) or self._why_incomplete(is_damaged=is_damaged), is_damaged=is_damaged)
+        elif not is_complete and ring.linearizable:
+            node.context.turn.events.append(("warning", _PROMISE_ENDS))
         if files.get(COPIED_NAME):
             node.rebuild.note_copy(is_accepted=settings.accept_data_loss)
         node.downtime.restore(files.get(SEEN_FILE, b""))

@@ -138,7 +138,8 @@ def test_a_disk_that_fails(tmp_path: Path) -> None:
 
 def test_damage_without_another_copy_needs_accept_data_loss(tmp_path: Path) -> None:
     # With a single node there is no other copy, so only the operator can decide to go on without the lost data.
-    with running_cluster(tmp_path, count=1, directives=["--appendfsync", "always"]) as cluster:
+    directives = ["--appendfsync", "always", "--db2-consistency", "linearizable"]
+    with running_cluster(tmp_path, count=1, directives=directives) as cluster:
         node = cluster[0]
         replies = [node.ask("SET", f"k{index}", "x" * 1000) for index in range(20)]
         assert set(replies) == {b"OK"}
@@ -154,6 +155,7 @@ def test_damage_without_another_copy_needs_accept_data_loss(tmp_path: Path) -> N
         wait_until("it serves", lambda: node.ask("SET", "new", "x") == b"OK")
         kept = [node.ask("GET", f"k{index}") for index in range(20)].count(b"x" * 1000)
         assert 15 <= kept < 20
+        wait_until("it warns", lambda: "linearizable databases may have lost acknowledged writes" in node.log())
         # The next start needs no further permission.
         node.signal(signal.SIGTERM)
         assert node.wait_ended() == EXIT_STOPPED
