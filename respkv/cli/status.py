@@ -21,7 +21,7 @@ from respkv.cli.output import (
     warning,
 )
 from respkv.cli.units import UNKNOWN, show_bytes, show_count, show_databases, show_duration, show_nodes, show_share
-from respkv.commands.cluster.reports import Change, Node, Status
+from respkv.commands.cluster.reports import Change, Database, Node, Status
 
 STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
 
@@ -29,7 +29,7 @@ STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
 def show_status(address: Address, *, as_json: JsonOption = False) -> int:
     """Show each node: state, share of the ring, keys, bytes, hints stored for it, phi, uptime and release.
 
-    A second table has the databases with keys or settings: leader, replicas, quorums, keys, and the size of one copy.
+    A second table has the databases in use: consistency, leader, replicas, quorums, keys, and the size of one copy.
 
     Exit code 0: all nodes are up; 1: some are not; 2: the node did not answer.
     """
@@ -85,15 +85,15 @@ def databases(status: Status) -> list[RenderableType]:
     """Return a table of the databases, unless only a spread one without settings is in use."""
     if not any(database.leader or database.settings for database in status.databases):
         return []
-    grid = new_table(("Database", "Leader", "Replicas"), ("R", "W", "Keys", "Size"))
+    grid = new_table(("Database", "Consistency", "Leader", "Replicas"), ("R", "W", "Keys", "Size"))
     grid.add_column("Settings")
     for database in status.databases:
         grid.add_row(
             str(database.number),
-            database.leader[:8] if database.leader else "spread",
+            database.consistency,
+            "none" if database.is_leaderless else (database.leader or "spread")[:8],
             " ".join(node[:8] for node in database.replicas) or "spread",
-            str(database.r),
-            str(database.w),
+            *("majority" if database.is_linearizable else str(count) for count in (database.r, database.w)),
             show_count(database.keys),
             show_bytes(database.bytes),
             ", ".join(f"{name} {text}" for name, text in database.settings.items()) or "-",
@@ -106,6 +106,21 @@ def shown_state(node: Node) -> str:
     if node.has_left or (node.state == "up" and node.standing != "member"):
         return node.standing
     return "rebuilding" if node.rebuilding and node.state == "up" else node.state
+
+
+def database_warnings(described: Sequence[Database]) -> list[Text]:
+    available = [each for each in described if not each.is_linearizable and (each.leader or each.settings)]
+    lines = []
+    if failing := [each.number for each in available if not each.has_quorum]:
+        lines.append(f"no quorum for reads or for writes in {show_databases(failing)}")
+    for each in described:
+        name = f"the linearizable database {each.number}"
+        if each.is_leaderless:
+            replicas = ", ".join(node[:8] for node in each.replicas)
+            lines.append(f"{name} refuses all commands until a majority of its replicas is in contact: {replicas}")
+        if each.is_linearizable and len(each.replicas) == 1:
+            lines.append(f"{name} has a single copy, which is lost with its disk; use three nodes and N=3")
+    return [warning(line) for line in lines]
 
 
 def warnings(status: Status) -> list[Text]:
@@ -121,8 +136,7 @@ def warnings(status: Status) -> list[Text]:
         else:
             instead = "reach fewer replicas, which keep hints"
         lines.append(warning(f"{show_nodes(len(down))} down: writes for {share} of the ring {instead} ({hints} hints)"))
-    if failing := [each.number for each in status.databases if (each.leader or each.settings) and not each.has_quorum]:
-        lines.append(warning(f"no quorum for reads or for writes in {show_databases(failing)}"))
+    lines += database_warnings(status.databases)
     rebuilding = [node.name for node in status.nodes if node.rebuilding and node.standing == "member"]
     if rebuilding:
         names = ", ".join(rebuilding)

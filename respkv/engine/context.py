@@ -29,6 +29,7 @@ from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.leader.executor import Executor
 from respkv.leader.limits import Limits
+from respkv.leader.linearizable import Linearizable
 from respkv.leader.notifications import Notifications
 from respkv.metrics import NodeStatistics, SlowEvents
 from respkv.pubsub.messages import Messages
@@ -143,6 +144,8 @@ class Context:
     """Have a node rebuilt, for RESPKV REBUILD."""
     repair_figures: Callable[[], Mapping[str, Any]]
     """The fields of INFO repair."""
+    linearizable: Callable[[], Linearizable]
+    """Return the linearizable databases, as far as this node leads them."""
 
     @property
     def limits(self) -> Limits:

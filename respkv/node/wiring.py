@@ -411,6 +411,7 @@ class Wiring:
             has_left=self.joining.has_left,
             why_outside=self.joining.problem,
             mark_node=self.downtime.mark,
+            linearizable=lambda: self.linearizable,
             repair_figures=lambda: (
                 self.anti_entropy.info() | self.background.info() | self.reaper.figures() | self.expiry.figures()
             ),

@@ -49,6 +49,21 @@ COUNTERS: Final = (
     Field("respkv_hints_stored", "Hints stored for other nodes.", ("respkv_hints_stored",)),
     Field("respkv_hints_delivered", "Hints delivered to their nodes.", ("respkv_hints_delivered",)),
     Field("respkv_hints_dropped", "Hints dropped before delivery.", ("respkv_hints_dropped",)),
+    Field(
+        "respkv_linearizable_takeovers",
+        "Times that this node began to lead a linearizable database.",
+        ("respkv_linearizable_takeovers",),
+    ),
+    Field(
+        "respkv_linearizable_proposals",
+        "Batches of writes that this node had a majority decide.",
+        ("respkv_linearizable_proposals",),
+    ),
+    Field(
+        "respkv_linearizable_failed_rounds",
+        "Times that this node, as a leader, got no majority.",
+        ("respkv_linearizable_failed_rounds",),
+    ),
     Field("respkv_peer_sent_bytes", "Bytes sent to other nodes.", ("respkv_peer_output_bytes",)),
     Field("respkv_peer_received_bytes", "Bytes received from other nodes.", ("respkv_peer_input_bytes",)),
     Field("respkv_client_sent_bytes", "Bytes sent to clients.", ("total_net_output_bytes",)),
@@ -146,16 +161,22 @@ class _Readings(Collector):
         leader = GaugeMetricFamily(
             "respkv_database_leader", "1, with the leader of a database as a label.", labels=["database", "node"]
         )
+        linearizable = GaugeMetricFamily(
+            "respkv_database_linearizable",
+            "1 if a database is linearizable, 0 if it is available.",
+            labels=["database"],
+        )
         names = {node.id: _label(node) for node in self._nodes}
         for database in self._databases:
             number = str(database.number)
             quorum.add_metric([number], database.has_quorum)
+            linearizable.add_metric([number], database.is_linearizable)
             if database.keys is not None and database.bytes is not None:
                 keys.add_metric([number], database.keys)
                 size.add_metric([number], database.bytes)
-            if database.leader in names:
+            if database.leader in names and not database.is_leaderless:
                 leader.add_metric([number, names[database.leader]], 1)
-        yield from (keys, size, quorum, leader)
+        yield from (keys, size, quorum, leader, linearizable)
 
 
 def _cumulative(pairs: Iterable[tuple[int, int]]) -> list[tuple[str, float]]:

@@ -6,8 +6,9 @@ Sizes come from gossip, so a report never waits for a node, and is a second or t
 from __future__ import annotations
 
 from respkv.cluster import published
+from respkv.commands.cluster.masters import leader_with_majority
 from respkv.commands.cluster.reports import Database
-from respkv.config.database_directives import PER_DATABASE
+from respkv.config.database_directives import AVAILABLE, LINEARIZABLE, PER_DATABASE, Databases
 from respkv.databases import DATABASES
 from respkv.engine.context import Context
 from respkv.ids import NodeId
@@ -18,7 +19,7 @@ def _size_on(context: Context, node: NodeId, database: int) -> tuple[int, int]:
 
 
 def databases_in_use(context: Context) -> list[Database]:
-    """Return the databases that have keys or settings. There are none in a format without databases."""
+    """Return the databases that have keys or settings, or are linearizable. Formats without databases have none."""
     found = [_describe(context, number) for number in range(DATABASES)] if context.cluster.ring.together_count else []
     return [database for database in found if database is not None]
 
@@ -29,11 +30,13 @@ def _describe(context: Context, number: int) -> Database | None:
     first = partitions.start
     holders = table.primaries(first) if prefix else sorted(table.ring.holders)
     sizes = {node: _size_on(context, node, number) for node in holders}
-    values = {family.kind: context.settings.of_database(family, number) for family in PER_DATABASE}
+    is_linearizable = number in table.ring.linearizable
+    families = [family for family in PER_DATABASE if family is not Databases.consistency]
+    values = {family.kind: context.settings.of_database(family, number) for family in families}
     settings = {kind.name: " ".join(kind.words(value)) for kind, value in values.items() if value is not None}
     live = [size for node, size in sizes.items() if node in table.usable]
     # What a node has published before it went down only counts if there is nothing better.
-    if not settings and not any(keys for keys, _ in live or sizes.values()):
+    if not settings and not is_linearizable and not any(keys for keys, _ in live or sizes.values()):
         return None
     keys: int | None = None
     size: int | None = None
@@ -44,15 +47,21 @@ def _describe(context: Context, number: int) -> Database | None:
         held = sum(place in places for replicas in table.ring.sets_of_shares for place in replicas)
         keys, size = (sum(column) * len(partitions) // max(held, 1) for column in zip(*live, strict=True))
     quorums = table.quorums(first)
+    leader = table.first_live[first] if prefix else None
+    has_quorum = all(route.has_quorum() for route in set(table.routes[first : partitions.stop]))
+    if is_linearizable:
+        serving = leader_with_majority(context, number)
+        leader, has_quorum = serving or leader, serving is not None
     return Database(
         number=number,
-        leader=table.first_live[first] if prefix else None,
+        consistency=LINEARIZABLE if is_linearizable else AVAILABLE,
+        leader=leader,
         replicas=list(holders) if prefix else [],
         keys=keys,
         bytes=size,
         r=quorums.r,
         w=quorums.w,
-        has_quorum=all(route.has_quorum() for route in set(table.routes[first : partitions.stop])),
+        has_quorum=has_quorum,
         settings=settings,
     )
 

@@ -3,13 +3,15 @@
 Rule 1: A name stands for the leader of a database. Every node serves every database, so a client with an outdated
 answer only pays for a further hop.
 Rule 2: A node that cannot serve a database names no master for it. The client then asks the next node.
-Rule 3: Each node tells only its own subscribers of a change, as each Sentinel does.
+Rule 3: Each node tells only its own subscribers of a change, as each Sentinel does. It does so when its
+routes change, so these messages do not depend on what gossip says about the links of other nodes.
 """
 
 from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from respkv.cluster import published
 from respkv.cluster.members import MemberView
 from respkv.commands.cluster.members import members_by_id, port_of, uses_tls
 from respkv.config.founders import is_unix_address, is_wildcard
@@ -35,6 +37,32 @@ def databases_by_name(settings: Settings) -> dict[str, int]:
 
 
 def master_of(context: Context, database: int) -> NodeId | None:
+    """Return the node to which clients of a database are sent, or None if this node knows none that can serve it."""
+    leader = _routed_leader(context, database)
+    return (
+        leader_with_majority(context, database) if leader and database in context.cluster.ring.linearizable else leader
+    )
+
+
+def leader_with_majority(context: Context, database: int) -> NodeId | None:
+    """Return the first replica of a linearizable database that reaches a majority, as far as gossip tells.
+
+    This node may reach a leader that is cut off from the other replicas, while they follow the next one.
+    """
+    table = context.coordinator.table
+    home = table.ring.layout.first(database)
+    if not table.routes[home].has_quorum():
+        return None
+    replicas = table.primaries(home)
+    counting = [node for node in replicas if node in table.usable]
+    for node in (table.first_live[home], *counting):
+        reached = published.reached_by([node], counting, membership=context.membership)
+        if node == context.me or len(reached) > len(replicas) // 2:
+            return node
+    return None
+
+
+def _routed_leader(context: Context, database: int) -> NodeId | None:
     """Return the leader of a database, or of its first partition. Returns None if this node cannot serve it."""
     table = context.coordinator.table
     ring = table.ring
@@ -71,7 +99,7 @@ class MasterSwitches:
         """Tell the subscribers of this node which masters have changed."""
         context = self._context
         names = databases_by_name(context.settings)
-        masters = {database: master_of(context, database) for database in names.values()}
+        masters = {database: _routed_leader(context, database) for database in names.values()}
         members = members_by_id(context)
         former = self._named
         self._named = former | {database: members[node] for database, node in masters.items() if node in members}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from respkv import formats
+from respkv.config.database_directives import AVAILABLE, LINEARIZABLE
 
 # --- RESPKV STATUS
 
@@ -99,9 +100,10 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Database(msgspec.Struct, frozen=True, kw_only=True):
-    """A database that has keys or settings."""
+    """A database that has keys or settings, or is linearizable."""
 
     number: int
+    consistency: str = AVAILABLE
     leader: str | None
     """The id of a node. None if the database is spread over the ring; it has no `replicas` then either."""
     replicas: list[str]
@@ -112,7 +114,16 @@ class Database(msgspec.Struct, frozen=True, kw_only=True):
     w: int
     has_quorum: bool
     settings: dict[str, str]
-    """Its directives that are set, without `dbN-`."""
+    """Its directives that are set, without `dbN-` and apart from `consistency`."""
+
+    @property
+    def is_linearizable(self) -> bool:
+        return self.consistency == LINEARIZABLE
+
+    @property
+    def is_leaderless(self) -> bool:
+        """Whether `leader` cannot decide any command, because it lacks a majority."""
+        return self.is_linearizable and not self.has_quorum
 
 
 class Status(msgspec.Struct, frozen=True):

@@ -127,12 +127,16 @@ function showCut() {
 
 function showDatabases() {
   const { databases } = data.status, names = (ids) => ids.map((id) => nameOf(nodeOf(id))).join("  ");
+  const isLinearizable = (each) => each.consistency === "linearizable";
+  const leaderOf = (each) => isLinearizable(each) && !each.has_quorum ? "none" : names([each.leader]);
+  const quorumsOf = (each) => isLinearizable(each) ? "majority" : `R=${each.r} W=${each.w}`;
   find("databases-card").hidden = !databases.length;
   find("databases").tBodies[0].replaceChildren(...databases.map((each) => make("tr", {},
     make("td", {}, String(each.number)),
-    make("td", {}, each.leader ? names([each.leader]) : "spread over the ring"),
+    make("td", {}, each.consistency),
+    make("td", {}, each.leader ? leaderOf(each) : "spread over the ring"),
     make("td", { class: "extra" }, names(each.replicas) || "–"),
-    make("td", {}, `R=${each.r} W=${each.w}${each.has_quorum ? "" : ", not reached"}`),
+    make("td", {}, `${quorumsOf(each)}${each.has_quorum ? "" : ", not reached"}`),
     make("td", { class: "extra" }, Object.entries(each.settings).map((pair) => pair.join(" ")).join(", ") || "–"),
     make("td", { class: "number" }, count(each.keys)),
     make("td", { class: "number extra" }, bytes(each.bytes)),
