@@ -110,18 +110,22 @@ class Faults:
 
     def damage(self) -> None:
         """A process is killed, and half of its log is unreadable."""
-        self._lose_data(wiped=False)
+        self._lose_data(damaged=True)
 
-    def _lose_data(self, *, wiped: bool) -> None:
+    def empty(self) -> None:
+        """A process is killed, and loses its log and tables. It keeps its id, and is rebuilt."""
+        self._lose_data(emptied=True)
+
+    def _lose_data(self, **how: bool) -> None:
         """Take the data of as many nodes as a linearizable database and the voters of the ring can lose."""
         world = self._world
         if not world.is_whole() or any(node.cluster.ring.is_due for _, node in world.nodes()):
             return
-        count = min(quorum.n for quorum in world.scenario.all_quorums) // 2
-        count = min(count, *((len(node.cluster.ring.voters) - 1) // 2 for _, node in world.nodes()))
+        count = min(quorum.n for quorum in world.scenario.all_quorums)
+        count = (min(count, *(len(node.cluster.ring.voters) for _, node in world.nodes())) - 1) // 2
         for _ in range(count if not world.scenario.clients else min(count, 1)):
             process = self._one_of(self._living())
-            process.kill(wiped=wiped, damaged=not wiped)
+            process.kill(**how)
             self._heal_after(self._rng.uniform(0.05, 3.0), process.start)
 
     def away(self) -> None:

@@ -23,6 +23,7 @@ def draw_linearizable(seed: int, *, nodes: int | None = None) -> Scenario:
     count = nodes or max(factor, rng.choice((1, 2, 3, 3, 3, 3, 3, 4)))
     database = rng.choice((0, 1, 2, 15))
     faults = sorted({rng.choice(DEPOSING), *rng.sample((*FAULTS, "isolate", "damage"), rng.randint(0, 4))})
+    pause_s = rng.choice((0.25, 0.4, 0.6))
     scenario = Scenario(
         seed=seed,
         nodes=count,
@@ -34,9 +35,10 @@ def draw_linearizable(seed: int, *, nodes: int | None = None) -> Scenario:
         sync_s=(0.0005, rng.choice((0.005, 0.05))),
         echoes=rng.random() < 0.3,
         faults=tuple(fault for fault in faults if count > 1 or fault not in NETWORK) or ("power",),
-        fault_pause_s=rng.choice((0.2, 0.4, 0.8)),
-        fault_length_ratio=rng.choice((0.1, 0.3, 0.3, 1.0)),
-        load_s=rng.uniform(1.5, 3.5),
+        fault_pause_s=pause_s,
+        fault_length_ratio=pause_s * rng.choice((0.3, 0.3, 0.6, 1.5)),
+        think_s=0.06,
+        load_s=rng.uniform(2.0, 4.5),
         clients=0,
         section_cells=rng.choice((2, 4, 256)),
         memtable_bytes=rng.choice((1 << 26, 1 << 15, 1 << 13)),
@@ -46,10 +48,16 @@ def draw_linearizable(seed: int, *, nodes: int | None = None) -> Scenario:
         return _with_ring_changes(scenario, rng)
     if kind < 0.23:
         reaping = scenario.configured({"tombstone-grace": "1", "anti-entropy-interval": "3"})
-        return replace(reaping, reaps=True, load_s=12.0, fault_pause_s=5.0, think_s=0.5)
+        return replace(reaping, reaps=True, load_s=12.0, fault_pause_s=5.0, fault_length_ratio=0.5, think_s=0.5)
     if kind < 0.28 and scenario.quorums.n >= 3:
         return replace(scenario, cuts_link=True, load_s=1.0)
-    if kind < 0.32:
+    if 0.32 <= kind < 0.42 and scenario.quorums.n >= 3:
+        return replace(scenario, faults=("empty", "isolate", rng.choice(("power", "cut", "stop"))))
+    if 0.42 <= kind < 0.44 and scenario.quorums.n >= 3:
+        # A node without its directory is replaced after ten seconds, and a damaged one is rebuilt after three.
+        faults = ["isolate", "power", rng.choice(("wipe", "damage"))]
+        return replace(scenario, faults=tuple(faults), load_s=16.0, fault_pause_s=1.5, think_s=0.4)
+    if 0.28 <= kind < 0.32:
         return replace(scenario.configured({"max-clock-skew": str(4 * HALF_AN_HOUR_MS)}), skew_ms=HALF_AN_HOUR_MS)
     return scenario
 
