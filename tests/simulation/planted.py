@@ -35,18 +35,37 @@ from tests.simulation import (
     test_settling,
     test_shortening,
 )
+from tests.simulation import test_linearizable_copies as decided
+from tests.simulation import test_linearizable_leaders as leaders
 from tests.simulation import test_rare_ring_changes as rare_rings
 from tests.simulation.bug import BUGS, Bug
-from tests.simulation.bugs import caches, copies, databases, handovers, quorums, repair, rings, siblings, storage, types
-
-FILES = (
+from tests.simulation.bugs import (
+    ballots,
     caches,
     copies,
     databases,
+    decided_copies,
     handovers,
     quorums,
     repair,
     rings,
+    shortcuts,
+    siblings,
+    storage,
+    types,
+)
+
+FILES = (
+    ballots,
+    caches,
+    copies,
+    databases,
+    decided_copies,
+    handovers,
+    quorums,
+    repair,
+    rings,
+    shortcuts,
     siblings,
     storage,
     types,
@@ -126,6 +145,41 @@ SCENES: dict[str, Callable[[], None]] = {
     "forwarded version never too old": test_rare_orders.test_a_forwarded_version_grows_old_on_a_slow_link,
     "votes forgotten": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "write answered early": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
+    # Linearizable databases.
+    "proposals ordered by stamp": leaders.test_a_later_proposal_of_a_deposed_leader_loses,
+    "write decided key by key": leaders.test_a_write_of_several_keys_takes_effect_whole,
+    "write stored before it is decided": leaders.test_a_later_proposal_of_a_deposed_leader_loses,
+    "last write not carried": leaders.test_a_write_survives_the_proposal_that_replaces_it,
+    "low ballot granted": partial(leaders.test_a_replica_refuses_a_deposed_leader, "SET lock a NX", "TIMEOUT"),
+    "granted before the sync": leaders.test_an_acknowledged_write_survives_a_power_cut_of_a_slow_disk,
+    "highest proposal not repeated": leaders.test_a_write_that_only_its_proposer_holds_is_decided_before_it_is_read,
+    "half of the proposal repeated": leaders.test_a_decided_write_that_few_stores_have_survives_two_takeovers,
+    "new leader stamps too low": leaders.test_a_leader_with_a_slower_clock_overwrites_the_last_one,
+    "keys known across ballots": leaders.test_a_leader_that_returns_asks_about_its_keys_again,
+    "read not confirmed": partial(leaders.test_a_replica_refuses_a_deposed_leader, "GET lock", b"b"),
+    "read confirmed before it runs": leaders.test_a_read_does_not_see_half_of_a_later_leaders_write,
+    "ballot kept after a timeout": leaders.test_nothing_builds_on_a_write_that_has_timed_out,
+    "proposed write refused": leaders.test_a_proposal_that_no_other_replica_has_got_may_take_effect,
+    "expired key not deleted": leaders.test_an_expired_key_does_not_return_with_a_slower_clock,
+    "nil from a deposed leader": leaders.test_a_deposed_leader_does_not_say_that_a_list_has_stayed_empty,
+    "flush hides a promise": leaders.test_flushall_leaves_the_promises,
+    "plain GET left on": leaders.test_a_plain_get_sees_a_write_that_is_in_one_store_only,
+    "plain SET left on": partial(leaders.test_a_blind_write_goes_through_the_leader, "SET k new"),
+    "blind MSET left on": partial(leaders.test_a_blind_write_goes_through_the_leader, "MSET k new other new"),
+    "run_now left on": leaders.test_a_single_replica_syncs_before_it_replies,
+    "forwarded versions left on": leaders.test_an_equal_forwarded_version_does_not_confirm_a_deposed_leader,
+    "blind commands run unasked": leaders.test_a_blind_write_does_nothing_if_no_majority_answers_about_its_key,
+    "script runs on after its restarts": leaders.test_a_script_sees_no_key_that_a_majority_was_not_asked_about,
+    "proposed key reaped": decided.test_a_tombstone_stays_while_a_proposal_carries_the_deleted_value,
+    "reaped under different promises": decided.test_a_tombstone_stays_while_a_replica_would_follow_a_former_leader,
+    "reaped without a rest": decided.test_a_tombstone_stays_until_earlier_proposals_have_arrived,
+    "decided collection settled": decided.test_a_collection_is_not_settled_under_a_proposed_removal,
+    "emptied replica votes": decided.test_a_replica_that_has_lost_its_data_waits_for_the_only_other_copy,
+    "rebuilt by R and W": decided.test_a_replica_that_has_lost_its_data_waits_for_the_only_other_copy,
+    "rebuilt from a majority": decided.test_a_replica_gets_back_a_proposal_for_which_the_leader_still_counts_it,
+    "majority of the present replicas": decided.test_a_moving_database_needs_a_majority_of_its_next_replicas,
+    "hidden records not moved": decided.test_a_write_that_is_only_in_a_proposal_moves_with_the_keys,
+    "ballot of an older ring granted": decided.test_a_leader_with_an_older_ring_finds_no_majority,
 }
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
 others."""
