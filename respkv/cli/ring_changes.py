@@ -187,8 +187,8 @@ def recover(
     """
     if not is_without:
         raise typer.BadParameter("say --without before the nodes that are lost")
-    members = status_of(client).nodes
-    lost = [find(members, name) for name in names]
+    status = status_of(client)
+    lost = [find(status.nodes, name) for name in names]
     command = ["RECOVER", "WITHOUT", *(node.id for node in lost)]
     plan = report_of(client, Plan, *command, "PLAN")
     parts: list[RenderableType] = [
@@ -199,6 +199,9 @@ def recover(
     else:
         gone = "Other nodes have replicas of all data. Only writes that reached none of them are lost."
     parts.append(Text(gone, style="yellow"))
+    if linearizable := [database.number for database in status.databases if database.is_linearizable]:
+        risk = "Acknowledged writes may be lost: a lock may get a second holder, and a fencing token may be given twice"
+        parts.append(warning(f"this ends the promise of linearizable {show_databases(linearizable)}. {risk}"))
     done = "The cluster goes on without them, and new nodes can join: {status}"
     question = "Are they lost for ever, and not just out of reach?"
     return Proposal(parts, question, command, done)

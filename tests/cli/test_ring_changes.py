@@ -184,6 +184,21 @@ def test_the_cluster_goes_on_without_lost_nodes(capsys: pytest.CaptureFixture[st
     assert client.execute_command("RESPKV", *proposal.command) == b"OK"
 
 
+def test_a_recovery_warns_about_linearizable_databases(capsys: pytest.CaptureFixture[str]) -> None:
+    world = World(3, db2_consistency="linearizable")
+    for index in (1, 2):
+        world.crash(index)
+    world.run(8.0)
+    client = Client(world)
+    proposal = recover(client, ["127.0.0.1:7002", "127.0.0.1:7003"], is_without=True)
+    assert "ends the promise of linearizable database 2" in " ".join(map(" ".join, shown(proposal, capsys)))
+    assert client.execute_command("RESPKV", *proposal.command) == b"OK"
+    user = world.connect()
+    assert user("SELECT", 2) == b"OK"
+    world.run(10.0)
+    assert user("SET", "k", "v") == b"OK"
+
+
 def test_a_lone_node_joins_and_founds() -> None:
     world = World(2)
     newcomer = world.add()
