@@ -13,6 +13,7 @@ the other kind.
 from __future__ import annotations
 
 from collections.abc import Collection, Generator, Mapping
+from functools import partial
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -132,4 +133,6 @@ class ConsistencyChanges:
             self._closed.pop(closing.database, None)
         live = local.store.key_counts.live
         count = sum(sum(live[each.start : each.stop]) for each in local.store.layout.ranges_of(closing.database))
-        request.answer(CLOSE.encode_answer(Holding(local.table.ring.epoch, count)))
+        # Once CONFIG SET has replied, no node may start again with the former ring.
+        answer = CLOSE.encode_answer(Holding(local.table.ring.epoch, count))
+        local.cluster.when_ring_saved(partial(request.answer, answer))
