@@ -86,3 +86,17 @@ def test_random_commands_over_several_databases_get_the_replies_of_redis(tmp_pat
     world = World(nodes, epoch_ms=time.time_ns() // 1_000_000, cluster_enabled=spread)
     with stock_server(tmp_path) as path, StockConnection(path) as theirs:
         compare(world.connect(), theirs, seed=nodes, packets_count=500, is_spread=spread == "yes")
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_random_commands_in_a_linearizable_database_get_the_replies_of_redis(tmp_path, nodes):
+    world = World(nodes, epoch_ms=time.time_ns() // 1_000_000, db2_consistency="linearizable")
+    ours, rng = world.connect(), random.Random(nodes)
+    with stock_server(tmp_path) as path, StockConnection(path) as theirs:
+        assert ours.ask("SELECT 2") == theirs.ask("SELECT 2")
+        for _ in range(300):
+            lines, _ = packet(rng, 2, is_spread=True)
+            refused = {b"SELECT", b"MOVE", b"DB", *([b"FLUSHDB"] if [b"MULTI"] in lines else [])}
+            lines = [words for words in lines if refused.isdisjoint(words)] or [[b"PING"]]
+            assert plain(decoded(ours.ask(*lines))) == plain(decoded(theirs.ask(*lines))), lines
+        assert contents(ours, 2) == contents(theirs, 2)

@@ -42,11 +42,26 @@ def ask(client: Connection | StockConnection, section: list[Command], *, at_once
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("name", ["strings", "keys", "names", "transactions", "connection", "scripts", "tracking"])
 def test_replies_are_those_of_redis(stock: Path, name: str, nodes: int, protocol: int, *, at_once: bool) -> None:
-    world = World(nodes, epoch_ms=time.time_ns() // 1_000_000)
+    compare(World(nodes, epoch_ms=time.time_ns() // 1_000_000), stock, sections_of(name), protocol, at_once=at_once)
+
+
+@pytest.mark.stock("redis-server")
+@pytest.mark.parametrize(("nodes", "protocol"), [(1, 2), (3, 3)])
+@pytest.mark.parametrize("name", ["strings", "keys", "names", "transactions", "scripts", "tracking"])
+def test_replies_of_a_linearizable_database_are_those_of_redis(stock, name, nodes, protocol):
+    world = World(nodes, epoch_ms=time.time_ns() // 1_000_000, cluster_enabled="no", db0_consistency="linearizable")
+    sections = sections_of(name)
+    if name == "transactions":
+        # Such a transaction cannot run as one step on the leader.
+        sections = [[words for words in section if words[0] != b"CLIENT"] for section in sections]
+    compare(world, stock, sections, protocol, at_once=nodes > 1)
+
+
+def compare(world, stock, sections, protocol, *, at_once):
     with StockConnection(stock) as cleaner:
         cleaner.ask("FLUSHALL")
-    for number, section in enumerate(sections_of(name)):
-        ours = world.connect(number % nodes)
+    for number, section in enumerate(sections):
+        ours = world.connect(number % len(world.nodes))
         with StockConnection(stock) as theirs:
             ours.ask(f"HELLO {protocol}")
             theirs.ask(f"HELLO {protocol}")

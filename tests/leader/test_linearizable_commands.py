@@ -11,6 +11,7 @@ from respkv.node import turns
 from tests.commands.test_differential_databases import decoded
 from tests.commands.test_stored_names import connect, messages, shortest
 from tests.leader.test_linearizable import code_of
+from tests.simulation.scene import Scene
 from tests.support.harness import World
 
 PREFIX = linearizable_prefix(2)
@@ -333,3 +334,10 @@ def test_several_databases_change_together_or_not_at_all():
     world.run(0.5)
     assert client(*change) == b"OK"
     assert [node.cluster.ring.linearizable for node in world.nodes] == [(2, 3)] * 3
+
+
+def test_a_change_switches_the_format_of_an_upgraded_cluster():
+    scene = Scene(first_format=2)
+    assert scene.ask(0, "CONFIG SET db2-consistency linearizable") == [b"OK"]
+    assert scene.ask(1, "SELECT 2", "INCR n") == [b"OK", 1]
+    assert all(scene.node(index).cluster.ring.linearizable == (2,) for index in range(3))
