@@ -9,6 +9,7 @@ from respkv.config.quorums import Quorums
 from respkv.consensus.acceptor import Acceptor
 from respkv.coordinator import routes
 from respkv.datatypes.collection import Collection
+from respkv.leader.keyspace import Keyspace
 from respkv.repair import reaper
 from respkv.repair.differences import record_hash
 from respkv.repair.partition_transfer import sources_needed
@@ -39,7 +40,10 @@ def reaped_without_a_rest() -> list[Patch]:
 
 @bug("decided collection settled")
 def decided_collection_settled() -> list[Patch]:
-    """Collections are settled. That only harms if it gives numbers new versions, so this bug does that as well."""
+    """Collections are settled. That only harms if increments leave totals, and settling gives these new versions.
+
+    So this bug removes all three guards.
+    """
     select = Reaper._select
 
     def all_kinds(self: Reaper, keys: Any) -> None:
@@ -52,7 +56,11 @@ def decided_collection_settled() -> list[Patch]:
                 self._found.append(reaper.Candidate(key, self._hash(key, record), reaper.SETTLE))
                 self._keys_under_way.add(key)
 
-    return [(Reaper, "_select", all_kinds), (Collection, "settle", lambda self: self.collapse(frozenset()))]
+    return [
+        (Reaper, "_select", all_kinds),
+        (Keyspace, "has_one_order", False),
+        (Collection, "settle", lambda self: self.collapse(frozenset())),
+    ]
 
 
 @bug("flush hides a promise")

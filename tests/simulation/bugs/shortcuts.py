@@ -83,9 +83,7 @@ def blind_commands_run_unasked() -> list[Patch]:
         except NoMajorityError:
             if not all(job.is_blind for job in batch.jobs):
                 raise
-            executor = self._executor
-            executor._run_jobs(batch, self._home)
-            executor.flush()
+            self._merge(self._rehearse(batch))
             batch.failed(NO_MAJORITY)
 
     return [(_Leadership, "_ask", or_blindly)]
