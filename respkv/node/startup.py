@@ -226,6 +226,13 @@ class Startup:
         node.rebuild.set_aside = self._set_aside_mark
         node.ring_paxos.restore(files.get(VOTES_FILE, b""))
         node.membership.publish(DISK, node.ring_paxos.votes.disk)
+        self._note_missing_data(node, files, damages)
+        node.downtime.restore(files.get(SEEN_FILE, b""))
+        node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
+        return node
+
+    def _note_missing_data(self, node: Node, files: Mapping[str, bytes], damages: list[str]) -> None:
+        settings, ring = self._settings, self._ring
         is_complete = COMPLETE_NAME in files and not damages
         if not is_complete and (self._mark or not settings.accept_data_loss):
             is_damaged = bool(damages) or DAMAGE_KNOWN_NAME in files
@@ -234,9 +241,6 @@ class Startup:
             node.context.turn.events.append(("warning", _PROMISE_ENDS))
         if files.get(COPIED_NAME):
             node.rebuild.note_copy(is_accepted=settings.accept_data_loss)
-        node.downtime.restore(files.get(SEEN_FILE, b""))
-        node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
-        return node
 
     def _why_incomplete(self, *, is_damaged: bool) -> str:
         if self._mark:

@@ -76,12 +76,7 @@ def build(
     for name, content in startup.new_files.items():
         directory.keep(name, content)
     if directory.is_copied:
-        # Since it was copied, the original may have voted for another ring.
-        directory.forget(VOTES_FILE)
-        directory.keep(COPIED_NAME, b"1")
-        logfile.write(
-            "notice", "this directory is a copy, so the node votes for the ring again once the others know it"
-        )
+        _note_copy(directory, logfile)
     directory.remember_place()
     recovery, restoration = _read_data(startup, logfile, directory, settings)
     damages = recovery.damages
@@ -103,6 +98,13 @@ def build(
     log = recovery.open_log()
     node.context.facts["damages"] = _remember_damages(directory, damages)
     return node, log, recovery.tables
+
+
+def _note_copy(directory: DataDirectory, logfile: LogFile) -> None:
+    """Since it was copied, the original may have voted for another ring, or for writes."""
+    directory.forget(VOTES_FILE)
+    directory.keep(COPIED_NAME, b"1")
+    logfile.write("notice", "this directory is a copy, so the node votes for the ring again once the others know it")
 
 
 def _refuse_other_members(directory: DataDirectory) -> None:
