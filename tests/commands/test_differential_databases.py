@@ -3,11 +3,11 @@
 import random
 import time
 
-import hiredis
 import pytest
 
 from respkv.databases import MARK
 from tests.support.harness import World
+from tests.support.replies import decoded, plain
 from tests.support.stock import StockConnection, stock_server
 
 pytestmark = pytest.mark.stock("redis-server")
@@ -51,19 +51,6 @@ def packet(rng, database, *, is_spread):
             database = int(words[1])
         lines.append(words)
     return ([[b"MULTI"], *lines, [b"EXEC"]] if rng.random() < 0.3 else lines), database
-
-
-def decoded(data):
-    reader = hiredis.Reader(notEnoughData=Ellipsis)
-    reader.feed(data)
-    return list(iter(reader.gets, Ellipsis))
-
-
-def plain(reply):
-    """Return a reply without the bytes of an error that are no text, which respkv replaces."""
-    if isinstance(reply, list):
-        return [plain(each) for each in reply]
-    return str(reply).partition(" key ")[0] if isinstance(reply, Exception) else reply
 
 
 def contents(client, database):

@@ -7,26 +7,12 @@ from respkv.databases import MARK
 from respkv.engine.syntax import arguments_of
 from respkv.engine.table import all_entries
 from tests.simulation.scene import Scene
+from tests.support.database_clients import connect, messages, shortest
 from tests.support.harness import World
 
 ESCAPED = MARK + b"\x01"
 """Keys of database 0 that begin so look like stored names of database 1."""
 PLACES = pytest.mark.parametrize(("database", "start"), [(1, b""), (0, ESCAPED)], ids=["together", "escaped"])
-
-
-def connect(world, database, index=0):
-    client = world.connect(index)
-    assert client("SELECT", database) == b"OK"
-    return client
-
-
-def messages(world, client):
-    world.run(0.2)
-    found = []
-    client.begin("PING")
-    while (message := client.receive()) not in (b"PONG", [b"pong", b""]):
-        found.append(message)
-    return found
 
 
 @PLACES
@@ -156,20 +142,6 @@ FILLED = [
     ["XGROUP", "CREATE", "k", 1, 0, "MKSTREAM"],
 ]
 """The states of the key. Each other argument of a command is 1."""
-
-
-def shortest(arguments):
-    """Return the words of the arguments that are not optional."""
-    words = []
-    for argument in arguments:
-        if "optional" not in argument.get("flags", ()):
-            words += [argument["token"]] if "token" in argument else []
-            inner = argument.get("arguments", [])
-            if inner:
-                words += shortest(inner[:1] if argument["type"] == "oneof" else inner)
-            elif argument["type"] != "pure-token":
-                words.append({"key": "k", "pattern": "*"}.get(argument["type"], "1"))
-    return words
 
 
 @pytest.mark.parametrize("filling", FILLED, ids=[words[0] for words in FILLED])

@@ -8,11 +8,10 @@ from respkv.engine.syntax import arguments_of
 from respkv.engine.table import all_entries
 from respkv.leader.executor import Executor
 from respkv.node import turns
-from tests.commands.test_differential_databases import decoded
-from tests.commands.test_stored_names import connect, messages, shortest
-from tests.leader.test_linearizable import code_of
 from tests.simulation.scene import Scene
+from tests.support.database_clients import connect, messages, shortest
 from tests.support.harness import World
+from tests.support.replies import code_of, decoded
 
 PREFIX = linearizable_prefix(2)
 MB = 1 << 20

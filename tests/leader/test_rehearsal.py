@@ -10,8 +10,8 @@ from respkv.datatypes import sections
 from respkv.datatypes.collection import open_record
 from respkv.storage.key_counts import entry_bytes
 from respkv.versions.records import holds_value, identity
-from tests.commands.test_differential_databases import decoded, plain
 from tests.support.harness import World
+from tests.support.replies import decoded, plain
 from tests.support.stock import StockConnection, stock_server
 
 pytestmark = pytest.mark.stock("redis-server")

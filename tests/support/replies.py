@@ -31,3 +31,14 @@ def pairs(flat: list[Any]) -> dict[str, Any]:
 
 def whereabouts(client: Connection, key: str) -> Whereabouts:
     return msgspec.json.decode(client("RESPKV", "KEY", key), type=Whereabouts)
+
+
+def plain(reply):
+    """Return a reply without the bytes of an error that are no text, which respkv replaces."""
+    if isinstance(reply, list):
+        return [plain(each) for each in reply]
+    return str(reply).partition(" key ")[0] if isinstance(reply, Exception) else reply
+
+
+def code_of(reply):
+    return str(reply).split()[0] if isinstance(reply, Exception) else reply
