@@ -8,4 +8,5 @@ repair, anti-entropy and copying treat these databases like all others.
 `messages`  the questions and answers between them
 `acceptor`  what a replica answers
 `rounds`    brings a request to the replicas, and waits for a majority
+`leaders`   which replica reaches a majority, as far as gossip tells
 """

@@ -77,6 +77,8 @@ class Forwarding:
         """The routes when `_held` was looked through last."""
         self._answers: defaultdict[RpcRequest, list[tuple[int, bool, bytes]]] = defaultdict(list)
         """The replies of this turn to the commands in each RPC of another node."""
+        self.detours: dict[int, NodeId] = {}
+        """The leaders of linearizable databases whose first live replica does not reach a majority."""
         self.divert: Callable[[Job, NodeId], bool] | None = None
         """While this node starts or stops: gets each command with its leader, and returns whether it takes it (see
         `node.membership.handover`)."""
@@ -89,6 +91,9 @@ class Forwarding:
             self.tick()
         job.partition = self._executor.keyspace.partition(job.keys[0])
         leader = coordinator.table.first_live[job.partition]
+        if self.detours:
+            detour = self.detours.get(coordinator.store.layout.database(job.partition), leader)
+            leader = detour if detour in self.live.links else leader
         # A leader that sends a command to its deputy waits for the reply. So the deputy must neither hold it nor send
         # it back.
         if self.divert is not None and job.hops_count <= HOPS_MAX and self.divert(job, leader):

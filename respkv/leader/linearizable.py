@@ -13,6 +13,7 @@ Rule 3: A leader with nothing to do proposes empty writes, until its last write 
 key. Only then are tombstones reaped.
 Rule 4: A new leader lets the former one finish its batch, if it can reach it. So a move or a return causes no error.
 Rule 5: A node that sees itself as the leader, while the replicas follow another, passes its commands to one of them.
+Rule 6: A node that reaches a leader which is cut off from the other replicas sends its commands to the next one.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from functools import partial
 from typing import Any, Final
 
 from respkv.consensus.ballots import Request, Write, ballot_of, node_of
+from respkv.consensus.leaders import leader_with_majority
 from respkv.consensus.proposer import Learning, Proposer
 from respkv.consensus.rounds import NoMajorityError, Rounds
 from respkv.databases import linearizable_prefix
@@ -320,14 +322,19 @@ class Linearizable:
         collection_syncs: CollectionSyncs,
         *,
         pass_on: Callable[[Job, NodeId], None],
+        detours: dict[int, NodeId],
         rng: random.Random,
     ) -> None:
-        """`pass_on` sends a command to another node, which brings it to the leader that it sees."""
+        """`pass_on` sends a command to another node, which brings it to the leader that it sees.
+
+        `detours` is kept up to date: for each database to which rule 6 applies, where its commands go.
+        """
         self.local = local
         self.executor = executor
         self.collection_syncs = collection_syncs
         self.pass_on = pass_on
         self.rng = rng
+        self._detours = detours
         self._leaderships: dict[int, _Leadership] = {}
         self._look_at = 0.0
         self.takeovers_total = self.proposals_total = self.failed_rounds_total = 0
@@ -347,13 +354,23 @@ class Linearizable:
 
     def next_due(self) -> float:
         if not self.local.table.ring.linearizable:
-            return self._look_at if self._leaderships and self.led() else math.inf
+            return self._look_at if self._detours or (self._leaderships and self.led()) else math.inf
         return min([self._look_at, *(each.upkeep_at() for each in self._leaderships.values())])
 
     def tick(self) -> None:
         self._look_at = self.local.turn.now + LOOK_S
         for database in sorted({*self.local.table.ring.linearizable, *self._leaderships}):
             self._of(database).tick()
+        self._find_detours()
+
+    def _find_detours(self) -> None:
+        local, table = self.local, self.local.table
+        self._detours.clear()
+        for database in table.ring.linearizable:
+            routed = table.first_live[table.ring.layout.first(database)]
+            leader = leader_with_majority(database, table, local.membership, me=local.me)
+            if leader and leader not in {routed, local.me}:
+                self._detours[database] = leader
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [RESIGN.served_by(self._serve_resign)]

@@ -448,6 +448,7 @@ class Wiring:
             self.executor,
             self.collection_syncs,
             pass_on=self.forwarding.pass_through,
+            detours=self.forwarding.detours,
             rng=random.Random(self.coordinator.actor),
         )
         self.dispatcher = Dispatcher(

@@ -6,6 +6,7 @@ from respkv.consensus.ballots import writes_in
 from respkv.databases import linearizable_prefix
 from respkv.simulation.copies import held_record
 from tests.simulation.scene import Scene, both_ways
+from tests.support.replies import code_of
 
 PREFIX = linearizable_prefix(2)
 
@@ -27,10 +28,6 @@ class Database:
     def holders(self, key):
         processes = [self.scene.process(index) for index in self.replicas]
         return [each.index for each in processes if each.node and held_record(each, PREFIX + key.encode())]
-
-
-def code_of(reply):
-    return str(reply).split()[0] if isinstance(reply, Exception) else reply
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 5])
@@ -83,6 +80,18 @@ def test_with_one_link_cut_the_clients_of_all_nodes_share_one_lock():
     db.scene.cut(*both_ways(*db.replicas[:2]))
     db.scene.run(8.0)
     assert [db.ask(index, "INCR n")[0] for index in db.replicas] == [1, 2, 3]
+
+
+def test_a_node_without_a_copy_avoids_a_leader_that_is_cut_off_from_the_other_replicas():
+    db = Database(nodes=5)
+    outsider = min(set(range(5)) - set(db.replicas))
+    cut = both_ways(*db.replicas)
+    db.scene.cut(*cut)
+    db.scene.run(6.0)
+    assert db.ask(outsider, "INCR n", "GET n") == [1, b"1"]
+    db.scene.mend(*cut)
+    db.scene.run(3.0)
+    assert db.ask(outsider, "INCR n") == [2]
 
 
 def test_the_next_leader_has_the_last_write_of_a_killed_one():

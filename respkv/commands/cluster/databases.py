@@ -6,9 +6,9 @@ Sizes come from gossip, so a report never waits for a node, and is a second or t
 from __future__ import annotations
 
 from respkv.cluster import published
-from respkv.commands.cluster.masters import leader_with_majority
 from respkv.commands.cluster.reports import Database
 from respkv.config.database_directives import AVAILABLE, LINEARIZABLE, PER_DATABASE, Databases
+from respkv.consensus.leaders import leader_with_majority
 from respkv.databases import DATABASES
 from respkv.engine.context import Context
 from respkv.ids import NodeId
@@ -50,7 +50,7 @@ def _describe(context: Context, number: int) -> Database | None:
     leader = table.first_live[first] if prefix else None
     has_quorum = all(route.has_quorum() for route in set(table.routes[first : partitions.stop]))
     if is_linearizable:
-        serving = leader_with_majority(context, number)
+        serving = leader_with_majority(number, table, context.membership, me=context.me)
         leader, has_quorum = serving or leader, serving is not None
     return Database(
         number=number,

@@ -11,11 +11,11 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from respkv.cluster import published
 from respkv.cluster.members import MemberView
 from respkv.commands.cluster.members import members_by_id, port_of, uses_tls
 from respkv.config.founders import is_unix_address, is_wildcard
 from respkv.config.settings import Settings
+from respkv.consensus.leaders import leader_with_majority
 from respkv.engine.client import Client
 from respkv.engine.context import Context
 from respkv.ids import NodeId
@@ -39,27 +39,9 @@ def databases_by_name(settings: Settings) -> dict[str, int]:
 def master_of(context: Context, database: int) -> NodeId | None:
     """Return the node to which clients of a database are sent, or None if this node knows none that can serve it."""
     leader = _routed_leader(context, database)
-    return (
-        leader_with_majority(context, database) if leader and database in context.cluster.ring.linearizable else leader
-    )
-
-
-def leader_with_majority(context: Context, database: int) -> NodeId | None:
-    """Return the first replica of a linearizable database that reaches a majority, as far as gossip tells.
-
-    This node may reach a leader that is cut off from the other replicas, while they follow the next one.
-    """
-    table = context.coordinator.table
-    home = table.ring.layout.first(database)
-    if not table.routes[home].has_quorum():
-        return None
-    replicas = table.primaries(home)
-    counting = [node for node in replicas if node in table.usable]
-    for node in (table.first_live[home], *counting):
-        reached = published.reached_by([node], counting, membership=context.membership)
-        if node == context.me or len(reached) > len(replicas) // 2:
-            return node
-    return None
+    if leader and database in context.cluster.ring.linearizable:
+        return leader_with_majority(database, context.coordinator.table, context.membership, me=context.me)
+    return leader
 
 
 def _routed_leader(context: Context, database: int) -> NodeId | None:
