@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from django.core.cache.backends.redis import RedisCache
 
-from tests.support.client_programs import running_program
+from tests.support.client_programs import PATIENT, running_program
 from tools.cluster.harness import HOST, running_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -19,7 +19,6 @@ CASES = [
 ]
 CACHE_DATABASE = 15
 # A busy machine must not make a command fail, because these programs repeat none.
-PATIENT = ["--request-timeout", "20000", "--lua-time-limit", "20000", "--gossip-interval", "1000"]
 
 
 @pytest.fixture(scope="module", params=["yes", "no"], ids=["own database", "cluster-enabled no"])

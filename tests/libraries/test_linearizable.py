@@ -5,8 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 import redis
 
-from tests.libraries.test_databases import PATIENT
-from tests.support.client_programs import running_program
+from tests.support.client_programs import PATIENT, running_program
 from tools.cluster.harness import HOST, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

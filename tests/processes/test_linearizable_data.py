@@ -3,7 +3,7 @@
 import pytest
 
 from tests.cli.running import respkv
-from tests.libraries.test_databases import PATIENT
+from tests.support.client_programs import PATIENT
 from tools.cluster.harness import HOST, running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]

@@ -15,6 +15,8 @@ from tools.cluster.harness import PATIENCE_S, ROOT
 from tools.programs import NODE_MODULES
 
 PROGRAMS = ROOT / "tests" / "libraries" / "programs"
+PATIENT = ["--request-timeout", "20000", "--lua-time-limit", "20000", "--gossip-interval", "1000"]
+"""Directives of nodes that share their processors with such programs."""
 
 
 class Program:
