@@ -138,6 +138,7 @@ class LinearizableLoad:
     def finish(self) -> Iterator[str]:
         """End the load of a cluster that was just healed. Check that it makes progress, and read all keys."""
         self._stop()
+        self.world.wait_for_clocks()
         if not self._succeeds(lambda: [[[b"INCR", b"probe"]]], within_s=PROGRESS_S):
             yield f"no write succeeded within {PROGRESS_S} s after healing"
         if not self._succeeds(lambda: [[[b"MULTI"], *self._workload.reads(), [b"EXEC"]]], within_s=GIVE_UP_S):

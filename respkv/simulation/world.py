@@ -19,12 +19,17 @@ from respkv.simulation.process import Process
 from respkv.simulation.scenario import JUMP_MS, Scenario
 from respkv.simulation.schedule import Schedule, Trace
 from respkv.simulation.workload import FIRST_PORT
+from respkv.versions.clock import ACCEPTED_AFTER_S
 
 SKEW_MAX_MS = 2000.0
 """Clocks that are further apart are corrected before the end. Otherwise a run would wait hours for keys to expire."""
 SKEW_MENDED_MS = 20.0
 STEP_S = 0.1
 CLIENT_DELAY_S = (0.00005, 0.0004)
+
+
+def _doubts_clock(node: Node) -> bool:
+    return node.clock_watch.wall.ignored_step_ms is not None or node.clock_watch.is_off
 
 
 class World:
@@ -116,6 +121,12 @@ class World:
             for process in self.processes:
                 process.clock.put(self.rng.uniform(-SKEW_MENDED_MS, SKEW_MENDED_MS), now=self.schedule.now)
 
+    def wait_for_clocks(self) -> None:
+        """Let the nodes accept their corrected clocks, if they refuse writes until then."""
+        if self.scenario.skew_ms > SKEW_MAX_MS and "max-clock-skew" not in self.scenario.directives:
+            self.schedule.run_until(self.schedule.now + STEP_S)
+            self.wait(lambda: "doubts" * any(_doubts_clock(node) for _, node in self.nodes()), 2 * ACCEPTED_AFTER_S)
+
     def last_wall_ms(self) -> int:
         return max(process.clock.read(self.schedule.now) for process in self.processes)
 
@@ -143,7 +154,7 @@ class World:
                     return f"n{process.index} has not heard that n{other.index} is complete"
             if node.rebuild.lacks_data or marked_nodes(node.cluster.config):
                 return f"n{process.index} rebuilds, or knows of one that is to"
-            if node.clock_watch.wall.ignored_step_ms is not None or node.clock_watch.is_off:
+            if _doubts_clock(node):
                 return f"n{process.index} does not believe its wall clock yet"
             if reason := self._why_ring_changes(node):
                 return f"n{process.index} {reason}"
