@@ -2,6 +2,7 @@
 
 import pytest
 
+from respkv.config.shared_config import floors_in
 from respkv.consensus.ballots import writes_in
 from respkv.databases import linearizable_prefix
 from respkv.simulation.copies import held_record
@@ -169,3 +170,14 @@ def test_a_move_under_load_causes_no_error():
     assert scene.ask(3, f"RESPKV LEAVE {' '.join(sorted(old))}") == [b"OK"]
     increment_until(lambda: old.isdisjoint(scene.node(3).cluster.ring.holders))
     assert db.ask(5, "GET n", "LLEN l") == [b"%d" % count, count]
+
+
+def test_a_database_that_turns_linearizable_during_flushall_gets_no_floor():
+    db = Database(delay_s=(0.005, 0.005))
+    db.ask(0, "MSET " + " ".join(f"k{number} v" for number in range(10_000)))
+    flushing = db.scene.send(0, "FLUSHALL")
+    assert db.scene.ask(1, "CONFIG SET db3-consistency linearizable") == [b"OK"]
+    assert flushing.replies == [None]
+    db.scene.wait_until(lambda: flushing.replies[0])
+    assert flushing.replies == [b"OK"]
+    assert set(floors_in(db.scene.node(0).context.cluster.config)) == set(range(16)) - {2, 3}

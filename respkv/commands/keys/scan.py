@@ -195,9 +195,7 @@ def flushdb(request: Request) -> Steps:
 def _flush(request: Request, databases: Sequence[int]) -> Steps:
     parse_mode(request.words[1:], (b"SYNC", b"ASYNC"))
     cluster = request.context.cluster
-    for database in [database for database in databases if database in cluster.ring.linearizable]:
-        yield from _delete_all(request, linearizable_prefix(database))
-        databases = [other for other in databases if other != database]
+    databases = yield from _empty_linearizable(request, databases)
     pending = dict.fromkeys(spread_in_scope(request.context), 0)
     if 0 in databases and cluster.is_spread and len(pending) < cluster.ring.size:
         # A floor removes everything. To remove a part of the keys, delete each of them.
@@ -207,8 +205,16 @@ def _flush(request: Request, databases: Sequence[int]) -> Steps:
             found = [key for piece in pieces for key in piece.keys]
             if found:
                 yield Write([(key, request.tombstone()) for key in found])
-        databases = databases[1:]
+        databases = yield from _empty_linearizable(request, databases[1:])
     return (yield from cluster.flush(databases)) if databases else OK
+
+
+def _empty_linearizable(request: Request, databases: Sequence[int]) -> Generator[Step, Any, Sequence[int]]:
+    """Empty the databases that are linearizable, or become so meanwhile. Returns the others."""
+    while found := [database for database in databases if database in request.context.cluster.ring.linearizable]:
+        yield from _delete_all(request, linearizable_prefix(found[0]))
+        databases = [other for other in databases if other != found[0]]
+    return databases
 
 
 def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any, None]:
