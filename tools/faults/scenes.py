@@ -20,6 +20,8 @@ from tools.faults.systems import System
 
 Scene = Callable[[System, float], None]
 SCENES: dict[str, Scene] = {}
+NODES_AT_FIRST = {"three-five-three": 3}
+"""The scenes in which respkv does not begin with its usual number of nodes."""
 DISK_BYTES = 400 << 20
 DAMAGED_BYTES = 10_000
 """Smaller files are not damaged."""
@@ -95,6 +97,15 @@ def one_is_not_heard(system: System, seconds: float) -> None:
     _cut(system, seconds, is_one_way=True)
 
 
+@scene
+def one_link_is_cut(system: System, seconds: float) -> None:
+    """The first machine and its successor do not reach each other, but both reach all others."""
+    time.sleep(seconds / 4)
+    with cut(system.machines[0], system.machines[system.minority]):
+        time.sleep(seconds / 2)
+    time.sleep(seconds / 4)
+
+
 def _cut(system: System, seconds: float, *, is_one_way: bool) -> None:
     time.sleep(seconds / 4)
     parts = system.machines[: system.minority], system.machines[system.minority :]
@@ -144,6 +155,31 @@ def one_dies_while_another_is_added(system: System, seconds: float) -> None:
     start(system.machines[1])
     system.wait_moved()
     time.sleep(seconds / 8)
+
+
+@scene
+def three_five_three(system: System, seconds: float) -> None:
+    """Two machines are added, then the first one and its successor are removed."""
+    time.sleep(seconds / 8)
+    leaving = system.machines[0], system.machines[system.minority]
+    system.add()
+    system.add()
+    system.wait_moved()
+    for machine in leaving:
+        system.remove(machine)
+    time.sleep(seconds / 8)
+
+
+@scene
+def disk_is_wiped(system: System, seconds: float) -> None:
+    """A machine dies, and comes back without its data."""
+    time.sleep(seconds / 4)
+    kill(system.machines[0])
+    system.wipe(system.machines[0])
+    time.sleep(seconds / 2)
+    start(system.machines[0])
+    system.wait_replaced(system.machines[0])
+    time.sleep(seconds / 4)
 
 
 @scene

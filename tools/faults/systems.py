@@ -6,6 +6,8 @@ Each machine of a system has its own loopback address, so that the network can b
 from __future__ import annotations
 
 import contextlib
+import json
+import shutil
 import subprocess
 import time
 from collections import deque
@@ -20,14 +22,21 @@ from redis.cluster import ClusterNode, RedisCluster
 from redis.retry import Retry
 from redis.sentinel import Sentinel
 
+from respkv.placement.slots import key_slot
 from tools.cluster.harness import Cluster, NodeProcess, wait_until
+from tools.cluster.wire import Wire, Word, is_error
 from tools.faults.ledger import Client
 
 DOWN_AFTER_MS = 5000
 """When Redis takes a node for down. The defaults are 30 and 15 seconds; respkv needs about three."""
-OPTIONS: dict[str, Any] = {"decode_responses": True, "socket_timeout": 5, "retry": Retry(NoBackoff(), 0)}
+REPLY_S = 5
+OPTIONS: dict[str, Any] = {"decode_responses": True, "socket_timeout": REPLY_S, "retry": Retry(NoBackoff(), 0)}
 """By default redis-py repeats commands that may have been executed, so increments would count twice."""
 AVOIDED_S = 5.0
+LOOKUP_S = 0.5
+NODES = 5
+DATABASE = 2
+"""The database of respkv in which histories are recorded."""
 
 Machine = list[NodeProcess]
 
@@ -36,6 +45,15 @@ def addresses(count: int) -> list[str]:
     """Return loopback addresses that no other cluster uses."""
     network = f"127.{SystemRandom().randrange(2, 250)}.{SystemRandom().randrange(1, 250)}"
     return [f"{network}.{index + 1}" for index in range(count)]
+
+
+def look_up(node: NodeProcess, *words: Word) -> Any:
+    """Ask where keys are. Raises OSError unless the node tells it soon."""
+    with node.connect(timeout_s=LOOKUP_S) as wire:
+        reply = wire.ask(*words)
+    if not reply or is_error(reply):
+        raise ConnectionError(f"{node.name} says {reply}")
+    return reply
 
 
 class System:
@@ -56,6 +74,25 @@ class System:
     def client(self, index: int) -> Client:
         """Return a client that first asks the machine with this index."""
         raise NotImplementedError
+
+    def put_leader_first(self, key: str) -> None:
+        """Order the machines: the leader of a key is the first, and its successor is the first after the minority."""
+
+    def server_of(self, key: str, *, asking: int) -> tuple[str, int]:
+        """Return where to send the commands for a key, according to the machine with an index. Raises OSError."""
+        raise NotImplementedError
+
+    def greet(self, wire: Wire) -> bool:
+        """Prepare a new connection to that server, and return whether it may be used."""
+        return bool(wire.ask("ROLE")[:1] == [b"master"])
+
+    def wipe(self, machine: Machine) -> None:
+        """Delete the data of a machine that is down. Redis keeps its configuration, or it would not find the others."""
+        shutil.rmtree(machine[0].folder / "appendonlydir")
+
+    def wait_replaced(self, machine: Machine) -> None:
+        """Wait until a machine that was wiped has its data again."""
+        self.wait_healed()
 
     def wait_healed(self) -> None:
         """Wait until all machines are up and replicate each other."""
@@ -105,14 +142,13 @@ class AnyNode:
 
 
 class Respkv(System):
-    """Five nodes with default settings."""
+    """Nodes with default settings."""
 
-    minority = 2
-
-    def __init__(self, folder: Path, directives: Sequence[str] = ()) -> None:
+    def __init__(self, folder: Path, directives: Sequence[str] = (), *, count: int = NODES) -> None:
         super().__init__()
+        self.minority = (count - 1) // 2
         self._hosts = addresses(10)
-        self.cluster = Cluster(folder, count=5, hosts=self._hosts[:5], directives=directives)
+        self.cluster = Cluster(folder, count=count, hosts=self._hosts[:count], directives=directives)
         self.machines = [[node] for node in self.cluster.nodes]
 
     def start(self) -> None:
@@ -124,6 +160,35 @@ class Respkv(System):
 
     def client(self, index: int) -> Client:
         return AnyNode(self.cluster.nodes, index)
+
+    def put_leader_first(self, key: str) -> None:
+        """The rest of the minority are no replicas, so they can be the fallbacks of the leader."""
+        with self.cluster[0].connect() as wire:
+            assert self.greet(wire)
+            told = json.loads(wire.ask("RESPKV", "KEY", key))["replicas"]
+        by_port = {machine[0].port: machine for machine in self.machines}
+        leader, *followers = [by_port.pop(each["port"]) for each in told if each["role"] == "primary"]
+        others = list(by_port.values())
+        self.machines = [leader, *others[: self.minority - 1], *followers, *others[self.minority - 1 :]]
+
+    def server_of(self, key: str, *, asking: int) -> tuple[str, int]:
+        machines = list(self.machines)
+        (node,) = machines[asking % len(machines)]
+        return node.host, node.port
+
+    def greet(self, wire: Wire) -> bool:
+        return bool(wire.ask("SELECT", DATABASE) == b"OK")
+
+    def wipe(self, machine: Machine) -> None:
+        shutil.rmtree(machine[0].folder)
+
+    def wait_replaced(self, machine: Machine) -> None:
+        """The node has a new id. Once it has taken the place of its former self, that one is forgotten."""
+        (node,) = machine
+        wait_until(f"{node.name} has its share", lambda: self._standing(node) == "member")
+        asked, ids = self.cluster[0], {each.id for each in self.cluster.nodes}
+        for former in {each["id"] for each in asked.status()["nodes"]} - ids:
+            wait_until("it is forgotten", lambda former=former: asked.ask("RESPKV", "FORGET", former) == b"OK")  # type: ignore[misc]
 
     def wait_healed(self) -> None:
         self.cluster.wait_ready()
@@ -140,8 +205,8 @@ class Respkv(System):
         self.machines.append([self.cluster.add(host=self._hosts[len(self.cluster.nodes)])])
 
     def wait_moved(self) -> None:
-        node = self.cluster.nodes[-1]
-        wait_until(f"{node.name} has its share", lambda: self._standing(node) == "member")
+        nodes = self.cluster.nodes
+        wait_until("all have their shares", lambda: all(self._standing(node) == "member" for node in nodes[::-1]))
 
     def remove(self, machine: Machine) -> None:
         """Let a node leave, and forget it."""
@@ -187,7 +252,7 @@ class WithSentinel(System):
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
-        self._hosts = addresses(4)
+        self._hosts = addresses(5)
         hosts = self._hosts[:3]
         master = redis_server(folder, "redis1", hosts[0])
         replica = redis_server(folder, "redis2", hosts[1], "--replicaof", f"{hosts[0]} {master.port}")
@@ -229,15 +294,19 @@ class WithSentinel(System):
         client: Client = Sentinel(nodes, sentinel_kwargs=OPTIONS).master_for("main", **OPTIONS)
         return client
 
+    def server_of(self, key: str, *, asking: int) -> tuple[str, int]:
+        sentinel = self.sentinels[asking % len(self.sentinels)]
+        host, port = look_up(sentinel, "SENTINEL", "GET-MASTER-ADDR-BY-NAME", "main")
+        return host.decode(), int(port)
+
     def wait_healed(self) -> None:
         wait_until("there is a master with a replica", self._is_whole)
 
     def add(self) -> None:
         """Add a replica of the present master."""
         master = next(server for server in self.servers if server.info("replication")["role"] == "master")
-        new = redis_server(
-            master.folder.parent, "redis3", self._hosts[3], "--replicaof", f"{master.host} {master.port}"
-        )
+        name, host = f"redis{len(self.machines)}", self._hosts[len(self.machines)]
+        new = redis_server(master.folder.parent, name, host, "--replicaof", f"{master.host} {master.port}")
         new.start()
         self.servers.append(new)
         self.machines.append([new])
@@ -272,12 +341,14 @@ class RedisClusterSystem(System):
     def __init__(self, folder: Path) -> None:
         super().__init__()
         options = ["--cluster-enabled", "yes", "--cluster-node-timeout", str(DOWN_AFTER_MS)]
+        # A replica is only listed in CLUSTER SLOTS once it has received something.
+        options += ["--repl-ping-replica-period", "1"]
         self.nodes = [
-            redis_server(folder, f"redis{index + 1}", host, *options) for index, host in enumerate(addresses(7))
+            redis_server(folder, f"redis{index + 1}", host, *options) for index, host in enumerate(addresses(8))
         ]
         for node in self.nodes:
             node.arguments += ["--cluster-port", str(node.cluster_port)]
-        self._spare = self.nodes.pop()
+        self._spares = [self.nodes.pop(), self.nodes.pop()]
         self.machines = [[node] for node in self.nodes]
 
     def start(self) -> None:
@@ -299,13 +370,30 @@ class RedisClusterSystem(System):
         client: Client = RedisCluster(startup_nodes=[ClusterNode(node.host, node.port)], **OPTIONS)  # type: ignore[no-untyped-call]
         return client
 
+    def put_leader_first(self, key: str) -> None:
+        wait_until("the replica is known", lambda: len(self._servers(key, self.nodes[0])) > 1)
+        ports = [port for _, port in self._servers(key, self.nodes[0])]
+        self.machines.sort(key=lambda machine: [*ports, machine[0].port].index(machine[0].port))
+
+    def server_of(self, key: str, *, asking: int) -> tuple[str, int]:
+        machines = list(self.machines)
+        return self._servers(key, machines[asking % len(machines)][0])[0]
+
+    def _servers(self, key: str, asked: NodeProcess) -> list[tuple[str, int]]:
+        """Return the master of a key and its replicas."""
+        slot = key_slot(key.encode())
+        for first, last, *servers in look_up(asked, "CLUSTER", "SLOTS"):
+            if first <= slot <= last:
+                return [(host.decode(), port) for host, port, *_ in servers]
+        raise ConnectionError(f"{asked.name} knows no master of {key}")
+
     def wait_healed(self) -> None:
         for node in self.nodes:
             wait_until(f"{node.name} is whole", lambda node=node: self._is_whole(node))  # type: ignore[misc]
 
     def add(self) -> None:
         """Add a master without slots."""
-        new = self._spare
+        new = self._spares.pop()
         new.start()
         wait_until(f"{new.name} serves", lambda: new.ask("PING"))
         self._manage("add-node", client_address(new), client_address(self.nodes[0]))
@@ -319,7 +407,8 @@ class RedisClusterSystem(System):
         """Move the slots of a node to the others, then remove it."""
         (node,) = machine
         name = node.ask("CLUSTER", "MYID").decode()
-        self._rebalance("--cluster-weight", f"{name}=0")
+        if node.info("replication")["role"] == "master":
+            self._rebalance("--cluster-weight", f"{name}=0")
         self.nodes.remove(node)
         self.machines.remove(machine)
         self._manage("del-node", client_address(self.nodes[0]), name)
@@ -340,9 +429,9 @@ SYSTEMS: dict[str, type[System]] = {"respkv": Respkv, "sentinel": WithSentinel, 
 
 
 @contextlib.contextmanager
-def running(name: str, folder: Path, directives: Sequence[str]) -> Iterator[System]:
-    """Run a system. The directives are for respkv."""
-    system = Respkv(folder, directives) if name == "respkv" else SYSTEMS[name](folder)  # type: ignore[call-arg]
+def running(name: str, folder: Path, directives: Sequence[str], *, count: int = NODES) -> Iterator[System]:
+    """Run a system. The directives and the number of nodes are for respkv."""
+    system = Respkv(folder, directives, count=count) if name == "respkv" else SYSTEMS[name](folder)  # type: ignore[call-arg]
     try:
         system.start()
         yield system

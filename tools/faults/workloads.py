@@ -1,0 +1,201 @@
+"""What people want a linearizable database for: locks, unique names, transfers and a queue.
+
+All clients do all four, on the same keys. `judge` counts what the application would notice, and runs the checker.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import itertools
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from random import Random
+from typing import Any
+
+from redis.exceptions import LockError, NoScriptError
+from redis.lock import Lock
+
+from respkv.simulation.linearizability import Finding, Operation, check
+from respkv.simulation.one_redis import Script, Words
+from tools.cluster.harness import wait_until
+from tools.faults.histories import TAG, FailedError, Recorder, has_succeeded, longest_pause_s
+from tools.faults.systems import System
+
+LOCK, FENCE, QUEUE, NAME = (f"{TAG}{name}".encode() for name in ("lock", "fence", "queue", "name:"))
+ACCOUNTS = [f"{TAG}account:{number}".encode() for number in range(3)]
+BALANCE = 100_000
+AMOUNT_MAX = 10_000
+LOCK_S = 1.0
+NAME_S = 0.2
+"""For so long all clients want the same name."""
+PAUSE_S = 0.02
+
+TAKE_TOKEN = b"if redis.call('GET', KEYS[1]) ~= ARGV[1] then return 0 end return redis.call('INCR', KEYS[2])"
+TRANSFER = (
+    b"if tonumber(redis.call('GET', KEYS[1]) or 0) < tonumber(ARGV[1]) then return 0 end "
+    b"return {redis.call('DECRBY', KEYS[1], ARGV[1]), redis.call('INCRBY', KEYS[2], ARGV[1])}"
+)
+
+
+def _take_token(call: Callable[..., Any], keys: Words, arguments: Words) -> object:
+    return call(b"INCR", keys[1]) if call(b"GET", keys[0]) == arguments[0] else 0
+
+
+def _release(call: Callable[..., Any], keys: Words, arguments: Words) -> object:
+    return call(b"DEL", keys[0]) if call(b"GET", keys[0]) == arguments[0] else 0
+
+
+def _transfer(call: Callable[..., Any], keys: Words, arguments: Words) -> object:
+    if int(call(b"GET", keys[0]) or 0) < int(arguments[0]):
+        return 0
+    return [call(b"DECRBY", keys[0], arguments[0]), call(b"INCRBY", keys[1], arguments[0])]
+
+
+RELEASE_DIGEST = hashlib.sha1(Lock.LUA_RELEASE_SCRIPT.encode(), usedforsecurity=False).hexdigest().encode()
+SCRIPTS = {TAKE_TOKEN: Script(_take_token), TRANSFER: Script(_transfer), RELEASE_DIGEST: Script(_release)}
+
+
+class Worker(threading.Thread):
+    """A client that does one random task after another."""
+
+    def __init__(self, client: Recorder, enough: threading.Event) -> None:
+        super().__init__(name=client.name, daemon=True)
+        self.client = client
+        self.failure: BaseException | None = None
+        self._enough = enough
+        self._random = Random(client.name)
+        self._values = (f"{client.name}-{number}" for number in itertools.count())
+
+    def run(self) -> None:
+        tasks = [self._lock, self._claim_name, self._transfer, self._transfer_watching, self._audit, self._use_queue]
+        try:
+            while not self._enough.wait(self._random.uniform(0, 2 * PAUSE_S)):
+                self.client.return_home()
+                with contextlib.suppress(FailedError, LockError, NoScriptError):
+                    self._random.choice(tasks)()
+        except BaseException as error:
+            self.failure = error
+            raise
+        finally:
+            self.client.hang_up()
+
+    def _lock(self) -> None:
+        lock, holder = Lock(self.client, LOCK.decode(), timeout=LOCK_S), next(self._values)
+        if lock.acquire(blocking=False, token=holder):
+            self.client.execute_command("EVAL", TAKE_TOKEN, 2, LOCK, FENCE, holder)
+            lock.release()
+
+    def _claim_name(self) -> None:
+        self.client.set(b"%b%d" % (NAME, time.monotonic() // NAME_S), next(self._values), nx=True)
+
+    def _transfer(self) -> None:
+        accounts, amount = self._random.sample(ACCOUNTS, 2), self._random.randint(1, AMOUNT_MAX)
+        self.client.execute_command("EVAL", TRANSFER, 2, *accounts, amount)
+
+    def _transfer_watching(self) -> None:
+        payer, payee = self._random.sample(ACCOUNTS, 2)
+        self.client.execute_command("WATCH", payer, payee)
+        paying, paid = (int(each or 0) for each in self.client.execute_command("MGET", payer, payee))
+        amount = max(0, min(paying, self._random.randint(1, AMOUNT_MAX)))
+        self.client.transact(("SET", payer, paying - amount), ("SET", payee, paid + amount))
+
+    def _audit(self) -> None:
+        self.client.execute_command("MGET", *ACCOUNTS)
+
+    def _use_queue(self) -> None:
+        """A job stays in the queue for a moment, so that others can take it."""
+        if self._random.getrandbits(1):
+            self.client.execute_command("RPUSH", QUEUE, next(self._values))
+        else:
+            self.client.execute_command(*self._random.choice([("LPOP", QUEUE), ("BLPOP", QUEUE, "0.05")]))
+
+
+@dataclass
+class History:
+    """What the clients have sent and seen in one scene."""
+
+    clients: list[Recorder] = field(default_factory=list)
+    pause_s: float = 0.0
+
+    @property
+    def operations(self) -> list[Operation]:
+        return [operation for client in self.clients for operation in client.operations]
+
+    def successes_count(self) -> int:
+        return sum(map(has_succeeded, self.operations))
+
+    def findings(self, *, clock_error_s: float) -> list[Finding]:
+        return check(self.operations, scripts=SCRIPTS, clock_error_s=clock_error_s)
+
+    def anomalies(self) -> dict[str, int]:
+        """Count what an application would notice."""
+        tokens, names, jobs, wrong_sums = Counter[object](), Counter[bytes](), Counter[object](), 0
+        for operation in filter(has_succeeded, self.operations):
+            match [*operation.words], operation.reply:
+                case [b"EVAL", script, *_], int(token) if script == TAKE_TOKEN and token:
+                    tokens[token] += 1
+                case [b"SET", key, *_], b"OK" if key.startswith(NAME):
+                    names[key] += 1
+                case ([b"LPOP", _], bytes(job)) | ([b"BLPOP", *_], [_, job]):
+                    jobs[job] += 1
+                case [b"MGET", *keys], list(balances) if keys == ACCOUNTS:
+                    wrong_sums += sum(int(each or 0) for each in balances) != BALANCE * len(ACCOUNTS)
+        twice = [counts.total() - len(counts) for counts in (tokens, names, jobs)]
+        return dict(zip(ANOMALIES, [*twice, wrong_sums], strict=True))
+
+
+ANOMALIES = ("tokens twice", "names twice", "jobs twice", "wrong sums")
+
+
+def _insist(client: Recorder, *words: object) -> None:
+    """Send a command until it succeeds. Each attempt is an operation of the history."""
+
+    def succeeds() -> bool:
+        with contextlib.suppress(FailedError):
+            client.execute_command(*words)
+            return True
+        return False
+
+    wait_until(f"{words[0]} succeeds", succeeds)
+
+
+@contextlib.contextmanager
+def recording(system: System) -> Iterator[History]:
+    """Let clients work on both sides of any cut. Afterwards wait until the system has healed, and read all keys."""
+    system.put_leader_first(TAG)
+    homes = [0, system.minority] * 3 + [1, len(system.machines) - 1]
+    enough, auditor = threading.Event(), Recorder(system, name="auditor", home=0)
+    workers = [Worker(Recorder(system, name=f"c{index}", home=home), enough) for index, home in enumerate(homes)]
+    history = History([auditor, *(worker.client for worker in workers)])
+    for account in ACCOUNTS:
+        _insist(auditor, "SET", account, BALANCE, "NX")
+    auditor.hang_up()
+    began_s = time.monotonic()
+    for worker in workers:
+        worker.start()
+    try:
+        yield history
+    finally:
+        ended_s = time.monotonic()
+        enough.set()
+        for worker in workers:
+            worker.join()
+    for worker in workers:
+        if worker.failure:
+            raise worker.failure
+    history.pause_s = longest_pause_s(history.operations, began_s=began_s, ended_s=ended_s)
+    system.wait_healed()
+    _read_all(auditor, history.operations)
+
+
+def _read_all(auditor: Recorder, operations: Sequence[Operation]) -> None:
+    names = {word for operation in operations for word in operation.words if word.startswith(NAME)}
+    for key in [FENCE, *sorted(names)]:
+        _insist(auditor, "GET", key)
+    _insist(auditor, "MGET", *ACCOUNTS)
+    _insist(auditor, "LRANGE", QUEUE, 0, -1)
+    auditor.hang_up()
