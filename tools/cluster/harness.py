@@ -44,6 +44,7 @@ PATIENCE_S = 180.0
 POLL_S = 0.03
 LOG_LINES_SHOWN = 15
 RING_SIZE = 1024
+PROGRAM = (sys.executable, "-m", "respkv", "server")
 SIGNS_OF_BUGS = ("internal error", "Traceback (most recent call last)")
 
 
@@ -100,7 +101,7 @@ class NodeProcess:
         self.address = f"{host}:{port}@{cluster_port}"
         own = ["--bind", host, "--port", str(port), "--cluster-port", str(cluster_port), "--dir", str(folder)]
         self.arguments = [*own, *directives]
-        self.entry: Sequence[str] = () if os.environ.get(SWITCH) == "no" else (sys.executable, "-m", "respkv", "server")
+        self.entry: Sequence[str] = () if os.environ.get(SWITCH) == "no" else PROGRAM
         """How to start it as a program. If this is empty, it is forked, which is faster but cannot load compiled
         files."""
         self.process: subprocess.Popen[bytes] | Fork | None = None

@@ -15,7 +15,7 @@ from pathlib import Path
 from random import Random
 
 from tools.cluster.cuts import cut
-from tools.cluster.harness import NodeProcess
+from tools.cluster.harness import PROGRAM, NodeProcess
 from tools.faults.systems import System
 
 Scene = Callable[[System, float], None]
@@ -191,8 +191,9 @@ def clock_jumps(system: System, seconds: float) -> None:
     clock.write_bytes(bytes(8))
     kill(system.machines[0])
     for process in system.machines[0]:
-        process.entry = ["env", f"LD_PRELOAD={library}", f"CHAOS_CLOCK={clock}", *process.entry]
+        process.entry = ["env", f"LD_PRELOAD={library}", f"CHAOS_CLOCK={clock}", *(process.entry or PROGRAM)]
     start(system.machines[0])
+    system.wait_healed()
     with clock.open("r+b", buffering=0) as file:
         for offset_s in (3, -3, 3600, -3600, 0):
             time.sleep(seconds / 5)
