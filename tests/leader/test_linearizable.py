@@ -140,6 +140,16 @@ def test_consistency_changes_only_while_the_database_is_empty_and_all_are_up():
     assert "spread" in str(scene.ask(0, "CONFIG SET db0-consistency linearizable")[0])
 
 
+def test_a_node_that_has_left_need_not_be_up_for_a_change_of_the_consistency():
+    scene = Scene(nodes=4)
+    leaver = scene.process(3)
+    assert scene.ask(0, f"RESPKV LEAVE {leaver.me}") == [b"OK"]
+    scene.wait_until(lambda: leaver.me not in scene.node(0).context.cluster.ring.active)
+    leaver.kill()
+    scene.run(1.0)
+    assert scene.ask(0, "CONFIG SET db2-consistency linearizable", "SELECT 2", "INCR n") == [b"OK", b"OK", 1]
+
+
 def test_nothing_crosses_the_border():
     db = Database()
     assert [code_of(reply) for reply in db.ask(0, "SET k v", "MOVE k 1", "COPY k k DB 0")] == [

@@ -77,7 +77,9 @@ class ConsistencyChanges:
         switched = [each for each, is_linearizable in wanted.items() if (each in ring.linearizable) != is_linearizable]
         if not switched:
             return OK
-        members, closings = sorted(ring.places), [Closing(each, ring.epoch, is_closed=True) for each in switched]
+        # A node that has left may be gone. While it runs, it still serves clients.
+        members = sorted(ring.active | (ring.places.keys() & local.table.usable - local.table.suspects))
+        closings = [Closing(each, ring.epoch, is_closed=True) for each in switched]
         try:
             for closing in closings:
                 yield from self._ask(members, closing)
