@@ -18,7 +18,7 @@ import typer
 
 from respkv.cli.connection import Address, UnreachableError
 from respkv.cli.output import RefusedError, progress_bar
-from respkv.cli.redis_databases import IntoOption, check_target, find_databases, show_databases
+from respkv.cli.redis_databases import IntoOption, check_target, find_databases, find_linearizable, show_databases
 from respkv.cli.redis_masters import Masters
 from respkv.cli.redis_node import RedisNode, batched
 from respkv.cli.redis_source import BATCH_BYTES_MAX, Item, Large, LeftOutError
@@ -78,6 +78,7 @@ def write_backup(node: RedisNode, path: Path, tally: Tally, *, saved_by: str = "
         def records() -> Iterator[bytes]:
             if saved_by:
                 yield files.packed_author(saved_by)
+            yield from map(files.packed_linearizable, sorted(find_linearizable(node) or ()))
             yield files.packed_libraries(node.demand(b"FUNCTION", b"DUMP"))
             for number, masters in databases.items():
                 tally.enter(number)
@@ -169,6 +170,8 @@ def run_restore(
             file = files.File(cast("bytes", data))
             targets = _choose_targets(file, database=database, into=into)
             check_target(cluster, targets.values(), advice="`--database N --into M` restores one database into another")
+            if into is None:
+                _check_linearizable(cluster, file.linearizable.intersection(targets))
             if not may_replace:
                 _check_empty(cluster, targets.values())
             with progress_bar("restoring", total=len(data)) as show:
@@ -194,6 +197,16 @@ def _choose_targets(file: files.File, *, database: int | None, into: int | None)
     if into is not None and len(numbers) > 1:
         raise RefusedError(f"{held}. --into takes one of them: name it with --database")
     return {number: number if into is None else into for number in numbers}
+
+
+def _check_linearizable(cluster: RedisNode, numbers: set[int]) -> None:
+    """Refuse to make databases available unasked. Once they have keys, that cannot be corrected."""
+    if numbers and (found := find_linearizable(cluster)) is not None and (lacking := sorted(numbers - found)):
+        pairs = " ".join(f"db{number}-consistency linearizable" for number in lacking)
+        raise RefusedError(
+            "nothing was written, because the file has keys of linearizable databases that are available in the "
+            f"cluster. Send `CONFIG SET {pairs}` first. `--database N --into M` restores into a database of any kind"
+        )
 
 
 def _check_empty(cluster: RedisNode, numbers: Iterable[int]) -> None:

@@ -70,6 +70,15 @@ def _check_hidden(node: RedisNode, listed: dict[int, int], *, selectable_count: 
     complain(f"warning: {limit}, so keys that clients of other nodes keep in further databases are left out")
 
 
+def find_linearizable(cluster: RedisNode) -> set[int] | None:
+    """Return the linearizable databases, or None if the user may not ask."""
+    (reply,) = cluster.ask([b"CONFIG", b"GET", b"db*-consistency"])
+    if not isinstance(reply, list):
+        return None
+    kinds = dict(zip(reply[::2], reply[1::2], strict=True))
+    return {number for number in range(DATABASES) if kinds.get(b"db%d-consistency" % number) == b"linearizable"}
+
+
 def show_databases(counts: dict[int, int]) -> str:
     return ", ".join(f"{number} ({count} keys)" for number, count in sorted(counts.items()))
 

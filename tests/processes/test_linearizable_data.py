@@ -40,6 +40,24 @@ def test_import_backup_save_and_restore(tmp_path):
                 assert contents(linearizable) == expected
 
 
+def test_restore_does_not_make_a_linearizable_database_available_unasked(tmp_path, capsys):
+    with running_cluster(tmp_path / "cluster", count=1, directives=PATIENT) as cluster:
+        node, port, backup = cluster[0], cluster[0].port, tmp_path / "backup.rdb"
+        wait_until("the cluster is founded", lambda: node.ring().epoch)
+        assert node.ask("CONFIG", "SET", "db2-consistency", "linearizable") == b"OK"
+        with node.client(db=2) as client:
+            client.set("lock", "mine")
+            assert respkv("backup", backup, "-p", port) == 0
+            assert node.ask("SAVE") == node.ask("FLUSHALL") == b"OK"
+            assert node.ask("CONFIG", "SET", "db2-consistency", "available") == b"OK"
+            for path in (backup, node.folder / "dump.rdb"):
+                assert respkv("restore", path, "-p", port) == 1
+                assert "CONFIG SET db2-consistency linearizable" in " ".join(capsys.readouterr().err.split())
+            assert not client.keys()
+            assert respkv("restore", backup, "--into", 2, "-p", port) == 0
+            assert client.get("lock") == b"mine"
+
+
 def test_the_consistency_survives_a_restart_whatever_the_file_says(tmp_path):
     path = tmp_path / "respkv.conf"
     path.write_text("db3-consistency linearizable\nrequest-timeout 20000\n")

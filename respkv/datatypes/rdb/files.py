@@ -17,7 +17,6 @@ from respkv.datatypes.rdb import encoding
 from respkv.datatypes.rdb.layouts import (
     NUMBER,
     REDIS_VALUES,
-    STRING,
     VALKEY_VALUES,
     counted,
     fixed,
@@ -53,10 +52,10 @@ _SKIPPED: Final = {
     _SLOT: parts(NUMBER, NUMBER, NUMBER),
     _IDLE_TIME: NUMBER,
     _FREQUENCY: fixed(1),
-    _FACT: parts(STRING, STRING),
     _SIZES: parts(NUMBER, NUMBER),
 }
 """Records that a restored cluster does not need."""
+_LINEARIZABLE: Final = b"respkv-linearizable"
 
 
 class Entry(NamedTuple):
@@ -97,6 +96,11 @@ def packed_database(number: int) -> bytes:
 def packed_author(node: str) -> bytes:
     """Return the first record of a file that SAVE has written on a node. Redis skips it."""
     return bytes((_FACT,)) + encoding.string(b"respkv-node") + encoding.string(node.encode())
+
+
+def packed_linearizable(database: int) -> bytes:
+    """Return the record that says that a database is linearizable. Redis skips it."""
+    return bytes((_FACT,)) + encoding.string(_LINEARIZABLE) + encoding.string(b"%d" % database)
 
 
 def is_saved_by(start: bytes, node: str) -> bool:
@@ -144,6 +148,8 @@ class File:
         self._data = data
         self._is_valkey = bool(header[2])
         self.position = len(HEADER)
+        self.linearizable: set[int] = set()
+        """The databases that were linearizable, as far as the file has been read."""
 
     def records(self) -> Iterator[Entry | Library | Omission]:
         """Yield the contents in their order, from the start.
@@ -181,8 +187,8 @@ class File:
                 has_metadata = True
             elif kind in {_LIBRARY, _MODULE_DATA, _SLOT_IMPORT}:
                 yield _other_record(kind, reader)
-            elif kind in _SKIPPED:
-                _SKIPPED[kind](reader)
+            elif kind == _FACT or kind in _SKIPPED:
+                self._pass_over(kind, reader)
             elif kind != _END:
                 yield self._rest(
                     f"respkv does not know where a record of the type {kind} ends. `respkv import` does not need to"
@@ -193,6 +199,14 @@ class File:
             else:
                 raise MalformedDumpError
             self.position = reader.position
+
+    def _pass_over(self, kind: int, reader: encoding.Reader) -> None:
+        if kind != _FACT:
+            _SKIPPED[kind](reader)
+        elif reader.string() != _LINEARIZABLE:
+            reader.skip_string()
+        elif (number := reader.string()).isdigit():
+            self.linearizable.add(int(number))
 
     def _rest(self, reason: str) -> Omission:
         return Omission(b"everything from byte %d of %d on" % (self.position, len(self._data)), reason)
