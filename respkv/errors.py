@@ -193,6 +193,25 @@ class NotReadyError(RespkvError):
         self.script = script
 
 
+class ScriptEndedError(RespkvError):
+    """The script has to end, for the reason in the text. Unlike a ClientError, the script cannot catch this."""
+
+
+class ScriptNoRoomError(ScriptEndedError):
+    """The script has written to a linearizable database, and full memory refuses its next write."""
+
+
+class NoMajorityError(RespkvError):
+    """A round of a linearizable database has failed."""
+
+    def __init__(self, *, was_stored: bool, follower: str = "") -> None:
+        super().__init__("no majority")
+        self.was_stored = was_stored
+        """Whether any replica may have the request. If so, a proposal may still be decided."""
+        self.follower = follower
+        """A replica that sees another node as the leader, if there was one."""
+
+
 class PeerProtocolError(RespkvError):
     """A node sent a malformed message. Its link is closed."""
 

@@ -18,24 +18,13 @@ from respkv.consensus.acceptor import Acceptor, check_hidden
 from respkv.consensus.ballots import Kind, Request, writes_in
 from respkv.consensus.messages import BALLOT, Answer, Question, Verdict
 from respkv.coordinator.operations import Operations
-from respkv.errors import RespkvError
+from respkv.errors import NoMajorityError
 from respkv.ids import NodeId
 from respkv.transport.steps import Pause, Result, Step
 from respkv.versions.records import stamp_of
 
 RETRY_S: Final = 0.01
 """The pause before replicas are asked again that had another ring, or whose link has broken."""
-
-
-class NoMajorityError(RespkvError):
-    """A round has failed."""
-
-    def __init__(self, *, was_stored: bool, follower: NodeId = "") -> None:
-        super().__init__("no majority")
-        self.was_stored = was_stored
-        """Whether any replica may have the request. If so, a proposal may still be decided."""
-        self.follower = follower
-        """A replica that sees another node as the leader, if there was one."""
 
 
 class _Tally:

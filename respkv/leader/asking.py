@@ -9,8 +9,7 @@ from collections.abc import Generator
 from functools import partial
 from typing import Any, Final
 
-from respkv.consensus.rounds import NoMajorityError
-from respkv.errors import ClientError
+from respkv.errors import ClientError, NoMajorityError
 from respkv.repair.collection_sync import CollectionSyncs
 from respkv.repair.local_node import LocalNode
 from respkv.transport.steps import Result, Step

@@ -27,9 +27,9 @@ from typing import Any, Final
 from respkv.consensus.ballots import Request, Write, ballot_of, node_of
 from respkv.consensus.leaders import leader_with_majority
 from respkv.consensus.proposer import Learning, Proposer
-from respkv.consensus.rounds import NoMajorityError, Rounds
+from respkv.consensus.rounds import Rounds
 from respkv.databases import linearizable_prefix
-from respkv.errors import ClientError, NoQuorumError, QuorumTimeoutError
+from respkv.errors import ClientError, NoMajorityError, NoQuorumError, QuorumTimeoutError
 from respkv.ids import NodeId
 from respkv.leader.asking import ask_majority
 from respkv.leader.batching import CommandBatch

@@ -2,6 +2,7 @@ from __future__ import annotations
 
 import ast
 import builtins
+import importlib
 import subprocess
 import sys
 from pathlib import Path
@@ -122,6 +123,19 @@ def test_no_interpreted_class_inherits_from_a_compiled_one() -> None:
             (imported.get(base.id), base.id) for each in classes for base in each.bases if isinstance(base, ast.Name)
         ]
     assert compiled.isdisjoint(bases)
+
+
+def test_no_compiled_class_inherits_from_an_interpreted_one() -> None:
+    # mypyc put the attributes of such an exception where its base keeps weak references. The collector then crashed.
+    harmless = {*HOT, "builtins", "enum", "typing"}
+    inheriting = [
+        each
+        for name in HOT
+        for each in vars(importlib.import_module(name)).values()
+        if isinstance(each, type) and each.__module__ == name
+        if not harmless.issuperset(base.__module__ for base in each.__bases__)
+    ]
+    assert inheriting == []
 
 
 def test_no_code_reads_the_slots_of_another_class() -> None:

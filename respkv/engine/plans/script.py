@@ -25,7 +25,14 @@ from respkv.engine.monitor import line_of
 from respkv.engine.plans.cross_partition import new_token, release
 from respkv.engine.spec import FIRST, Command, Where
 from respkv.engine.table import COMMANDS, INTERNAL, REDIS_VERSION, find_with_subcommand
-from respkv.errors import ClientError, CrossSlotError, NotReadyError, OutOfMemoryError, RespkvError
+from respkv.errors import (
+    ClientError,
+    CrossSlotError,
+    NotReadyError,
+    OutOfMemoryError,
+    ScriptEndedError,
+    ScriptNoRoomError,
+)
 from respkv.leader.events import CALLED
 from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
 from respkv.leader.key_names import HeldNames, NotListedError
@@ -52,14 +59,6 @@ SHOWN_BYTES_MAX: Final = 1 << 20
 ended."""
 SPELLINGS_MAX: Final = 2000
 """How many names of commands are remembered. Each can be written in many ways."""
-
-
-class _EndedError(RespkvError):
-    """The script has to end, for the reason in the text. Unlike a ClientError, the script cannot catch this."""
-
-
-class _NoRoomError(_EndedError):
-    """The script has written to a linearizable database, and full memory refuses its next write."""
 
 
 class _Allowed:
@@ -146,7 +145,7 @@ def _allow(words: list[bytes]) -> _Allowed:
 
 def _check_written(size: int) -> None:
     if size > WRITTEN_BYTES_MAX:
-        raise _EndedError(f"it has written more than {WRITTEN_BYTES_MAX >> 20} MiB")
+        raise ScriptEndedError(f"it has written more than {WRITTEN_BYTES_MAX >> 20} MiB")
 
 
 class ScriptRun(Caller):
@@ -199,7 +198,7 @@ class ScriptRun(Caller):
                 return reply
         except NotReadyError:
             pass
-        except _EndedError as ended:
+        except ScriptEndedError as ended:
             # A script that lacks keys has read what this node happens to hold, and might never have ended.
             if not self._needed:
                 return self._end(ended)
@@ -208,10 +207,10 @@ class ScriptRun(Caller):
         self._take_back()
         raise NotReadyError(keys=self._needed)
 
-    def _end(self, ended: _EndedError) -> bytes:
+    def _end(self, ended: ScriptEndedError) -> bytes:
         """Undo what the script has written, and let it run in a thread, or raise an error."""
         self._take_back()
-        if isinstance(ended, _NoRoomError):
+        if isinstance(ended, ScriptNoRoomError):
             raise OutOfMemoryError
         if self._scripts.may_move(self._ready):
             return self._take_long()
@@ -252,7 +251,7 @@ class ScriptRun(Caller):
         try:
             return self._call(allowed, words, resp)
         except NotListedError as error:
-            raise _EndedError(str(error)) from None
+            raise ScriptEndedError(str(error)) from None
 
     def _call(self, allowed: _Allowed, words: list[bytes], resp: int) -> bytes:
         db, known = self._db, self._known
@@ -277,7 +276,7 @@ class ScriptRun(Caller):
             self._written_bytes += sum(len(word) for word in words)
             _check_written(self._written_bytes)
         if self.clock() > self.end:
-            raise _EndedError(_TOO_LONG)
+            raise ScriptEndedError(_TOO_LONG)
         db.resp = resp
         if self._showable_bytes > 0:
             self._show(called)
@@ -297,7 +296,7 @@ class ScriptRun(Caller):
             self._scripts.host.check_room(allowed.run, named)
         except OutOfMemoryError:
             if self._written_bytes and self._db.rehearsal is not None:
-                raise _NoRoomError from None
+                raise ScriptNoRoomError from None
             raise
 
     def _show(self, words: list[bytes]) -> None:
@@ -329,7 +328,7 @@ class ScriptRun(Caller):
             raise CrossSlotError
         self._admitted_bytes += len(key) + PART_BYTES
         if self._admitted_bytes > WRITTEN_BYTES_MAX:
-            raise _EndedError(f"the names of its keys take more than {WRITTEN_BYTES_MAX >> 20} MiB")
+            raise ScriptEndedError(f"the names of its keys take more than {WRITTEN_BYTES_MAX >> 20} MiB")
         is_cold = not db.has_loaded([key])
         is_current = key in db.known and not (is_cold or key in db.reserved or db.has_expired(key))
         if (db.asked is not None or is_cold) and not is_current:
@@ -340,7 +339,9 @@ class ScriptRun(Caller):
                 if self._prefix and not self._scripts.may_restart:
                     ready.append(key)  # The transaction starts again with it.
                 name = shown(key).decode("utf-8", "replace")
-                raise _EndedError(f"it uses the key '{name}', which it has not declared and which is not in memory")
+                raise ScriptEndedError(
+                    f"it uses the key '{name}', which it has not declared and which is not in memory"
+                )
         ready.append(key)
         self._known.add(key)
 
@@ -359,7 +360,7 @@ class ScriptRun(Caller):
     def is_over(self) -> bool:
         """End the script once its time is up, with an error that it cannot catch."""
         if super().is_over():
-            raise _EndedError(_TOO_LONG)
+            raise ScriptEndedError(_TOO_LONG)
         return False
 
 

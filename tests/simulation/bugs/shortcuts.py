@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from respkv.consensus.rounds import NoMajorityError
 from respkv.coordinator import writes
 from respkv.coordinator.routes import Route
 from respkv.engine import client
+from respkv.errors import NoMajorityError
 from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
