@@ -299,6 +299,9 @@ class _Leadership:
         self._outvoted_since = min(self._outvoted_since, turn.now) if follower else math.inf
         self._answer_resigning()
         batch.keep_only([job for job in batch.jobs if not isinstance(job, _Upkeep)])
+        if follower and not batch.jobs:
+            # Commands that are only passed on (rule 5) must not wait. Upkeep has its own pace.
+            return
         for job in batch.jobs:
             job.reply, job.events = b"", NO_ITEMS
         yield Pause(turn.now + self._backoff.failed() * self._owner.rng.uniform(0.5, 1.0))

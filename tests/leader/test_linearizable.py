@@ -83,6 +83,16 @@ def test_with_one_link_cut_the_clients_of_all_nodes_share_one_lock():
     assert [db.ask(index, "INCR n")[0] for index in db.replicas] == [1, 2, 3]
 
 
+def test_commands_at_an_outvoted_node_do_not_wait_for_its_pauses():
+    db = Database()
+    db.scene.cut(*both_ways(*db.replicas[:2]))
+    db.scene.run(8.0)
+    for count in range(1, 21):
+        sent = db.send(db.replicas[1], "INCR n")
+        db.scene.run(0.07)
+        assert sent.replies == [b"OK", count]
+
+
 def test_a_node_without_a_copy_avoids_a_leader_that_is_cut_off_from_the_other_replicas():
     db = Database(nodes=5)
     outsider = min(set(range(5)) - set(db.replicas))
