@@ -22,7 +22,7 @@ def test_tools_work_and_a_node_with_the_other_value_joins(tmp_path, capsys):
         assert len("three") in [replica["size"] for replica in json.loads(capsys.readouterr().out)["replicas"]]
         wait_until("both databases are listed", lambda: len(cluster[0].status()["databases"]) == 2)
         show_status(addresses[0])
-        assert "Database  Leader" in capsys.readouterr().out
+        assert "Database  Consistency  Leader" in capsys.readouterr().out
         newcomer = cluster.add("--cluster-enabled", "yes")
         wait_until("the new node follows the cluster", lambda: "cluster-enabled stays no" in newcomer.log())
         cluster.wait_ready()

@@ -271,8 +271,9 @@ def old_copies_taken_back() -> list[Patch]:
     """Copies on a former replica delay neither the deletion of tombstones nor the next change."""
     agrees = Reaper._agrees
 
-    def careless(self: Reaper, candidate: Any) -> bool:
-        return not self._local.replica.holds[self._local.store.partition(candidate.key)] or agrees(self, candidate)
+    def careless(self: Reaper, candidate: Any, named: set[bytes]) -> bool:
+        is_held = self._local.replica.holds[self._local.store.partition(candidate.key)]
+        return not is_held or agrees(self, candidate, named)
 
     return [(Reaper, "_agrees", careless), (RingChanges, "_must_wait", lambda self, ring: False)]
 
