@@ -171,6 +171,13 @@ class OpenCollections:
         collection = self._open.get(key)
         return collection is not None and collection.is_divided()
 
+    def must_stay(self, key: bytes) -> bool:
+        """Return whether a key could not be loaded again (rule 2).
+
+        After an undone change a collection may be undivided in memory, while the tables still have it in sections.
+        """
+        return key in self.rows or self.is_divided(key)
+
     def travels_in_pieces(self, key: bytes, record: bytes) -> bool:
         """Return whether the stored record of a key is a collection too large or too long to be sent whole."""
         collection = self._open.get(key)

@@ -469,7 +469,7 @@ class Store:
         found = (
             key
             for key in keys
-            if not (self.is_on_its_way(partition, key) or key in keep or self.elements.is_divided(key))
+            if not (self.is_on_its_way(partition, key) or key in keep or self.elements.must_stay(key))
         )
         unloaded = list(islice(found, 0 if partition == self.counting else count_max))
         for key in unloaded:
