@@ -26,6 +26,7 @@ class Decisions:
 
     def __init__(self, world: World, database: int) -> None:
         self._world = world
+        self._database = database
         self._proposal_key = proposal_key(database)
         self._majority = min(quorum.n for quorum in world.scenario.all_quorums) // 2 + 1
         layout, prefix = Layout(world.scenario.ring_size), linearizable_prefix(database)
@@ -43,7 +44,7 @@ class Decisions:
                 pairs = msgspec.msgpack.decode(body)
                 for key, record in zip(pairs[::2], pairs[1::2], strict=True):
                     if key == self._proposal_key:
-                        self._count(record, process.index)
+                        self._count(record, process)
         assert process.node is not None
         shards = process.node.store.shards
         for partition, key in self._places:
@@ -56,9 +57,12 @@ class Decisions:
                         f"is not decided: {describe(record)}"
                     )
 
-    def _count(self, proposal: bytes, index: int) -> None:
-        holders = self._holders[proposal]
-        holders.add(index)
-        if len(holders) == self._majority:
+    def _count(self, proposal: bytes, process: Process) -> None:
+        assert process.node is not None
+        holders, ring = self._holders[proposal], process.node.cluster.ring
+        holders.add(process.index)
+        # A cluster with fewer members than N has fewer replicas.
+        replicas_count = len(ring.placements[ring.layout.first(self._database)].present)
+        if len(holders) >= min(self._majority, replicas_count // 2 + 1):
             write = writes_in(proposal).proposed
             self._decided.update(zip(write[::2], map(newest_stamp_of, write[1::2]), strict=True))

@@ -70,7 +70,9 @@ class _Client:
 
     def _connect(self) -> None:
         process = self._home or self._rng.choice(self._world.processes)
-        if process.node is None or process.me not in process.node.cluster.members:
+        cluster = None if process.node is None else process.node.cluster
+        # Before it joins, a node is the only member of a ring without an epoch.
+        if cluster is None or not cluster.ring.epoch or process.me not in cluster.members:
             self._think()
             return
         connection = self._connection = Connection(self._world, process, self._load.history, self._rng)

@@ -7,8 +7,13 @@ from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.verdict import play
 from tests.simulation.scene import Scene
 
+FOUND = {
+    703629: "a collection left memory while the tables had it in sections",
+    705123: "a leave makes one node the only replica",
+}
 
-@pytest.mark.parametrize("seed", range(1, 11))
+
+@pytest.mark.parametrize("seed", [*range(1, 11), *FOUND])
 def test_seed(seed):
     assert play(draw_linearizable(seed)).violations == [], f"python tools/simulate.py --linearizable --seed {seed} -v"
 
