@@ -174,10 +174,13 @@ class _Leadership:
             yield from self._ask(batch)
             yield from self._decide(batch)
         except NoMajorityError as failure:
-            yield from self._try_again(batch, follower=failure.follower)
+            follower = failure.follower
         else:
             self._backoff.reset()
             self._idle_since = self._turn.now
+            return b""
+        # If compiled code pauses inside `except`, the error stays current, and each later one keeps it in memory.
+        yield from self._try_again(batch, follower=follower)
         return b""
 
     def _pass_on(self, batch: CommandBatch) -> None:
