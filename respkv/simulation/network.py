@@ -6,12 +6,14 @@ sender's connection is reset. Frames that are in flight when a link ends may be 
 
 With `echoes`, a new link delivers some of the last frames of the link before it once more, if these frames must be
 idempotent. TCP never does that. It tests that they are.
+
+Links between machines of different regions are *wide*: they have a delay of their own, and their bytes are counted.
 """
 
 from __future__ import annotations
 
 import random
-from collections import deque
+from collections import Counter, deque
 from typing import Final
 
 from respkv.ids import NodeId
@@ -48,9 +50,11 @@ Pairs = list[tuple[int, int]]
 class Machine:
     """What the network knows of a machine. Its subclass `Process` runs the node."""
 
-    def __init__(self, index: int, me: NodeId) -> None:
+    def __init__(self, index: int, me: NodeId, *, region: str) -> None:
         self.index = index
         self.me = me
+        self.region = region
+        """Where it stands. Empty if its node is told of no region."""
         self.node: Node | None = None
         self.incarnation = 0
         """How many processes have been started on it."""
@@ -104,15 +108,35 @@ class Link:
 class Network:
     """All links and cuts."""
 
-    def __init__(self, schedule: Schedule, rng: random.Random, *, delay_s: tuple[float, float], echoes: bool) -> None:
+    def __init__(
+        self,
+        schedule: Schedule,
+        rng: random.Random,
+        *,
+        delay_s: tuple[float, float],
+        wide_delay_s: tuple[float, float],
+        echoes: bool,
+    ) -> None:
         self._schedule = schedule
         self._rng = rng
         self._delay_s = delay_s
+        self._wide_delay_s = wide_delay_s
         self._echoes = echoes
+        self.wide_bytes: Counter[tuple[str, str]] = Counter()
+        """The bytes of the frames that one region has sent to another."""
         self.machines: list[Machine] = []
         self.slowness: dict[tuple[int, int], float] = {}
         """Factors by which delays between two nodes are multiplied."""
         self._cuts: dict[tuple[int, int], list[bool]] = {}
+
+    def wide_pairs(self, *, source: str | None = None, target: str | None = None) -> Pairs:
+        """Return the directions from one region to another. None stands for all other regions."""
+        return [
+            (one.index, other.index)
+            for one in self.machines
+            for other in self.machines
+            if one.region != other.region and source in {None, one.region} and target in {None, other.region}
+        ]
 
     def cut(self, pairs: Pairs, *, breaks: bool) -> None:
         """Cut these directions between nodes. Several cuts of the same direction add up."""
@@ -153,13 +177,16 @@ class Network:
         self._schedule.after(delay_s, self.close, link, "reset by peer")
 
     def _delay(self, source: int, target: int) -> float:
-        low, high = self._delay_s
+        is_wide = self.machines[source].region != self.machines[target].region
+        low, high = self._wide_delay_s if is_wide else self._delay_s
         delay = low + (high - low) * self._rng.random() ** 3
         slowness = self.slowness.get((source, target)) if self.slowness else None
         return delay if slowness is None else min(delay * slowness, SLOW_MAX_S)
 
     def send(self, link: Link, frame: bytes, *, control: bool = False) -> None:
         """Send a frame over a link. A control frame may overtake the others."""
+        if link.source.region != link.target.region:
+            self.wide_bytes[link.source.region, link.target.region] += len(frame)
         if link.broken or self._is_caught(link, frame):
             return
         when = link.next_arrival(

@@ -83,7 +83,7 @@ class Process(Machine):
         rng: random.Random,
     ) -> None:
         """`listed` are the addresses of the nodes that found the cluster."""
-        super().__init__(index, id_of(address, disk=0))
+        super().__init__(index, id_of(address, disk=0), region=scenario.region_of(index))
         self._scenario = scenario
         self._schedule = schedule
         self._trace = trace
@@ -148,7 +148,7 @@ class Process(Machine):
         disk = self.disk
         startup = Startup(
             replace(self._address, node=self.me),
-            settings=self._scenario.settings(),
+            settings=self._scenario.settings(region=self.region),
             files=disk.files,
             newest_format=self.newest_format,
         )

@@ -29,6 +29,11 @@ class Scenario:
 
     seed: int
     nodes: int = 3
+    regions: tuple[str, ...] = ()
+    """The region of each node, if there are regions."""
+    round_trip_s: float = 0.08
+    jitter_s: float = 0.01
+    """A round trip between two regions takes `round_trip_s`, and up to `jitter_s` more."""
     ring_size: int = 16
     first_format: int = formats.NEWEST
     """The cluster is founded as by a release that reads no newer format."""
@@ -90,8 +95,13 @@ class Scenario:
     forgets: bool = False
     """Whether an operator forgets a node that is away, which returns with its old directory (see `forgetting`)."""
 
-    def settings(self) -> Settings:
+    def region_of(self, index: int) -> str:
+        return self.regions[index] if self.regions else ""
+
+    def settings(self, *, region: str = "") -> Settings:
         settings = Settings()
+        if region:
+            settings.assign(BY_NAME["region"], [region])
         for name, text in (self.directives | self._cache_directives()).items():
             settings.assign(BY_NAME[name], text.split())
         if self.linearizable is not None:

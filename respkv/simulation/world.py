@@ -52,7 +52,11 @@ class World:
         ]
         self._founders_count = len(addresses) - scenario.newcomers
         self.network = Network(
-            self.schedule, random.Random(self.rng.random()), delay_s=scenario.delay_s, echoes=scenario.echoes
+            self.schedule,
+            random.Random(self.rng.random()),
+            delay_s=scenario.delay_s,
+            wide_delay_s=(scenario.round_trip_s / 2, (scenario.round_trip_s + scenario.jitter_s) / 2),
+            echoes=scenario.echoes,
         )
         self.processes = [
             Process(
@@ -90,6 +94,9 @@ class World:
     def present(self) -> list[Process]:
         """The processes that have been started at least once."""
         return [process for process in self.processes if process.starts]
+
+    def processes_in(self, region: str) -> list[Process]:
+        return [process for process in self.processes if process.region == region]
 
     def client_delay(self) -> float:
         return self.rng.uniform(*CLIENT_DELAY_S)
@@ -208,9 +215,10 @@ class World:
         """Return when processes lost or gave up their data, in order."""
         return sorted((when, process.index) for process in self.processes for when in process.wipes)
 
-    def primaries(self, key: bytes) -> list[Process]:
-        """Return the processes that hold a key, in the order of its preference list."""
-        return self.primaries_of(Layout(self.scenario.ring_size).partition(key))
+    def primaries(self, key: bytes, *, region: str | None = None) -> list[Process]:
+        """Return the processes that hold a key, in the order of its preference list: all, or those of one region."""
+        found = self.primaries_of(Layout(self.scenario.ring_size).partition(key))
+        return [process for process in found if region in {None, process.region}]
 
     def primaries_of(self, partition: int) -> list[Process]:
         ring = max((node.cluster.ring for _, node in self.nodes()), key=lambda ring: ring.epoch)

@@ -19,9 +19,11 @@ def both_ways(one: int, *others: int) -> list[tuple[int, int]]:
 
 
 class Scene:
-    """A cluster without load, after its start."""
+    """A cluster without load, after its start. `regions="eu eu us"` names the region of each node."""
 
-    def __init__(self, **scenario: Any) -> None:
+    def __init__(self, *, regions: str = "", **scenario: Any) -> None:
+        if regions:
+            scenario |= {"regions": tuple(regions.split()), "nodes": len(regions.split())}
         self.world = World(Scenario(seed=scenario.pop("seed", 1), **scenario), keep_trace=True)
         self.world.start()
         self.wait_for_rest()
@@ -69,6 +71,33 @@ class Scene:
     def mend(self, *pairs: tuple[int, int], breaks: bool = False) -> None:
         self.world.network.mend(list(pairs), breaks=breaks)
 
+    def indexes(self, region: str) -> list[int]:
+        return [process.index for process in self.world.processes_in(region)]
+
+    def replicas(self, key: str, region: str) -> list[int]:
+        """Return the replicas of a key in a region. The first one leads it while it is live."""
+        return [process.index for process in self.world.primaries(key.encode(), region=region)]
+
+    def around(self, region: str, other: str | None = None) -> list[tuple[int, int]]:
+        """Return both directions between a region and another one, or all others, for `cut`."""
+        pairs = self.world.network.wide_pairs
+        return pairs(source=region, target=other) + pairs(source=other, target=region)
+
+    def kill_region(self, region: str, *, power_lost: bool = False) -> None:
+        for process in self.world.processes_in(region):
+            if process.node is not None:
+                process.kill(power_lost=power_lost)
+
+    def start_region(self, region: str) -> None:
+        """Start the nodes of a region that do not run, also newcomers."""
+        for process in self.world.processes_in(region):
+            process.start()
+
+    def timed(self, index: int, *lines: str) -> tuple[list[object], float]:
+        """Return the replies of `ask`, and how many seconds they took, rounded up to 2 ms."""
+        began = self.world.schedule.now
+        return self.ask(index, *lines), self.world.schedule.now - began
+
     def differences(self) -> list[str]:
         """Return which replicas differ."""
         return list(check_replicas(self.world))
@@ -81,9 +110,10 @@ class Scene:
         self.process(index).clock.offset_ms += milliseconds
 
     def key_of(self, *, primary: int, without: int | None = None) -> str:
-        """Return a key whose first replica is on one node, and that has no replica on another node."""
+        """Return a key whose first replica in its region is on one node, and that has no replica on another node."""
         for number in range(10_000):
             owners = [process.index for process in self.world.primaries(b"k%d" % number)]
-            if owners[0] == primary and without not in owners:
+            near = self.replicas(f"k{number}", self.process(primary).region)
+            if near[:1] == [primary] and without not in owners:
                 return f"k{number}"
         raise AssertionError
