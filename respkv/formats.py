@@ -27,12 +27,15 @@ FORMATS: Final = {
     2: Format(release="0.1.0", handshake=8),
     3: Format(release="0.2.0", handshake=9),
     4: Format(release="0.3.0", handshake=10),
+    5: Format(release="0.4.0", handshake=11),
 }
 NEWEST: Final = max(FORMATS)
 BASE: Final = 2
 """The format of migrated directories. A node that publishes no format reads this one."""
 DATABASES: Final = 4
 """The first format in which the ring places databases."""
+REGIONS: Final = 5
+"""The first format in which the ring names regions."""
 
 
 def check_readable(number: int, *, where: str, newest: int = NEWEST) -> None:

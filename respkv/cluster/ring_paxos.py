@@ -27,7 +27,8 @@ import msgspec
 from respkv.cluster.state import ClusterState
 from respkv.errors import ClientError, NoQuorumError, PeerProtocolError, QuorumTimeoutError
 from respkv.ids import NodeId
-from respkv.placement.ring import RECOVERY_LEAP, Ring, decode_ring
+from respkv.placement.decoding import decode_ring
+from respkv.placement.ring import RECOVERY_LEAP, Ring
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, Rpc, RpcRequest, Steps

@@ -26,7 +26,8 @@ from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.ids import NodeId
-from respkv.placement.ring import Member, Ring, decode_ring
+from respkv.placement.decoding import decode_ring
+from respkv.placement.ring import Member, Ring
 from respkv.resp.writer import OK
 from respkv.storage.small_files import FORMAT_NAME, encode_format
 from respkv.transport import frames

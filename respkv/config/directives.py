@@ -26,7 +26,7 @@ from respkv.config.directive import (
     YesNo,
 )
 from respkv.config.eviction import EVICTION_POLICIES, NO_EVICTION
-from respkv.config.founders import founder_problem, host_problem, zone_problem
+from respkv.config.founders import founder_problem, host_problem, region_problem, zone_problem
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
@@ -270,6 +270,10 @@ class Cluster:
     availability_zone = Text("", at_start=True, check=zone_problem)
     """The zone, rack or room of this node, unless cluster-nodes names it. Replicas are placed in different zones as far
     as possible."""
+    region = Text("", at_start=True, check=region_problem)
+    """The data centre of this node. Each region holds `replication-factor` copies of every key, and answers without the
+    others. Empty: the only region of the cluster, or else `default`. If the members of `default` get a name here, that
+    becomes the name of their region. Otherwise a member keeps its region until it has left."""
     cluster_port = Integer("0", maximum=65535, at_start=True)
     """The port for other nodes. 0: the port for clients + 10000, or a free one if that port is 0 as well."""
     cluster_announce_ip = Text("", at_start=True, check=host_problem)

@@ -12,6 +12,7 @@ from respkv.ids import NodeId
 CLUSTER_PORT_OFFSET = 10000
 PORT_MAX = 65535
 
+REGION_LEN_MAX = 24
 _NAME_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.")
 _HOST_CHARACTERS = _NAME_CHARACTERS | frozenset(":%")
 _LABEL = re.compile(r"(?!-)[A-Za-z0-9_-]{1,63}(?<!-)")
@@ -129,6 +130,15 @@ def host_problem(text: str) -> str:
 
 def zone_problem(text: str) -> str:
     return "" if _NAME_CHARACTERS.issuperset(text) else "argument may only have letters, digits and -_."
+
+
+def region_problem(text: str) -> str:
+    """The name is a part of fields of INFO, and commands take it in the place of a node's id or port."""
+    if len(text) > REGION_LEN_MAX:
+        return f"argument may have at most {REGION_LEN_MAX} characters"
+    if text and not text[0].isalpha():
+        return "argument must begin with a letter"
+    return zone_problem(text)
 
 
 def _parse_port(text: str) -> int:

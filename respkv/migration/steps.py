@@ -22,7 +22,7 @@ from respkv.errors import DamageError, PeerProtocolError, StorageError
 from respkv.migration import format_1
 from respkv.migration.format_1 import NO_CONFIG, OldConfig, OldRing
 from respkv.node.membership.addresses import ADDRESSES_FILE, encode_addresses
-from respkv.placement.ring import decode_ring, format_of_file
+from respkv.placement.decoding import decode_ring, format_of_file
 from respkv.storage.directory import DataDirectory, state_path
 from respkv.storage.files import read_checked
 from respkv.storage.small_files import COMPLETE_NAME

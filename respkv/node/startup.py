@@ -27,7 +27,8 @@ from respkv.leader.script_cache import SCRIPTS_FILE
 from respkv.node.membership.addresses import ADDRESSES_FILE
 from respkv.node.node import Node
 from respkv.node.restore import LogRecord, Restoration, Row
-from respkv.placement.ring import Member, Ring, decode_ring, format_of_file, unfounded_ring
+from respkv.placement.decoding import decode_ring, format_of_file
+from respkv.placement.ring import Member, Ring, unfounded_ring
 from respkv.repair.downtime import SEEN_FILE
 from respkv.repair.rebuild import SET_ASIDE_FILE
 from respkv.storage.small_files import (

@@ -1,7 +1,9 @@
 """Which nodes hold which keys. Pure.
 
-`slots`   the slot of a key, as in Redis Cluster
-`layout`  the partition of a stored key, and which partitions stay together
-`ring`    the members, the replicas of each partition, partitions that move, and the preference lists
-`claim`   decides which nodes hold each partition, and moves as few copies as possible when the members change
+`slots`     the slot of a key, as in Redis Cluster
+`layout`    the partition of a stored key, and which partitions stay together
+`ring`      the members and their regions, the replicas of each partition, partitions that move, preference lists
+`packing`   the bytes of a ring; `decoding` reads and checks them
+`claim`     decides which nodes hold each partition, and moves as few copies as possible when the members change
+`planning`  does that for each region of a ring
 """

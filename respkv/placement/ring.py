@@ -13,16 +13,18 @@ After that, the next set is the only one.
 
 A database that is together has one replica set for all its partitions (see `layout`). These sets follow those of the
 spread partitions, and move in the same stages.
+
+With several regions, a replica set has the replicas of all of them, those of the oldest region first. Reads and writes
+use only the part in their own region: see `Ring.regional`.
 """
 
 from __future__ import annotations
 
 import hashlib
-import struct
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from functools import cache, cached_property, lru_cache
-from itertools import chain, islice
+from functools import cache, cached_property
+from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -30,9 +32,10 @@ import msgspec
 from respkv import formats
 from respkv.databases import DATABASES
 from respkv.errors import ConfigurationError
-from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId, is_node_id
+from respkv.ids import CLUSTER_BYTES, NO_CLUSTER, NodeId
 from respkv.placement.claim import Candidate, first_sets, in_turns, with_even_owners
 from respkv.placement.layout import Layout
+from respkv.placement.packing import NOBODY, OPTIONAL_DEFAULTS, PackedMember, pack_rows
 
 T = TypeVar("T")
 RING_SIZE_MIN = 16
@@ -45,8 +48,7 @@ OWNERS_MAX = 64
 """Among the owners of so many partitions there are nearly always that many nodes, or all."""
 COPY, BOTH = 1, 2
 _STAGE_NEWS = {0: "no data moves any more", COPY: "data is copied", BOTH: "new copies are compared"}
-NOBODY = 0xFFFF
-"""Fills up the rows of small replica sets."""
+DEFAULT_REGION = "default"
 RECOVERY_LEAP = 1000
 """By how much a recovery raises the epoch. The lost nodes may have chosen a few rings that nobody else knows."""
 
@@ -65,6 +67,7 @@ class Member(msgspec.Struct, frozen=True, array_like=True, order=True):
     """Identifies the directory with its votes. A node that has lost its directory has forgotten them."""
     since: int = 0
     """The epoch of the ring with which it joined."""
+    region: str = DEFAULT_REGION
 
 
 class Placement(NamedTuple):
@@ -139,9 +142,11 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         gained = [number for number, following in self.moves if place in following and place not in self.sets[number]]
         return [partition for number in gained for partition in self.layout.partitions_of_set(number)]
 
-    @property
+    @cached_property
     def replica_count(self) -> int:
         """How many replicas a partition has. After a recovery, some have fewer for a while."""
+        if self.has_regions and self.linearizable:
+            return max(map(len, self.sets[: self.size]))
         return max(map(len, self.different_sets))
 
     @cached_property
@@ -193,6 +198,56 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     def active(self) -> frozenset[NodeId]:
         """The members that have not left: they hold partitions, or are to get some."""
         return self.holders.union(member.node for member in self.members if member.weight)
+
+    @cached_property
+    def regions(self) -> tuple[str, ...]:
+        """The regions of all members, the oldest first."""
+        return tuple(dict.fromkeys(member.region for member in self.members))
+
+    @property
+    def has_regions(self) -> bool:
+        return len(self.regions) > 1
+
+    def region_of(self, node: NodeId) -> str:
+        """Return the region of a member. A node that was removed counts as one of the oldest region."""
+        return self.members[self.places.get(node, 0)].region
+
+    def members_in(self, region: str) -> frozenset[NodeId]:
+        return frozenset(member.node for member in self.members if member.region == region)
+
+    def regional(self, region: str) -> Ring:
+        """Return the ring as the reads and writes of a region use it.
+
+        Nodes of other regions are neither replicas nor fallbacks, except in linearizable databases. A region that gives
+        a partition up keeps its present replicas to the end.
+        """
+        if not self.has_regions:
+            return self
+        known = self._regionals.get(region)
+        if known is None:
+            whole = {self.layout.set_number(self.layout.first(database)) for database in self.linearizable}
+            inside = cache(lambda replicas: self.within(region, replicas))
+            sets = tuple(each if number in whole else inside(each) for number, each in enumerate(self.sets))
+            planned = [(number, each if number in whole else inside(each)) for number, each in self.moves]
+            moves = tuple((number, each) for number, each in planned if each and set(each) != set(sets[number]))
+            known = self._regionals[region] = msgspec.structs.replace(
+                self, members=self.members_for(region), sets=sets, moves=moves, stage=self.stage if moves else 0
+            )
+        return known
+
+    @cached_property
+    def _regionals(self) -> dict[str, Ring]:
+        return {}
+
+    def within(self, region: str, replicas: ReplicaSet) -> ReplicaSet:
+        """Return the part of a replica set that is in a region."""
+        return tuple(place for place in replicas if self.members[place].region == region)
+
+    def members_for(self, region: str) -> tuple[Member, ...]:
+        """Return the members with their shares of the copies of a region. Those of other regions have none."""
+        return tuple(
+            member if member.region == region else msgspec.structs.replace(member, weight=0) for member in self.members
+        )
 
     def is_outsider(self, node: NodeId) -> bool:
         """Return whether a node is no member, or has held no partition since it joined.
@@ -246,7 +301,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         if not next_size:
             return Placement(present, present, present, (len(present),))
         stored = present + self.names(added)
-        if self.stage == COPY:
+        # A region that gets its first copy has no quorum until the change is over.
+        if self.stage == COPY or not present:
             return Placement(present, present, stored, (len(present),))
         return Placement(present, stored, stored, (len(present), next_size))
 
@@ -322,13 +378,15 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         return self.encoded if number <= self.format else self._encode_with(mark=number)
 
     def _encode_with(self, *, mark: int) -> bytes:
-        """Encode the fields of `_Packed`. Optional ones at the end are left out, so that earlier releases read it."""
-        optional = [self.format, mark, self.together_count, self.linearizable]
-        while optional and optional[-1] == _OPTIONAL_DEFAULTS[len(optional) - 1]:
+        """Encode the fields of `PackedRing`."""
+        regions = () if self.regions == (DEFAULT_REGION,) else tuple(member.region for member in self.members)
+        optional = [self.format, mark, self.together_count, self.linearizable, regions]
+        while optional and optional[-1] == OPTIONAL_DEFAULTS[len(optional) - 1]:
             optional.pop()
         moves = [(partition, *following) for partition, following in self.moves]
-        change = (self.stage, len(moves), _pack(moves), self.is_due)
-        return _encode((self.epoch, self.cluster, self.members, self.size, _pack(self.sets), *change, *optional))
+        change = (self.stage, len(moves), pack_rows(moves), self.is_due)
+        fields = (self.epoch, self.cluster, _packed(self.members), self.size, pack_rows(self.sets), *change, *optional)
+        return msgspec.msgpack.encode(fields)
 
     def news(self, former: Ring) -> str:
         """Return in words what is different from the former ring, for the log."""
@@ -344,6 +402,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             "is forgotten": sorted(weights.keys() - self.places.keys()),
         }
         found = [f"{node[:8]} {change}" for change, nodes in changes.items() for node in nodes]
+        found += [f"there is a region {name}" for name in self.regions if name not in former.regions]
         if self.stage != former.stage:
             found.append(_STAGE_NEWS[self.stage])
         found += [f"database {each} is linearizable" for each in self.linearizable if each not in former.linearizable]
@@ -398,11 +457,24 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
 
     def with_databases(self, places: Sequence[int], *, count: int) -> Ring:
         """Return this ring with replica sets for `count` databases, on the members at these places."""
-        nodes = [Candidate(self.members[place].zone, self.members[place].weight or 1) for place in places]
-        sets = in_turns(with_even_owners(first_sets(nodes, ring_size=count, replica_count=self.replica_count), nodes))
-        added = tuple(tuple(places[index] for index in replicas) for replicas in sets)
+        parts = []
+        for region in self.regions:
+            inside = self.within(region, tuple(places))
+            nodes = [Candidate(self.members[place].zone, self.members[place].weight or 1) for place in inside]
+            sets = first_sets(nodes, ring_size=count, replica_count=self.regional(region).replica_count)
+            parts.append(_renumbered(in_turns(with_even_owners(sets, nodes)), inside))
+        added = joined_sets(parts)
         is_due = self.is_due or len(added[0]) < self.replica_count
         return msgspec.structs.replace(self, sets=self.sets + added, together_count=count, is_due=is_due)
+
+    def with_default_named(self, region: str) -> Ring:
+        """Return the next ring, in which the default region has a name."""
+        return self._next(
+            members=tuple(
+                msgspec.structs.replace(member, region=region) if member.region == DEFAULT_REGION else member
+                for member in self.members
+            )
+        )
 
     def with_consistency(self, switched: Iterable[int]) -> Ring:
         """Return the next ring, in which these databases have the other consistency."""
@@ -473,117 +545,17 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         )
 
 
-class _Packed(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A ring in a message or a file. Replica sets are packed into two bytes for each node.
-
-    Release 0.1.0 refuses a ring with more fields than `is_due`, and so the link or the directory that it comes from.
-    """
-
-    epoch: int
-    cluster: bytes
-    members: tuple[Member, ...]
-    size: int
-    sets: bytes
-    stage: int
-    moves_count: int
-    moves: bytes
-    is_due: bool
-    format: int = formats.BASE
-    mark: int = 0
-    """Only in a file: the newer format that the next ring may have."""
-    together_count: int = 0
-    linearizable: tuple[int, ...] = ()
+def _packed(members: Iterable[Member]) -> list[PackedMember]:
+    return [PackedMember(each.node, each.zone, each.weight, each.disk, each.since) for each in members]
 
 
-_OPTIONAL_DEFAULTS = (formats.BASE, 0, 0, ())
-_encode = msgspec.msgpack.Encoder().encode
-_decoder = msgspec.msgpack.Decoder(_Packed)
+def _renumbered(sets: Sequence[ReplicaSet], places: Sequence[int]) -> list[ReplicaSet]:
+    return [tuple(places[index] for index in replicas) for replicas in sets]
 
 
-def _pack(rows: Sequence[Sequence[int]]) -> bytes:
-    lengths = set(map(len, rows))
-    width = max(lengths, default=0)
-    if len(lengths) > 1:
-        rows = [(*row, *(NOBODY,) * (width - len(row))) for row in rows]
-    return struct.pack(f"<{len(rows) * width}H", *chain.from_iterable(rows))
-
-
-def _unpack(data: bytes, *, count: int) -> tuple[ReplicaSet, ...]:
-    if len(data) % (2 * count) if count else data:
-        raise msgspec.ValidationError("ring with replica sets of different lengths")
-    if not data:
-        return ((),) * count
-    rows = tuple(struct.iter_unpack(f"<{len(data) // 2 // count}H", data))
-    if b"\xff\xff" not in data:
-        return rows
-    return tuple(tuple(number for number in row if number != NOBODY) for row in rows)
-
-
-@lru_cache(maxsize=4)
-def decode_ring(data: bytes) -> Ring:
-    """Read a ring from another node or a file. Raises msgspec.DecodeError if it is not valid.
-
-    A node gets each ring several times: when it votes, when the ring is chosen, and from peers. What it works out is
-    kept in the ring.
-    """
-    packed = _decode_packed(data)
-    if not formats.BASE <= packed.format <= formats.NEWEST:
-        raise msgspec.ValidationError(f"ring of format {packed.format}")
-    if packed.together_count not in ({DATABASES - 1, DATABASES} if packed.format >= formats.DATABASES else {0}):
-        raise msgspec.ValidationError(f"ring of format {packed.format} with {packed.together_count} databases")
-    count = packed.size + packed.together_count
-    if not RING_SIZE_MIN <= packed.size <= RING_SIZE_MAX or not 0 <= packed.moves_count <= count:
-        raise msgspec.ValidationError(f"ring of {packed.size} partitions")
-    moves = tuple((row[0], row[1:]) for row in _unpack(packed.moves, count=packed.moves_count) if row)
-    sets = _unpack(packed.sets, count=count)
-    change = packed.stage, moves, packed.is_due
-    databases = packed.together_count, packed.linearizable
-    ring = Ring(packed.epoch, packed.cluster, packed.members, sets, *change, packed.format, *databases)
-    problem = _problem(ring)
-    if problem:
-        raise msgspec.ValidationError(problem)
-    if not packed.mark:
-        # This is the value of the cached property. A node saves the ring and passes it on, so it would have to encode
-        # it again.
-        ring.__dict__["encoded"] = data
-    return ring
-
-
-def format_of_file(data: bytes) -> int:
-    """Return the format of the directory with this saved ring. Raises msgspec.DecodeError."""
-    packed = _decode_packed(data)
-    return max(packed.format, packed.mark)
-
-
-def _decode_packed(data: bytes) -> _Packed:
-    try:
-        return _decoder.decode(data)
-    except (UnicodeDecodeError, RecursionError) as error:
-        raise msgspec.DecodeError(str(error)) from None
-
-
-def _problem(ring: Ring) -> str:
-    size, nodes = ring.size, [member.node for member in ring.members]
-    if not 0 <= ring.epoch <= EPOCH_MAX or len(ring.cluster) != CLUSTER_BYTES:
-        return f"ring of epoch {ring.epoch}"
-    if size & (size - 1):
-        return f"ring of {size} partitions"
-    if not nodes or not all(map(is_node_id, nodes)) or len(set(nodes)) != len(nodes):
-        return "ring with members that are no nodes, or twice the same"
-    if any(not 0 <= member.weight <= EPOCH_MAX for member in ring.members):
-        return "ring with a member of an impossible weight"
-    different = ring.different_sets.union(replicas for _, replicas in ring.moves)
-    if any(not 0 <= place < len(nodes) for replicas in different for place in replicas):
-        return "ring with a partition that belongs to nobody in it"
-    if any(len(set(replicas)) != len(replicas) or bool(replicas) != bool(ring.epoch) for replicas in different):
-        return "ring with an impossible replica set"
-    together = range(int(ring.is_spread), DATABASES) if ring.together_count else ()
-    if list(ring.linearizable) != [database for database in together if database in ring.linearizable]:
-        return "ring with a linearizable database that is not together"
-    moved = [partition for partition, _ in ring.moves]
-    if moved != sorted(set(moved)) or max(moved, default=0) >= len(ring.sets) or not 0 <= ring.stage <= BOTH:
-        return "ring with an impossible change"
-    return "" if bool(moved) == bool(ring.stage) else "ring with a change of nothing"
+def joined_sets(parts: Sequence[Sequence[ReplicaSet]]) -> tuple[ReplicaSet, ...]:
+    """Return the whole replica sets, given those of each region."""
+    return tuple(sum(replicas, ()) for replicas in zip(*parts, strict=True))
 
 
 def unfounded_ring(me: Member, *, ring_size: int) -> Ring:
@@ -600,18 +572,20 @@ def first_ring(
     is_spread: bool = True,
 ) -> Ring:
     """Return the first ring of a cluster. `is_spread` is about database 0, in a format with databases."""
-    ordered = tuple(sorted(members))
+    ordered = tuple(sorted(members, key=lambda member: (member.region, member)))
     if len({member.node for member in ordered}) != len(ordered):
         msg = "two founding members have the same id"
         raise ConfigurationError(msg)
     if len(ordered) > ring_size:
         msg = f"ring-size {ring_size} is smaller than the number of founding members ({len(ordered)})"
         raise ConfigurationError(msg)
-    cluster = hashlib.sha256(msgspec.msgpack.encode((ordered, ring_size))).digest()[:CLUSTER_BYTES]
-    sets = first_sets(
-        [(member.zone, member.weight) for member in ordered], ring_size=ring_size, replica_count=replica_count
-    )
-    ring = Ring(1, cluster, ordered, sets, format=format_in_use)
+    cluster = hashlib.sha256(msgspec.msgpack.encode((_packed(ordered), ring_size))).digest()[:CLUSTER_BYTES]
+    parts = []
+    for region in sorted({member.region for member in ordered}):
+        inside = [place for place, member in enumerate(ordered) if member.region == region]
+        nodes = [(ordered[place].zone, ordered[place].weight) for place in inside]
+        parts.append(_renumbered(first_sets(nodes, ring_size=ring_size, replica_count=replica_count), inside))
+    ring = Ring(1, cluster, ordered, joined_sets(parts), format=format_in_use)
     if format_in_use < formats.DATABASES:
         return ring
     return ring.with_databases(range(len(ordered)), count=DATABASES - is_spread)

@@ -21,7 +21,6 @@ its first stage.
 from __future__ import annotations
 
 import math
-import random
 from collections.abc import Generator, Mapping
 
 import msgspec
@@ -29,7 +28,7 @@ import msgspec
 from respkv.cluster.published import CLEANUP, DISK, MOVES, REFUSES, RING_EPOCH
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.ids import NodeId
-from respkv.placement.claim import Candidate, Plan, with_even_owners
+from respkv.placement.planning import copies_problem, has_wanted_counts, next_counts, plan_sets
 from respkv.placement.ring import BOTH, COPY, Member, ReplicaSet, Ring
 from respkv.repair.local_node import LocalNode
 from respkv.repair.moving import is_done
@@ -46,20 +45,16 @@ ABSENCE_MAX_S = 10.0
 RETRY_S = 1.0
 
 
-def next_sets(ring: Ring, replica_count: int, turn: Turn) -> Generator[Rest, None, tuple[ReplicaSet, ...]]:
-    """Work out the next replica sets in small steps. Equal arguments give the same ones on every node.
-
-    Databases have a plan of their own, because each may hold as much as all spread partitions.
-    """
-    members = [Candidate(member.zone, member.weight) for member in ring.members]
-    found: tuple[ReplicaSet, ...] = ()
-    for sets in filter(None, (ring.sets[: ring.size], ring.sets[ring.size :])):
-        plan = Plan(sets, members, replica_count=replica_count, rng=random.Random(ring.epoch))
+def next_sets(ring: Ring, counts: Mapping[str, int], turn: Turn) -> Generator[Rest, None, tuple[ReplicaSet, ...]]:
+    """Work out the next replica sets, with so many copies in each region, and rest between the steps."""
+    steps = plan_sets(ring, counts)
+    while True:
+        try:
+            next(steps)
+        except StopIteration as end:
+            sets: tuple[ReplicaSet, ...] = end.value
+            return sets
         yield Rest(turn.now)
-        for _ in plan.steps():
-            yield Rest(turn.now)
-        found += with_even_owners(plan.result(), members) if found else plan.result()
-    return found
 
 
 class RingChanges:
@@ -119,7 +114,10 @@ class RingChanges:
             return self._ring_paxos.choose(ring.with_members(elsewhere, is_due=False))
         if self._local.turn.now - self._since < GATHER_S:
             return None
-        is_due = ring.is_due or self.replica_count(ring) != ring.replica_count
+        if problem := copies_problem(ring.members, self._local.cluster.settings.replication_factor):
+            self._tell("warning", f"no partitions move: {problem}. Lower replication-factor")
+            return None
+        is_due = ring.is_due or not self.has_wanted_counts(ring)
         return self._plan(ring) if is_due and not self._must_wait(ring) else None
 
     def _without_displaced(self, ring: Ring, *, after_s: float) -> Ring | None:
@@ -170,12 +168,13 @@ class RingChanges:
             self._told.add(text)
             self._local.turn.events.append((level, text))
 
-    def replica_count(self, ring: Ring) -> int:
-        return min(self._local.cluster.settings.replication_factor, sum(member.weight > 0 for member in ring.members))
+    def has_wanted_counts(self, ring: Ring) -> bool:
+        return has_wanted_counts(ring, self._local.cluster.settings.replication_factor)
 
     def _plan(self, ring: Ring) -> Steps:
         """Work out the next replica sets in small steps, and begin to move partitions."""
-        sets = yield from next_sets(ring, self.replica_count(ring), self._local.turn)
+        counts = next_counts(ring, self._local.cluster.settings.replication_factor)
+        sets = yield from next_sets(ring, counts, self._local.turn)
         yield Rest(self._local.turn.now)
         following = ring.moving_to(sets)
         yield Rest(self._local.turn.now)

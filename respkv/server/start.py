@@ -30,7 +30,7 @@ from respkv.ids import new_node_id
 from respkv.node.node import Node
 from respkv.node.restore import Restoration
 from respkv.node.startup import Startup
-from respkv.placement.ring import decode_ring
+from respkv.placement.decoding import decode_ring
 from respkv.server.config_file import ConfigFile
 from respkv.server.logfile import LogFile
 from respkv.storage.directory import DataDirectory, Recovery

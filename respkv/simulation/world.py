@@ -186,9 +186,7 @@ class World:
         ring = node.cluster.ring
         if lost := node.cluster.members - {process.me for process in self.present}:
             return f"has not replaced {min(lost)[:8]}, which lost its disk"
-        return (
-            "sees partitions move" if ring.stage or node.ring_changes.replica_count(ring) != ring.replica_count else ""
-        )
+        return "sees partitions move" if ring.stage or not node.ring_changes.has_wanted_counts(ring) else ""
 
     def is_founded(self) -> bool:
         """Return whether all founders run, are members and can reach each other."""

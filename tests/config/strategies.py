@@ -24,6 +24,7 @@ SPECIAL = {
     "dbfilename": st.sampled_from(["dump.rdb", "a b", "ä"]),
     "rename-command": st.just(""),  # CONFIG REWRITE does not write it.
     "availability-zone": st.text("abcXYZ019-_.", max_size=8),
+    "region": st.from_regex(r"([a-z][a-z0-9_.-]{0,8})?", fullmatch=True),
     "cluster-announce-ip": st.sampled_from(["", "10.0.0.1", "::1", "node-1.example"]),
     "cluster-secret": st.just("")
     | st.text(st.characters(codec="utf-8", exclude_categories=["Cs"]), min_size=16, max_size=40),

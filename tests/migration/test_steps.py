@@ -19,7 +19,7 @@ from respkv.migration import format_1
 from respkv.migration.format_1 import DOUBTFUL_EPOCH, PREPARING, SWITCHED, OldConfig, OldRing, Resize
 from respkv.migration.steps import migrate
 from respkv.node.membership.addresses import decode_addresses
-from respkv.placement.ring import decode_ring
+from respkv.placement.decoding import decode_ring
 from respkv.storage.directory import DataDirectory, state_path
 from respkv.storage.files import read_checked, write_atomic
 from tests.upgrades import stored

@@ -6,7 +6,8 @@ import pytest
 
 from respkv import formats
 from respkv.databases import DATABASES, MARK, prefix_for
-from respkv.placement.ring import Member, decode_ring, first_ring
+from respkv.placement.decoding import decode_ring
+from respkv.placement.ring import Member, first_ring
 from tests.simulation.scene import Scene
 from tests.support.harness import World
 

@@ -8,12 +8,13 @@ import pytest
 
 from respkv import formats
 from respkv.placement.claim import Candidate, find_shares
+from respkv.placement.planning import wanted_counts
 from respkv.placement.ring import BOTH, Member, first_ring
 from respkv.repair.ring_changes import next_sets
 
 
 def planned(ring):
-    steps = next_sets(ring, 3, SimpleNamespace(now=0.0))
+    steps = next_sets(ring, wanted_counts(ring.members, 3), SimpleNamespace(now=0.0))
     while True:
         try:
             next(steps)

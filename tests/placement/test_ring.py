@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.errors import ConfigurationError
-from respkv.placement.ring import BOTH, COPY, Member, Ring, decode_ring, first_ring, format_of_file, unfounded_ring
+from respkv.placement.decoding import decode_ring, format_of_file
+from respkv.placement.ring import BOTH, COPY, Member, Ring, first_ring, unfounded_ring
 from tests.support.addresses import node_id_at
 
 MEMBERS = [Member(node_id_at("127.0.0.1", 17001 + number), f"zone-{number % 2}") for number in range(5)]

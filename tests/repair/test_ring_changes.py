@@ -31,12 +31,7 @@ def change(world: World, n: int, *more: str, index: int = 0) -> None:
 def is_settled(node: Node) -> bool:
     """Whether all partitions are where they belong."""
     ring = node.cluster.ring
-    return (
-        not ring.stage
-        and not ring.is_due
-        and node.ring_changes.replica_count(ring) == ring.replica_count
-        and node.cluster.is_founded
-    )
+    return not ring.stage and not ring.is_due and node.ring_changes.has_wanted_counts(ring) and node.cluster.is_founded
 
 
 def settle(world: World) -> None:

@@ -14,7 +14,7 @@ from functools import partial
 from inspect import getattr_static
 
 from respkv.config.database_directives import OF_DATABASES
-from respkv.placement.ring import decode_ring
+from respkv.placement.decoding import decode_ring
 from respkv.simulation.scenario import RARE, Scenario
 from respkv.simulation.verdict import Verdict, play
 from tests.cluster import test_ring_paxos

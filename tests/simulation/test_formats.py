@@ -9,7 +9,7 @@ import pytest
 from respkv import formats
 from respkv.cluster.state import RING_FILE
 from respkv.errors import ConfigurationError
-from respkv.placement.ring import format_of_file
+from respkv.placement.decoding import format_of_file
 from respkv.storage.small_files import FORMAT_NAME
 from tests.simulation.scene import Scene, both_ways
 

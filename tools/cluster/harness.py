@@ -29,7 +29,8 @@ from respkv.cli.processes import dying_with
 from respkv.cluster.state import NODE_FILE, RING_FILE
 from respkv.compilation import SWITCH
 from respkv.ids import NodeId
-from respkv.placement.ring import Ring, decode_ring
+from respkv.placement.decoding import decode_ring
+from respkv.placement.ring import Ring
 from respkv.placement.slots import key_slot
 from respkv.storage.directory import state_path
 from respkv.storage.files import read_checked

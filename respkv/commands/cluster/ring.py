@@ -21,6 +21,7 @@ from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.errors import ClientError, OverloadedError, SyntaxProblemError
 from respkv.ids import NodeId
+from respkv.placement.planning import wanted_counts
 from respkv.placement.ring import ReplicaSet, Ring
 from respkv.repair.ring_changes import next_sets
 from respkv.resp.numbers import parse_integer
@@ -189,8 +190,8 @@ def _change(context: Context, weights: Mapping[NodeId, int], options: Sequence[b
 
 def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = frozenset()) -> Steps:
     present = context.cluster.ring
-    count = min(context.settings.replication_factor, sum(member.weight > 0 for member in wanted.members))
-    planned = msgspec.structs.replace(wanted, sets=(yield from next_sets(wanted, count, context.turn)))
+    counts = wanted_counts(wanted.members, context.settings.replication_factor)
+    planned = msgspec.structs.replace(wanted, sets=(yield from next_sets(wanted, counts, context.turn)))
     size = wanted.size
     before, after = _holdings(wanted.sets[:size]), _holdings(planned.sets[:size])
     databases_before, databases_after = _holdings(wanted.sets[size:]), _holdings(planned.sets[size:])
@@ -203,15 +204,16 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
         copied_ratios[0] = copies / max(sum(before.values()), 1)
     are_lost = [lost.issuperset(present.names(replicas)) for replicas in present.sets]
     members = members_by_id(context)
-    zones = [member.zone for member in wanted.members]
-    are_crowded = [len({zones[place] for place in each}) < min(count, len(set(zones))) for each in planned.sets]
+    zones = [(member.region, member.zone) for member in wanted.members]
+    apart = sum(min(count, len({zone for zone in zones if zone[0] == region})) for region, count in counts.items())
+    are_crowded = [len({zones[place] for place in each}) < apart for each in planned.sets]
     report = Plan(
         epoch=present.epoch,
         partitions=size,
         lost=sum(are_lost[:size]),
         copies=copies,
         bytes=int(sum(stored * copied_ratios.get(number, 0) for number, stored in stored_bytes(context).items())),
-        replicas=count,
+        replicas=sum(counts.values()),
         crowded=sum(are_crowded[:size]),
         is_spread=wanted.is_spread,
         database_copies=database_copies,

@@ -16,6 +16,7 @@ from respkv.config.legacy import IGNORED
 from respkv.coordinator.batches import ReadBatch, WriteBatch
 from respkv.engine.context import Context
 from respkv.ids import NodeId
+from respkv.placement.planning import wanted_counts
 from respkv.placement.ring import BOTH, Ring
 from respkv.repair.moving import progress_of
 from respkv.versions.records import newest_stamp_of
@@ -76,11 +77,7 @@ def _replica_counts(context: Context) -> tuple[int, int]:
     ring, factor = context.cluster.ring, context.settings.replication_factor
 
     def count() -> tuple[int, int]:
-        return (
-            (ring.replica_count, min(factor, sum(member.weight > 0 for member in ring.members)))
-            if ring.epoch
-            else (0, 0)
-        )
+        return (ring.replica_count, sum(wanted_counts(ring.members, factor).values())) if ring.epoch else (0, 0)
 
     counts: tuple[int, int] = context.cached("replica counts", (ring, factor), count)
     return counts

@@ -1,0 +1,68 @@
+"""Plan the next replica sets of a ring, for each region alone. Pure.
+
+Rule 1: a new region first gets one copy of each partition, and the others in a second change. So its data crosses the
+wide link once.
+Rule 2: databases have a plan of their own, because each may hold as much as all spread partitions.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Generator, Iterable, Mapping
+
+from respkv.config.directives import REPLICAS_MAX
+from respkv.placement.claim import Candidate, Plan, with_even_owners
+from respkv.placement.ring import Member, ReplicaSet, Ring, joined_sets
+
+
+def wanted_counts(members: Iterable[Member], replication_factor: int) -> dict[str, int]:
+    """Return how many copies of each key a region should hold. Those that leave are missing."""
+    staying = Counter(member.region for member in members if member.weight)
+    return {region: min(replication_factor, count) for region, count in staying.items()}
+
+
+def copies_problem(members: Iterable[Member], replication_factor: int) -> str:
+    """Return why these regions cannot hold their copies, or nothing. Stream IDs have no room for more leaders."""
+    counts = wanted_counts(members, replication_factor)
+    if (total := sum(counts.values())) <= REPLICAS_MAX:
+        return ""
+    return (
+        f"{len(counts)} regions with replication-factor {replication_factor} would hold {total} copies of each key, "
+        f"and at most {REPLICAS_MAX} are possible"
+    )
+
+
+def next_counts(ring: Ring, replication_factor: int) -> dict[str, int]:
+    """Return how many copies each region holds after the next change."""
+    return {
+        region: count if ring.regional(region).replica_count else 1
+        for region, count in wanted_counts(ring.members, replication_factor).items()
+    }
+
+
+def has_wanted_counts(ring: Ring, replication_factor: int) -> bool:
+    wanted = wanted_counts(ring.members, replication_factor)
+    return all(ring.regional(region).replica_count == wanted.get(region, 0) for region in ring.regions)
+
+
+def plan_sets(ring: Ring, counts: Mapping[str, int]) -> Generator[None, None, tuple[ReplicaSet, ...]]:
+    """Work out the next replica sets in small steps. Equal arguments give the same ones on every node."""
+    parts = []
+    for region in ring.regions:
+        if region in counts:
+            parts.append((yield from _plan_region(ring, region, counts[region])))  # noqa: PERF401 - it yields
+    return joined_sets(parts)
+
+
+def _plan_region(ring: Ring, region: str, count: int) -> Generator[None, None, tuple[ReplicaSet, ...]]:
+    members = [Candidate(member.zone, member.weight) for member in ring.members_for(region)]
+    inside = {replicas: ring.within(region, replicas) for replicas in ring.different_sets}
+    present = [inside[replicas] for replicas in ring.sets]
+    found: tuple[ReplicaSet, ...] = ()
+    for sets in filter(None, (present[: ring.size], present[ring.size :])):
+        plan = Plan(sets, members, replica_count=count, rng=random.Random(ring.epoch))
+        yield
+        yield from plan.steps()
+        found += with_even_owners(plan.result(), members) if found else plan.result()
+    return found
