@@ -9,9 +9,13 @@ before it.
     p group, ID         a pending entry: when it was delivered, how often, and to whom
     l group, ID         an entry that has arrived late, and has to be delivered
 
-Rule: A group gets every entry. After a network cut, entries of the other side may have lower IDs than the last one that
-was delivered. An entry is late if the leader had not seen the write of it at that delivery. Late entries are delivered
-first.
+Rule 1: A group gets every entry. Entries of another region, or of the other side of a network cut, may have lower IDs
+than the last one that was delivered. An entry is late if the leader had not seen the write of it at that delivery. Late
+entries are delivered first.
+Rule 2: A search for late entries begins at the lowest ID that has arrived since the last search. Only an open stream
+remembers that ID. Without it, as after a restart, the search covers all entries.
+Rule 3: A short search that finds nothing writes nothing. Otherwise the blocked consumers of two regions would wake each
+other for ever.
 """
 
 from __future__ import annotations
@@ -33,6 +37,8 @@ UNKNOWN: Final = -1
 never got an entry."""
 SEARCHED_MAX: Final = 50_000
 """How many entries before the last delivered one may be late. Looking at them takes about 20 milliseconds."""
+SHORT_SEARCH_MAX: Final = 256
+"""Up to so many entries, it is cheap to search again."""
 _LENGTH: Final = struct.Struct(">I")
 _POSITION: Final = struct.Struct(">16sq")
 _TIMES: Final = struct.Struct(">qq")
@@ -124,14 +130,21 @@ class Group:
     def _move(self, last_id: bytes, read_count: int) -> None:
         """Note how far the group has come. No entry that the leader knows now is late."""
         self.stream.put(GROUP + self.name, _POSITION.pack(last_id, read_count) + self.stream.seen())
+        self.stream.note_searched(GROUP + self.name, last_id)
 
     def note_late(self) -> None:
         """Look for late entries, if anything has been written that the leader did not know at the last delivery."""
-        if self._may_have_missed(self.stream.context):
-            for entry_id in list(self._missed_ids()):
-                self.put_late(entry_id)
-            position = self.position()
+        stream, cell_name = self.stream, GROUP + self.name
+        if not self._may_have_missed(stream.context):
+            return
+        is_long = not stream.was_searched(cell_name) and stream.length() > SHORT_SEARCH_MAX
+        missed, position = list(self._missed_ids()), self.position()
+        for entry_id in missed:
+            self.put_late(entry_id)
+        if missed or is_long:
             self._move(position.last_id, position.read_count)
+        else:
+            stream.note_searched(cell_name, position.last_id)
 
     def _may_have_missed(self, known: CausalContext) -> bool:
         seen, cell = self._positions()[-1].seen, self.stream.cells[GROUP + self.name]
@@ -144,7 +157,8 @@ class Group:
     def _missed_ids(self) -> Iterator[bytes]:
         """Yield the late entries that `note_late` has not found yet."""
         stream, positions = self.stream, self._positions()
-        for entry_id, _ in stream.entries(FIRST_ID, positions[-1].last_id, count=SEARCHED_MAX, left=False):
+        first_id = stream.first_unsearched(GROUP + self.name)
+        for entry_id, _ in stream.entries(first_id, positions[-1].last_id, count=SEARCHED_MAX, left=False):
             version = max(versions_in(stream.cells[entry_id]))
             if not any(entry_id <= position.last_id and position.seen.has_seen(version) for position in positions):
                 yield entry_id

@@ -70,6 +70,8 @@ GROUP: Final = STATE + b"g"
 """The first bytes in the names of groups. Their values have a position and, from `SEEN_AT` on, which writes the leader
 had seen then."""
 SEEN_AT: Final = 24
+SEARCHES_PRUNED_EVERY: Final = 256
+"""After so many new groups, a stream forgets its searches for those that were destroyed."""
 _STATE: Final = struct.Struct(">16s16sQ")
 STATE_BYTES: Final = _STATE.size
 
@@ -93,6 +95,8 @@ class Changes:
     def undo(self, part: Part) -> None:
         for name, old in zip(self.after, self.before, strict=True):
             part.replace(name, old)
+        if isinstance(part, Stream):
+            part.forget_searches()
 
 
 class Part:
@@ -379,7 +383,37 @@ class Stream(Part):
     A stream that has never lost an entry needs no state: its last entry has the last ID.
     """
 
-    __slots__ = ()
+    __slots__ = ("_searched_below", "_unsearched")
+
+    def __init__(self, cells: Cells) -> None:
+        super().__init__(cells)
+        self._unsearched: dict[bytes, bytes] = {}
+        """By the name of a group's cell: no entry below this ID is late for it (see `consumer_groups`)."""
+        self._searched_below = NO_ID
+        """None of these IDs is greater."""
+
+    def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
+        if name < self._searched_below and cell is not None and name >= FIRST_ID:
+            self._unsearched = {group: min(first, name) for group, first in self._unsearched.items()}
+            self._searched_below = name
+        return self.cells.remove(name) if cell is None else self.cells.put(name, cell)
+
+    def first_unsearched(self, group: bytes) -> bytes:
+        """Return the lowest ID that may be late for a group."""
+        return self._unsearched.get(group, FIRST_ID)
+
+    def was_searched(self, group: bytes) -> bool:
+        return group in self._unsearched
+
+    def note_searched(self, group: bytes, last_id: bytes) -> None:
+        """Note that a group knows of all entries up to an ID that this copy has now."""
+        if group not in self._unsearched and len(self._unsearched) % SEARCHES_PRUNED_EVERY == 0:
+            self._unsearched = {name: first for name, first in self._unsearched.items() if name in self.cells}
+        first = self._unsearched[group] = max(last_id + b"\0", FIRST_ID)
+        self._searched_below = max(self._searched_below, first)
+
+    def forget_searches(self) -> None:
+        self._unsearched, self._searched_below = {}, NO_ID
 
     def get(self, name: bytes) -> bytes | None:
         cell = self.cells.get(name)

@@ -8,11 +8,12 @@ from collections.abc import Callable
 
 import pytest
 
-from respkv.datatypes import sections
+from respkv.datatypes import consumer_groups, sections
+from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import merge, open_record
 from respkv.datatypes.consumer_groups import Group
 from respkv.datatypes.entry_ids import NO_ID, new_id
-from respkv.datatypes.parts import Stream
+from respkv.datatypes.parts import GROUP, Stream
 from respkv.datatypes.validity import is_well_formed
 from respkv.resp.writer import bulks
 from respkv.versions.records import STREAM, pack_stamp
@@ -86,3 +87,104 @@ def test_a_group_gets_every_entry(monkeypatch: pytest.MonkeyPatch, readers: int)
         assert history.delivered.keys() == history.added, seed
         # Only if several leaders deliver without seeing each other, an entry is delivered again.
         assert max(history.delivered.values(), default=1) <= readers, seed
+
+
+class Regions:
+    """Leaders keep a stream open, and get each other's deltas later. So they remember where they have searched."""
+
+    def __init__(self) -> None:
+        self.copies = [open_record(b"") for _ in range(3)]
+        self.inboxes: list[list[bytes]] = [[] for _ in self.copies]
+        self.stamp = 1 << 40
+        self.added: list[bytes] = []
+        self.delivered: Counter[bytes] = Counter()
+        Group(self.stream(0), b"g").start(NO_ID, 0)
+        self.send(0)
+        self.receive_all()
+
+    def stream(self, place: int) -> Stream:
+        self.stamp += 1
+        stream = self.copies[place].part(STREAM, pack_stamp(self.stamp) + b"actor--%d" % place)
+        assert isinstance(stream, Stream)
+        return stream
+
+    def send(self, place: int) -> None:
+        deltas = self.copies[place].take_deltas()
+        for other, inbox in enumerate(self.inboxes):
+            inbox.extend(deltas if other != place else [])
+
+    def receive(self, place: int, index: int = 0) -> None:
+        self.copies[place].merge_record(self.inboxes[place].pop(index))
+
+    def receive_all(self) -> None:
+        for place, inbox in enumerate(self.inboxes):
+            while inbox:
+                self.receive(place)
+
+    def add(self, place: int) -> None:
+        stream = self.stream(place)
+        entry_id = new_id(stream.last_id(), self.stamp >> 2, replica=place)
+        assert entry_id is not None
+        stream.put(entry_id, bulks([b"f", b"v"]))
+        self.added.append(entry_id)
+        self.send(place)
+
+    def read(self, place: int, *, count: int = 0, is_undone: bool = False) -> None:
+        mark = self.copies[place].mark()
+        found = Group(self.stream(place), b"g").deliver(b"c", count=count, now_ms=1, is_pending=False)
+        if is_undone:
+            self.copies[place].go_back(mark)
+        else:
+            self.delivered.update(entry_id for entry_id, _ in found)
+        self.send(place)
+
+
+@pytest.mark.parametrize("readers", [1, 3])
+def test_a_group_that_searches_only_among_new_entries_gets_all(monkeypatch: pytest.MonkeyPatch, readers: int) -> None:
+    monkeypatch.setattr(sections, "CELLS_MAX", 4)
+    for seed in range(150):
+        rng, regions = random.Random(seed), Regions()
+        for _ in range(80):
+            place = rng.randrange(3)
+            match rng.choices(["add", "read", "undo", "receive", "restart"], weights=[6, 4, 1, 16, 1])[0]:
+                case "add":
+                    regions.add(place)
+                case "read" | "undo" as kind:
+                    regions.read(place % readers, count=rng.randint(0, 2), is_undone=kind == "undo")
+                case "receive" if regions.inboxes[place]:
+                    regions.receive(place, rng.choice([0, 0, 0, -1]))
+                case "restart":
+                    regions.copies[place] = open_record(regions.copies[place].pack())
+        regions.receive_all()
+        regions.read(0)
+        assert regions.delivered.keys() == set(regions.added), seed
+        assert readers > 1 or set(regions.delivered.values()) == {1}, seed
+
+
+def test_a_late_entry_does_not_make_a_group_search_the_whole_stream(monkeypatch: pytest.MonkeyPatch) -> None:
+    regions = Regions()
+    for _ in range(2000):
+        regions.add(0)
+    regions.read(0)
+    searched: list[object] = []
+    monkeypatch.setattr(consumer_groups, "versions_in", lambda cell: searched.append(cell) or versions_in(cell))
+    for _ in range(10):
+        regions.receive_all()
+        regions.add(1)
+        for _ in range(5):
+            regions.add(0)
+        regions.read(0)
+    assert len(regions.delivered) == len(regions.added) - 1
+    assert 9 <= len(searched) <= 60
+
+
+def test_consumers_that_find_nothing_write_nothing() -> None:
+    regions = Regions()
+    regions.add(0)
+    regions.receive_all()
+    regions.read(0)
+    regions.read(1)
+    regions.receive_all()
+    position = regions.stream(0).cells[GROUP + b"g"]
+    assert not Group(regions.stream(0), b"g").has_new()
+    assert regions.stream(0).cells[GROUP + b"g"] == position
