@@ -75,6 +75,7 @@ class Connection:
                 now=now,
                 prefix=self.prefix,
             )
+            request.region = self.process.region
             if words[0] == b"SELECT" and self.has_databases:
                 self.prefix = world.scenario.prefix(int(words[1]))
             request.is_calm = words[0] in ADDING and world.is_connected()
@@ -156,10 +157,11 @@ class Connection:
 
 
 class Client:
-    """A client that sends the workload, and connects to another node when it loses its connection."""
+    """A client that sends the workload, and connects to another node of its region when it loses its connection."""
 
-    def __init__(self, world: World, workload: Workload, rng: random.Random, *, number: int) -> None:
+    def __init__(self, world: World, workload: Workload, rng: random.Random, *, number: int, region: str = "") -> None:
         self._number = number
+        self._processes = world.processes_in(region)
         self._world = world
         self._rng = rng
         self._workload = workload
@@ -176,7 +178,7 @@ class Client:
         world, rng = self._world, self._rng
         if self._is_stopped:
             return
-        process = rng.choice(world.processes)
+        process = rng.choice(self._processes)
         if process.node is None:
             world.schedule.after(rng.uniform(*RECONNECT_S), self.start)
             return

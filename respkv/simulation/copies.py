@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 from functools import reduce
 
@@ -175,7 +176,8 @@ def _check_survey(world: World, database: int) -> Iterator[str]:
     surely = {key for key, record in records.items() if is_visible(record, world.furthest_wall_ms())}
     # An expired value that only the tables hold counts until somebody reads it, as in Redis.
     stored = sum(holds_value(record) for record in records.values())
-    for process, count in zip(world.processes, SCAN_COUNTS, strict=False):
+    asked = world.gateways() if world.scenario.regions else world.processes[: len(SCAN_COUNTS)]
+    for process, count in zip(asked, itertools.cycle(SCAN_COUNTS)):
         reader = Reader(world, process)
         reader.select(database)
         (size,) = reader.ask([b"DBSIZE"])

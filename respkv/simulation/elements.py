@@ -20,7 +20,7 @@ from respkv.datatypes.parts import List, Stream
 from respkv.resp.replies import blobs_in
 from respkv.simulation.copies import newest_record
 from respkv.simulation.history import END, EXPIRING, NEVER, History, Outcome, Request, family_of
-from respkv.simulation.promises import is_done_before, is_excused, may_be_lost
+from respkv.simulation.promises import is_done_before, is_exact, is_excused, is_fresh, may_be_lost
 from respkv.simulation.world import World
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, is_visible
 
@@ -135,10 +135,8 @@ def check_elements(world: World) -> Iterator[str]:
                 yield f"{key!r} has elements that were never added, refused, or there twice: {wrong} {request}"
         if family_of(key) in {b"l", b"x"}:
             yield from _check_order(key, [*story.reads, end])
-        if world.scenario.counts_exactly:
-            yield from _check_pops(key, story)
-        if world.scenario.reads_overlap:
-            yield from _check_reads(world, key, story)
+        yield from _check_pops(world, key, story)
+        yield from _check_reads(world, key, story)
 
 
 def _check_end(world: World, key: bytes, story: Story, held: set[bytes]) -> Iterator[str]:
@@ -168,10 +166,12 @@ def _check_order(key: bytes, reads: list[tuple[Request, list[bytes]]]) -> Iterat
             after[name].update(names[place + 1 :])
 
 
-def _check_pops(key: bytes, story: Story) -> Iterator[str]:
-    """Check that each element is removed once. While the network is cut, both sides may pop the same one."""
-    counts = Counter(removal.name for removal in story.removals if removal.is_certain)
-    if twice := [name for name, count in counts.items() if count > 1]:
+def _check_pops(world: World, key: bytes, story: Story) -> Iterator[str]:
+    """Check that each element is removed once in a region. The two sides of a cut may pop the same one."""
+    counts = Counter(
+        (each.request.region, each.name) for each in story.removals if each.is_certain and is_exact(world, each.request)
+    )
+    if twice := [name for (_, name), count in counts.items() if count > 1]:
         yield f"{key!r}: elements were removed twice: {twice}"
 
 
@@ -179,6 +179,8 @@ def _check_reads(world: World, key: bytes, story: Story) -> Iterator[str]:
     """Check that reads see what was acknowledged before they began."""
     removed = {removal.name: removal.request for removal in story.removals if removal.is_certain}
     for request, names in story.reads:
+        if not is_fresh(world, request):
+            continue
         for name, added in story.added.items():
             if name in names:
                 if name in removed and is_done_before(removed[name], request) and not may_be_lost(world, removed[name]):

@@ -25,6 +25,9 @@ class Faults:
     def __init__(self, world: World, rng: random.Random) -> None:
         self._world = world
         self._rng = rng
+        spared = world.scenario.spared
+        self._exposed = [process for process in world.processes if not spared or process.region != spared]
+        """The machines that may fail."""
         self._healings: list[Callable[[], None]] = []
         """Those that are still to come."""
         self._is_over = False
@@ -62,7 +65,7 @@ class Faults:
         self._world.schedule.after(seconds * self._world.scenario.fault_length_ratio, heal)
 
     def _living(self) -> list[Process]:
-        return [process for process in self._world.processes if process.node is not None]
+        return [process for process in self._exposed if process.node is not None]
 
     def _victims(self) -> list[Process]:
         """Return a random process that runs, or nothing if all nodes are down."""
@@ -120,6 +123,12 @@ class Faults:
         """Take the data of as many nodes as a linearizable database and the voters of the ring can lose."""
         world = self._world
         if not world.is_whole() or any(node.cluster.ring.is_due for _, node in world.nodes()):
+            return
+        if world.scenario.regions and world.scenario.linearizable is None:
+            # Another region has a copy.
+            for process in self._victims():
+                process.kill(**how)
+                self._heal_after(self._rng.uniform(0.05, 3.0), process.start)
             return
         count = min(quorum.n for quorum in world.scenario.all_quorums)
         count = (min(count, *(len(node.cluster.ring.voters) for _, node in world.nodes())) - 1) // 2
@@ -191,7 +200,7 @@ class Faults:
 
     def slow_disk(self) -> None:
         """Syncs and reads of one node take much longer."""
-        process = self._rng.choice(self._world.processes)
+        process = self._rng.choice(self._exposed)
         self._world.trace.note(f"the disk of n{process.index} is slow")
         process.disk.slowness = self._rng.choice((10.0, 50.0))
         self._heal_after(self._rng.uniform(0.5, 5.0), lambda: setattr(process.disk, "slowness", 1.0))
@@ -213,6 +222,7 @@ class Faults:
 
     def _cut(self, pairs: Pairs, *, breaks: bool) -> None:
         world, rng = self._world, self._rng
+        pairs = self._unspared(pairs)
         seconds = rng.choice((0.2, 1.0, 5.0)) * rng.uniform(0.5, 1.5)
         world.trace.note(f"cut {'(breaking links)' if breaks else '(stalling)'} for {seconds:.2f} s: {pairs}")
         world.network.cut(pairs, breaks=breaks)
@@ -222,6 +232,10 @@ class Faults:
             world.network.mend(pairs, breaks=breaks)
 
         self._heal_after(seconds, mend)
+
+    def _unspared(self, pairs: Pairs) -> Pairs:
+        exposed = {process.index for process in self._exposed}
+        return [pair for pair in pairs if not exposed.isdisjoint(pair)]
 
     def _sides(self) -> Pairs:
         rng = self._rng
@@ -240,25 +254,57 @@ class Faults:
 
     def reset(self) -> None:
         """The connection from one node to another is reset."""
-        living = self._living()
+        living = [process for process, _ in self._world.nodes()]
         if len(living) < 2:
             return
         source, target = self._rng.sample(living, 2)
-        self._world.trace.note(f"the link n{source.index} -> n{target.index} is reset")
-        self._world.network.reset(source, target)
+        if self._unspared([(source.index, target.index)]):
+            self._world.trace.note(f"the link n{source.index} -> n{target.index} is reset")
+            self._world.network.reset(source, target)
 
     def slow_link(self) -> None:
         """Messages between two nodes take much longer."""
+        a, b = self._rng.sample(range(len(self._world.processes)), 2)
+        pairs = [(a, b)] if self._rng.random() < 0.5 else [(a, b), (b, a)]
+        self._slow_down(self._unspared(pairs), factors=(20.0, 100.0, 1000.0))
+
+    def _slow_down(self, pairs: Pairs, *, factors: tuple[float, ...]) -> None:
         world, rng = self._world, self._rng
-        a, b = rng.sample(range(len(world.processes)), 2)
         slowness = world.network.slowness
-        pairs = [(a, b)] if rng.random() < 0.5 else [(a, b), (b, a)]
         world.trace.note(f"slow: {pairs}")
         for pair in pairs:
-            slowness[pair] = rng.choice((20.0, 100.0, 1000.0))
+            slowness[pair] = rng.choice(factors)
 
         def mend() -> None:
             for pair in pairs:
                 slowness.pop(pair, None)
 
         self._heal_after(rng.uniform(0.5, 5.0), mend)
+
+    # --- Regions.
+
+    def wide_cut(self) -> None:
+        """A region is cut off from another one or from all, in one direction or both."""
+        self._cut(self._wide_pairs(), breaks=self._rng.random() < 0.6)
+
+    def wide_jam(self) -> None:
+        """Messages between regions take longer, on each link by another factor."""
+        self._slow_down(self._wide_pairs(), factors=(1.5, 3.0, 10.0))
+
+    def _wide_pairs(self) -> Pairs:
+        rng, pairs = self._rng, self._world.network.wide_pairs
+        one, other = rng.sample(sorted(set(self._world.scenario.regions)), 2)
+        far = rng.choice((other, None))
+        there, back = pairs(source=one, target=far), pairs(source=far, target=one)
+        return rng.choice((there + back, there + back, there, back))
+
+    def outage(self) -> None:
+        """All nodes of a region die at once, and return one by one."""
+        rng = self._rng
+        region = rng.choice(self._exposed).region
+        power_lost = "power" in self._world.scenario.faults
+        seconds = rng.choice((0.5, 2.0, 6.0))
+        for process in self._living():
+            if process.region == region:
+                process.kill(power_lost=power_lost)
+                self._heal_after(seconds * rng.uniform(0.5, 1.5), process.start)

@@ -81,6 +81,16 @@ class Request:
     """For INCR and APPEND: whether all nodes could reach each other when it was sent."""
     transaction: list[Request] | None = None
     """The requests that an EXEC answers."""
+    region: str = ""
+    """That of its node."""
+    spread_at: float = NEVER
+    """From when on all other regions must have what it has written."""
+    is_mirrored: bool = False
+    """Whether another region must have it before its own can be lost."""
+
+    def visible_at(self, later: Request) -> float:
+        """Return from when on a request in the region of `later` can rely on this one, if it has succeeded."""
+        return self.replied if later is END or later.region == self.region else self.spread_at
 
     def stored(self, key: bytes) -> bytes:
         return stored(self.prefix, key)

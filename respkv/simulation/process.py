@@ -100,6 +100,8 @@ class Process(Machine):
         )
         self.newest_format: int = formats.NEWEST
         """With a lower one, the next process acts like an earlier release."""
+        self.is_lost = False
+        """Whether the machine is gone for ever."""
         self.channels: dict[int, Channel] = {}
         self.on_turn: Callable[[turns.Departures], None] = lambda departures: None
         """Lets a check look at the node after each turn."""
@@ -123,7 +125,7 @@ class Process(Machine):
 
     def start(self) -> None:
         """Start a process, unless one is running: read the disk, build a node, connect to the others."""
-        if self.node is not None:
+        if self.node is not None or self.is_lost:
             return
         was_off, self.is_off = self.is_off, False
         self.incarnation += 1
@@ -201,6 +203,11 @@ class Process(Machine):
         channels, self.channels = self.channels, {}
         for channel in channels.values():
             channel.hang_up(process_died=True, power_lost=power_lost)
+
+    def lose(self) -> None:
+        if self.node is not None:
+            self.kill(power_lost=True)
+        self.is_lost = True
 
     def _restart(self, incarnation: int) -> None:
         if self.incarnation == incarnation:

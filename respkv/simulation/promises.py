@@ -3,6 +3,8 @@
 Rule 1: a check demands only what is promised. Clients may rely on the order of two writes if their quorums share a
 replica that remembers the first. Otherwise clocks decide, and the checks allow for their skew.
 Rule 2: a request that timed out may take effect at any later time. A request that was refused never does.
+Rule 3: clients may rely on a write of another region only once it must have arrived (`Request.visible_at`). Between
+writes of two regions, clocks decide.
 """
 
 from __future__ import annotations
@@ -50,14 +52,18 @@ class Order:
     """Decides which writes of a key clients may take to be later than others."""
 
     def __init__(self, world: World) -> None:
-        scenario = world.scenario
+        scenario = self.scenario = world.scenario
         self.skew_s = world.skew_s()
         self.flushes_at_once = scenario.is_healthy
         """Whether every node must have seen a flush when it was answered. A node that was away learns of it on its
         return."""
         self.flush_slack_s = self.skew_s + FLUSH_LEAD_MS / 1000 + SAME_MOMENT_S
-        self.slack_s = 0.0 if scenario.writes_overlap else self.skew_s + SAME_MOMENT_S
         self.slow_s = world.settings.speculative_retry / 1000 or SLOW_S
+
+    def slack_s(self, first: Request, second: Request) -> float:
+        """Return how much later than one write another one has to be, so that it surely wins."""
+        overlap = first.region == second.region and self.scenario.within(first.region).writes_overlap
+        return 0.0 if overlap else self.skew_s + SAME_MOMENT_S
 
     def is_before(self, first: Write, second: Write) -> bool:
         """Return whether `first` was done before `second` began, with more time between them than clocks can be apart.
@@ -65,7 +71,8 @@ class Order:
         If clocks are apart, `second` may have met `first` on its way, so its duration counts as well. If it was slow,
         only clocks decide (see `coordinator.restamping`).
         """
-        slack_s = self.flush_slack_s if first.is_flush or second.is_flush else self.slack_s
+        is_flush = first.is_flush or second.is_flush
+        slack_s = self.flush_slack_s if is_flush else self.slack_s(first.request, second.request)
         took_s = second.done - second.invoked
         if (
             first.done + max(slack_s, min(took_s, self.skew_s) if took_s < self.slow_s else self.skew_s)
@@ -82,25 +89,41 @@ def check_registers(world: World) -> Iterator[str]:
     for key, register in world.history.registers():
         final = Read(value_seen(world, key), END)
         yield from check_values(key, register, [*register.reads, final])
-        winners = [write for write in register.writes if write.is_certain and write.value is not None]
-        if family_of(key) == b"n" and scenario.counts_exactly and len(winners) > 1:
-            yield f"{key!r} was won by {' and '.join(map(str, winners))}"
+        if family_of(key) == b"n":
+            yield from check_winners(world, key, register)
         if family_of(key) not in b"re":
             continue
         yield from check_expiry(key, register, order)
         if scenario.keeps_all_siblings and register.may_expire:
             # When the newest sibling expires, an older one that its writer had not read becomes visible again.
             continue
-        if scenario.reads_overlap:
-            yield from check_deadlines(key, register, order)
-        if scenario.reads_are_monotonic:
-            yield from check_monotonic(key, register, late_s=patience_s(world))
+        yield from check_deadlines(key, register, order)
+        yield from check_monotonic(world, key, register)
         lasting = [write for write in register.writes if write.is_certain and not may_be_lost(world, write.request)]
-        if scenario.keeps_all_siblings and not scenario.reads_overlap:
+        if scenario.keeps_all_siblings and (scenario.regions or not scenario.reads_overlap):
             # A deletion only removes the siblings that it has read.
             lasting = [write for write in lasting if write.value is not None or write.is_flush]
-        for read in [*(register.reads if scenario.reads_overlap else ()), final]:
+        for read in [*(read for read in register.reads if is_fresh(world, read.request)), final]:
             yield from check_read(key, register, read, order, lasting=lasting)
+
+
+def is_fresh(world: World, read: Request) -> bool:
+    """Return whether a read has to see the acknowledged writes of its region."""
+    return world.scenario.within(read.region).reads_overlap
+
+
+def is_exact(world: World, request: Request) -> bool:
+    """Return whether a request has run after or before each other one of its region on the same key."""
+    return world.scenario.within(request.region).counts_exactly
+
+
+def check_winners(world: World, key: bytes, register: Register) -> Iterator[str]:
+    """Check that SET NX succeeds once in a healthy region."""
+    winners: defaultdict[str, list[Write]] = defaultdict(list)
+    for write in register.writes:
+        if write.is_certain and write.value is not None and is_exact(world, write.request):
+            winners[write.request.region].append(write)
+    yield from [f"{key!r} was won by {' and '.join(map(str, some))}" for some in winners.values() if len(some) > 1]
 
 
 def check_values(key: bytes, register: Register, reads: list[Read]) -> Iterator[str]:
@@ -126,7 +149,7 @@ def follows(later: Request, earlier: Request) -> bool:
 def check_read(key: bytes, register: Register, read: Read, order: Order, *, lasting: list[Write]) -> Iterator[str]:
     """Check that a read returns nothing that an acknowledged write in `lasting` had superseded before it began."""
     request = read.request
-    earlier = [write for write in lasting if write.done < request.invoked or follows(request, write.request)]
+    earlier = [write for write in lasting if is_before(write.request, request)]
     if request is not END and not order.flushes_at_once:
         earlier = [write for write in earlier if not write.is_flush]
     newer = None
@@ -144,14 +167,16 @@ def check_read(key: bytes, register: Register, read: Read, order: Order, *, last
         yield f"{key!r}: an acknowledged write is lost: {newer}, but {read.value!r:.40} read by {request}"
 
 
-def check_monotonic(key: bytes, register: Register, *, late_s: float) -> Iterator[str]:
+def check_monotonic(world: World, key: bytes, register: Register) -> Iterator[str]:
     """Check that a value is not read again after a newer one was read. Values are never written twice.
 
     A write that timed out may get a later place in the order while nodes still work on it.
     """
+    late_s = patience_s(world)
     for write in register.writes:
-        seen = [read for read in register.reads if read.value == write.value]
-        if write.value is None or not seen:
+        reads = [read for read in register.reads if read.request.region == write.request.region]
+        seen = [read for read in reads if read.value == write.value]
+        if write.value is None or not seen or not world.scenario.within(write.request.region).reads_are_monotonic:
             continue
         known = write.done
         if not write.is_certain:
@@ -159,7 +184,7 @@ def check_monotonic(key: bytes, register: Register, *, late_s: float) -> Iterato
         last = max(seen, key=lambda read: read.request.invoked)
         yield from [
             f"{key!r}: a read is older than one before it: {last.request} after {read.request}"
-            for read in register.reads
+            for read in reads
             if read.value not in {None, write.value}
             and known < read.request.invoked
             and read.request.replied < last.request.invoked
@@ -183,21 +208,23 @@ def explains(write: Write, read: Read, register: Register, order: Order) -> bool
 
 def may_be_lost(world: World, write: Request) -> bool:
     """Return whether power cuts and deleted directories may have destroyed all copies of an acknowledged write."""
-    count = world.scenario.least_w
+    scenario, processes = world.scenario, world.present
+    if scenario.lost and write.region == scenario.lost and not write.is_mirrored:
+        return True
+    if scenario.regions and not scenario.moves:
+        scenario, processes = scenario.within(write.region), world.processes_in(write.region)
+    count = scenario.least_w
     # With a strict quorum, data is copied back before the next directory is deleted, so only the last deletion counts.
-    # Copies on fallbacks, and what power cuts lost, are never copied back.
-    wipes = world.wipes()[-1:] if world.scenario.is_strict and not world.scenario.loses_power else world.wipes()
-    gone = {index for when, index in wipes if when >= write.invoked}
-    if world.scenario.loses_power:
+    # Copies on fallbacks, what power cuts lost, and what had not left a region of one node, are never copied back.
+    is_copied_back = scenario.is_strict and not scenario.loses_power and not world.scenario.regions
+    wipes = world.wipes()[-1:] if is_copied_back else world.wipes()
+    gone = {index for when, index in wipes if when >= write.invoked and world.processes[index] in processes}
+    if scenario.loses_power:
         # With W=1 a single node may have passed the write on to a node that lost it later. Without syncs no write is
         # ever safe.
-        until = (
-            NEVER if count == 1 or world.scenario.directives.get("appendfsync") == "no" else write.replied + UNSYNCED_S
-        )
+        until = NEVER if count == 1 or scenario.directives.get("appendfsync") == "no" else write.replied + UNSYNCED_S
         gone |= {
-            process.index
-            for process in world.processes
-            if any(write.invoked <= when <= until for when in process.power_cuts)
+            process.index for process in processes if any(write.invoked <= when <= until for when in process.power_cuts)
         }
     return len(gone) >= count
 
@@ -224,14 +251,17 @@ def check_deadlines(key: bytes, register: Register, order: Order) -> Iterator[st
             continue
         others = [other.request for other in register.deadlines if other is not deadline]
         change = min(
-            (other.invoked for other in others if other.replied + order.slack_s >= request.invoked), default=NEVER
+            (other.invoked for other in others if other.replied + order.slack_s(other, request) >= request.invoked),
+            default=NEVER,
         )
         end = request.replied + deadline.ttl_s + order.skew_s + SAME_MOMENT_S
         for read in register.reads:
             write = by_value.get(read.value) if read.value is not None else None
             if (
                 write is not None
-                and write.done + order.slack_s < request.invoked
+                and read.request.region == write.request.region == request.region
+                and order.scenario.within(request.region).reads_overlap
+                and write.done + order.slack_s(write.request, request) < request.invoked
                 and end < read.request.invoked
                 and read.request.replied < change
             ):
@@ -241,13 +271,15 @@ def check_deadlines(key: bytes, register: Register, order: Order) -> Iterator[st
 def check_counters(world: World) -> Iterator[str]:
     """Check that no increment counts twice and none is lost. On a healthy cluster each one returns another number."""
     for key, additions in [*world.history.additions(b"c"), *world.history.additions(b"m")]:
-        done, most = sum(map(amount_of, additions.done)), sum(map(amount_of, additions.done + additions.maybe))
+        most = sum(map(amount_of, additions.done + additions.maybe))
         results = [int(request.reply) for request in additions.done if isinstance(request.reply, int | bytes)]
         final = int(value_seen(world, key) or 0)
         highest = max([final, *(int(value) for _, value in additions.reads), *results])
         if highest > most:
             yield f"{key!r} was {highest}, but only {most} was ever added"
-        if world.scenario.counts_exactly and (final < done or len(set(results)) < len(results)):
+        exact = [request for request in additions.done if is_exact(world, request)]
+        done = sum(map(amount_of, exact))
+        if final < done or len({(request.region, request.reply) for request in exact}) < len(exact):
             yield f"{key!r} is {final}, but {done} was added and acknowledged, with these results: {results}"
         least = sum(amount_of(request) for request in additions.done if not is_excused(world, request))
         if final < least and not world.scenario.keeps_all_siblings:
@@ -272,7 +304,7 @@ def check_transfers(world: World) -> Iterator[str]:
         if scenario.counts_exactly and request.outcome is Outcome.DONE and seen:
             yield f"a transfer saw half of another one: {accounts} {request}"
     # Replicas are repaired key by key, so losing one meanwhile may separate the two keys.
-    if scenario.keeps_all_siblings or scenario.loses_power or world.wipes():
+    if scenario.keeps_all_siblings or scenario.loses_power or scenario.lost or world.wipes():
         return
     for pair in sorted(pairs):
         found = [int(value_seen(world, key) or 0) for key in pair]
@@ -286,14 +318,14 @@ def amount_of(request: Request) -> int:
 
 def check_beginnings(world: World) -> Iterator[str]:
     """Check that INCR and APPEND see an acknowledged write instead of an empty key, even while hints are held."""
-    first: dict[bytes, Request] = {}
-    if not world.scenario.hints_are_found:
-        return
+    first: dict[tuple[str, bytes], Request] = {}
     for request in sorted(world.history.requests, key=lambda request: request.replied):
         name, key, *rest = [*request.words, b"", b""]
         if name not in ADDING or request.outcome is not Outcome.DONE:
             continue
-        earliest = first.setdefault(request.stored(key), request)
+        if not world.scenario.within(request.region).hints_are_found:
+            continue
+        earliest = first.setdefault((request.region, request.stored(key)), request)
         own = len(rest[0]) if name == b"APPEND" else int(rest[0] or 1)
         if request.is_calm and request.reply == own and earliest.replied < request.invoked:
             yield f"{key!r}: {request} found nothing, but {earliest}"
@@ -412,7 +444,7 @@ def check_story(world: World, key: bytes, story: Story) -> Iterator[str]:
             earlier = sorted(story.seen[request.reply[0]])
             yield f"{key!r}: one context came with two sets of values: {earlier} and {request}"
     replacements = {value: story.replacements(value) for value in story.writes}
-    for request, values in [*(story.reads if world.scenario.reads_overlap else ()), end]:
+    for request, values in [*(read for read in story.reads if is_fresh(world, read[0])), end]:
         for value, write in story.writes.items():
             if value in values:
                 done = [
@@ -429,8 +461,8 @@ def check_story(world: World, key: bytes, story: Story) -> Iterator[str]:
 
 
 def is_done_before(write: Request, later: Request) -> bool:
-    """Return whether a write was acknowledged before another request was sent."""
-    return write.outcome is Outcome.DONE and write.replied < later.invoked
+    """Return whether a write was acknowledged before another request was sent, and has reached its region."""
+    return write.outcome is Outcome.DONE and write.visible_at(later) < later.invoked
 
 
 def is_excused(world: World, request: Request) -> bool:

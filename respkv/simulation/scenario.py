@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -34,6 +35,12 @@ class Scenario:
     round_trip_s: float = 0.08
     jitter_s: float = 0.01
     """A round trip between two regions takes `round_trip_s`, and up to `jitter_s` more."""
+    spared: str = ""
+    """A region in which nothing fails or moves. Faults still hit its links to other regions."""
+    leaving: str = ""
+    """A region that an operator tells to leave during the load."""
+    lost: str = ""
+    """A region that is lost for ever during the load. An operator then recovers without it."""
     ring_size: int = 16
     first_format: int = formats.NEWEST
     """The cluster is founded as by a release that reads no newer format."""
@@ -72,6 +79,8 @@ class Scenario:
     """Mean pause of a client between two packets."""
     keys: int = 8
     """Number of keys in each family."""
+    kinds: tuple[str, ...] = ()
+    """The kinds of commands that clients send (see `workload`). An empty tuple means the usual mix."""
     section_cells: int = 256
     """Collections with more elements are stored and repaired as large ones."""
     zones: int = 0
@@ -122,6 +131,21 @@ class Scenario:
         kept = {name: text for name, text in self.directives.items() if name not in without}
         return replace(self, directives=kept | directives)
 
+    def within(self, region: str) -> Scenario:
+        """Return a scenario without regions that promises what this one promises to the clients of one region."""
+        return self._by_region.get(region, self)
+
+    @cached_property
+    def _by_region(self) -> dict[str, Scenario]:
+        found = {}
+        for region, count in Counter(self.regions).items():
+            alone = replace(self, regions=(), nodes=count)
+            if region == self.spared:
+                alone = replace(alone, faults=(), newcomers=0, leavers=0, leaving="", lost="")
+            # A region has no more copies than nodes, and a new one begins with one.
+            found[region] = replace(alone, factors=tuple(range(1, count + 1))) if alone.moves else alone
+        return found
+
     @cached_property
     def quorums(self) -> Quorums:
         return configured_quorums(self.settings(), members=self.nodes)
@@ -129,6 +153,8 @@ class Scenario:
     @cached_property
     def all_quorums(self) -> list[Quorums]:
         """The quorums for every N and every pair of R and W that the load may configure, in every database."""
+        if self.regions:
+            return [quorum for alone in self._by_region.values() for quorum in alone.all_quorums]
         base = self.settings()
         found = [self.quorums, *(self.quorums._replace(r=read, w=write) for read, write in self.rules)]
         for factor in (base.replication_factor, *self.factors):
@@ -161,8 +187,11 @@ class Scenario:
 
     @property
     def is_healthy(self) -> bool:
-        """Whether nothing fails except clocks and delays. RESPKV REBUILD restarts a node, so it counts as a fault."""
-        return not self.faults and not self.operates and not self.moves
+        """Whether nothing fails except clocks and delays. RESPKV REBUILD restarts a node, so it counts as a fault.
+
+        Regions are like the sides of a cut to each other.
+        """
+        return not self.faults and not self.operates and not self.moves and not self.regions
 
     @property
     def expects_no_errors(self) -> bool:
@@ -173,7 +202,7 @@ class Scenario:
     @property
     def moves(self) -> bool:
         """Whether partitions move during the load."""
-        return bool(self.newcomers or self.leavers or self.forgets)
+        return bool(self.newcomers or self.leavers or self.forgets or self.leaving or self.lost)
 
     @cached_property
     def may_speculate(self) -> bool:
@@ -209,7 +238,7 @@ class Scenario:
             return False
         return self.writes_overlap and all(quorum.r + quorum.w > quorum.n for quorum in self.all_quorums)
 
-    @property
+    @cached_property
     def hints_are_found(self) -> bool:
         """Whether INCR and APPEND see every acknowledged write once all nodes are back, even while hints are held."""
         fixed = not (
@@ -274,6 +303,12 @@ class Scenario:
             )
             if getattr(self, name)
         ]
+        if self.regions:
+            sizes = ",".join(f"{region}:{count}" for region, count in Counter(self.regions).items())
+            features.append(f"regions={sizes} round-trip={self.round_trip_s * 1000:.0f}ms")
+        features += [f"{name}={getattr(self, name)}" for name in ("spared", "leaving", "lost") if getattr(self, name)]
+        if self.kinds:
+            features.append(f"kinds={','.join(self.kinds)}")
         if self.databases != (0,):
             features.append(f"databases={','.join(map(str, self.databases))}")
         if self.cache is not None:

@@ -68,6 +68,7 @@ COLLECTIONS: dict[str, tuple[list[bytes], ...]] = {
     "l": ([b"RPUSH %k %e", b"LPUSH %k %e %e"], [b"LREM %k 0 %o"], [b"LPOP %k", b"RPOP %k"], [b"LRANGE %k 0 -1"]),
 }
 """For each family: how to add, remove, pop and read elements."""
+COLLECTION_KINDS = {"sets": "t", "hashes": "h", "zsets": "z", "streams": "x", "lists": "l"}
 TRANSFERS = (
     b"return redis.call('INCRBY', ARGV[1], -ARGV[3]) + redis.call('INCRBY', ARGV[2], ARGV[3])",
     b"return redis.call('INCRBY', KEYS[1], -ARGV[2]) + redis.call('INCRBY', ARGV[1], ARGV[2])",
@@ -98,19 +99,11 @@ class Workload:
         """That of the database for which commands are being drawn."""
         self._number = 0
         self._locks = 0
-        choices: dict[Callable[[], list[bytes]], float] = {
-            lambda: self._fill(b"SET %k %v", self._key("r")): 10,
-            lambda: self._fill(b"GET %k", self._key("r")): 10,
-            partial(self._one_of, UPDATES, "r"): 4,
-            self._many: 3,
-            self._conditional: 1,
-            self._count: 3,
-            self._append: 2,
-            partial(self._one_of, EXPIRIES, "e"): 2,
-            self._count_element: 2,
-            self._collection: 8,
-            self._transfer: 2,
-        }
+        self._collections = [
+            family for kind, family in COLLECTION_KINDS.items() if kind in (scenario.kinds or COLLECTION_KINDS)
+        ]
+        kinds = self._kinds()
+        choices = {draw: weight for kind in scenario.kinds or kinds for draw, weight in kinds[kind].items()}
         if scenario.keeps_siblings:
             choices |= {self._siblings: 8, partial(self._one_of, PLAIN_ON_SIBLINGS, "u"): 4}
         if scenario.groups:
@@ -130,6 +123,24 @@ class Workload:
         self._nodes = [b"127.0.0.1:%d" % (FIRST_PORT + index) for index in range(scenario.nodes)]
         self._choices = list(choices)
         self._weights = list(choices.values())
+
+    def _kinds(self) -> dict[str, dict[Callable[[], list[bytes]], float]]:
+        """Return what draws the commands of each kind, and how often."""
+        return {
+            "strings": {
+                lambda: self._fill(b"SET %k %v", self._key("r")): 10,
+                lambda: self._fill(b"GET %k", self._key("r")): 10,
+                partial(self._one_of, UPDATES, "r"): 4,
+                self._many: 3,
+            },
+            "locks": {self._conditional: 1},
+            "counters": {self._count: 3},
+            "appends": {self._append: 2},
+            "expiries": {partial(self._one_of, EXPIRIES, "e"): 2},
+            "numbers": {self._count_element: 2},
+            **{kind: {self._collection: 8} for kind in COLLECTION_KINDS},
+            "transfers": {self._transfer: 2},
+        }
 
     def batch(self, client: int, prefix: bytes) -> list[list[bytes]]:
         """Return the commands of one packet, for the database with this prefix."""
@@ -234,7 +245,7 @@ class Workload:
 
     def _collection(self) -> list[bytes]:
         rng = self._rng
-        family = rng.choice(list(COLLECTIONS))
+        family = rng.choice(self._collections)
         key = self._key(family)
         adding, removing, popping, reading = COLLECTIONS[family]
         (chosen,) = rng.choices((adding, removing, popping or removing, reading, ENDING), (10, 3, 3, 4, 1))

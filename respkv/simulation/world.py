@@ -92,11 +92,15 @@ class World:
 
     @property
     def present(self) -> list[Process]:
-        """The processes that have been started at least once."""
-        return [process for process in self.processes if process.starts]
+        """The processes that have been started at least once, and are not lost."""
+        return [process for process in self.processes if process.starts and not process.is_lost]
 
     def processes_in(self, region: str) -> list[Process]:
         return [process for process in self.processes if process.region == region]
+
+    def gateways(self) -> list[Process]:
+        """Return a process of each region that holds data."""
+        return list({process.region: process for process in reversed(self.primaries_of(0))}.values())
 
     def client_delay(self) -> float:
         return self.rng.uniform(*CLIENT_DELAY_S)
@@ -184,7 +188,8 @@ class World:
 
     def _why_ring_changes(self, node: Node) -> str:
         ring = node.cluster.ring
-        if lost := node.cluster.members - {process.me for process in self.present}:
+        recovered = {process.me for process in self.processes if process.is_lost} - ring.active
+        if lost := node.cluster.members - {process.me for process in self.present} - recovered:
             return f"has not replaced {min(lost)[:8]}, which lost its disk"
         return "sees partitions move" if ring.stage or not node.ring_changes.has_wanted_counts(ring) else ""
 
