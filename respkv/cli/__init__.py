@@ -28,6 +28,8 @@
 `up` runs a local cluster. Its parts:
 `local_cluster`  manages the folder with the files of all nodes
 `processes`      starts and stops nodes
+`slow_link`      puts a delay between regions, and cuts them apart
+`forwarder`      is the process of that link
 `legacy`         decides when `--restart` starts a node again
 `readiness`      checks whether all nodes agree
 """

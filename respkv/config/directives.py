@@ -26,7 +26,7 @@ from respkv.config.directive import (
     YesNo,
 )
 from respkv.config.eviction import EVICTION_POLICIES, NO_EVICTION
-from respkv.config.founders import founder_problem, host_problem, region_problem, zone_problem
+from respkv.config.founders import founder_problem, gateway_problem, host_problem, region_problem, zone_problem
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
@@ -283,6 +283,9 @@ class Cluster:
     """The port at which clients reach this node. 0: the value of port, or of tls-port if port is 0."""
     cluster_announce_bus_port = Integer("0", maximum=65535, at_start=True)
     """The port at which other nodes reach this node. 0: the value of cluster-port."""
+    cluster_gateway = Text("", at_start=True, check=gateway_problem)
+    """For trials on one machine: a loopback address at which this node first dials the cluster port of each other
+    node. If nobody listens there, it dials the node itself. `respkv up --regions` puts its slow link there."""
     cluster_secret = Text("", at_start=True, sensitive=True, hidden=True, check=secret_problem)
     """The secret that nodes use to recognise each other, the same on all nodes, of at least 16 characters. Without it
     the port for other nodes is only on the loopback interface. CONFIG GET does not show it."""

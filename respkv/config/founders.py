@@ -128,6 +128,11 @@ def host_problem(text: str) -> str:
     )
 
 
+def gateway_problem(text: str) -> str:
+    is_valid = not text or (is_ip_address(text) and is_loopback(text))
+    return "" if is_valid else "argument must be a loopback address such as 127.0.1.1, without a port"
+
+
 def zone_problem(text: str) -> str:
     return "" if _NAME_CHARACTERS.issuperset(text) else "argument may only have letters, digits and -_."
 

@@ -171,11 +171,14 @@ class _Target:
         return outcome
 
     async def _connect(self, hosts: list[str]) -> socket.socket:
-        """Return a connection to the first of these addresses that accepts one.
+        """Return a connection to `cluster-gateway`, or to the first of these addresses that accepts one.
 
         It is a refusal only if all of them refuse.
         """
         errors: list[OSError] = []
+        if gateway := self._peers.sockets.settings.cluster_gateway:
+            with contextlib.suppress(ConnectionRefusedError):
+                return await self._connect_to(gateway)
         for host in hosts:
             try:
                 return await self._connect_to(host)

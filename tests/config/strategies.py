@@ -26,6 +26,7 @@ SPECIAL = {
     "availability-zone": st.text("abcXYZ019-_.", max_size=8),
     "region": st.from_regex(r"([a-z][a-z0-9_.-]{0,8})?", fullmatch=True),
     "cluster-announce-ip": st.sampled_from(["", "10.0.0.1", "::1", "node-1.example"]),
+    "cluster-gateway": st.sampled_from(["", "127.0.1.1"]),
     "cluster-secret": st.just("")
     | st.text(st.characters(codec="utf-8", exclude_categories=["Cs"]), min_size=16, max_size=40),
     "bind": st.lists(st.sampled_from(["127.0.0.1", "-::1", "*", "10.1.2.3"]), min_size=1, max_size=4).map(" ".join),

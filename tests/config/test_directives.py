@@ -60,6 +60,7 @@ REFUSED_HERE = [
     ("read-quorum", "0", "argument must be between 1 and 16 inclusive"),
     ("primary-read-quorum", "17", "argument must be between 0 and 16 inclusive"),
     ("cluster-secret", "guess", "argument must have at least 16 characters"),
+    ("cluster-gateway", "10.0.0.1", "argument must be a loopback address such as 127.0.1.1, without a port"),
     ("availability-zone", "a b", "argument may only have letters, digits and -_."),
     *[("syslog-ident", text, "argument must not contain control characters") for text in ("a\nb", "a\0b")],
     *[("dbfilename", text, "dbfilename can't be a path, just a filename") for text in ("../a", "/a", "..", "")],

@@ -247,3 +247,18 @@ async def test_the_addresses_of_a_name_outlive_the_resolver_but_not_the_name(
         assert [await host.addresses() for _ in range(3)] == [["127.0.0.1"], ["127.0.0.1"], ["127.0.0.2"]]
         with pytest.raises(OSError, match="no such name"):
             await host.addresses()
+
+
+async def test_the_gateway_is_dialled_first_and_the_node_itself_if_it_refuses() -> None:
+    async with dialling() as links, trio.open_nursery() as nursery:
+        links.sockets.settings.update({"cluster-gateway": "127.0.0.9"})
+        port = await listen(nursery, partial(greet, greeted=[]))
+        links.addresses = other_at(port)
+        await wait_until(lambda: OTHER in links.peers.links)
+        direct = links.peers.links[OTHER]
+        assert direct.socket.getpeername() == ("127.0.0.1", port)
+        await nursery.start(partial(trio.serve_tcp, partial(greet, greeted=[]), port, host="127.0.0.9"))
+        links.peers.close_link(direct, "to dial again")
+        await wait_until(lambda: OTHER in links.peers.links)
+        assert links.peers.links[OTHER].socket.getpeername() == ("127.0.0.9", port)
+        nursery.cancel_scope.cancel()

@@ -26,6 +26,7 @@ from redis.backoff import NoBackoff
 from redis.retry import Retry
 
 from respkv.cli.processes import dying_with
+from respkv.cli.slow_link import SlowLink
 from respkv.cluster.state import NODE_FILE, RING_FILE
 from respkv.compilation import SWITCH
 from respkv.ids import NodeId
@@ -45,6 +46,7 @@ PATIENCE_S = 180.0
 POLL_S = 0.03
 LOG_LINES_SHOWN = 15
 RING_SIZE = 1024
+ROUND_TRIP_MS = 80
 PROGRAM = (sys.executable, "-m", "respkv", "server")
 SIGNS_OF_BUGS = ("internal error", "Traceback (most recent call last)")
 
@@ -97,6 +99,8 @@ class NodeProcess:
         self.host = host
         self.port = port
         self.cluster_port = cluster_port
+        self.region = ""
+        """Empty unless it is behind a slow link."""
         self.folder = folder
         self.log_path = folder.with_suffix(".log")
         self.address = f"{host}:{port}@{cluster_port}"
@@ -224,8 +228,19 @@ def _sees_up(node: NodeProcess, count: str) -> bool:
 class Cluster:
     """Nodes that were started with the same `cluster-nodes`."""
 
-    def __init__(self, folder: Path, *, count: int, directives: Sequence[str] = (), hosts: Sequence[str] = ()) -> None:
-        """`hosts` gives each node its own address."""
+    def __init__(
+        self,
+        folder: Path,
+        *,
+        count: int,
+        directives: Sequence[str] = (),
+        hosts: Sequence[str] = (),
+        regions: Sequence[str] = (),
+    ) -> None:
+        """`hosts` gives each node its own address.
+
+        The nodes are divided evenly among `regions`, in their order, with `link` between these.
+        """
         ports = free_ports(2 * count)
         self.nodes = [
             NodeProcess(f"n{number}", folder=folder / f"n{number}", ports=ports[2 * number - 2 : 2 * number], host=host)
@@ -234,16 +249,31 @@ class Cluster:
         folder.mkdir(parents=True, exist_ok=True)
         self._folder = folder
         self._directives = ["--cluster-nodes", *(node.address for node in self.nodes), *directives]
-        for node in self.nodes:
+        self.link = SlowLink(first_port=ports[0], round_trip_ms=ROUND_TRIP_MS)
+        for index, node in enumerate(self.nodes):
             node.arguments += self._directives
+            if regions:
+                self._place(node, regions[index * len(regions) // count])
+
+    def _place(self, node: NodeProcess, region: str) -> None:
+        self.link.add(region, host=node.host, cluster_port=node.cluster_port)
+        node.region = region
+        node.arguments += ["--cluster-gateway", self.link.gateway(region)]
+        if region != "default":
+            node.arguments += ["--region", region]
+
+    def region(self, name: str) -> list[NodeProcess]:
+        return [node for node in self.nodes if node.region == name]
 
     def __getitem__(self, index: int) -> NodeProcess:
         return self.nodes[index]
 
-    def add(self, *directives: str, host: str = HOST) -> NodeProcess:
+    def add(self, *directives: str, host: str = HOST, region: str = "") -> NodeProcess:
         """Start a node that joins the others, with additional directives for its first start."""
         name = f"n{len(self.nodes) + 1}"
         node = NodeProcess(name, folder=self._folder / name, host=host, directives=self._directives)
+        if region:
+            self._place(node, region)
         node.start(*directives)
         self.nodes.append(node)
         return node
@@ -322,14 +352,21 @@ class Cluster:
 
 @contextlib.contextmanager
 def running_cluster(
-    folder: Path, *, count: int, directives: Sequence[str] = (), hosts: Sequence[str] = (), start: bool = True
+    folder: Path,
+    *,
+    count: int,
+    directives: Sequence[str] = (),
+    hosts: Sequence[str] = (),
+    regions: Sequence[str] = (),
+    start: bool = True,
 ) -> Iterator[Cluster]:
     """Run a cluster, and check at the end that its logs show no bug."""
-    cluster = Cluster(folder, count=count, directives=directives, hosts=hosts)
+    cluster = Cluster(folder, count=count, directives=directives, hosts=hosts, regions=regions)
     try:
         if start:
             cluster.start()
         yield cluster
     finally:
         cluster.kill_all()
+        cluster.link.close()
     assert cluster.signs_of_bugs() == ""
