@@ -1,4 +1,4 @@
-"""Checks of sets, hashes, sorted sets, lists and streams.
+"""Checks of sets, hashes, sorted sets, lists and streams, and of strings that stand for sets (see `history`).
 
 Every element is added at most once, so what was told about it can be compared.
 
@@ -14,11 +14,12 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
+from respkv.datatypes import hyperloglog
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID
 from respkv.datatypes.parts import List, Stream
 from respkv.resp.replies import blobs_in
-from respkv.simulation.copies import newest_record
+from respkv.simulation.copies import newest_record, value_seen
 from respkv.simulation.history import END, EXPIRING, NEVER, History, Outcome, Request, family_of
 from respkv.simulation.promises import is_done_before, is_exact, is_excused, is_fresh, may_be_lost
 from respkv.simulation.world import World
@@ -26,6 +27,7 @@ from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, is_visi
 
 FAMILIES: Final = {b"t": SET, b"h": HASH, b"z": SORTED_SET, b"l": LIST, b"x": STREAM}
 """Keys by their first letter."""
+STRING_FAMILIES: Final = frozenset((b"i", b"j", b"d"))
 Names = Callable[[list[bytes]], list[bytes]]
 ADDING: Final[dict[bytes, Names]] = {
     b"SADD": lambda words: words,
@@ -34,12 +36,15 @@ ADDING: Final[dict[bytes, Names]] = {
     b"RPUSH": lambda words: words,
     b"LPUSH": lambda words: words,
     b"XADD": lambda words: words[1::2],
+    b"SETBIT": lambda words: words[:1],
+    b"PFADD": lambda words: words,
+    b"INCRBY": lambda words: words,
 }
 """The names of the elements in the words after the key."""
 REMOVING: Final = frozenset((b"SREM", b"HDEL", b"ZREM", b"LREM"))
 """Commands that remove the element that is their last word."""
 POPPING: Final = frozenset((b"SPOP", b"ZPOPMIN", b"LPOP", b"RPOP"))
-CLEARING: Final = frozenset((b"DEL", b"SET", b"XTRIM"))
+CLEARING: Final = frozenset((b"DEL", b"GETDEL", b"SET", b"XTRIM"))
 READING: Final = frozenset((b"SMEMBERS", b"HKEYS", b"ZRANGE", b"LRANGE", b"XRANGE"))
 
 
@@ -64,10 +69,14 @@ class Story:
     reads: list[tuple[Request, list[bytes]]] = field(default_factory=list)
 
     def note(self, request: Request, *, slack_s: float) -> None:
-        command, _, *words = request.words
+        command, key, *words = request.words
         is_done, reply = request.outcome is Outcome.DONE, request.reply
         if command in ADDING:
             self.added |= dict.fromkeys(ADDING[command](words), request)
+        elif command == b"GET" or (command == b"GETDEL" and is_done):
+            if is_done:
+                assert reply is None or isinstance(reply, bytes)
+                self._note_string(request, self.names_in(key[:1], reply))
         elif command in READING:
             if isinstance(reply, list):
                 names = [fields[0] for _, fields in reply] if command == b"XRANGE" else reply
@@ -84,6 +93,27 @@ class Story:
             self.removals.append(Removal(request, until=request.replied + slack_s))
         elif command in EXPIRING and len(words) == 1:
             self.removals.append(Removal(request, until=request.replied + int(words[0]) * EXPIRING[command] + slack_s))
+
+    def _note_string(self, request: Request, names: list[bytes]) -> None:
+        self.reads.append((request, names))
+        if request.words[0] == b"GETDEL":
+            self.removals += [Removal(request, name, is_certain=True) for name in names]
+
+    def names_in(self, family: bytes, value: bytes | None) -> list[bytes]:
+        """Return the elements that a string stands for."""
+        if value is None:
+            return []
+        if family == b"i":
+            return [b"%d" % bit for bit in range(8 * len(value)) if value[bit >> 3] & (128 >> (bit & 7))]
+        if family == b"d":
+            number = int(value)
+            powers = [1 << power for power in range(number.bit_length())]
+            return [value] if number < 0 else [b"%d" % power for power in powers if number & power]
+        registers = hyperloglog.unpacked(value)
+        assert registers is not None
+        # Another element may have raised the register of one that was refused.
+        possible = [name for name, request in self.added.items() if request.outcome is not Outcome.REFUSED]
+        return [name for name in possible if hyperloglog.added(registers, [name]) == registers]
 
     def may_be_removed(self, name: bytes, *, by: float = NEVER) -> bool:
         """Return whether a request that was sent before a time may have removed an element."""
@@ -105,7 +135,7 @@ class Story:
 def stories(history: History, *, slack_s: float) -> dict[bytes, Story]:
     found: defaultdict[bytes, Story] = defaultdict(Story)
     for request in history.requests:
-        if len(request.words) > 1 and request.words[1][:1] in FAMILIES:
+        if len(request.words) > 1 and request.words[1][:1] in FAMILIES.keys() | STRING_FAMILIES:
             found[request.stored(request.words[1])].note(request, slack_s=slack_s)
     return found
 
@@ -124,7 +154,8 @@ def final_names(world: World, key: bytes) -> list[bytes]:
 def check_elements(world: World) -> Iterator[str]:
     # Clocks decide between a SET and what was added at the same time.
     for key, story in sorted(stories(world.history, slack_s=world.skew_s() + 1.0).items()):
-        end = (END, final_names(world, key))
+        family = family_of(key)
+        end = (END, final_names(world, key) if family in FAMILIES else story.names_in(family, value_seen(world, key)))
         yield from _check_end(world, key, story, set(end[1]))
         for request, names in [*story.reads, end]:
             unknown = [
@@ -133,7 +164,7 @@ def check_elements(world: World) -> Iterator[str]:
             if unknown or len(set(names)) < len(names):
                 wrong = unknown or names
                 yield f"{key!r} has elements that were never added, refused, or there twice: {wrong} {request}"
-        if family_of(key) in {b"l", b"x"}:
+        if family in {b"l", b"x"}:
             yield from _check_order(key, [*story.reads, end])
         yield from _check_pops(world, key, story)
         yield from _check_reads(world, key, story)

@@ -11,6 +11,8 @@ Keys belong to families, named by their first letter, because each command promi
     or `b1:1` and `b1:2` in a database that is together
 `t` sets, `h` hashes, `z` sorted sets and `l` lists, whose elements are added once
 `g` streams with a consumer group
+`i` bitmaps, `j` HyperLogLogs and `d` counters that GETDEL collects. They are checked like sets: their elements are
+    bits, what PFADD adds, and increments, each of which is another power of two
 
 These families keep siblings if the scenario says so:
 `s` keys that are written with a context

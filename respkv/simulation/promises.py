@@ -321,7 +321,7 @@ def check_beginnings(world: World) -> Iterator[str]:
     first: dict[tuple[str, bytes], Request] = {}
     for request in sorted(world.history.requests, key=lambda request: request.replied):
         name, key, *rest = [*request.words, b"", b""]
-        if name not in ADDING or request.outcome is not Outcome.DONE:
+        if name not in ADDING or key[:1] == b"d" or request.outcome is not Outcome.DONE:
             continue
         if not world.scenario.within(request.region).hints_are_found:
             continue

@@ -1,14 +1,14 @@
 """The commands that clients send. There are few keys, so that clients collide, and every value is unique.
 
 Most commands are drawn from patterns. In these, %k is a key, %K another key of its family, %v a new value for the key
-and %u one for the key `u`. %e is a new element and %o one that was added before. `a|b` is one of the two words. A
-pattern that is listed twice is drawn twice as often.
+and %u one for the key `u`. %e is a new element and %o one that was added before. %n is a new number, and %p a power of
+two that is new for the key. `a|b` is one of the two words. A pattern that is listed twice is drawn twice as often.
 """
 
 from __future__ import annotations
 
 import random
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -77,6 +77,13 @@ TRANSFERS = (
 """One script for each number of declared keys."""
 ENDING = [b"DEL %k", b"PEXPIRE %k 100", b"PEXPIRE %k 1000", b"PERSIST %k", b"SET %k string"]
 """Commands that remove all elements, or change when that happens."""
+STRINGS_OF_ELEMENTS = {
+    "bitmaps": ("i", b"SETBIT %k %n 1", [b"GET %k"]),
+    "hyperloglogs": ("j", b"PFADD %k %e", [b"GET %k"]),
+    "collected": ("d", b"INCRBY %k %p", [b"GET %k", b"GETDEL %k", b"GETDEL %k"]),
+}
+"""Kinds that are not in the usual mix: their family, how to add an element, and how to read or take all of them."""
+POWERS_MAX = 62
 ELEMENTS_LEN = 8
 """How many elements of a key clients remember."""
 CONTEXTS_LEN = 4
@@ -95,6 +102,8 @@ class Workload:
         """The elements that were added last, by key."""
         self._delivered: defaultdict[bytes, deque[bytes]] = defaultdict(lambda: deque(maxlen=ELEMENTS_LEN))
         """The IDs of the entries that consumer groups got last, by stream."""
+        self._powers: Counter[bytes] = Counter()
+        """How many powers of two were added, by key."""
         self._prefix = SPREAD
         """That of the database for which commands are being drawn."""
         self._number = 0
@@ -103,7 +112,8 @@ class Workload:
             family for kind, family in COLLECTION_KINDS.items() if kind in (scenario.kinds or COLLECTION_KINDS)
         ]
         kinds = self._kinds()
-        choices = {draw: weight for kind in scenario.kinds or kinds for draw, weight in kinds[kind].items()}
+        chosen = scenario.kinds or [kind for kind in kinds if kind not in STRINGS_OF_ELEMENTS]
+        choices = {draw: weight for kind in chosen for draw, weight in kinds[kind].items()}
         if scenario.keeps_siblings:
             choices |= {self._siblings: 8, partial(self._one_of, PLAIN_ON_SIBLINGS, "u"): 4}
         if scenario.groups:
@@ -140,6 +150,7 @@ class Workload:
             "numbers": {self._count_element: 2},
             **{kind: {self._collection: 8} for kind in COLLECTION_KINDS},
             "transfers": {self._transfer: 2},
+            **{kind: {partial(self._string_of_elements, *how): 8} for kind, how in STRINGS_OF_ELEMENTS.items()},
         }
 
     def batch(self, client: int, prefix: bytes) -> list[list[bytes]]:
@@ -201,6 +212,12 @@ class Workload:
                 self._number += 1
                 word = b"e%d" % self._number
                 self._elements[self._stored(key)].append(word)
+            case b"%n":
+                self._number += 1
+                word = b"%d" % self._number
+            case b"%p":
+                word = b"%d" % (1 << self._powers[self._stored(key)])
+                self._powers[self._stored(key)] += 1
             case b"%o":
                 word = self._rng.choice(self._elements[self._stored(key)])
             case _:
@@ -249,6 +266,12 @@ class Workload:
         key = self._key(family)
         adding, removing, popping, reading = COLLECTIONS[family]
         (chosen,) = rng.choices((adding, removing, popping or removing, reading, ENDING), (10, 3, 3, 4, 1))
+        return self._fill(rng.choice(chosen), key)
+
+    def _string_of_elements(self, family: str, adding: bytes, reading: list[bytes]) -> list[bytes]:
+        rng, key = self._rng, self._key(family)
+        may_add = self._powers[self._stored(key)] < POWERS_MAX
+        (chosen,) = rng.choices(([adding], reading, ENDING[:-1]), (10 * may_add, 6, 1))
         return self._fill(rng.choice(chosen), key)
 
     def _burst(self) -> list[list[bytes]]:
