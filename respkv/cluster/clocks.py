@@ -2,7 +2,7 @@
 
 Every direct message carries the wall clock of its sender. Compared with this node's monotonic clock, that makes the
 sender's clock look slow by the time that the message took. So the greatest of the recent samples is the best one
-(Cristian 1989 uses the fastest round trip for the same reason).
+(Cristian 1989 uses the fastest round trip for the same reason). That of a far peer is still half a round trip old.
 
 The median does not follow a single wrong clock. With an even number of peers, this node's own clock is counted as well:
 the middle between a right clock and a wrong one would be nobody's time.
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from respkv.ids import NodeId
 
@@ -50,7 +50,15 @@ class PeerClocks:
         """Drop the samples of a peer that restarted, possibly with another clock."""
         self._samples.pop(node, None)
 
-    def skew_ms(self, nodes: Iterable[NodeId], *, wall_ms: int, now: float, peers_min: int = PEERS_MIN) -> int | None:
+    def skew_ms(
+        self,
+        nodes: Iterable[NodeId],
+        *,
+        wall_ms: int,
+        now: float,
+        peers_min: int = PEERS_MIN,
+        round_trips_s: Mapping[NodeId, float] | None = None,
+    ) -> int | None:
         """Return this node's clock minus the median of these peers, or None if too few of them were heard recently."""
         offsets: list[float] = []
         for node in nodes:
@@ -58,7 +66,7 @@ class PeerClocks:
             while samples and now - samples[0][1] > SAMPLE_AGE_MAX_S:
                 samples.popleft()
             if samples:
-                offsets.append(max(samples)[0])
+                offsets.append(max(samples)[0] + (500 * round_trips_s.get(node, 0.0) if round_trips_s else 0.0))
         if len(offsets) < peers_min:
             return None
         own = wall_ms - now * 1000.0

@@ -315,4 +315,6 @@ class Membership:
 
     def clock_skew_ms(self, wall_ms: int, now: float, *, peers_min: int = PEERS_MIN) -> int | None:
         """Return this node's clock minus the median of its peers, or None if too few of them were heard recently."""
-        return self._clocks.skew_ms(self._peers, wall_ms=wall_ms, now=now, peers_min=peers_min)
+        return self._clocks.skew_ms(
+            self._peers, wall_ms=wall_ms, now=now, peers_min=peers_min, round_trips_s=self.far_peers
+        )

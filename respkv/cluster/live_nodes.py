@@ -36,6 +36,15 @@ class LiveNodes:
         """Return the nodes that accept links from this one, but are not heard."""
         return sorted(node for node in self.links if self._membership.state_of(node) is not MemberState.UP)
 
+    def far_members(self) -> frozenset[NodeId]:
+        """Return the members of other regions, live or not."""
+        return self._cluster.far_members
+
+    def shares_databases(self) -> bool:
+        """Return whether commands cross regions, because there are several, and a database is linearizable."""
+        ring = self._cluster.ring
+        return ring.has_regions and len(ring.linearizable) > 0
+
     def has_majority(self) -> bool:
         """Return whether this node can reach more than half of the nodes that choose the ring, counting itself.
 

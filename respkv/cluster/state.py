@@ -104,6 +104,7 @@ class ClusterState:
         """Whether the others removed this node from the ring while it was away, and have not added it again."""
         self.has_old_copies = self.is_founded and ring.is_outsider(me)
         """Whether this node may hold copies from before it was removed from the ring."""
+        self._far_members: tuple[Ring | None, frozenset[NodeId]] = None, frozenset()
         self._has_shown_consistency = False
         self.is_leaving = False
         """Whether this node is about to start again without a cluster."""
@@ -127,6 +128,15 @@ class ClusterState:
     @property
     def members_count(self) -> int:
         return len(self.ring.members)
+
+    @property
+    def far_members(self) -> frozenset[NodeId]:
+        """The members of other regions."""
+        ring = self.ring
+        if ring is not self._far_members[0]:
+            near = ring.members_in(ring.region_of(self.me))
+            self._far_members = ring, frozenset(ring.places.keys() - near)
+        return self._far_members[1]
 
     def live_others(self) -> list[NodeId]:
         return [node for node in self.live_peers() if node != self.me]
@@ -224,7 +234,12 @@ class ClusterState:
         answers = (yield SPREAD_CONFIG.to(peers, self.config)) if peers else {}
         if not (yield saved):
             return b"-TIMEOUT the change is in force, but not yet saved on this node's disk\r\n"
-        missing = sorted(node[:8] for node, answer in answers.items() if answer != OK and node in self.live_peers())
+        # A region from which no answer comes is away, although its nodes are not down yet.
+        heard = {self.ring.region_of(node) for node, answer in answers.items() if answer is not None}
+        awaited = [
+            node for node in self.live_peers() if node not in self.far_members or self.ring.region_of(node) in heard
+        ]
+        missing = sorted(node[:8] for node, answer in answers.items() if answer != OK and node in awaited)
         if missing:
             return b"-TIMEOUT not confirmed by %b; it will reach them by gossip\r\n" % ", ".join(missing).encode()
         return OK

@@ -90,8 +90,9 @@ class BlockedCommands:
         """Keys whose waits are being collected, and until when."""
         self._disputed: frozenset[int] = frozenset()
         """Partitions that this node has taken over, while other nodes may still have waits at the former leader."""
-        self._lost_until = 0.0
-        """Until when the nodes that have returned may send the waits that they had at another leader."""
+        self._lost_until = {False: 0.0, True: 0.0}
+        """Until when the nodes that have returned may send the waits that they had at another leader. By whether the
+        database is linearizable."""
         self._held: list[Job] = []
         """Commands whose keys are reserved, and those behind them."""
         self._held_keys: set[bytes] = set()
@@ -116,12 +117,14 @@ class BlockedCommands:
             elif until == math.inf:
                 self._collecting[key] = self._turn.now
 
-    def expect_lost(self, *, until: float) -> None:
+    def expect_lost(self, *, until: float, in_linearizable: bool) -> None:
         """Collect the waits for a key until this time if one of them has lost its leader (rule 1)."""
         for key, former in self._collecting.items():
-            if former < until or former == self._lost_until:
+            if is_linearizable(key) == in_linearizable and (
+                former < until or former == self._lost_until[in_linearizable]
+            ):
                 self._collecting[key] = until
-        self._lost_until = until
+        self._lost_until[in_linearizable] = until
 
     def give_up(self, jobs: list[Job], error: ClientError) -> None:
         """Reply to commands that have done nothing.
@@ -173,7 +176,8 @@ class BlockedCommands:
         if wait.has_lost_leader or is_disputed:
             wait = msgspec.structs.replace(wait, has_lost_leader=False)
             job.words = wait.words()
-            until = math.inf if is_disputed else max(self._turn.now + COLLECT_S, self._lost_until)
+            lost_until = self._lost_until[is_linearizable(job.keys[0])]
+            until = math.inf if is_disputed else max(self._turn.now + COLLECT_S, lost_until)
             for key in wait.commands:
                 self._collecting.setdefault(key, until)
         if not self._collecting.keys().isdisjoint(wait.commands):

@@ -84,12 +84,12 @@ class Executor:
         replica: Replica,
         *,
         publish: Callable[[list[Event | Message]], None],
-        fetch: Callable[[list[bytes], Callable[[], None]], None],
+        fetch: Callable[[list[bytes], Route, Callable[[], None]], None],
         growing: frozenset[Run],
         taking: frozenset[bytes],
         internal_error: Callable[[Exception], object],
     ) -> None:
-        """`fetch` gets scripts from other nodes. `growing` run the commands that may add to a collection."""
+        """`fetch` gets the scripts for a route from other nodes. `growing` run commands that may add elements."""
         store, turn = coordinator.store, coordinator.turn
         self._coordinator, self._replica, self._me = coordinator, replica, coordinator.me
         self._store, self._load_queue, self._turn = store, coordinator.load_queue, turn
@@ -309,11 +309,12 @@ class Executor:
         ]
         for batch, is_confirmed in batches:
             scripts = [job.script for job in batch.jobs if job.script]
-            begin = self.decide if self._routes[batch.queues[0].partition].is_linearizable else self.load_and_ask
+            route = self._routes[batch.queues[0].partition]
+            begin = self.decide if route.is_linearizable else self.load_and_ask
             if is_confirmed:
                 self._run(batch, [])
             elif scripts:
-                self.fetch(scripts, partial(begin, batch))
+                self.fetch(scripts, route, partial(begin, batch))
             else:
                 begin(batch)
         return True

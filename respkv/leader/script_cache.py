@@ -5,7 +5,8 @@ A text is identified by its SHA1. So a copy is never out of date, and it can com
 Rule 1: A node keeps the texts that it has run in a small file. Like the log, it may lack the last second after a power
 failure.
 Rule 2: A node that lacks a text asks all live nodes before it replies NOSCRIPT. So a node that is new, or was down,
-needs no copies first.
+needs no copies first. It waits for other regions only if the text is that of a library, which no client would load
+again, or is needed for a linearizable database.
 Rule 3: The shared config of the cluster says which libraries exist. Their texts are sent to all live nodes before it
 changes.
 """
@@ -29,7 +30,7 @@ from respkv.storage.open_collections import OpenCollections
 from respkv.transport import frames
 from respkv.transport.bounds import MESSAGE_BYTES_MAX
 from respkv.transport.rpc_methods import NOTHING, RAW, RpcHandler, RpcMethod, packed
-from respkv.transport.steps import Result, RpcRequest, Steps
+from respkv.transport.steps import Result, Rpc, RpcRequest, Steps
 from respkv.transport.turn import Turn
 
 SCRIPTS_FILE: Final = "scripts"
@@ -135,11 +136,22 @@ class Host:
     """Runs a command about the node, such as INFO, with this version of the protocol."""
 
 
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Peers:
+    """The other live nodes."""
+
+    near: Callable[[], list[NodeId]]
+    far: Callable[[], list[NodeId]]
+    """Those of other regions."""
+    send: Callable[[Rpc, Callable[[NodeId, Any], None]], None]
+    """Makes an RPC without waiting for its answers."""
+
+
 class Texts:
     """The texts that this node knows, by SHA1. It saves them in a file, and exchanges them with other nodes."""
 
-    def __init__(self, *, turn: Turn, save: Callable[[str, bytes], None], peers: Callable[[], list[NodeId]]) -> None:
-        """`save` writes a small file. `peers` returns the other live nodes."""
+    def __init__(self, *, turn: Turn, save: Callable[[str, bytes], None], peers: Peers) -> None:
+        """`save` writes a small file."""
         self._turn, self._save, self._peers = turn, save, peers
         self._recent: dict[bytes, _Text] = {}
         self._recent_bytes = 0
@@ -152,7 +164,8 @@ class Texts:
 
     def copy(self) -> Texts:
         """Return the same texts for another interpreter. They are neither saved nor exchanged."""
-        copied = Texts(turn=self._turn, save=lambda _name, _data: None, peers=list)
+        nobody = Peers(near=list, far=list, send=self._peers.send)
+        copied = Texts(turn=self._turn, save=lambda _name, _data: None, peers=nobody)
         copied._recent = {sha1: _Text(text.source) for sha1, text in (self._older | self._recent).items()}
         copied.libraries = self.libraries
         return copied
@@ -202,14 +215,30 @@ class Texts:
 
     # --- other nodes
 
-    def fetch(self, wanted: list[bytes]) -> Steps:
-        """Ask the other nodes for the texts with these SHA1s, if this one lacks them."""
-        lacking = [sha1 for sha1 in dict.fromkeys(wanted) if not self.knows(sha1)]
-        answers = (yield FETCH.to(self._peers(), lacking)) if lacking else {}
-        for texts in answers.values():
-            if isinstance(texts, list):
-                self._take_in(texts)
+    def fetch(self, wanted: list[bytes], *, everywhere: bool = False) -> Steps:
+        """Ask the other nodes for the texts with these SHA1s, if this one lacks them (rule 2)."""
+        if lacking := self._lacking(wanted):
+            yield from self._ask(self._peers.near(), lacking)
+        lacking, far = self._lacking(lacking), self._peers.far()
+        if lacking and far:
+            if everywhere or not set(self.libraries.values()).isdisjoint(lacking):
+                yield from self._ask(far, lacking)
+            else:
+                self._peers.send(FETCH.to(far, lacking), self._take_answer)
         return OK
+
+    def _lacking(self, wanted: list[bytes]) -> list[bytes]:
+        return [sha1 for sha1 in dict.fromkeys(wanted) if not self.knows(sha1)]
+
+    def _ask(self, nodes: list[NodeId], lacking: list[bytes]) -> Steps:
+        answers = yield FETCH.to(nodes, lacking)
+        for node, texts in answers.items():
+            self._take_answer(node, texts)
+        return OK
+
+    def _take_answer(self, _: NodeId, texts: Any) -> None:
+        if isinstance(texts, list):
+            self._take_in(texts)
 
     def require(self, sha1: bytes) -> Steps:
         """Ask the other nodes for one text, if this one lacks it. Raises NoScriptError if no live node has it."""
@@ -225,7 +254,8 @@ class Texts:
         """
         self._take_in(sources)
         self._write()
-        yield SHARE.to(self._peers(), sources)
+        self._peers.send(SHARE.to(self._peers.far(), sources), lambda _node, _answer: None)
+        yield SHARE.to(self._peers.near(), sources)
         return OK
 
     def hand_on(self) -> Steps:
@@ -233,13 +263,13 @@ class Texts:
         sources = [text.source for text in (self._older | self._recent).values()]
         for part in frames.parts([len(source) for source in sources], bytes_max=MESSAGE_BYTES_MAX):
             if part:
-                yield SHARE.to(self._peers(), sources[part.start : part.stop])
+                yield SHARE.to(self._peers.near() or self._peers.far(), sources[part.start : part.stop])
         return OK
 
     def forget_everywhere(self) -> Steps:
         """Forget all scripts here and on all live nodes."""
         self._forget()
-        yield FORGET.to(self._peers(), None)
+        yield FORGET.to(self._peers.near() + self._peers.far(), None)
         return OK
 
     def rpc_handlers(self) -> list[RpcHandler]:

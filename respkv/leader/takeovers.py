@@ -7,19 +7,22 @@ are collected, and none is served.
 When a cut heals, the leader on this side has taken nothing over, but the waits of the other side come to it. So waits
 that have lost their leader are also collected after a node has returned. Other waits are not delayed, because a link
 may be flapping.
+
+With several regions, only the nodes of one region have to agree. Linearizable databases have one leader for all
+regions, so there is a second agreement for them.
 """
 
 from __future__ import annotations
 
 import math
 import zlib
-from collections.abc import Sequence
+from collections.abc import Mapping
 from typing import Final
 
 from respkv.cluster import published
 from respkv.cluster.detector import SLACK_MAX_S
 from respkv.cluster.gossip import Membership
-from respkv.coordinator.routes import View
+from respkv.coordinator.routes import RouteTable, View
 from respkv.ids import NodeId
 from respkv.leader.blocked import COLLECT_S, BlockedCommands
 
@@ -28,56 +31,95 @@ DISPUTE_MAX_S: Final = SLACK_MAX_S + 1.0
 agree."""
 
 
-class Takeovers:
-    """Tells the waiting commands which partitions are disputed."""
+class _Agreement:
+    """Whether some nodes see the same leaders of some partitions."""
 
-    def __init__(self, membership: Membership, waits: BlockedCommands) -> None:
+    def __init__(self, membership: Membership, waits: BlockedCommands, *, name: str) -> None:
+        """`name` is that of the value that the nodes publish."""
         self._membership = membership
         self._waits = waits
-        self._led: frozenset[int] = frozenset()
+        self._name = name
+        self.kinds: tuple[bool, ...] = ()
+        """It is about linearizable databases (true), the others (false), or both."""
+        self._excluded: frozenset[NodeId] = frozenset()
+        self.led: frozenset[int] = frozenset()
         """The partitions that this node leads. A node that is alone has none, because the others have leaders of their
         own."""
-        self._disputes: list[tuple[float, frozenset[int]]] = []
+        self.disputes: list[tuple[float, frozenset[int]]] = []
         """(deadline, partitions) for each takeover that is disputed. The oldest is first."""
         self._disagreed_at = 0.0
         self._usable: frozenset[NodeId] = frozenset()
         self._returned_at = -math.inf
         """When the first of the nodes returned that do not agree with this one yet."""
 
-    def use_leaders(self, leaders: Sequence[NodeId], view: View, now: float) -> None:
-        """Take note of the leader of each partition."""
-        self._membership.publish(published.LEADERS, zlib.crc32("".join([*leaders, *sorted(view.usable)]).encode()))
-        led = frozenset(
-            partition for partition, leader in enumerate(leaders) if leader == view.me and len(view.usable) > 1
-        )
-        if led - self._led:
-            self._dispute(led - self._led, now)
-        if view.usable - self._usable and now >= self._returned_at + DISPUTE_MAX_S:
+    def use_leaders(self, leaders: Mapping[int, NodeId], view: View, now: float, *, without: frozenset[NodeId]) -> None:
+        usable, self._excluded = view.usable - without, without
+        if leaders:
+            self._membership.publish(self._name, zlib.crc32("".join([*leaders.values(), *sorted(usable)]).encode()))
+        led = frozenset(partition for partition, leader in leaders.items() if leader == view.me and len(usable) > 1)
+        if led - self.led:
+            self.dispute(led - self.led, now)
+        if leaders and usable - self._usable and now >= self._returned_at + DISPUTE_MAX_S:
             self._returned_at = self._disagreed_at = now
-            self._waits.expect_lost(until=now + DISPUTE_MAX_S)
-        self._led, self._usable = led, view.usable
+            self._expect_lost(now + DISPUTE_MAX_S)
+        self.led, self._usable = led, usable
+
+    def look(self, now: float) -> bool:
+        """End disputes once all nodes have agreed for long enough to repeat their waits. Returns whether any ended."""
+        if not self.disputes and now >= self._returned_at + DISPUTE_MAX_S:
+            return False
+        membership, count = self._membership, len(self.disputes)
+        if len({membership.application_value(node, self._name) for node in membership.up() - self._excluded}) > 1:
+            self._disagreed_at = now
+        if now >= self._disagreed_at + COLLECT_S:
+            self.disputes = []
+            self._returned_at = -math.inf
+            self._expect_lost(now)
+        elif self.disputes and now >= self.disputes[0][0]:
+            del self.disputes[0]
+        return len(self.disputes) < count
+
+    def dispute(self, partitions: frozenset[int], now: float) -> None:
+        self._disagreed_at = now
+        self.disputes.append((now + DISPUTE_MAX_S, partitions))
+
+    def _expect_lost(self, until: float) -> None:
+        for kind in self.kinds:
+            self._waits.expect_lost(until=until, in_linearizable=kind)
+
+
+class Takeovers:
+    """Tells the waiting commands which partitions are disputed."""
+
+    def __init__(self, membership: Membership, waits: BlockedCommands) -> None:
+        self._membership = membership
+        self._waits = waits
+        self._near = _Agreement(membership, waits, name=published.LEADERS)
+        self._world = _Agreement(membership, waits, name=published.WORLD_LEADERS)
+        self._world.kinds = (True,)
+
+    def use_routes(self, table: RouteTable, view: View, now: float, *, far: frozenset[NodeId]) -> None:
+        """Take note of the leader of each partition. `far` are the members of other regions."""
+        near = {partition: table.first_live[partition] for partition in table.ring.partitions}
+        world = {each: near.pop(each) for each in list(near) if table.routes[each].is_linearizable} if far else {}
+        self._near.kinds = (False,) if far else (False, True)
+        self._near.use_leaders(near, view, now, without=far)
+        self._world.use_leaders(world, view, now, without=frozenset())
+        self._tell_waits()
 
     def look(self, now: float) -> None:
-        """End a dispute once all nodes have agreed for long enough to repeat their waits. Call it in each turn."""
-        membership = self._membership
-        if membership.woke_at == now and self._led:
+        """End the disputes that are over. Call it in each turn."""
+        near, world = self._near, self._world
+        if self._membership.woke_at == now and (near.led or world.led):
             # Others may have given this node up during its pause. What it took for their former waits would be lost.
             self._waits.follow_leaders(lambda _: False)
-            self._dispute(self._led, now)
-        if self._disputes or now < self._returned_at + DISPUTE_MAX_S:
-            if len({membership.application_value(node, published.LEADERS) for node in membership.up()}) > 1:
-                self._disagreed_at = now
-            if now >= self._disagreed_at + COLLECT_S:
-                self._use_disputes([])
-                self._returned_at = -math.inf
-                self._waits.expect_lost(until=now)
-            elif self._disputes and now >= self._disputes[0][0]:
-                self._use_disputes(self._disputes[1:])
+            for each in (near, world):
+                if each.led:
+                    each.dispute(each.led, now)
+            self._tell_waits()
+        if near.look(now) | world.look(now):
+            self._tell_waits()
 
-    def _dispute(self, partitions: frozenset[int], now: float) -> None:
-        self._disagreed_at = now
-        self._use_disputes([*self._disputes, (now + DISPUTE_MAX_S, partitions)])
-
-    def _use_disputes(self, disputes: list[tuple[float, frozenset[int]]]) -> None:
-        self._disputes = disputes
+    def _tell_waits(self) -> None:
+        disputes = self._near.disputes + self._world.disputes
         self._waits.dispute(frozenset(partition for _, partitions in disputes for partition in partitions))

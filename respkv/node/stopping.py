@@ -148,7 +148,9 @@ class Stopping:
         until = self._turn.now + LAST_COMMANDS_S
         while self._turn.now < until:
             was_idle = yield from self._await(self._is_idle, until=until)
-            answers = yield from self._handover.ask_peers(until=self._deadline)
+            answers = yield from self._handover.ask_peers(
+                until=self._deadline, everywhere=self._local.live.shares_databases()
+            )
             if any(answer is not None and answer.needs_replicas for answer in answers):
                 until = self._turn.now + LAST_COMMANDS_S
             elif was_idle and self._is_idle():

@@ -24,6 +24,7 @@ from respkv.consensus.acceptor import Acceptor
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
+from respkv.coordinator.routes import Route
 from respkv.engine.acl import follow_users
 from respkv.engine.catching_up import CatchingUp
 from respkv.engine.context import Context
@@ -37,7 +38,7 @@ from respkv.leader.executor import Executor
 from respkv.leader.linearizable import Linearizable
 from respkv.leader.notifications import Notifications
 from respkv.leader.room import Room
-from respkv.leader.script_cache import Scripts, Texts
+from respkv.leader.script_cache import Peers, Scripts, Texts
 from respkv.metrics import NodeStatistics
 from respkv.node import turns
 from respkv.node.clients.admission import Admission
@@ -272,7 +273,12 @@ class Wiring:
             self.messages, show_line=lambda line: show_line(self.context, line), events_of=events_of
         )
         self.tracking = Tracking(self.subscriptions, clients=self.clients, settings=self.settings, turn=self._turn)
-        self._texts = Texts(turn=self._turn, save=self._save, peers=lambda: sorted(self.live.usable() - {self.me}))
+        peers = Peers(
+            near=lambda: sorted(self.live.usable() - self.live.far_members() - {self.me}),
+            far=lambda: sorted(self.live.usable() & self.live.far_members()),
+            send=self.operations.rpc.make,
+        )
+        self._texts = Texts(turn=self._turn, save=self._save, peers=peers)
         self.executor = Executor(
             self.coordinator,
             self.replica,
@@ -460,6 +466,7 @@ class Wiring:
             executor=self.executor,
             forwarding=self.forwarding,
             membership=self.membership,
+            live=self.live,
             topology=self.topology,
         )
         self.stopping = Stopping(
@@ -610,8 +617,8 @@ class Wiring:
     def _has_keys(self) -> bool:
         return self.store.keys_count() > 0
 
-    def _fetch_scripts(self, wanted: list[bytes], then: Callable[[], None]) -> None:
-        self.operations.start(self._texts.fetch(wanted), on_done=lambda _: then())
+    def _fetch_scripts(self, wanted: list[bytes], route: Route, then: Callable[[], None]) -> None:
+        self.operations.start(self._texts.fetch(wanted, everywhere=route.is_linearizable), on_done=lambda _: then())
 
     def _start_again(self) -> None:
         self.stopping.abandon(turns.START_AGAIN)
@@ -644,7 +651,7 @@ class Wiring:
         membership.publish(published.CONFIG_HASH, f"{cluster.config_hash:016x}")
         libraries = libraries_in(cluster.config)
         if self.scripts.use_libraries(libraries):
-            self._fetch_scripts([*libraries.values()], lambda: None)
+            self.operations.start(self._texts.fetch([*libraries.values()]))
         follow_users(self.context)
         if risen := self.flush.raise_floors(floors_in(cluster.config)):
             self.tracking.forget_all()

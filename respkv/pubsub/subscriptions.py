@@ -4,8 +4,8 @@ Each node tells all others how many subscribers each of its channels and pattern
 then the changes of each turn. A link keeps the order, so the other node knows the present numbers as long as the link
 exists.
 
-Rule 1: A client gets the confirmation of its subscription when the other nodes know of it. It receives every message
-that is published after that, on whichever node.
+Rule 1: A client gets the confirmation of its subscription when the other nodes of its region know of it. It receives
+every message that is published after that, on whichever of them. Other regions learn of it half a round trip later.
 Rule 2: A node that has not yet told its subscriptions gets all messages.
 """
 
@@ -68,7 +68,7 @@ class Announcement:
 
     def __init__(self) -> None:
         self.is_known = False
-        """Whether all nodes that can be reached know of the changes."""
+        """Whether all nodes of the region that can be reached know of the changes."""
         self._left = 0
         self._waiting: list[Subscriber] = []
 
@@ -120,7 +120,7 @@ class Subscriptions:
     """The subscribers of all nodes."""
 
     def __init__(self, *, live: LiveNodes, rpc: RpcClient, on_new_link: Callable[[], None]) -> None:
-        """`on_new_link` is called when another node has opened a link to this one.
+        """`on_new_link` is called when a node that reports changed keys has opened a link to this one.
 
         Some of what it sent before may be lost.
         """
@@ -161,6 +161,9 @@ class Subscriptions:
 
     def tracking_nodes(self) -> list[NodeId]:
         return [node for node in list(self._live.links) if node in self.elsewhere and self.elsewhere[node][TRACKING]]
+
+    def is_far(self, node: NodeId) -> bool:
+        return node in self._live.far_members()
 
     def _update_is_tracked(self) -> None:
         self.is_tracked = bool(self.here[TRACKING].get(b"")) or any(told[TRACKING] for told in self.elsewhere.values())
@@ -230,10 +233,13 @@ class Subscriptions:
 
     def _tell(self, peers: Sequence[NodeId], counts: list[Count], announcement: Announcement, *, is_all: bool) -> None:
         parts = frames.parts([len(name) + 8 for _, name, _ in counts], bytes_max=_RPC_BYTES)
-        announcement.sent(len(parts) * len(peers))
+        near, far = [node for node in peers if not self.is_far(node)], [node for node in peers if self.is_far(node)]
+        announcement.sent(len(parts) * len(near))
         for part in parts:
             told = (is_all and not part.start, counts[part.start : part.stop])
-            self._rpc.make(SUBSCRIPTIONS.to(peers, told), announcement.answered)
+            self._rpc.make(SUBSCRIPTIONS.to(near, told), announcement.answered)
+            if far:
+                self._rpc.make(SUBSCRIPTIONS.to(far, told), lambda _node, _answer: None)
 
     def rpc_handlers(self) -> list[RpcHandler]:
         return [SUBSCRIPTIONS.served_by(self._serve)]
@@ -243,7 +249,8 @@ class Subscriptions:
         is_all, counts = argument
         if is_all or request.source not in self.elsewhere:
             self.elsewhere[request.source] = ({}, {}, {}, {})
-            self._on_new_link()
+            if self._live.shares_databases() or not self.is_far(request.source):
+                self._on_new_link()
         told = self.elsewhere[request.source]
         for kind, name, count in counts:
             if count:

@@ -8,6 +8,8 @@ with the old value, and no cached value stays outdated.
 Rule 2: An invalidation is sent after the pending replies, because one of them may have the old value.
 Rule 3: If reports may be lost, because a link was broken or its queue is full, clients are told to forget everything.
 Rule 4: As in Redis, keys are tracked by their names alone. A change in any database invalidates the name.
+Rule 5: A write is reported in each region when it has entered there. Only the keys of linearizable databases are
+reported to other regions, because only these are read from there.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ from typing import Any, Final, NamedTuple, Protocol
 import msgspec
 
 from respkv.config.settings import Settings
-from respkv.databases import shown
+from respkv.databases import is_linearizable, shown
 from respkv.ids import NodeId
 from respkv.pubsub.subscriptions import TRACKING, Subscriptions
 from respkv.resp.writer import bulk, bulks, integer, null
@@ -132,8 +134,15 @@ class Tracking:
                 keys += _decode_log(body)[1][::2]
         changed = list(dict.fromkeys(keys))
         self._invalidate_stored(changed)
+        nodes, is_far = sorted(self._subscriptions.tracking_nodes()), self._subscriptions.is_far
+        self._report(changed, [node for node in nodes if not is_far(node)])
+        if far := [node for node in nodes if is_far(node)]:
+            shared = [key for key in changed if is_linearizable(key)]
+            self._report(shared, far if shared else [node for node in far if node in self._behind])
+
+    def _report(self, changed: list[bytes], nodes: list[NodeId]) -> None:
         report = msgspec.msgpack.encode(changed)
-        for node in sorted(self._subscriptions.tracking_nodes()):
+        for node in nodes:
             if not self._turn.make_room(node, len(report)):
                 self._behind.add(node)
             elif node in self._behind:

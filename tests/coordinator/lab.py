@@ -202,7 +202,7 @@ class Bench:
             self.coordinator,
             self.replica,
             publish=lambda _: None,
-            fetch=lambda _, then: then(),
+            fetch=lambda _, __, then: then(),
             growing=frozenset(),
             taking=frozenset(),
             internal_error=lambda _: None,

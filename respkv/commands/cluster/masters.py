@@ -5,6 +5,7 @@ answer only pays for a further hop.
 Rule 2: A node that cannot serve a database names no master for it. The client then asks the next node.
 Rule 3: Each node tells only its own subscribers of a change, as each Sentinel does. It does so when its
 routes change, so these messages do not depend on what gossip says about the links of other nodes.
+Rule 4: Clients stay in their region. In place of a leader in another one, they get a replica in theirs.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from respkv.cluster.members import MemberView
+from respkv.cluster.published import REFUSES
 from respkv.commands.cluster.members import members_by_id, port_of, uses_tls
 from respkv.config.founders import is_unix_address, is_wildcard
 from respkv.config.settings import Settings
@@ -40,8 +42,19 @@ def master_of(context: Context, database: int) -> NodeId | None:
     """Return the node to which clients of a database are sent, or None if this node knows none that can serve it."""
     leader = _routed_leader(context, database)
     if leader and database in context.cluster.ring.linearizable:
-        return leader_with_majority(database, context.coordinator.table, context.membership, me=context.me)
-    return leader
+        leader = leader_with_majority(database, context.coordinator.table, context.membership, me=context.me)
+    return _in_region(context, database, leader)
+
+
+def _in_region(context: Context, database: int, leader: NodeId | None) -> NodeId | None:
+    """Return the leader of a database, or the node that stands for it in this region (rule 4)."""
+    table, far = context.coordinator.table, context.cluster.far_members
+    if leader not in far:
+        return leader
+    replicas = table.primaries(table.ring.layout.first(database))
+    near = [node for node in replicas if node in table.usable and node not in far]
+    staying = [node for node in near if not context.membership.application_value(node, REFUSES)]
+    return (staying or near or [context.me])[0]
 
 
 def _routed_leader(context: Context, database: int) -> NodeId | None:
@@ -81,7 +94,7 @@ class MasterSwitches:
         """Tell the subscribers of this node which masters have changed."""
         context = self._context
         names = databases_by_name(context.settings)
-        masters = {database: _routed_leader(context, database) for database in names.values()}
+        masters = {each: _in_region(context, each, _routed_leader(context, each)) for each in names.values()}
         members = members_by_id(context)
         former = self._named
         self._named = former | {database: members[node] for database, node in masters.items() if node in members}

@@ -27,6 +27,12 @@ def members_by_id(context: Context) -> dict[NodeId, MemberView]:
     }
 
 
+def near_members(context: Context) -> dict[NodeId, MemberView]:
+    """Return the members of this node's region, ordered by address. Clients are told of no others."""
+    far = context.cluster.far_members
+    return {node: member for node, member in members_by_id(context).items() if node not in far}
+
+
 def find_node(context: Context, word: bytes) -> NodeId:
     """Return the node with this address, or whose id begins with this word."""
     name = word.decode("utf-8", "replace").lower()

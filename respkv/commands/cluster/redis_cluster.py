@@ -8,6 +8,7 @@ that it sees.
 Rule 4: CLUSTER SHARDS lists a node that is down in the shard of a live one, as Redis lists a former master after a
 failover. go-redis sends commands such as PING, DBSIZE and FLUSHALL to the master of every shard, even of one without
 slots, and fails if that is down.
+Rule 5: only the own region is shown, so that clients never connect to another one.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from itertools import groupby
 from typing import TypeVar
 
 from respkv.cluster.members import MemberState, MemberView
-from respkv.commands.cluster.members import members_by_id, ports_for, state_name
+from respkv.commands.cluster.members import near_members, ports_for, state_name
 from respkv.config.founders import is_wildcard
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
@@ -41,7 +42,8 @@ container("CLUSTER", group="cluster", since="3.0.0")
 def cluster_info(request: Request) -> bytes:
     """Returns information about the state of a node."""
     context = request.context
-    ring, table = context.cluster.ring, context.coordinator.table
+    table = context.coordinator.table
+    ring = table.ring if context.cluster.far_members else context.cluster.ring
     slots_count = SLOT_COUNT if ring.epoch else 0
     width = slots_count // ring.size
     unserved = [partition for partition, route in enumerate(table.routes[: ring.size]) if not route.has_quorum()]
@@ -55,7 +57,7 @@ def cluster_info(request: Request) -> bytes:
         "cluster_slots_ok": served * width,
         "cluster_slots_pfail": (ring.size - served - dead) * width,
         "cluster_slots_fail": dead * width,
-        "cluster_known_nodes": len(ring.members),
+        "cluster_known_nodes": context.cluster.members_count - len(context.cluster.far_members),
         "cluster_size": sum(owned > 0 for owned in ring.owned_counts.values()),
         "cluster_current_epoch": ring.epoch,
         "cluster_my_epoch": ring.epoch,
@@ -102,7 +104,7 @@ def cluster_nodes(request: Request) -> bytes:
     """Returns the cluster configuration for a node."""
     context = request.context
     lines = []
-    members = members_by_id(context)
+    members = near_members(context)
     ports, slots = ports_for(request, members), _slots_of_masters(context)
     for node, member in members.items():
         address = member.address
@@ -122,7 +124,7 @@ def cluster_shards(request: Request) -> bytes:
     """Returns the mapping of cluster slots to shards."""
     shards: dict[NodeId, list[dict[str, object]]] = {}
     failed = []
-    members = members_by_id(request.context)
+    members = near_members(request.context)
     ports, slots = ports_for(request, members), _slots_of_masters(request.context)
     for node, member in members.items():
         is_down = state_name(member) == "down"
@@ -151,7 +153,7 @@ def cluster_shards(request: Request) -> bytes:
 def cluster_slots(request: Request) -> bytes:
     """Returns the mapping of cluster slots to nodes."""
     context, resp = request.context, request.resp
-    members = members_by_id(context)
+    members = near_members(context)
     places = [(node, _host(members[node]), port) for node, port in ports_for(request, members).items()]
     reply: bytes = context.cached(
         f"slots {resp}", (context.coordinator.table, places), lambda: _encode_slots(context, places, resp)

@@ -99,8 +99,8 @@ def _named_master(request: Request) -> NodeId:
 
 
 def _other_nodes(context: Context) -> list[MemberView]:
-    """Return the other members, except for those that have left. Clients remember them as further Sentinels."""
-    others = context.cluster.ring.active - {context.me}
+    """Return the other members of the region, except those that have left. Clients remember them as Sentinels."""
+    others = context.cluster.ring.active - context.cluster.far_members - {context.me}
     return [member for node, member in members_by_id(context).items() if node in others]
 
 

@@ -108,8 +108,11 @@ def script_kill(request: Request) -> Steps:
 
 
 def kill_everywhere(request: Request, *, functions: bool) -> Steps:
-    """Kill the scripts or the functions that run in a thread on any live node."""
-    answers = yield KILL.to(sorted({request.context.me, *request.context.live.usable()}), ONE if functions else ZERO)
+    """Kill the scripts or the functions that run in a thread on any live node of this region, or else of the others."""
+    live, kind = request.context.live, ONE if functions else ZERO
+    answers = yield KILL.to(sorted({request.context.me, *(live.usable() - live.far_members())}), kind)
+    if ONE not in answers.values() and (far := live.usable() & live.far_members()):
+        answers |= yield KILL.to(sorted(far), kind)
     if ONE in answers.values():
         return OK
     raise BusyScriptError(is_function=not functions) if OTHERS in answers.values() else NotBusyError

@@ -28,11 +28,11 @@ def is_redirected(context: Context, client: Client) -> bool:
 
 
 def is_cut_off(context: Context) -> bool:
-    """Return whether this node needs other nodes, and reaches none."""
+    """Return whether this node needs other nodes of its region, and reaches none."""
     cluster = context.cluster
-    if cluster.is_founded and cluster.members_count == 1:
+    if cluster.is_founded and cluster.members_count - len(cluster.far_members) == 1:
         return False
-    return len(context.live.usable()) == 1
+    return len(context.live.usable() - cluster.far_members) == 1
 
 
 def check_cluster_support(command: Command) -> None:

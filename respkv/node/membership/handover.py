@@ -13,6 +13,8 @@ which runs them even if it has not heard the news. Waits are sent back to their 
 outlast this process.
 Rule 4: A starting node first waits until all nodes see it as the leader. Then it asks them about rule 1.
 Rule 5: No command is held until it would time out. Then the new leader begins as it does after a crash.
+Rule 6: "All nodes" are those of the own region. A linearizable database that spans regions is not held, because the
+other commands would wait with it. Its leaders follow each other as `leader.linearizable` says.
 """
 
 from __future__ import annotations
@@ -25,6 +27,7 @@ import msgspec
 
 from respkv.cluster import published
 from respkv.cluster.gossip import Membership
+from respkv.cluster.live_nodes import LiveNodes
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.rpc import is_error
 from respkv.engine.forwarding import Forwarding
@@ -70,6 +73,7 @@ class Handover:
         executor: Executor,
         forwarding: Forwarding,
         membership: Membership,
+        live: LiveNodes,
         topology: Topology,
     ) -> None:
         self._executor = executor
@@ -79,6 +83,7 @@ class Handover:
         self._operations = operations
         self._forwarding = forwarding
         self._membership = membership
+        self._live = live
         self._topology = topology
         self.needs_replicas = False
         """See `Unfinished`. Only `node.stopping` changes it."""
@@ -117,7 +122,7 @@ class Handover:
         while turn.now < self._held_until:
             self._passed = [job for job in self._passed if not job.reply]
             was_quiet = self._run_meanwhile is None and not self._passed
-            answers = yield from self.ask_peers(until=self._held_until)
+            answers = yield from self.ask_peers(until=self._held_until, everywhere=False)
             told = [answer for answer in answers if answer is not None]
             may_be_reserved = len(told) < len(answers) and turn.now < self._reserved_at + QUIET_S
             if may_be_reserved or any(answer.has_reservations for answer in told):
@@ -172,6 +177,11 @@ class Handover:
         has_agreed = yield from self._await_agreement(until=lambda: until)
         self._given = frozenset()
         self.return_waits()
+        if self._live.shares_databases():
+            # Until other regions know the new leaders, they send commands here.
+            until = min(until, turn.now + self._coordinator.request_timeout_s)
+            yield from self._await_agreement(until=lambda: until, name=published.WORLD_LEADERS)
+            self.return_waits()
         return has_agreed
 
     def _pass_to_new_leader(self, job: Job, leader: NodeId) -> bool:
@@ -194,7 +204,7 @@ class Handover:
         self._forwarding.divert = self._hold
 
     def _hold(self, job: Job, leader: NodeId) -> bool:
-        if leader != self._me and job.hops_count < HOPS_MAX:
+        if (leader != self._me and job.hops_count < HOPS_MAX) or self._spans_regions(job.partition):
             return False
         # The former leader may change the key after the sender has looked at it.
         job.sender = None
@@ -244,28 +254,31 @@ class Handover:
 
     # --- Other nodes.
 
-    def _peers(self) -> list[NodeId]:
-        return sorted(self._membership.up() - {self._me})
+    def _peers(self, *, everywhere: bool = False) -> list[NodeId]:
+        others = self._membership.up() - {self._me}
+        return sorted(others if everywhere else others - self._live.far_members())
 
-    def _await_agreement(self, *, until: Callable[[], float]) -> Generator[Step, Any, bool]:
+    def _await_agreement(
+        self, *, until: Callable[[], float], name: str = published.LEADERS
+    ) -> Generator[Step, Any, bool]:
         """Wait until all live nodes see the same leaders as this one. Returns False if that takes too long."""
-        while (others := self._disagreeing()) and self._turn.now < until():
+        while (others := self._disagreeing(name)) and self._turn.now < until():
             self._membership.greet(others, self._turn.now)
-            yield Until(lambda: not self._disagreeing(), self._turn.now + GOSSIP_S)
+            yield Until(lambda: not self._disagreeing(name), self._turn.now + GOSSIP_S)
         return not others
 
-    def _disagreeing(self) -> list[NodeId]:
-        value = self._membership.application_value
-        return [node for node in self._peers() if value(node, published.LEADERS) != value(self._me, published.LEADERS)]
+    def _disagreeing(self, name: str) -> list[NodeId]:
+        value, peers = self._membership.application_value, self._peers(everywhere=name == published.WORLD_LEADERS)
+        return [node for node in peers if value(node, name) != value(self._me, name)]
 
-    def ask_peers(self, *, until: float) -> Generator[Step, Any, list[Unfinished | None]]:
-        """Ask all live nodes what they have not finished. None stands for a node that has not told.
+    def ask_peers(self, *, until: float, everywhere: bool) -> Generator[Step, Any, list[Unfinished | None]]:
+        """Ask the live nodes of this region, or of all, what they have not finished. None: a node has not told.
 
         Links keep the order. So afterwards this node has all that a peer sent before its answer, and the peer all that
         this node sent.
         """
         timeout_s = min(until - self._turn.now, self._coordinator.request_timeout_s / 2)
-        answers = yield UNFINISHED.to(self._peers(), None, timeout_s=timeout_s)
+        answers = yield UNFINISHED.to(self._peers(everywhere=everywhere), None, timeout_s=timeout_s)
         return [None if is_error(answer) else answer for answer in answers.values()]
 
     def rpc_handlers(self) -> list[RpcHandler]:
@@ -276,7 +289,11 @@ class Handover:
 
     def _led_by(self, node: NodeId) -> set[int]:
         table = self._coordinator.table
-        return {partition for partition in table.ring.partitions if table.first_live[partition] == node}
+        led = [partition for partition in table.ring.partitions if table.first_live[partition] == node]
+        return {partition for partition in led if not self._spans_regions(partition)}
+
+    def _spans_regions(self, partition: int) -> bool:
+        return self._coordinator.table.routes[partition].is_linearizable and self._live.shares_databases()
 
     def _unfinished(self, leader: NodeId) -> Unfinished:
         """Return what this node still does in the partitions of a leader."""

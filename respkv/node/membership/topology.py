@@ -160,14 +160,17 @@ class Topology:
         Before that, most commands would fail or be answered by fallbacks. That is when all keys have a quorum among
         their own replicas, or when some have had one for `request-timeout`, because the replicas of the others may be
         down for long. Live peers are not enough: in a new cluster a node counts only once the others have confirmed
-        that they hold no data.
+        that they hold no data. Other regions are not waited for, and so no linearizable database that spans them.
         """
         # Every node publishes the hash of its shared config. Until it is known, the peer may be marked for rebuilding.
-        if any(self._membership.application_value(node, published.CONFIG_HASH) is None for node in self._live.usable()):
+        near = self._live.usable() - self._cluster.far_members
+        if any(self._membership.application_value(node, published.CONFIG_HASH) is None for node in near):
             return False
         # Clients wait for this, and the next regular update may be a second away.
         self.recompute()
         now, routes = self._turn.now, self._coordinator.table.placed_routes
+        if self._live.shares_databases():
+            routes = [route for route in routes if not route.is_linearizable]
         if not any(route.has_quorum() for route in routes):
             self._serves_since = math.inf
             return False
@@ -276,7 +279,7 @@ class Topology:
             pass
         self._executor.use_routes(table)
         coordinator.use_routes(table)
-        self._takeovers.use_leaders(table.first_live[: len(table.ring.partitions)], view, self._turn.now)
+        self._takeovers.use_routes(table, view, self._turn.now, far=cluster.far_members)
         # Only a new leader that takes over in order (see `handover`) passes releases on to this node.
         self._waits.shorten_reservations(
             lambda key, _: self._executor.leader_of(key) != view.me,

@@ -25,7 +25,7 @@ from respkv.transport.steps import RpcRequest, Steps
 
 ANSWER_S = 0.1
 """How long to wait for the answer to the first "waits", before the caller is asked again. Then twice as long each
-time."""
+time. The round trip to a far caller is added."""
 WAITS: Final = RpcMethod("waits", argument=NOTHING, answer=packed(list[int]))
 """The answer has the sequences of the RPCs to the caller for which a node still waits."""
 
@@ -73,11 +73,12 @@ class LateCalls:
     def _inquire(self, peer: NodeId, doubt: _Doubt) -> Steps:
         """Ask a peer for which RPCs it waits, until it has answered or all of them are too old."""
         turn, timeout_s, answer_s = self._turn, self._operations.coordinator.request_timeout_s, ANSWER_S
+        far_peers = self._operations.coordinator.deadlines.far_peers
         while doubt.requests:
             asked_at = turn.now
             # Just after its start, a node may receive RPCs before it can send to their caller. A request that is sent
             # then is lost.
-            answers = yield WAITS.to([peer], None, timeout_s=answer_s)
+            answers = yield WAITS.to([peer], None, timeout_s=answer_s + far_peers.get(peer, 0.0))
             answer_s *= 2
             answer = answers[peer]
             awaited = set(answer) if isinstance(answer, list) and doubt.since <= asked_at else None
