@@ -32,6 +32,13 @@ class LiveNodes:
         """Return the nodes that take requests now, including this one."""
         return self._membership.up()
 
+    def near(self) -> frozenset[NodeId]:
+        """Return those of them that are in the region of this node."""
+        cluster, usable = self._cluster, self._membership.up()
+        if not cluster.ring.has_regions:
+            return usable
+        return usable & cluster.ring.members_in(cluster.region) | {cluster.me}
+
     def unheard(self) -> list[NodeId]:
         """Return the nodes that accept links from this one, but are not heard."""
         return sorted(node for node in self.links if self._membership.state_of(node) is not MemberState.UP)

@@ -62,14 +62,20 @@ RELEASE = "release"
 FORMAT = "format"
 """The newest format that it reads. Release 0.1.0 publishes neither this nor its version, and lacks the RPCs "list"
 and "census"."""
+LAGS = "lags"
+"""REGION:MILLISECONDS,...: the age of its oldest write that each other region has not acknowledged."""
 ID_DIGITS = 8
 
 
 def encode_hints(counts: Mapping[NodeId, int]) -> str:
     """Encode the number of hints for each owner. If there is no room for all, keep those with the most hints."""
+    return _encode_largest({owner[:ID_DIGITS]: count for owner, count in counts.items()})
+
+
+def _encode_largest(numbers: Mapping[str, int]) -> str:
     text = ""
-    for owner, count in sorted(counts.items(), key=lambda item: (-item[1], item[0])):
-        part = f"{owner[:ID_DIGITS]}:{count}"
+    for name, number in sorted(numbers.items(), key=lambda item: (-item[1], item[0])):
+        part = f"{name}:{number}"
         if len(text) + 1 + len(part) > APPLICATION_TEXT_LEN_MAX:
             break
         text += f",{part}" if text else part
@@ -85,6 +91,16 @@ def decode_hints(text: object) -> dict[str, int]:
             if count.isascii() and count.isdigit():
                 counts[owner] = int(count)
     return counts
+
+
+def encode_lags(lags_s: Mapping[str, float]) -> str:
+    """Encode the lag of each region. If there is no room for all, keep the longest."""
+    return _encode_largest({region: round(lag_s * 1000) for region, lag_s in lags_s.items()})
+
+
+def decode_lags(text: object) -> dict[str, float]:
+    """Return the lag of each region in seconds."""
+    return {region: milliseconds / 1000 for region, milliseconds in decode_hints(text).items()}
 
 
 def decode_size(text: object) -> tuple[int, int]:

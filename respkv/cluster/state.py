@@ -122,6 +122,12 @@ class ClusterState:
         return self.ring.is_spread if self.is_founded else self.settings.cluster_enabled == "yes"
 
     @property
+    def region(self) -> str:
+        """The region of this node. After it was removed from the ring: that of its directive, if there is one."""
+        ring, wanted = self.ring, self.settings.region
+        return wanted if self.me not in ring.places and wanted in ring.regions else ring.region_of(self.me)
+
+    @property
     def members(self) -> set[NodeId]:
         return set(self.ring.places)
 

@@ -90,7 +90,7 @@ class Upgrades:
         self._cluster = cluster
         self._ring_paxos = ring_paxos
         self._membership = membership
-        self._start = start
+        self.start = start
         self.newest = newest
         self._is_busy = False
         self._retry = Backoff(RETRY_MIN_S, RETRY_MAX_S)
@@ -117,7 +117,7 @@ class Upgrades:
             self._want_at = now + LOOK_S
             # A new ring would make a move of partitions repeat its present stage.
             if not self._cluster.ring.stage and not self.obstacle(number):
-                self._start(self._switch(number), self._on_wanted)
+                self.start(self._switch(number), self._on_wanted)
         return False
 
     def _on_wanted(self, reply: bytes) -> None:
@@ -240,7 +240,7 @@ class Upgrades:
 
     def tick(self) -> None:
         self._give_up_at = self._cluster.turn.now + UNUSED_MARK_S
-        self._start(self._give_up(self._cluster.ring), lambda _: None)
+        self.start(self._give_up(self._cluster.ring), lambda _: None)
 
     def _give_up(self, ring: Ring) -> Steps:
         """End the marks with a ring that changes nothing.

@@ -64,7 +64,7 @@ def _tls_problems(settings: Settings) -> Iterator[str]:
 
 
 def quorum_problems(quorums: Quorums, *, read_name: str = "read-quorum", write_name: str = "write-quorum") -> list[str]:
-    n, r, w, pr, pw = quorums
+    n, r, w, pr, pw, _ = quorums
     limits = (
         (read_name, r, "replication-factor", n),
         (write_name, w, "replication-factor", n),

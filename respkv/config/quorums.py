@@ -18,6 +18,8 @@ class Quorums(NamedTuple):
     w: int
     pr: int
     pw: int
+    regions: int = 1
+    """In how many regions W nodes must have a write. All other numbers count inside one region."""
 
     def larger(self, other: Quorums) -> Quorums:
         """Return the larger of each number.
@@ -28,7 +30,8 @@ class Quorums(NamedTuple):
 
     def cut(self) -> Quorums:
         """Return the quorums with no number above n."""
-        return Quorums(*(min(number, self.n) for number in self))
+        n = self.n
+        return Quorums(n, min(self.r, n), min(self.w, n), min(self.pr, n), min(self.pw, n), self.regions)
 
 
 def strictest(chosen: set[Quorums | None], default: Quorums) -> Quorums | None:
@@ -67,6 +70,7 @@ def joint_quorums(parts: Sequence[Quorums], *, n: int, answering: int) -> Quorum
         w=max([_among(answering, needed=part.w, replicas=part.n) for part in parts]),
         pr=max([_among(n, needed=part.pr, replicas=part.n) for part in parts]),
         pw=max([_among(n, needed=part.pw, replicas=part.n) for part in parts]),
+        regions=max([part.regions for part in parts]),
     )
 
 

@@ -5,6 +5,7 @@ the same one.
 Rule 2: The flush floors, the marks for rebuilding, the libraries and the users are merged, whichever config wins.
 Rule 3: Until all nodes have confirmed a new quorum, the stricter of the old and the new one is in force.
 Rule 4: A directive of a database is left out while it is unset. It is only set in a format that has databases.
+`write-regions` is left out while it is 1, so that nodes of earlier releases make the same config of the same file.
 """
 
 from __future__ import annotations
@@ -86,7 +87,8 @@ def founding_config(settings: Settings, users: Mapping[str, bytes]) -> SharedCon
 
 
 def _without_unset(settings: Mapping[str, str]) -> dict[str, str]:
-    return {name: text for name, text in settings.items() if text or name not in OF_DATABASES}
+    unset = {**dict.fromkeys(OF_DATABASES, ""), "write-regions": "1"}
+    return {name: text for name, text in settings.items() if unset.get(name) != text}
 
 
 def for_format(config: SharedConfig, number: int) -> tuple[SharedConfig, str]:

@@ -129,6 +129,7 @@ class WriteBatch(Parcel):
         "diverted",
         "hinted",
         "instant",
+        "is_entering",
         "operation_places",
         "operations",
         "original",
@@ -156,6 +157,8 @@ class WriteBatch(Parcel):
         """Other batches that are answered only when this one has its quorum."""
         self.instant = False
         """Whether this node's own log is enough, so that clients are answered at once."""
+        self.is_entering = False
+        """Whether another region has written the records. They keep their versions, and stay in this region."""
         self.size = 0
         """Bytes of the records of operations, and of long values."""
         self.original: WriteBatch | None = None

@@ -82,6 +82,7 @@ class Coordinator:
             hints=hints,
             take_in=self.take_in,
         )
+        self.relay = self.writes.relay
 
     @property
     def actor(self) -> bytes:
@@ -172,6 +173,8 @@ class Coordinator:
         due = self.deadlines.next_due()
         if self.repairs:
             due = min(due, self.repairs.next_due())
+        if self.relay.in_flight:
+            due = min(due, self.relay.next_due())
         return due
 
     def expire(self) -> None:
@@ -185,6 +188,8 @@ class Coordinator:
                 self.writes.give_up(batch)
         if self.repairs:
             self.repairs.expire()
+        if self.relay.in_flight:
+            self.relay.expire()
 
     def _on_slow(self, batch: Batch, peers: list[NodeId]) -> None:
         for peer in peers:

@@ -98,14 +98,23 @@ class Fallbacks:
             return False
         taken = self._hints.add(owner, pairs, self._turn.now)
         is_whole = len(taken) == len(pairs)
-        if taken:
-            batch.hinted += len(taken) >> 1
-            logged = LOG_HINTS, _encode([owner, taken])
-            if not self._take_in(taken, logged, then if is_whole else _ignore):
+        batch.hinted += len(taken) >> 1
+        self._store_hinted(owner, taken, then if is_whole else _ignore)
+        return is_whole
+
+    def keep_for_far(self, leader: NodeId, pairs: list[bytes], *, since: float) -> bool:
+        """Store records here with a hint for a leader in another region. Returns whether there was room for all."""
+        taken = self._hints.add(leader, pairs, since)
+        self._store_hinted(leader, taken, _ignore)
+        return len(taken) == len(pairs)
+
+    def _store_hinted(self, owner: NodeId, pairs: list[bytes], then: Callable[[], None]) -> None:
+        if pairs:
+            logged = LOG_HINTS, _encode([owner, pairs])
+            if not self._take_in(pairs, logged, then):
                 # The copies wait for the disk. Log the hints before them, or the log of the write would be dropped too
                 # early.
                 self._turn.log.append(logged)
-        return is_whole
 
     def keep_as_fallback(self, batch: WriteBatch) -> bool:
         """Keep hints for the owners whose fallback this node is. Returns whether its copy counts.

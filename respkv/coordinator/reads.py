@@ -214,9 +214,7 @@ class Reads:
         up = len(route.read_peers) + route.local_read
         if up < quorum.r or route.primaries_up < quorum.pr:
             self._request_stats.statistics.reads_refused_total += 1
-            raise refusal(
-                "read", n=quorum.n, needed=quorum.r, up=up, primaries_needed=quorum.pr, primaries_up=route.primaries_up
-            )
+            raise refusal("read", route, needed=quorum.r, up=up, primaries_needed=quorum.pr)
 
     def _open(self, route: Route, quorum: Quorums | None) -> ReadBatch:
         """Open a batch for this turn; without a quorum, at that of the cluster. Raises NoQuorumError."""

@@ -99,7 +99,7 @@ class Replica:
         self.takes_deletions = False
         """Whether records without a value are stored nevertheless, because they make room."""
 
-    def _refusal_to_store(self, pairs: list[bytes]) -> str:
+    def refusal_to_store(self, pairs: list[bytes]) -> str:
         """Return why [key, record, ...] cannot be stored at present, or "" if it can."""
         return "" if self.takes_deletions and not any(map(holds_value, pairs[1::2])) else self.writes_disabled
 
@@ -125,23 +125,23 @@ class Replica:
     def write(self, peer: NodeId, sequence: int, body: bytes) -> None:
         """Store records of partitions that this node holds."""
         pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
-        if self.writes_disabled and self._refusal_to_store(pairs):
+        if self.writes_disabled and self.refusal_to_store(pairs):
             self._take_deletions(pairs)
-            self._refuse(peer, sequence, self.writes_disabled)
+            self.refuse(peer, sequence, self.writes_disabled)
         elif self._load_queue.is_unneeded():
             self._merge(peer, sequence, pairs, body)
         elif self._load_queue.has_room_for(pairs[::2]):
             self._load_queue.when_loaded(pairs[::2], lambda: self._merge(peer, sequence, pairs, body), len(body))
         else:
-            self._refuse(peer, sequence, QUEUE_FULL)
+            self.refuse(peer, sequence, QUEUE_FULL)
 
     def _merge(self, peer: NodeId, sequence: int, pairs: list[bytes], body: bytes) -> None:
         holds, partitions = self.holds, self._partitions(pairs[::2])
         for partition in partitions:
             if not holds[partition]:
-                self._refuse(peer, sequence, NOT_HELD)
+                self.refuse(peer, sequence, NOT_HELD)
                 return
-        if late := self._late(pairs):
+        if late := self.late(pairs):
             left, others = _without(pairs, late)
             newer = [left[index] for index in self._store.merge_pairs(others)]
             if others:
@@ -156,7 +156,7 @@ class Replica:
         layout = self._store.layout
         return [layout.partition(key) for key in keys]
 
-    def _late(self, pairs: list[bytes]) -> list[int]:
+    def late(self, pairs: list[bytes]) -> list[int]:
         """Return which records may be older than a deletion that this node has dropped since: their keys are absent.
 
         The stamps of a batch are close together, so the first one tells whether to look closer.
@@ -191,13 +191,17 @@ class Replica:
         else:
             self._acks[peer].append(sequence)
 
+    def acknowledge(self, peer: NodeId, sequence: int) -> None:
+        """Acknowledge what is in the log."""
+        self._acks[peer].append(sequence)
+
     def flush_acks(self) -> None:
         if self._acks:
             for peer, sequences in self._acks.items():
                 self._turn.post(peer, frames.WRITE_ACK, 0, _encode(sequences))
             self._acks.clear()
 
-    def _refuse(self, peer: NodeId, sequence: int, reason: str) -> None:
+    def refuse(self, peer: NodeId, sequence: int, reason: str) -> None:
         self.records_refused_total += 1
         self._turn.post(peer, frames.REFUSED, sequence, reason.encode())
 
@@ -210,14 +214,14 @@ class Replica:
             msg = "asks to stand in for a node that is no other member"
             raise PeerProtocolError(msg)
         pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
-        if self._refusal_to_store(pairs) or not self._load_queue.has_room_for(pairs[::2]):
-            self._refuse(peer, sequence, self.writes_disabled or QUEUE_FULL)
+        if self.refusal_to_store(pairs) or not self._load_queue.has_room_for(pairs[::2]):
+            self.refuse(peer, sequence, self.writes_disabled or QUEUE_FULL)
             return
         self._load_queue.when_loaded(pairs[::2], lambda: self._keep(peer, sequence, owners, pairs), len(body))
 
     def _keep(self, peer: NodeId, sequence: int, owners: list[NodeId], sent: list[bytes]) -> None:
         store, log = self._store, self._turn.log
-        late = self._late(sent)
+        late = self.late(sent)
         left, pairs = _without(sent, late)
         kept = [self._hints.add(owner, pairs, self._turn.now) for owner in owners]
         log += [(LOG_HINTS, _encode([owner, taken])) for owner, taken in zip(owners, kept, strict=True) if taken]
@@ -226,7 +230,7 @@ class Replica:
             # Records without a hint are not stored: they would never be handed back.
             for taken in kept:
                 store.merge_pairs(taken)
-            self._refuse(
+            self.refuse(
                 peer,
                 sequence,
                 "no room for hints (max-hints-size), or the owner was away for too long (max-hint-window)",
@@ -304,14 +308,14 @@ class Replica:
         """Store records that this node lacks, from a read repair or a hint."""
         pairs = decode_pairs(body, wall_ms=self._turn.wall_ms)
         reason = self.refusal(peer, pairs[::2])
-        if reason and reason == self.writes_disabled and (reason := self._refusal_to_store(pairs)):
+        if reason and reason == self.writes_disabled and (reason := self.refusal_to_store(pairs)):
             self._take_deletions(pairs)
         if not self._load_queue.has_room_for(pairs[::2]):
             reason = reason or QUEUE_FULL
         if not reason:
             self._load_queue.when_loaded(pairs[::2], lambda: self._merge_repair(peer, sequence, pairs, body), len(body))
         elif sequence:
-            self._refuse(peer, sequence, reason)
+            self.refuse(peer, sequence, reason)
 
     def _merge_repair(self, peer: NodeId, sequence: int, pairs: list[bytes], body: bytes) -> None:
         self.take(pairs, body)
@@ -336,9 +340,9 @@ class Replica:
             keys, identities = keys[::2], keys[1::2]
         partitions = self._partitions(keys)
         if self.rebuilding:
-            self._refuse(peer, sequence, "rebuilding: keys that are missing here may exist")
+            self.refuse(peer, sequence, "rebuilding: keys that are missing here may exist")
         elif not as_fallback and not all(self.holds[partition] for partition in partitions):
-            self._refuse(peer, sequence, NOT_HELD)
+            self.refuse(peer, sequence, NOT_HELD)
         elif self._load_queue.is_unneeded():
             self._answer(peer, sequence, partitions, keys, identities=identities)
         elif self._load_queue.has_room_for(keys):
@@ -346,7 +350,7 @@ class Replica:
                 keys, lambda: self._answer(peer, sequence, partitions, keys, identities=identities)
             )
         else:
-            self._refuse(peer, sequence, QUEUE_FULL)
+            self.refuse(peer, sequence, QUEUE_FULL)
 
     def _answer(
         self, peer: NodeId, sequence: int, partitions: list[int], keys: list[bytes], *, identities: list[bytes] | None

@@ -2,6 +2,9 @@
 
 Routes are computed when the ring, the quorum or the view of the members changes, never for a request. Partitions whose
 replicas and quorums are the same share a route, and so a batch in each turn.
+
+A route has only nodes of the own region, unless its database is linearizable. Other regions get the writes from
+`relay`.
 """
 
 from __future__ import annotations
@@ -10,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
-from respkv.config.quorums import Quorums, joint_quorums
+from respkv.config.quorums import Quorums, joint_quorums, resolve_quorum
 from respkv.ids import NodeId
 from respkv.placement.ring import NOWHERE, Placement, Ring
 
@@ -45,6 +48,8 @@ class View:
     sloppy: bool = True
     is_linearizable: bool = False
     """Whether it is the view for a linearizable database, which has neither fallbacks nor hints."""
+    region: str = ""
+    """The region of this node, if the cluster has several."""
 
     def changes_since(self, former: View) -> frozenset[NodeId]:
         """Return the nodes of which this node believed something else before.
@@ -78,12 +83,14 @@ class Route:
         "local_owners",
         "local_read",
         "local_write",
+        "near_quorum",
         "primaries_up",
         "primary_set",
         "quorum",
         "read_batches",
         "read_peers",
         "reading",
+        "region",
         "spare",
         "spread_count",
         "stored_set",
@@ -134,6 +141,9 @@ class Route:
         """Nodes whose acknowledgements count."""
         self._answering_count = len(self.counting) if view.sloppy else len(core)
         self.quorum = joint_quorums(quorums, n=len(core), answering=self._answering_count)
+        self.near_quorum = self.quorum._replace(regions=1)
+        """The quorum for what has entered from another region."""
+        self.region = view.region
         self.write_up = len(self.counting)
         self.primaries_up = len(counting)
         self.local_write = me in up or me in owners_of
@@ -164,8 +174,9 @@ class Route:
             return self.quorum
         more = self.spare - former.spare
         more_of_all = self._answering_spare() - former._answering_spare()
-        _, r, w, pr, pw = quorum
-        return Quorums(self.quorum.n, r + more_of_all, w + more_of_all, pr and pr + more, pw and pw + more).cut()
+        _, r, w, pr, pw, regions = quorum
+        n = self.quorum.n
+        return Quorums(n, r + more_of_all, w + more_of_all, pr and pr + more, pw and pw + more, regions).cut()
 
     def _answering_spare(self) -> int:
         return max(self._answering_count - min(self._sizes, default=0), 0)
@@ -213,10 +224,39 @@ class Route:
         self.read_batches: dict[Quorums, ReadBatch] = {}
 
 
+def _able_to_lead(replicas: tuple[NodeId, ...], view: View) -> list[NodeId]:
+    """Return the live replicas that are fittest to lead, in their order."""
+    usable = [node for node in replicas if node in view.usable]
+    counting = [node for node in usable if node not in view.rebuilding]
+    return [node for node in counting if node not in view.refusing] or counting or usable
+
+
+def _far_leaders(ring: Ring, view: View) -> list[tuple[NodeId, ...]]:
+    """Return for each partition the node at which writes enter each other region. It may be away, like all there."""
+    found: list[tuple[NodeId, ...]] = [()] * len(ring.sets)
+    for region in [name for name in ring.regions if ring.has_regions and name != view.region]:
+        leaders: dict[int, tuple[NodeId, ...]] = {}
+        for number, placement in enumerate(ring.regional(region).placements_of_sets):
+            leader = leaders.get(id(placement))
+            if leader is None:
+                replicas = placement.counting or placement.stored
+                leader = leaders[id(placement)] = tuple(_able_to_lead(replicas, view) or replicas)[:1]
+            found[number] += leader
+    for database in ring.linearizable:
+        found[ring.layout.set_number(ring.layout.first(database))] = ()
+    nowhere: tuple[NodeId, ...] = ()
+    return ring.by_partition(found, missing=nowhere)
+
+
+def _places(ring: Ring, me: NodeId) -> list[int]:
+    places = [each.stored.index(me) if me in each.stored else 0 for each in ring.placements_of_sets]
+    return ring.by_partition(places, missing=0)
+
+
 class PartitionRoute:
     """What a table knows about a partition."""
 
-    __slots__ = ("holds", "leader", "nodes", "place", "route", "sharing")
+    __slots__ = ("holds", "leader", "nodes", "route", "sharing")
 
     def __init__(
         self,
@@ -249,42 +289,41 @@ class PartitionRoute:
         self.route = route
         self.nodes = stored + preference
         """The nodes on which this depends."""
-        usable = [node for node in placement.counting if node in view.usable]
-        counting = [node for node in usable if node not in view.rebuilding]
         further = [node for node in preference if node in view.usable]
-        storing = [node for node in counting if node not in view.refusing]
-        self.leader = (storing or counting or usable or further or [view.me])[0]
+        self.leader = (_able_to_lead(placement.counting, view) or further or [view.me])[0]
         self.holds = view.me in stored
-        self.place = stored.index(view.me) if self.holds else 0
 
 
 class RouteTable:
     """The routes of all partitions."""
 
-    def __init__(self, ring: Ring, *, view: View, quorums: QuorumRule, former: RouteTable | None = None) -> None:
+    def __init__(
+        self,
+        whole: Ring,
+        *,
+        view: View,
+        quorums: QuorumRule,
+        write_regions: str = "1",
+        former: RouteTable | None = None,
+    ) -> None:
         """Of the former table, this one keeps what is still right."""
+        self.whole, self.region = whole, view.region or whole.regions[0]
+        ring = whole.regional(self.region)
         self.ring = ring
+        """The ring as this region uses it."""
         self._view = view
+        self._see_regions(write_regions)
         self._rule = quorums
         self._replica_count = ring.replica_count
-        self.cluster_quorums = quorums(self._replica_count, None)
+        self.cluster_quorums = quorums(self._replica_count, None)._replace(regions=self._write_regions)
         """Those of databases that have none of their own. They are for reports; decisions use `quorums`."""
         self.suspects = view.suspects
         self.sloppy = view.sloppy
         self.usable = view.usable - view.rebuilding
-        """Nodes whose acknowledgements and answers count."""
+        """Nodes whose acknowledgements and answers count, in any region."""
         self._placements = ring.placements
         placements = [*ring.placements_of_sets, NOWHERE]
-        preferences: list[tuple[NodeId, ...]] = [()] * len(placements)
-        # Only replicas that are away need fallbacks. Preference lists take a while to work out, and only matter if
-        # there is a choice.
-        if not view.usable.issuperset(ring.holders):
-            spares = view.usable.intersection([member.node for member in ring.members if member.weight])
-            for number, placement in enumerate(placements):
-                if not view.usable.issuperset(placement.stored):
-                    others = spares.difference(placement.counting)
-                    partition = ring.layout.partitions_of_set(number).start
-                    preferences[number] = ring.preference_list(partition) if len(others) > 1 else tuple(others)
+        preferences = self._preferences(placements)
         self._partition_routes: dict[object, PartitionRoute] = {}
         kept = self._keep(former) if former is not None else {}
         shared = {partition_route.sharing: partition_route.route for partition_route in kept.values()}
@@ -314,15 +353,56 @@ class RouteTable:
         self.first_live: list[NodeId] = ring.by_partition([each.leader for each in found], missing=nowhere.leader)
         """The first live primary of each partition. It leads commands that read before they write, and clients see it
         as the master."""
-        self.places: list[int] = ring.by_partition([each.place for each in found], missing=0)
-        """For each partition the place of this node among its primaries, or 0."""
+        self.places = _places(whole, view.me)
+        """For each partition the place of this node among the primaries of all regions, or 0."""
         self.holds: list[bool] = ring.by_partition([each.holds for each in found], missing=False)
         """For each partition whether this node is one of its primaries."""
+
+    def _see_regions(self, write_regions: str) -> None:
+        whole, view = self.whole, self._view
+        self.has_regions = whole.has_regions
+        self.reachable = view.usable
+        """Nodes that take requests, in any region."""
+        self.near = whole.members_in(self.region)
+        """The members in the region of this node."""
+        self.far_members = {member.node: member.region for member in whole.members if member.node not in self.near}
+        """The region of each other member."""
+        self.far_leaders = _far_leaders(whole, view)
+        self.far_regions = frozenset(whole.complete_regions) - {self.region}
+        """The other regions that have a copy of every partition."""
+        live = {whole.region_of(node) for node in whole.holders & view.usable}
+        self.away_regions = frozenset({self.far_members[node] for node in whole.holders - self.near} - live)
+        """The other regions with copies, of which this node reaches none."""
+        older = whole.regions[: whole.regions.index(self.region)]
+        self.is_first_region = (self.far_regions - self.away_regions).isdisjoint(older)
+        """Whether no older region that has all its data is live."""
+        count = 1 + len(self.far_regions)
+        self._write_regions = min(resolve_quorum(write_regions, count), count)
+
+    def _preferences(self, placements: list[Placement]) -> list[tuple[NodeId, ...]]:
+        """Return the preference list of each replica set that needs fallbacks, because a replica is away.
+
+        These lists take a while to work out, and only matter if there is a choice.
+        """
+        ring, usable = self.ring, self._view.usable
+        preferences: list[tuple[NodeId, ...]] = [()] * len(placements)
+        if not usable.issuperset(ring.holders):
+            spares = usable.intersection([member.node for member in ring.members if member.weight])
+            for number, placement in enumerate(placements):
+                if not usable.issuperset(placement.stored):
+                    others = spares.difference(placement.counting)
+                    partition = ring.layout.partitions_of_set(number).start
+                    preferences[number] = ring.preference_list(partition) if len(others) > 1 else tuple(others)
+        return preferences
 
     def _keep(self, former: RouteTable) -> dict[object, PartitionRoute]:
         """Return what the former table has computed for partitions whose nodes have not changed."""
         view, before = self._view, former._view
-        if former._rule is not self._rule or (view.me, view.sloppy) != (before.me, before.sloppy):
+        if former._rule is not self._rule or (view.me, view.sloppy, view.region) != (
+            before.me,
+            before.sloppy,
+            before.region,
+        ):
             return {}
         changed = view.changes_since(before)
         return {
@@ -336,12 +416,14 @@ class RouteTable:
 
         Routes, moves, rebuilds and connections all get their quorums here.
         """
-        count = self._replica_count if replicas is None else replicas
         database = self.ring.layout.database(partition)
-        if count and partition >= self.ring.size and database in self.ring.linearizable:
+        is_linearizable = partition >= self.ring.size and database in self.ring.linearizable
+        count = (self.whole if is_linearizable else self.ring).replica_count if replicas is None else replicas
+        if count and is_linearizable:
             majority = count // 2 + 1
             return Quorums(count, majority, majority, majority, majority)
-        return self._rule(count, database)
+        quorums = self._rule(count, database)
+        return quorums._replace(regions=self._write_regions) if self._write_regions > 1 else quorums
 
     def quorums_behind(self, prefix: bytes) -> Quorums:
         """Return the quorums of the database with this prefix."""

@@ -21,7 +21,7 @@ NO_REPLICA = "no replica of this key can be reached; nothing was done"
 class WriteTally:
     """The acknowledgements of a write."""
 
-    __slots__ = ("acks", "outstanding", "primary_acks", "quorum", "route")
+    __slots__ = ("acks", "far_acks", "far_left", "outstanding", "primary_acks", "quorum", "route")
 
     def __init__(self, route: Route, quorum: Quorums) -> None:
         self.route = route
@@ -31,6 +31,10 @@ class WriteTally:
         self.outstanding = 0
         """Other batches that need their quorum first: records that are sent again, and later writes of the same
         keys."""
+        self.far_acks = 0
+        """Other regions in which W replicas have everything."""
+        self.far_left: dict[str, int] | None = None
+        """If these are needed: how many leaders in each have not acknowledged their part yet."""
 
     def acknowledge(self, node: NodeId) -> bool:
         """Count a node that has everything in its log. Returns whether the write has its quorum."""
@@ -47,6 +51,20 @@ class WriteTally:
             self.acks += 1
         return self.is_reached()
 
+    def expect_far(self, region: str) -> None:
+        """Note that one more leader of another region gets a part of the write."""
+        if self.far_left is None:
+            self.far_left = {}
+        self.far_left[region] = self.far_left.get(region, 0) + 1
+
+    def acknowledge_far(self, region: str) -> bool:
+        """Count one of these leaders. Returns whether the write has its quorum."""
+        assert self.far_left is not None
+        self.far_left[region] -= 1
+        if not self.far_left[region]:
+            self.far_acks += 1
+        return self.is_reached()
+
     def hold(self) -> None:
         """Need the quorum of another batch as well."""
         self.outstanding += 1
@@ -61,10 +79,20 @@ class WriteTally:
         self.quorum = NOTHING
 
     def is_reached(self) -> bool:
-        return self.acks >= self.quorum.w and self.primary_acks >= self.quorum.pw and not self.outstanding
+        quorum = self.quorum
+        return (
+            self.acks >= quorum.w
+            and self.primary_acks >= quorum.pw
+            and self.far_acks >= quorum.regions - 1
+            and not self.outstanding
+        )
 
     def timeout(self, *, hinted: int) -> QuorumTimeoutError:
         needed, answered = max(self.quorum.w, 1), self.acks
+        if answered >= needed and self.far_acks < self.quorum.regions - 1:
+            return QuorumTimeoutError(
+                f"write needed {self.quorum.regions} regions, got {1 + self.far_acks} in time; it may still take effect"
+            )
         if self.outstanding:
             answered = min(answered, needed - 1)
         return QuorumTimeoutError(
@@ -113,11 +141,13 @@ class ReadTally:
         return chosen + [node for node in unasked if node not in chosen][: max(lacking, 0)]
 
 
-def refusal(kind: str, *, n: int, needed: int, up: int, primaries_needed: int, primaries_up: int) -> NoQuorumError:
+def refusal(kind: str, route: Route, *, needed: int, up: int, primaries_needed: int) -> NoQuorumError:
     """Return the error for too few live replicas. `kind` is "read" or "write"."""
-    if not n:
+    if not route.quorum.n:
+        if route.region:
+            return NoQuorumError(f"region {route.region} has no copy of the data at present; nothing was done")
         return NoQuorumError("this node belongs to no cluster yet (RESPKV STATUS says why); nothing was done")
     text = f"{kind} needs {needed} replicas, {up} can answer"
     if primaries_needed:
-        text += f" (primaries: needs {primaries_needed}, up {primaries_up})"
+        text += f" (primaries: needs {primaries_needed}, up {route.primaries_up})"
     return NoQuorumError(text + "; nothing was done")

@@ -19,6 +19,7 @@ from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.batches import BLIND_WRITES, ReplyQueue, Share, WriteBatch, Writing
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import Fallbacks, TakeIn
+from respkv.coordinator.relay import Relay
 from respkv.coordinator.request_stats import RequestStats
 from respkv.coordinator.restamping import Restamping
 from respkv.coordinator.routes import Route, RouteTable
@@ -90,13 +91,18 @@ class Writes:
         self._fallbacks = Fallbacks(
             me=me, store=store, hints=hints, turn=turn, deadlines=deadlines, take_in=take_in, finish=self.finish
         )
+        self.relay = Relay(
+            store=store, turn=turn, hints=hints, deadlines=deadlines, fallbacks=self._fallbacks, finish=self.finish
+        )
+        self._has_regions = False
 
     def __len__(self) -> int:
-        return len(self._in_flight) + len(self._fallbacks.shares)
+        return len(self._in_flight) + len(self._fallbacks.shares) + len(self.relay)
 
     def use_routes(self, table: RouteTable) -> None:
         self.routes = table.routes
-        self._fallbacks.table = table
+        self._fallbacks.table = self.relay.table = table
+        self._has_regions = table.has_regions
 
     def refuse_for_clock(self, skew_ms: int | None) -> None:
         """Refuse writes while this node's clock is this far off. With None, accept them again."""
@@ -178,7 +184,8 @@ class Writes:
 
     def _needs_nobody(self, route: Route, quorum: Quorums) -> bool:
         """Return whether this node's own log is enough for a write."""
-        return route.local_confirms and quorum.w <= 1 and quorum.pw <= 1 and not self._turn.sync_each_turn
+        is_one = quorum.w <= 1 and quorum.pw <= 1 and quorum.regions <= 1
+        return is_one and route.local_confirms and not self._turn.sync_each_turn
 
     def add(self, pairs: list[bytes], shared: Route | None) -> None:
         """Send what commands have changed whose replies need nobody else.
@@ -208,6 +215,28 @@ class Writes:
                     batch.wait_for(other)
         return batch
 
+    def enter(self, partitions: list[int], pairs: list[bytes]) -> list[WriteBatch]:
+        """Merge records of another region, and write them to the replicas. Returns the batches that need a quorum."""
+        self._store.merge_many(partitions, pairs)
+        batches: dict[Route, WriteBatch] = {}
+        for index, partition in enumerate(partitions):
+            route = self.routes[partition]
+            batch = batches.get(route)
+            if batch is None:
+                batch = batches[route] = WriteBatch(route, route.near_quorum)
+                batch.is_entering = True
+                # A region that still gets its first copy has no quorum.
+                batch.open = route.quorum.n > 0
+                if not route.is_linearizable:
+                    self._opened.append(batch)
+            batch.items.append(pairs[2 * index])
+            batch.items.append(pairs[2 * index + 1])
+        for route, batch in batches.items():
+            if route.is_linearizable:
+                # These are hints for this very replica.
+                self._turn.log.append((LOG_WRITES, _encode(batch.items)))
+        return [batch for route, batch in batches.items() if batch.open and not route.is_linearizable]
+
     def check(self, keys: list[bytes], quorum: Quorums | None, *, is_deletion: bool = False) -> None:
         """Raise a ClientError unless all these keys can be written now."""
         self._check_all([self._layout.partition(key) for key in keys], quorum, is_deletion=is_deletion)
@@ -228,14 +257,9 @@ class Writes:
             raise ClockSkewError(msg)
         if route.write_up < quorum.w or route.primaries_up < quorum.pw:
             self._request_stats.statistics.writes_refused_total += 1
-            raise refusal(
-                "write",
-                n=quorum.n,
-                needed=quorum.w,
-                up=route.write_up,
-                primaries_needed=quorum.pw,
-                primaries_up=route.primaries_up,
-            )
+            raise refusal("write", route, needed=quorum.w, up=route.write_up, primaries_needed=quorum.pw)
+        if quorum.regions > 1:
+            self.relay.check(quorum.regions)
 
     def _add(self, route: Route, quorum: Quorums | None, pairs: list[bytes], size: int) -> WriteBatch:
         """Add what operations write to the batch of this turn for a route and a quorum, and return it."""
@@ -290,7 +314,7 @@ class Writes:
 
     def send(self, batch: WriteBatch) -> None:
         route, turn, me = batch.route, self._turn, self._me
-        batch.count = len(batch.items) >> 1
+        batch.count = 0 if batch.is_entering else len(batch.items) >> 1
         batch.stamp = stamp_of(batch.items[-1]) if batch.items else 0
         self._request_stats.statistics.writes_total += batch.count
         body = _encode(batch.items)
@@ -312,6 +336,8 @@ class Writes:
                 turn.post(peer, frames.FALLBACK_WRITE, batch.sequence, frames.pack_owners(owners) + body)
             batch.waiting.add(peer)
         self._in_flight[batch.sequence] = batch
+        if self._has_regions and not batch.is_entering:
+            self.relay.send(batch)
         if batch.open:
             self._request_stats.begin(batch.count)
         self._deadlines.watch(batch)
@@ -341,6 +367,8 @@ class Writes:
                 self._acknowledge(batch, peer)
             elif sequence in shares:
                 self._fallbacks.acknowledge(shares[sequence], peer)
+            else:
+                self.relay.on_ack(peer, sequence)
 
     def on_newer(self, peer: NodeId, sequence: int, numbers: list[int]) -> None:
         """A replica has a batch in its log, but held newer versions of some keys.
@@ -356,7 +384,7 @@ class Writes:
             raise PeerProtocolError(msg)
         not_stored = {index for index, stamp in zip(indices, stamps, strict=True) if stamp == frames.NOT_STORED}
         batch = sent.batch if isinstance(sent, Share) else sent
-        if sent.open and batch.open and batch.original is None:
+        if sent.open and batch.open and batch.original is None and not batch.is_entering:
             not_stored -= self._send_again(sent, batch, dict(zip(indices, stamps, strict=True)))
         if not_stored:
             self.on_refused(peer, sequence)
@@ -407,7 +435,8 @@ class Writes:
         for each in finished:
             each.open = False
             self._request_stats.end(each.count)
-            self._request_stats.end_writes(each)
+            if not each.is_entering:
+                self._request_stats.end_writes(each)
             each.answer()
             if not each.waiting:
                 self._retire(each)
@@ -436,7 +465,7 @@ class Writes:
                 present = self.routes[self._layout.partition(batch.items[place])]
                 if present not in parts:
                     part = parts[present] = WriteBatch(present, present.quorum_after(route, quorum))
-                    part.open, part.sent_at = batch.open, batch.sent_at
+                    part.open, part.sent_at, part.is_entering = batch.open, batch.sent_at, batch.is_entering
                 parts[present].items += batch.items[place : place + 2]
             for part in parts.values():
                 if batch.open:
@@ -451,12 +480,14 @@ class Writes:
             self._lose(batch, peer)
         else:
             self._fallbacks.on_refused(peer, sequence)
+            self.relay.on_refused(peer, sequence)
 
     def on_peer_closed(self, peer: NodeId) -> None:
         """The link to a peer broke. Its acknowledgements are lost."""
         for batch in [batch for batch in self._in_flight.values() if peer in batch.waiting]:
             self._lose(batch, peer)
         self._fallbacks.on_peer_closed(peer)
+        self.relay.on_peer_closed(peer)
 
     def _lose(self, batch: WriteBatch, peer: NodeId) -> None:
         if peer in batch.waiting:
@@ -490,9 +521,9 @@ class Writes:
     def _fail(self, batch: WriteBatch) -> None:
         batch.open = False
         self._request_stats.end(batch.count)
-        self._request_stats.statistics.write_timeouts_total += 1
+        self._request_stats.statistics.write_timeouts_total += not batch.is_entering
         error = batch.tally.timeout(hinted=batch.hinted)
-        if batch.original is None:
+        if batch.original is None and not batch.is_entering:
             self._request_stats.report_writes(batch, error.reply())
         batch.answer(error)
         self.doubtful.update(batch.items[::2])
@@ -503,9 +534,9 @@ class Writes:
     # --- What the log must keep.
 
     def oldest_turn(self) -> int | None:
-        if not self._in_flight and not self._fallbacks.shares:
+        if not self._in_flight and not self._fallbacks.shares and not self.relay.in_flight:
             return None
-        turns = [share.batch.turn for share in self._fallbacks.shares.values()]
+        turns = [share.batch.turn for share in self._fallbacks.shares.values()] + self.relay.oldest_turns()
         for batch in self._in_flight.values():
             turns.append(batch.turn)
             break
@@ -518,4 +549,4 @@ class Writes:
             for items, batch in self._sent()
             if batch.route.local_write and batch.turn < self._turn.number
         ]
-        return [(LOG_WRITES, _encode(pairs)) for pairs in kept if pairs]
+        return [(LOG_WRITES, _encode(pairs)) for pairs in kept + self.relay.unconfirmed() if pairs]

@@ -57,6 +57,11 @@ COMMANDS: Final = RpcMethod(
 command, whether it has replaced siblings, and the reply."""
 
 
+def _as_sent(quorum: Quorums | None) -> object:
+    """Leave out the number of regions if it is 1, which releases without regions would refuse."""
+    return quorum if quorum is None or quorum.regions > 1 else list(quorum)[:-1]
+
+
 class Forwarding:
     """Commands that run on the leaders of their keys."""
 
@@ -189,12 +194,12 @@ class Forwarding:
             for job in jobs:
                 self.run(job)
             return
-        passed = [
+        passed: list[Any] = [
             (
                 job.words,
                 job.joined,
                 job.resp,
-                job.quorum,
+                _as_sent(job.quorum),
                 job.seen,
                 job.hops_count + 1,
                 executor.version_to_forward(job),

@@ -9,6 +9,7 @@
 `room`            knows the limits of the databases and which are full; `usage` ranks keys for eviction.
 `blocked`         has the commands that wait until their key holds something, or is released.
 `wait_list`       keeps those that wait for a key, by age and by deadline.
+`entered`         serves them when another region has written their key.
 `takeovers`       keeps blocked clients in order while the leader of their keys changes.
 `script_cache`    has the texts of Lua scripts and libraries, and gets those of other nodes.
 `key_names`       lists the keys of a database for scripts and transactions.

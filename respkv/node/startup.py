@@ -10,7 +10,7 @@ deletes
 from __future__ import annotations
 
 import random
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -22,7 +22,7 @@ from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.engine.acl import follow_users
 from respkv.errors import DamageError
-from respkv.ids import new_actor
+from respkv.ids import NodeId, new_actor
 from respkv.leader.script_cache import SCRIPTS_FILE
 from respkv.node.membership.addresses import ADDRESSES_FILE
 from respkv.node.node import Node
@@ -199,7 +199,7 @@ class Startup:
             raise DamageError(
                 "there is no other replica to copy it from; `--accept-data-loss yes` starts with what is left"
             )
-        owed = restoration.owe_tail(me=self.me, replicas=lambda partition: ring.placements[partition].stored)
+        owed = restoration.owe_tail(me=self.me, replicas=self._recipients())
         node = Node(
             address=self._address,
             actor=new_actor(rng),
@@ -231,6 +231,18 @@ class Startup:
         node.downtime.restore(files.get(SEEN_FILE, b""))
         node.scripts.texts.restore(files.get(SCRIPTS_FILE, b""))
         return node
+
+    def _recipients(self) -> Callable[[int], Sequence[NodeId]]:
+        """Return who gets the writes of a partition: the replicas of this region, and one in each other."""
+        ring, own = self._ring, self._ring.region_of(self.me)
+        near = ring.regional(own).placements
+        far = [ring.regional(region).placements for region in ring.regions if region != own]
+
+        def recipients(partition: int) -> Sequence[NodeId]:
+            leaders = [node for placements in far for node in placements[partition].stored[:1]]
+            return list(dict.fromkeys((*near[partition].stored, *leaders)))
+
+        return recipients
 
     def _note_missing_data(self, node: Node, files: Mapping[str, bytes], damages: list[str]) -> None:
         settings, ring = self._settings, self._ring

@@ -21,7 +21,9 @@ from respkv.config.founders import MemberAddress
 from respkv.config.settings import Settings
 from respkv.config.shared_config import SharedConfig, floors_in, libraries_in
 from respkv.consensus.acceptor import Acceptor
+from respkv.coordinator import far_acks
 from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.entrance import Entrance
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import Route
@@ -34,6 +36,7 @@ from respkv.engine.plans.script import host_of
 from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
 from respkv.engine.table import COMMANDS, events_of
+from respkv.leader.entered import wake
 from respkv.leader.executor import Executor
 from respkv.leader.linearizable import Linearizable
 from respkv.leader.notifications import Notifications
@@ -53,6 +56,7 @@ from respkv.node.membership.consistency import ConsistencyChanges
 from respkv.node.membership.founding import Founding
 from respkv.node.membership.handover import Handover
 from respkv.node.membership.joining import Joining
+from respkv.node.membership.regions import Regions
 from respkv.node.membership.topology import Topology
 from respkv.node.peers.frame_handlers import FrameHandlers, Framing
 from respkv.node.peers.rpc_server import RpcServer
@@ -224,6 +228,7 @@ class Wiring:
             statistics=self.coordinator.statistics,
             is_outsider=lambda node: self.cluster.ring.is_outsider(node),  # noqa: PLW0108 - the ring changes
         )
+        self.entrance = Entrance(self.coordinator, self.replica)
         self.persistence = Persistence(
             coordinator=self.coordinator, hints=self.hints, settings=self.settings, statistics=self.statistics
         )
@@ -354,6 +359,7 @@ class Wiring:
             has_keys=self._has_keys,
             newest_format=self.upgrades.newest,
         )
+        self.regions = Regions(cluster, self.ring_paxos, self.upgrades)
         self.joining = Joining(
             me,
             addresses=self.addresses,
@@ -362,6 +368,7 @@ class Wiring:
             live=live,
             operations=self.operations,
             ring_paxos=self.ring_paxos,
+            regions=self.regions,
             has_keys=self._has_keys,
             dismiss_clients=lambda is_on: self.admission.dismiss(is_on=is_on),
             newest_format=self.upgrades.newest,
@@ -486,6 +493,7 @@ class Wiring:
             membership=self.membership,
             operations=self.operations,
             replica=self.replica,
+            entrance=self.entrance,
             messages=self.messages,
             tracking=self.tracking,
             late_calls=self.rpc_server.late_calls,
@@ -527,6 +535,7 @@ class Wiring:
         self.executor.decide = self.linearizable.begin
         catching_up = CatchingUp(self.local, self.executor, self.collection_syncs, self.forwarding)
         self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
+        self.entrance.on_entered = partial(wake, self.executor)
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         self.coordinator.request_stats.on_ended = self.command_stats.plain_ended
         # This is the last draw from `rng`. The keyspace keeps the generator with which the actor was built.
@@ -544,6 +553,7 @@ class Wiring:
             self.cleanup,
             self.ring_changes,
             self.upgrades,
+            self.regions,
             self.downtime,
             self.anti_entropy,
             self.collection_sync_server,
@@ -603,6 +613,7 @@ class Wiring:
             *self.caches.rpc_handlers(),
             *self.scripts.rpc_handlers(),
             *self.scripts.texts.rpc_handlers(),
+            far_acks.rpc_handler(self.coordinator),
             SYNC.served_by(lambda request, _: self._turn.when_durable(lambda: request.answer(SYNCED))),
         ]
 

@@ -208,6 +208,11 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
     def has_regions(self) -> bool:
         return len(self.regions) > 1
 
+    @cached_property
+    def complete_regions(self) -> tuple[str, ...]:
+        """The regions that have a copy of every partition. A new one has none until its first change is over."""
+        return tuple(name for name in self.regions if all(self.within(name, each) for each in self.different_sets))
+
     def region_of(self, node: NodeId) -> str:
         """Return the region of a member. A node that was removed counts as one of the oldest region."""
         return self.members[self.places.get(node, 0)].region

@@ -8,12 +8,13 @@ Rule 2: an owner gets one batch at a time, and a growing pause after each timeou
 up just when a node returns (the hint storms of Scylla). No batch times out while the link has much to send. A late
 acknowledgement still counts.
 Rule 3: between two batches it rests as long as all background work does after a piece of this size (see `background`).
+Rule 4: hints for another region go to the node that leads their key there at present, and enter like other writes.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
@@ -21,6 +22,7 @@ from itertools import islice
 import msgspec
 
 from respkv.coordinator.comparisons import travels_in_pieces
+from respkv.coordinator.routes import RouteTable
 from respkv.ids import NodeId
 from respkv.repair.background import PeerBackoffs
 from respkv.repair.local_node import delete_copies, is_sendable
@@ -114,11 +116,17 @@ class Handoff:
         self.set_aside: frozenset[NodeId] = frozenset()
         """Owners that are away, and will be rebuilt or have left the ring. Their hints go to the present replicas."""
         self.batches_total = 0
+        self._near: frozenset[NodeId] = frozenset()
+        self._far_members: Mapping[NodeId, str] = {}
+        self._far_leaders: Sequence[tuple[NodeId, ...]] = ()
 
     def use_members(self, *, usable: frozenset[NodeId], set_aside: frozenset[NodeId]) -> None:
         """Follow a change of the members. The hints of nodes that are `set_aside` go to the present replicas."""
         self.usable = usable
         self.set_aside = set_aside
+
+    def use_regions(self, table: RouteTable) -> None:
+        self._near, self._far_members, self._far_leaders = table.near, table.far_members, table.far_leaders
 
     def tick(self) -> None:
         if not self._hints.rows:
@@ -144,7 +152,13 @@ class Handoff:
 
     def _owners(self) -> list[NodeId]:
         """Return the owners whose hints can be delivered or passed on."""
-        return [owner for owner in self._hints.rows if owner in self.usable or owner in self.set_aside]
+        far = self._far_members
+        live = {far[node] for node in self.usable if node in far} if far else set()
+        return [
+            owner
+            for owner in self._hints.rows
+            if owner in self.usable or owner in self.set_aside or far.get(owner) in live
+        ]
 
     def _flow(self, owner: NodeId) -> _Flow:
         flow = self._flows.get(owner)
@@ -154,6 +168,16 @@ class Handoff:
 
     def _is_replica(self, node: NodeId, key: bytes) -> bool:
         return node in self._replicas(self._store.partition(key))
+
+    def _heirs(self, owner: NodeId, key: bytes) -> Sequence[NodeId]:
+        """Return the nodes that should have a key which was hinted for an owner. That may be one of them."""
+        partition = self._store.partition(key)
+        replicas, far = self._replicas(partition), self._far_members
+        leaders = self._far_leaders[partition] if far else ()
+        if owner in far:
+            return [node for node in (*leaders, *replicas) if far.get(node) == far[owner]]
+        # This region may have left. Or the owner was forgotten, and with it its region.
+        return replicas if replicas and owner in self._near else (*replicas, *leaders)
 
     # --- sending
 
@@ -179,10 +203,11 @@ class Handoff:
         large: list[bytes] = []
         unsendable: list[bytes] = []
         size = 0
+        is_away = owner in self.set_aside or (owner in self._far_members and owner not in self.usable)
         for key in keys:
             if size >= BATCH_BYTES_MAX:
                 break
-            is_moved = owner in self.set_aside or not self._is_replica(owner, key)
+            is_moved = is_away or owner not in self._heirs(owner, key)
             if travels_in_pieces(self._store, key):
                 (moved if is_moved else large).append(key)
                 continue
@@ -221,7 +246,7 @@ class Handoff:
         sequence = self._turn.next_sequence()
         self._await(flow, sequence, batch, size=len(body))
         self.batches_total += 1
-        self._turn.post(owner, frames.REPAIR, sequence, body)
+        self._turn.post(owner, frames.RELAY_HINTED if owner in self._far_members else frames.REPAIR, sequence, body)
 
     def _send_large(self, owner: NodeId, key: bytes, delivery: int) -> None:
         """Make a large collection equal to the owner's copy, and drop the hint then."""
@@ -330,18 +355,22 @@ class Handoff:
         Returns whether all could move.
         """
         store, hints, turn = self._store, self._hints, self._turn
-        excluded = self.set_aside | hints.closed
+        excluded = self.set_aside | hints.closed | {owner}
+        since = turn.now - hints.oldest_s(owner, turn.now)
         passed: list[bytes] = []
         for key in keys:
-            replicas = [node for node in self._replicas(store.partition(key)) if node not in excluded]
+            heirs = self._heirs(owner, key)
+            replicas = [node for node in heirs if node not in excluded]
             for node in replicas:
                 if node != self._me:
                     pair = [key, store.get_for_log(key)]
-                    hints.add(node, pair, turn.now, replaces=True)
+                    hints.add(node, pair, since, replaces=True)
                     turn.log.append((LOG_HINTS, _encode([node, pair])))
-            if replicas:
+            # A region that holds nothing any more needs nothing.
+            if replicas or (not heirs and owner in self._far_members):
                 passed.append(key)
         self._drop(owner, passed, reason="moved")
+        hints.postpone(owner, keys)
         return len(passed) == len(keys)
 
     def _drop(self, owner: NodeId, keys: list[bytes], *, reason: str | None) -> None:

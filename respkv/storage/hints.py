@@ -64,7 +64,7 @@ class HintBook:
     def add(self, owner: NodeId, pairs: Sequence[bytes], now: float, *, replaces: bool = False) -> list[bytes]:
         """Add hints for [key, record, ...]. Returns the pairs that were not refused.
 
-        No limit applies if they replace others.
+        `now` may be earlier, if they were missed then. No limit applies if they replace others.
         """
         if owner in self.closed and not replaces:
             self.statistics.dropped["window"] += len(pairs) >> 1
@@ -83,7 +83,13 @@ class HintBook:
                 self._changed[owner, key] = True
             self._put(owner, key, cost, now)
             taken += (key, record)
+        if taken:
+            self._oldest[owner] = min(self._oldest[owner], now)
         return taken
+
+    def has_missed(self, owner: NodeId) -> bool:
+        """Return whether `take_missed` would name an owner."""
+        return owner in self._refused or owner in self.closed
 
     def take_missed(self) -> set[NodeId]:
         """Return the owners that may have missed a write without getting a hint since the last call."""

@@ -204,7 +204,7 @@ def respkv_resolve(db: Keyspace, words: list[bytes]) -> bytes:
 # --- the quorums of a connection
 
 
-@command("RESPKV|QUORUM [DEFAULT | [R r] [W w] [PR pr] [PW pw]]", flags=_FLAGS)
+@command("RESPKV|QUORUM [DEFAULT | [R r] [W w] [PR pr] [PW pw] [REGIONS regions]]", flags=_FLAGS)
 def respkv_quorum(request: Request) -> bytes:
     """Returns or chooses the quorums of this connection: one, quorum, all or a number each.
 
@@ -217,23 +217,29 @@ def respkv_quorum(request: Request) -> bytes:
         sloppy, chosen = context.coordinator.table.sloppy, client.chosen_quorums is not None
         if is_linearizable(request.prefix):
             quorum, sloppy, chosen = default, False, False
-        return encode({**quorum._asdict(), "sloppy": yes_or_no(sloppy), "chosen": yes_or_no(chosen)}, request.resp)
+        fields = {**quorum._asdict(), "sloppy": yes_or_no(sloppy), "chosen": yes_or_no(chosen)}
+        regions = fields.pop("regions")
+        return encode(fields | ({"regions": regions} if context.cluster.ring.has_regions else {}), request.resp)
+    regions = 1 + len(context.coordinator.table.far_regions)
     is_default = [word.upper() for word in words] == [b"DEFAULT"]
-    client.chosen_quorums = None if is_default else _parse_quorums(default, client.chosen_quorums or {}, words)
+    client.chosen_quorums = None if is_default else _parse_quorums(default, client.chosen_quorums or {}, words, regions)
     return OK
 
 
-def _parse_quorums(quorum: Quorums, earlier: dict[str, int], words: list[bytes]) -> dict[str, int]:
+def _parse_quorums(quorum: Quorums, earlier: dict[str, int], words: list[bytes], regions: int) -> dict[str, int]:
     changed: dict[str, int] = {}
-    for option, (word,) in options_in(words, {b"R": 1, b"W": 1, b"PR": 1, b"PW": 1}):
+    for option, (word,) in options_in(words, {b"R": 1, b"W": 1, b"PR": 1, b"PW": 1, b"REGIONS": 1}):
         name, text = option.decode().lower(), word.decode("utf-8", "replace").lower()
         if name in changed:
             raise SyntaxProblemError
         complaint = f"{name.upper()} must be a number, one, quorum or all"
-        changed[name] = resolve_quorum(text, quorum.n) if text in QUORUM_WORDS else parse_integer(word, complaint)
-        lowest = int(name in {"r", "w"})
+        count = regions if name == "regions" else quorum.n
+        changed[name] = resolve_quorum(text, count) if text in QUORUM_WORDS else parse_integer(word, complaint)
+        lowest = int(name in {"r", "w", "regions"})
         if changed[name] < lowest:
             raise ClientError(f"{name.upper()} must be at least {lowest}")
+    if changed.get("regions", 1) > regions:
+        raise ClientError(f"REGIONS {changed['regions']} is more than the {regions} that have the data")
     chosen = earlier | changed
     if problems := quorum_problems(quorum._replace(**chosen)):
         raise ClientError(problems[0])

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Generator
 from typing import Any, Final
 
+from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import WriteBatch
+from respkv.coordinator.far_acks import wait_for_regions
+from respkv.databases import is_linearizable
 from respkv.engine.context import Request
 from respkv.engine.declare import command, container, keyless_command
 from respkv.errors import ClientError
@@ -19,6 +23,8 @@ SYNC: Final = RpcMethod("sync", argument=NOTHING, answer=RAW)
 """A node answers SYNCED once its log is on the disk."""
 SYNCED: Final = b"synced"
 """The answer to the RPC `sync`, once everything that a node has logged is on its disk."""
+
+FAR_WAIT_MAX_S: Final = 60.0
 
 container("MODULE", since="4.0.0")
 
@@ -53,7 +59,7 @@ def _wait_in_script(_: Keyspace, words: list[bytes]) -> bytes:
 def wait(request: Request) -> Steps:
     """Blocks until further replicas have acknowledged the last write of the connection, or until the timeout."""
     wanted = parse_integer(request.words[1])
-    return integer((yield from _wait_for_copies(request, wanted, _parse_deadline(request, request.words[2]))))
+    return integer((yield from _wait_for_copies(request, wanted, parse_milliseconds(request.words[2]))))
 
 
 @command(
@@ -71,32 +77,40 @@ def wait_aof(request: Request) -> Steps:
     local, replicas = parse_integer(request.words[1]), parse_at_least(0, request.words[2])
     if not 0 <= local <= 1:
         raise ClientError("value is out of range, value must between 0 and 1")
-    copies = 1 + (yield from _wait_for_copies(request, replicas, _parse_deadline(request, request.words[3])))
+    copies = 1 + (yield from _wait_for_copies(request, replicas, parse_milliseconds(request.words[3])))
     # A node that has the write in its log has it on the disk after a sync. Which nodes have it is not known here, so
     # all of them sync.
-    answers = yield SYNC.to(sorted(request.context.live.usable()), None)
+    live = request.context.live
+    answers = yield SYNC.to(sorted(live.usable() if copies > _quorums_of_last(request).n else live.near()), None)
     synced = max(copies - sum(answer != SYNCED for answer in answers.values()), 0)
     return array([integer(min(synced, 1)), integer(max(synced - 1, 0))])
 
 
-def _parse_deadline(request: Request, text: bytes) -> float:
-    """Return when the wait ends at the latest, in monotonic seconds.
+def _wait_for_copies(request: Request, wanted: int, timeout_s: float) -> Generator[Step, Any, int]:
+    """Wait until `wanted` replicas besides the first one have the last write, and return how many have it.
 
     Replicas that have not acknowledged a write within request-timeout get a hint, so there is nothing to wait for after
-    that.
+    that. If the own region has too few, each other region that has all earlier writes counts as W copies.
     """
-    longest_s = request.context.coordinator.deadlines.request_timeout_s
-    return request.context.turn.now + min(parse_milliseconds(text) or longest_s, longest_s)
+    coordinator, last, now = request.context.coordinator, request.connection.last, request.context.turn.now
+    table, quorums = coordinator.table, _quorums_of_last(request)
+    if wanted < quorums.n or not table.far_regions or is_linearizable(request.prefix):
+        deadline = now + min(timeout_s or math.inf, coordinator.request_timeout_s)
+        yield Until(lambda: _count_copies(request, last) >= wanted, deadline)
+        return _count_copies(request, last)
+    partition = table.ring.layout.partitions_behind(request.prefix).start
+    counts = [table.whole.regional(region).replica_count for region in table.far_regions]
+    each = table.quorums(partition, replicas=min(counts)).w
+    regions = math.ceil((wanted - _count_copies(request, last)) / each)
+    confirmed = yield from wait_for_regions(
+        coordinator, regions, deadline=now + min(timeout_s or math.inf, FAR_WAIT_MAX_S)
+    )
+    return _count_copies(request, last) + confirmed * each
 
 
-def _wait_for_copies(request: Request, wanted: int, deadline: float) -> Generator[Step, Any, int]:
-    """Wait until `wanted` replicas besides the first one have the last write, or until the deadline.
-
-    Returns how many have it.
-    """
-    last = request.connection.last
-    yield Until(lambda: _count_copies(request, last) >= wanted, deadline)
-    return _count_copies(request, last)
+def _quorums_of_last(request: Request) -> Quorums:
+    table, partition = request.context.coordinator.table, request.connection.last_led
+    return table.quorums_behind(request.prefix) if partition is None else table.quorums(partition)
 
 
 def _count_copies(request: Request, last: Any) -> int:
@@ -105,9 +119,7 @@ def _count_copies(request: Request, last: Any) -> int:
     if all(isinstance(batch, WriteBatch) for batch in batches):
         return int(max(min(batch.tally.acks for batch in batches) - 1, 0))
     # Another node has coordinated the write. WAIT begins after all earlier replies, so W replicas have it.
-    table, partition = request.context.coordinator.table, request.connection.last_led
-    usual = table.quorums_behind(request.prefix) if partition is None else table.quorums(partition)
-    return (request.quorum or usual).w - 1
+    return (request.quorum or _quorums_of_last(request)).w - 1
 
 
 @command("MODULE|LIST", flags="admin noscript", since="4.0.0", tips="nondeterministic_output_order")

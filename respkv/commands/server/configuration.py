@@ -21,6 +21,7 @@ from respkv.engine.spec import CommandStatistics
 from respkv.engine.table import all_entries
 from respkv.errors import ClientError, ConfigurationError, SyntaxProblemError, as_text
 from respkv.metrics import LatencyHistogram, NodeStatistics
+from respkv.placement.planning import copies_problem
 from respkv.resp.glob import matches
 from respkv.resp.writer import OK, bulk, mapping
 from respkv.transport.steps import Steps
@@ -68,6 +69,9 @@ def config_set(request: Request) -> Steps:
         yield from context.upgrades.require(formats.DATABASES, of_database)
         # Other changes may have come meanwhile.
         staged = changes.stage(context.settings, pairs, members=len(context.cluster.ring.members))
+    factor = staged.cluster.get("replication-factor")
+    if factor and (problem := copies_problem(context.cluster.ring.members, int(factor))):
+        raise changes.refusal("replication-factor", problem)
     clients_max = context.facts.get("clients_max")
     if clients_max is not None and int(staged.node.get("maxclients", 0)) > clients_max:
         text = f"The operating system is not able to handle the specified number of clients, try with {clients_max}"

@@ -68,7 +68,20 @@ def _respkv(context: Context) -> Fields:
         "late_commands_refused": statistics.late_calls_total,
         "damages": len(facts.get("damages", ())),
         **dict(flatten("disk", facts.get("disk", {}))),
+        **_regions(context),
     }
+
+
+def _regions(context: Context) -> Fields:
+    table, rows = context.coordinator.table, context.hints.rows
+    fields: Fields = {"region": table.region, "regions": len(table.whole.regions)}
+    for region, lag_s in context.coordinator.relay.lags().items():
+        nodes = table.whole.members_in(region)
+        hints = sum(len(rows.get(node, ())) for node in nodes)
+        fields[f"region_{region}"] = (
+            f"nodes={len(nodes)},up={len(nodes & table.reachable)},lag_ms={round(lag_s * 1000)},hints={hints}"
+        )
+    return fields
 
 
 def flatten(name: str, value: object) -> Iterator[tuple[str, Any]]:
@@ -88,7 +101,7 @@ def _quorum(context: Context) -> Fields:
     quorum, statistics = context.coordinator.quorum, context.coordinator.statistics
     sloppy, linearizable = context.coordinator.table.sloppy, context.linearizable()
     fields: Fields = {
-        **quorum._asdict(),
+        **{"write_regions" if name == "regions" else name: number for name, number in quorum._asdict().items()},
         "sloppy": yes_or_no(sloppy),
         "overlap": yes_or_no(quorum.r + quorum.w > quorum.n and not sloppy),
         "reads": statistics.reads_total,

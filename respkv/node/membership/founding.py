@@ -23,11 +23,12 @@ from msgspec import Meta
 from respkv import formats
 from respkv.cluster.messages import Host, Port, Zone
 from respkv.cluster.state import ClusterState
-from respkv.config.founders import MemberAddress, host_and_port, is_loopback, is_wildcard
+from respkv.config.founders import REGION_LEN_MAX, MemberAddress, host_and_port, is_loopback, is_wildcard
 from respkv.config.shared_config import SharedConfig, for_format
 from respkv.errors import ClientError, RespkvError
 from respkv.ids import NodeId
-from respkv.placement.ring import Member, first_ring
+from respkv.placement.planning import copies_problem
+from respkv.placement.ring import DEFAULT_REGION, Member, first_ring
 
 LISTEN_S = 0.5
 LISTEN_FAR_S = 2.0
@@ -52,6 +53,8 @@ class Application(msgspec.Struct, frozen=True, array_like=True):
     has_cluster: bool = False
     newest_format: int = formats.BASE
     """The newest format that it reads. Release 0.1.0 neither sends nor reads this field."""
+    region: Annotated[str, Meta(pattern=r"^([A-Za-z][A-Za-z0-9_.-]*)?\Z", max_length=REGION_LEN_MAX)] = ""
+    """Its directive `region`. Releases before 0.4.0 neither send nor read this field."""
 
 
 class NotYetError(RespkvError):
@@ -121,7 +124,7 @@ class Founding:
             raise NotYetError(
                 f"ring-size {self._cluster.ring.size} is smaller than the number of nodes in cluster-nodes"
             )
-        members = [Member(me.node, me.zone)]
+        members = [self._own_member()]
         for address in others:
             node, answer = found[address.place]
             if answer.founders != digest:
@@ -129,10 +132,15 @@ class Founding:
                     f"{host_and_port(address.host, address.port)} has other addresses in cluster-nodes, "
                     "differs in cluster-enabled or dbN-consistency, or was told to wait"
                 )
-            members.append(Member(node, answer.zone))
+            members.append(Member(node, answer.zone, region=answer.region or DEFAULT_REGION))
+        other_formats = [found[address.place][1].newest_format for address in others]
+        if len({member.region for member in members}) > 1 and min(self.newest_format, *other_formats) < formats.REGIONS:
+            raise NotYetError(f"regions need format {formats.REGIONS}: upgrade all nodes in cluster-nodes")
+        if problem := copies_problem(members, self._cluster.settings.replication_factor):
+            raise NotYetError(problem)
         if me.node != min(member.node for member in members):
             raise NotYetError("another node is about to found the cluster")
-        self._found(members, [found[address.place][1].newest_format for address in others])
+        self._found(members, other_formats)
 
     def found_alone(self) -> None:
         """Begin a cluster with this node.
@@ -143,15 +151,21 @@ class Founding:
             raise ClientError("this node belongs to a cluster already")
         if self._cluster.turn.now < self._heard_until:
             raise ClientError("there is a cluster, which this node is about to join")
-        self._found([Member(self._me.node, self._me.zone)], [])
+        self._found([self._own_member()], [])
+
+    def _own_member(self) -> Member:
+        return Member(self._me.node, self._me.zone, region=self._cluster.settings.region or DEFAULT_REGION)
 
     def _found(self, members: Sequence[Member], other_formats: Sequence[int]) -> None:
         cluster = self._cluster
+        number = max(min([self.newest_format, *other_formats]), formats.BASE)
+        if number < formats.REGIONS:
+            members = [Member(member.node, member.zone) for member in members]
         ring = first_ring(
             members,
             ring_size=cluster.ring.size,
             replica_count=cluster.settings.replication_factor,
-            format_in_use=max(min([self.newest_format, *other_formats]), formats.BASE),
+            format_in_use=number,
             is_spread=cluster.is_spread,
         )
         if ring.together_count:

@@ -23,11 +23,13 @@ from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.config.founders import MemberAddress, is_wildcard
 from respkv.coordinator.operations import Operations
+from respkv.coordinator.rpc import is_error
 from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.node.membership.addresses import GUEST_S, Addresses
 from respkv.node.membership.founding import Application, Founding, NotYetError
 from respkv.node.membership.newcomers import Newcomers
+from respkv.node.membership.regions import Regions
 from respkv.placement.ring import Member
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import Codec, RpcHandler, RpcMethod, packed
@@ -42,6 +44,7 @@ DISMISSAL_S = 2.0
 """How long a node keeps its clients after it was removed from the ring. `redis-cli --cluster del-node` still has to
 reset it."""
 
+_REFUSED: Final = b"-ERR it cannot join, because "
 _APPLICATION: Final = packed(Application)
 
 
@@ -60,7 +63,7 @@ JOIN: Final = RpcMethod("join", argument=_APPLICATION, answer=Codec(encode=_enco
 class Joining:
     """Makes and serves the RPC "join"."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913
         self,
         me: MemberAddress,
         *,
@@ -70,6 +73,7 @@ class Joining:
         live: LiveNodes,
         operations: Operations,
         ring_paxos: RingPaxos,
+        regions: Regions,
         has_keys: Callable[[], bool],
         dismiss_clients: Callable[[bool], None],
         newest_format: int,
@@ -81,6 +85,7 @@ class Joining:
         self._live = live
         self._operations = operations
         self._newest_format = newest_format
+        self._regions = regions
         self._has_keys = has_keys
         self._dismiss_clients = dismiss_clients
         self._newcomers = Newcomers(cluster, ring_paxos, operations, on_no_quorum=self._warn_if_ring_is_stuck)
@@ -118,13 +123,20 @@ class Joining:
         strangers = set(nodes) - cluster.members if cluster.is_founded and not cluster.was_removed else set()
         news = msgspec.structs.replace(own, is_member=False)
         answers = yield JOIN.to_each({node: news if node in strangers else own for node in nodes}, timeout_s=ANSWER_S)
-        self._try_to_found({node: answer for node, answer in answers.items() if isinstance(answer, Application)})
+        refusals = sorted(answer for answer in answers.values() if is_error(answer) and answer.startswith(_REFUSED))
+        if refusals and not cluster.is_founded:
+            self._founding.hear_of_cluster()
+            self._complain(f"this node belongs to no cluster: {refusals[0][5:].decode(errors='replace').strip()}")
+        else:
+            self._try_to_found({node: answer for node, answer in answers.items() if isinstance(answer, Application)})
         return b""
 
     def _application(self) -> Application:
         me, cluster = self._me, self._cluster
         standing = (cluster.is_to_stay(), self._founding.digest(), cluster.is_founded)
-        return Application(me.host, me.port, me.cluster_port, me.zone, *standing, self._newest_format)
+        return Application(
+            me.host, me.port, me.cluster_port, me.zone, *standing, self._newest_format, cluster.settings.region
+        )
 
     def _try_to_found(self, answers: Mapping[NodeId, Application]) -> None:
         if self._cluster.is_founded or self._cluster.first_ring is not None:
@@ -163,8 +175,16 @@ class Joining:
                 self._founding.hear_of_cluster()
             request.answer(JOIN.encode_answer(self._application()))
             return
-        if wanted.is_member:
-            self._newcomers.apply(Member(request.source, wanted.zone), newest_format=wanted.newest_format)
+        if wanted.is_member and request.source not in cluster.ring.places:
+            try:
+                region = self._regions.region_for(request.source, wanted.region)
+            except ClientError as error:
+                # A member that was removed needs the ring to learn of that.
+                cluster.on_other_epoch(request.source, -1)
+                request.answer(_REFUSED + str(error).encode() + b"\r\n")
+                return
+            member = Member(request.source, wanted.zone, region=region)
+            self._newcomers.apply(member, newest_format=wanted.newest_format)
         # Send the ring whatever epoch the caller has: -1 is older than all.
         cluster.on_other_epoch(request.source, -1)
         request.answer(JOIN.encode_answer(None))

@@ -15,7 +15,7 @@ import msgspec
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.cluster.state import ClusterState
 from respkv.coordinator.operations import Operations
-from respkv.placement.ring import Member, Ring
+from respkv.placement.ring import DEFAULT_REGION, Member, Ring
 from respkv.resp.writer import OK
 from respkv.transport.steps import Pause, Steps, Until
 
@@ -61,12 +61,15 @@ class Newcomers:
 
     def _add(self) -> Steps:
         cluster, began_at = self._cluster, self._cluster.turn.now
+        regions = cluster.ring.regions
         yield Pause(began_at + GATHER_S)
         yield Until(lambda: cluster.decides_changes() or not self._waiting(), began_at + OTHERS_GATHER_S)
         waiting = self._waiting()
 
         def grown(ring: Ring) -> Ring:
-            able = [member for member in waiting if self._newest_formats[member] >= ring.format]
+            # The default region may have got its name since they asked.
+            is_named = DEFAULT_REGION in regions and DEFAULT_REGION not in ring.regions
+            able = [member for member in waiting if self._newest_formats[member] >= ring.format and not is_named]
             added = [
                 msgspec.structs.replace(member, since=ring.epoch + 1)
                 for member in able

@@ -222,6 +222,7 @@ class Topology:
             refusing=frozenset(node for node in usable if membership.application_value(node, published.REFUSES)),
             stale=suspects.union(self._live.hints_outstanding()),
             sloppy=effective_sloppy(self._cluster.config),
+            region=self._cluster.region if self._cluster.ring.has_regions else "",
         )
 
     def _set_aside(self, usable: frozenset[NodeId]) -> frozenset[NodeId]:
@@ -260,7 +261,7 @@ class Topology:
         usable = self._live.usable()
         stopping = self._stopping_among(usable)
         news, self._stopping = stopping - self._stopping, stopping
-        self.survey.see(frozenset(cluster.members), usable)
+        self.survey.see(cluster.ring.members_in(cluster.region), self._live.near())
         view, set_aside = self._view(usable), self._set_aside(usable)
         distrusted = self._distrusted()
         # A hint delivers the whole copy of its key, including what is old.
@@ -273,7 +274,8 @@ class Topology:
         self._inputs = inputs
         if rule != self._rule:
             self._rule, self._quorums = rule, cache(partial(quorums_among, cluster.config))
-        table = RouteTable(cluster.ring, view=view, quorums=self._quorums, former=former)
+        write_regions = self._settings.write_regions
+        table = RouteTable(cluster.ring, view=view, quorums=self._quorums, write_regions=write_regions, former=former)
         # Requests that this turn has begun belong to the old routes, so they are sent first.
         while self._executor.seal():
             pass
@@ -290,4 +292,5 @@ class Topology:
         self._replica.use_routes(table, me=view.me, distrusted=distrusted)
         self._hints.close(closed)
         self._handoff.use_members(usable=frozenset() if self._is_held else usable - {view.me}, set_aside=set_aside)
+        self._handoff.use_regions(table)
         self._on_routes()

@@ -15,6 +15,7 @@ from typing import Final
 from respkv.cluster.detector import NEVER
 from respkv.cluster.gossip import Membership
 from respkv.cluster.state import ClusterState
+from respkv.coordinator.entrance import Entrance
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.errors import PeerProtocolError
@@ -37,6 +38,7 @@ FIRST_LINK_S: Final = 5.0
 those answers."""
 OLD_S: Final = 1.0
 """After a silence of this length, the caller may have given up on the requests that arrive."""
+_HINTED: Final = frozenset((frames.REPAIR, frames.RELAY_HINTED))
 _NEEDS_EPOCH: Final = frozenset(
     (frames.WRITE, frames.FALLBACK_WRITE, frames.READ, frames.FALLBACK_READ, frames.COMPARE, frames.FALLBACK_COMPARE)
 )
@@ -53,6 +55,7 @@ class FrameHandlers:
         membership: Membership,
         operations: Operations,
         replica: Replica,
+        entrance: Entrance,
         messages: Messages,
         tracking: Tracking,
         late_calls: LateCalls,
@@ -86,6 +89,8 @@ class FrameHandlers:
             frames.RESULT: rpc.on_result,
             frames.GOSSIP: topology.on_gossip,
             frames.REPAIR: replica.repair,
+            frames.RELAY: entrance.on_write,
+            frames.RELAY_HINTED: entrance.on_hinted,
             frames.REFUSED: self._on_refused,
             frames.OUTDATED: _wait_for_ring,
             frames.SHARED_CONFIG: cluster.on_config,
@@ -115,7 +120,7 @@ class FrameHandlers:
             cluster.on_other_epoch(peer, epoch)
         handlers = self._handlers
         for kind, sequence, body in frames.messages(frame):
-            if epoch < present and kind == frames.REPAIR and not cluster.is_member_since(peer, epoch):
+            if epoch < present and kind in _HINTED and not cluster.is_member_since(peer, epoch):
                 # It may have values whose tombstones were deleted everywhere after it had been removed.
                 turn.post(peer, frames.REFUSED, sequence, b"this node was removed from the ring")
                 continue

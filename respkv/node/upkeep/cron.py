@@ -82,6 +82,8 @@ class Cron:
         publish(published.KEYS, self._store.keys_count())
         publish(published.BYTES, self._size.update())
         publish(published.HINTS, published.encode_hints({owner: len(rows) for owner, rows in hints.rows.items()}))
+        if self._coordinator.table.has_regions:
+            publish(published.LAGS, published.encode_lags(self._coordinator.relay.lags()))
         if self._membership.application_value(self._me, published.REFUSES) != published.STOPPING:
             publish(published.REFUSES, self._replica.writes_disabled)
 

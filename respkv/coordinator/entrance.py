@@ -1,0 +1,103 @@
+"""Take in the writes of other regions. Pure.
+
+Rule 1: they enter at the leader of their key, so that it is never behind its replicas. It writes them to these with the
+same versions, and acknowledges when W have them.
+Rule 2: they are never sent on to a third region. Each region gets a write from the node that coordinated it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from respkv.coordinator.coordinator import Coordinator
+from respkv.coordinator.replica import NOT_HELD, QUEUE_FULL, Replica, decode_pairs
+from respkv.errors import ClientError
+from respkv.ids import NodeId
+
+TOO_OLD: Final = "a record may be older than a forgotten tombstone"
+
+
+class _Entering:
+    """A message of a far node, until the replicas have it."""
+
+    def __init__(self, replica: Replica, peer: NodeId, sequence: int) -> None:
+        self._replica = replica
+        self._peer = peer
+        self._sequence = sequence
+        self.batches_left = 0
+
+    def written(self) -> None:
+        self.batches_left -= 1
+        if not self.batches_left:
+            self._replica.acknowledge(self._peer, self._sequence)
+
+    def failed(self, error: ClientError) -> None:
+        if self.batches_left > 0:
+            self.batches_left = 0
+            self._replica.refuse(self._peer, self._sequence, str(error))
+
+
+def _ignore(_keys: list[bytes]) -> None:
+    """Nobody follows the keys that enter."""
+
+
+class Entrance:
+    """Where this node's partitions get the writes of other regions."""
+
+    def __init__(self, coordinator: Coordinator, replica: Replica) -> None:
+        self._coordinator = coordinator
+        self._replica = replica
+        self._turn = coordinator.turn
+        self._store = coordinator.store
+        self._load_queue = coordinator.load_queue
+        self.on_entered: Callable[[list[bytes]], None] = _ignore
+        """Called with keys whose writes this node has merged."""
+
+    def on_write(self, peer: NodeId, sequence: int, body: bytes) -> None:
+        self._receive(peer, sequence, body, is_hinted=False)
+
+    def on_hinted(self, peer: NodeId, sequence: int, body: bytes) -> None:
+        self._receive(peer, sequence, body, is_hinted=True)
+
+    def _receive(self, peer: NodeId, sequence: int, body: bytes, *, is_hinted: bool) -> None:
+        pairs, load_queue = decode_pairs(body, wall_ms=self._turn.wall_ms), self._load_queue
+        if load_queue.is_unneeded():
+            self._enter(peer, sequence, pairs, is_hinted=is_hinted)
+        elif load_queue.has_room_for(pairs[::2]):
+            load_queue.when_loaded(
+                pairs[::2], lambda: self._enter(peer, sequence, pairs, is_hinted=is_hinted), len(body)
+            )
+        else:
+            self._replica.refuse(peer, sequence, QUEUE_FULL)
+
+    def _enter(self, peer: NodeId, sequence: int, pairs: list[bytes], *, is_hinted: bool) -> None:
+        replica, keys, layout = self._replica, pairs[::2], self._store.layout
+        partitions = [layout.partition(key) for key in keys]
+        if reason := self._refusal(peer, pairs, partitions, is_hinted=is_hinted):
+            replica.refuse(peer, sequence, reason)
+            return
+        entering = _Entering(replica, peer, sequence)
+        for batch in self._coordinator.writes.enter(partitions, pairs):
+            batch.operations.append(entering)
+            entering.batches_left += 1
+        if not entering.batches_left:
+            self._turn.when_logged(lambda: replica.acknowledge(peer, sequence))
+        self.on_entered(keys)
+
+    def _refusal(self, peer: NodeId, pairs: list[bytes], partitions: list[int], *, is_hinted: bool) -> str:
+        replica, holds = self._replica, self._coordinator.table.holds
+        for partition in partitions:
+            if not holds[partition]:
+                return NOT_HELD
+        if is_hinted and peer in replica.distrusted:
+            return replica.refusal(peer, pairs[::2])
+        if not is_hinted and replica.late(pairs):
+            return TOO_OLD
+        return replica.refusal_to_store(pairs) if replica.writes_disabled else ""
+
+    def spread(self, pairs: list[bytes]) -> None:
+        """Take in [key, record, ...] that a far node has sent in another way. This node holds the keys, in memory."""
+        layout, keys = self._store.layout, pairs[::2]
+        self._coordinator.writes.enter([layout.partition(key) for key in keys], pairs)
+        self.on_entered(keys)

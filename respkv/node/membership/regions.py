@@ -1,0 +1,75 @@
+"""Decides to which region a node belongs, and tells the operator if its file says otherwise. Pure.
+
+Rule 1: the ring has the region of each member. The directive `region` only counts when a node joins, and to give the
+default region its name.
+Rule 2: a node without the directive never begins a region beside named ones. It would get a copy of everything.
+"""
+
+from __future__ import annotations
+
+import math
+
+from respkv import formats
+from respkv.cluster.ring_paxos import RingPaxos
+from respkv.cluster.state import ClusterState
+from respkv.cluster.upgrades import Upgrades
+from respkv.errors import ClientError
+from respkv.placement.planning import copies_problem
+from respkv.placement.ring import DEFAULT_REGION, Member, Ring
+
+LOOK_S = 1.0
+
+
+class Regions:
+    """The region of this node, and those of nodes that ask to join."""
+
+    def __init__(self, cluster: ClusterState, ring_paxos: RingPaxos, upgrades: Upgrades) -> None:
+        self._cluster = cluster
+        self._ring_paxos = ring_paxos
+        self._upgrades = upgrades
+        self._look_at = 0.0 if cluster.settings.region else math.inf
+
+    def region_for(self, node: str, wanted: str) -> str:
+        """Return the region in which a node joins, given its directive. Raises ClientError if it cannot join now."""
+        ring = self._cluster.ring
+        names = ", ".join(ring.regions)
+        if not wanted and DEFAULT_REGION not in ring.regions and ring.has_regions:
+            raise ClientError(f"the cluster has the regions {names}: set the directive region")
+        region = wanted or (DEFAULT_REGION if ring.has_regions else ring.regions[0])
+        if region not in ring.regions and not self._upgrades.want(formats.REGIONS):
+            obstacle = self._upgrades.obstacle(formats.REGIONS) or "the switch has not ended"
+            raise ClientError(f"region {region} needs format {formats.REGIONS}, but {obstacle}")
+        if region == self._new_name(ring):
+            raise ClientError(f"the default region is about to be named {region}")
+        if problem := copies_problem(
+            [*ring.members, Member(node, region=region)], self._cluster.settings.replication_factor
+        ):
+            raise ClientError(problem)
+        return region
+
+    def _new_name(self, ring: Ring) -> str:
+        """Return the name that this node's file gives to the default region, or nothing."""
+        wanted = self._cluster.settings.region
+        is_unnamed = self._cluster.me in ring.members_in(DEFAULT_REGION)
+        return wanted if is_unnamed and wanted not in ring.regions else ""
+
+    def next_due(self) -> float:
+        return self._look_at
+
+    def tick(self) -> None:
+        cluster = self._cluster
+        ring, wanted = cluster.ring, cluster.settings.region
+        self._look_at = cluster.turn.now + LOOK_S
+        if not cluster.is_founded or cluster.me not in ring.places:
+            return
+        if not self._new_name(ring):
+            self._look_at = math.inf
+            if (region := ring.region_of(cluster.me)) != wanted:
+                advice = "To move a node, let it leave, empty its directory and start it again"
+                cluster.turn.events.append(("warning", f"region is {region}, not {wanted} as the file says. {advice}"))
+        elif not ring.stage and self._upgrades.want(formats.REGIONS):
+            self._look_at = math.inf
+            self._upgrades.start(self._ring_paxos.choose(ring.with_default_named(wanted)), self._ended)
+
+    def _ended(self, _: bytes) -> None:
+        self._look_at = self._cluster.turn.now + LOOK_S
