@@ -358,7 +358,7 @@ def _describe_cluster(context: Context, present: list[MemberView], down: set[Nod
     shares = ring.sets_of_shares
     short = sum(not down.isdisjoint(ring.names(replicas)) for replicas in shares) if down else 0
     return Cluster(
-        **context.coordinator.quorum._asdict(),
+        **{name: getattr(context.coordinator.quorum, name) for name in ("n", "r", "w", "pr", "pw")},
         **legacy.cluster_fields(context),
         sloppy=yes_or_no(context.coordinator.table.sloppy),
         epoch=ring.epoch,
