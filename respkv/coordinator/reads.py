@@ -112,7 +112,10 @@ class Reads:
                     and is_visible(record, self._turn.wall_ms)
                 ):
                     elements = store.packed(partition, record)
-                    return bulk(store.open(partition, key).string() if elements is None else value_in(elements))
+                    reply = bulk(store.open(partition, key).string() if elements is None else value_in(elements))
+                    if len(reply) > LONG_VALUE_BYTES >= len(record):
+                        self._tell_long(reply)
+                    return reply
                 return self._request_stats.reply(record, conn)
             if record and record[FORM_AT] == COLLECTION:
                 record = record[: context_end(record)]

@@ -87,7 +87,7 @@ class RequestStats:
         """Called with plain GETs and SETs that were slow or failed, and with errors that only other commands got."""
 
     def answer(self, key: bytes, record: bytes, reply_slot: ReplySlot, conn: ReplyQueue) -> None:
-        """Answer a plain GET. Only the leader of a key knows the value of a string that was incremented."""
+        """Answer a plain GET. Only the leader of a key knows the value of a string that is a collection."""
         if is_collection_of(record, STRING) and is_visible(record, self._turn.wall_ms):
 
             def on_reply(reply: bytes) -> None:

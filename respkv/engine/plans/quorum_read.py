@@ -35,20 +35,23 @@ def run_on_records(request: Request, command: Command) -> Steps:
     hits = sum([is_visible(record, now_ms) for record in map(found.__getitem__, keys)])
     statistics.keyspace_hits += hits
     statistics.keyspace_misses += len(keys) - hits
-    counters = (
+    # Only the leader of a key knows the value of a counter, a bitmap or a HyperLogLog.
+    merging = (
         [key for key, record in records.items() if is_collection_of(record, STRING)]
         if command.group == "string"
         else []
     )
-    if counters:
-        # Only the leader of a key knows the value of a string that was incremented. By now, the key may have another
-        # type.
-        name = b"MGET" if command.name == "MGET" else b"GET"
-        replies = yield from lead_or_raise([[name, key] for key in counters])
-        for key, reply in zip(counters, replies, strict=True):
-            values = blobs_in(reply)
-            records[key] = string(values[0], stamp=0, actor=bytes(8)) if values else ABSENT
-    reply = read_records(request, command, records)
+    if merging and len(keys) == 1:
+        # STRLEN and GETRANGE must not fetch all of a long bitmap.
+        (reply,) = yield from lead_or_raise([request.words], request.resp)
+    else:
+        if merging:
+            # The command is MGET. By now, a key may have another type.
+            budget = request.context.limits.budget()
+            replies = yield from lead_or_raise([[b"MGET", key] for key in merging], budget=budget)
+            for key, values in zip(merging, map(blobs_in, replies), strict=True):
+                records[key] = string(values[0], stamp=0, actor=bytes(8)) if values else ABSENT
+        reply = read_records(request, command, records)
     if command.shows_values:
         request.note_read(found)
     return reply
