@@ -32,7 +32,7 @@ _HOT_BY_PACKAGE: Final = {
     "versions": "clock policy records",
     "resp": "numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
-    "datatypes": "causal_context cells sections ranking names parts collection folding packed validity",
+    "datatypes": "causal_context cells sections receipts ranking names parts collection folding packed validity",
     "scripting": "machine",
     "storage": "log_format log timetables key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes store load_queue tables",
@@ -43,7 +43,7 @@ _HOT_BY_PACKAGE: Final = {
     "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",
     "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers "
-    "internal_names asking linearizable room usage",
+    "internal_names asking linearizable resets room usage",
     "engine": "spec client context forwarding catching_up",
     "engine.plans": "script_thread script",
     "commands": "hashes lists sets",

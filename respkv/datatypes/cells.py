@@ -5,7 +5,8 @@ After concurrent writes, and for numbers that were incremented, a cell has sever
     value   version (16 bytes), then what was written. Of several values, clients see the latest
     total   version (16 bytes), the stamp at which it began (8 bytes), the version of the value that it was added to
             (16 bytes, zeros for none), then two numbers with a blank between them: the sum of all increments that one
-            leader has made, and the result
+            leader has made, and the result. NO_RESULT in place of that version says that the result includes other
+            totals, which may be removed without this one
     sum     a total of the actor FOLDER, which replaces totals of dead leaders (see `folding`; format 3). It has the
             version of its anchor in place of that of the value, and the versions that it replaces in place of the
             result
@@ -56,6 +57,7 @@ TOTAL_HEADER_BYTES: Final = 40
 SCORE_TOTAL_BYTES: Final = TOTAL_HEADER_BYTES + 16
 """The numbers in a total of a sorted set are two doubles."""
 NO_VERSION: Final = bytes(VERSION_BYTES)
+NO_RESULT: Final = b"\xff" * VERSION_BYTES
 _EXACT: Final = Context(prec=10_000)
 
 
@@ -231,6 +233,5 @@ def next_total(cell: Cell, version: bytes) -> tuple[list[bytes], list[bytes], by
             began, before = total[TOTAL_BEGAN_AT:TOTAL_BASE_AT], total[TOTAL_HEADER_BYTES:]
         else:
             others.append(total)
-    if latest is None:
-        return [], others, version + began + NO_VERSION, before
-    return [latest], others, version + began + latest[:VERSION_BYTES], before
+    base = NO_RESULT if others else NO_VERSION if latest is None else latest[:VERSION_BYTES]
+    return [] if latest is None else [latest], others, version + began + base, before

@@ -27,11 +27,21 @@ from respkv.datatypes.cells import (
     joined,
     take_body,
     take_short_body,
-    value_of,
     versions_in,
     without,
 )
-from respkv.datatypes.parts import COLLECTION_FORMS, ORDER, Changes, Part, delta_of, first_kind, new_part
+from respkv.datatypes.parts import (
+    COLLECTION_FORMS,
+    ORDER,
+    Changes,
+    Part,
+    Receipts,
+    SortedSet,
+    delta_of,
+    first_kind,
+    new_part,
+)
+from respkv.datatypes.receipts import COUNTING, RECEIPTS, has_other_totals
 from respkv.datatypes.sections import Cells
 from respkv.versions import vectors
 from respkv.versions.records import (
@@ -54,6 +64,7 @@ from respkv.versions.records import (
     NO_FLOOR,
     ORDERED,
     SIBLINGS,
+    SORTED_SET,
     STAMP_BYTES,
     STAMP_IN_EXPIRY_AT,
     STRING,
@@ -105,7 +116,7 @@ class Collection:
         The expiry of a plain string has the version of that string instead.
         """
         self.parts: dict[int, Part] = {}
-        """By type. There is more than one only after two sides of a cut have written different types."""
+        """By type. Beside `RECEIPTS`, there is more than one only after two leaders have written different types."""
         self.gone: dict[tuple[int, bytes], list[bytes]] = {}
         """(type, name) -> versions that were removed before this copy has seen their writes. Some may have been seen by
         now."""
@@ -143,7 +154,7 @@ class Collection:
     def string(self) -> bytes | None:
         """Return the value of a string that was incremented, or None if there is none."""
         part = self.parts.get(STRING)
-        return value_of(part.cells[b""]) if part is not None and part.cells else None
+        return None if part is None else part.get(b"")
 
     # --- changes by the leader
 
@@ -167,12 +178,29 @@ class Collection:
         part = self.parts.get(kind)
         if part is None:
             part = self.parts[kind] = new_part(kind)
+            if RECEIPTS in self.parts:
+                self.link_receipts()
         return part
+
+    def link_receipts(self) -> None:
+        """Let the numbers follow the receipts. Call it whenever either has got another part."""
+        receipts, members = self.parts.get(RECEIPTS), self.parts.get(SORTED_SET)
+        if isinstance(receipts, Receipts):
+            receipts.members = members if isinstance(members, SortedSet) else None
+        for kind, part in self.parts.items():
+            if kind in COUNTING:
+                part.use_receipts(kind, None if receipts is None else receipts.cells)
+
+    def parts_count(self) -> int:
+        """Return how many types it has, without the hidden one."""
+        return len(self.parts) - (RECEIPTS in self.parts)
 
     def again(self, kind: int, actor: bytes, *, stamp: int) -> Part | None:
         """Return `part` for a further change since the last delta, or None if there is more to check."""
         part = self.parts.get(kind)
-        if part is None or actor != self._changing or len(self.parts) > 1 or not len(part.cells):
+        if part is None or actor != self._changing or not len(part.cells):
+            return None
+        if len(self.parts) > 1 and self.parts_count() > 1:
             return None
         if self.expiry != NO_EXPIRY and self.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
             return None
@@ -181,13 +209,47 @@ class Collection:
         return part
 
     def clear(self, version: bytes) -> None:
-        """Remove everything that this copy has seen."""
+        """Remove all elements that this copy has seen, without looking at them. So it leaves no new receipts."""
         self.begin(version)
         self._keep_touched()
-        self._remove_parts(list(self.parts))
+        self._remove_parts([kind for kind in self.parts if kind != RECEIPTS])
         self._is_cleared = True
         if self.expiry != NO_EXPIRY:
             self.set_expiry(version, FOREVER)
+
+    def needs_receipts(self, actor: bytes) -> bool:
+        """Return whether an actor has to `remove_each` element instead of calling `clear`. It may look at all."""
+        if RECEIPTS in self.parts:
+            return True
+        intervals = self.context.intervals
+        if len(intervals) == 1 and actor in intervals and self.context.floor == NO_FLOOR:
+            return False
+        return any(kind in COUNTING and has_other_totals(part.cells, actor) for kind, part in self.parts.items())
+
+    def remove_each(self, version: bytes) -> None:
+        """Do what `clear` does, but leave receipts. The delta does not repeat the earlier ones."""
+        self.begin(version)
+        for kind in [kind for kind in self.parts if kind != RECEIPTS]:
+            part = self.part(kind, version)
+            for name in list(part.cells):
+                part.remove(name)
+        self.leave_receipts()
+        if self.expiry != NO_EXPIRY:
+            self.set_expiry(version, FOREVER)
+
+    def leave_receipts(self) -> None:
+        """Write the receipts for the totals that the present command has removed (see `Part.reset`)."""
+        for kind, part in list(self.parts.items()):
+            reset, part.reset = part.reset, None
+            for name, total in reset or ():
+                may_continue = total[ACTOR_AT:VERSION_BYTES] != self._changing
+                self.receipts().write(kind, name, total, may_continue=may_continue)
+
+    def receipts(self) -> Receipts:
+        """Return the receipts, to write them as a part of the present change."""
+        part = self.part(RECEIPTS, stamped(self.context.intervals[self._changing][-1], self._changing))
+        assert isinstance(part, Receipts)
+        return part
 
     def set_expiry(self, version: bytes, at_ms: int) -> None:
         """Change the expiry. FOREVER removes it."""
@@ -217,6 +279,7 @@ class Collection:
         self._keep_touched()
         self.parts, string, fields, (deltas_count, replaced_count, self._told) = mark
         self.context, self.expiry, self.gone, self._changing, self._after, self._is_cleared = fields
+        self.link_receipts()
         for part, changes in reversed(self._replaced[replaced_count:]):
             changes.undo(part)
         if string is not None:
@@ -363,6 +426,8 @@ class Collection:
             part = self.parts.pop(kind)
             if part.cells.is_divided:
                 self.shed.append(part)
+        if self.parts:
+            self.link_receipts()
 
     def _drop_removed(self, other: Collection) -> None:
         """Remove the entries that the other copy has seen and does not have any more."""
@@ -372,7 +437,7 @@ class Collection:
             if has_seen_all and (part.cells.is_divided or not theirs):
                 # Only entries that both have can stay. Removing all the rest one by one would take too long.
                 self._remove_parts([kind])
-                kept = self.parts[kind] = new_part(kind)
+                kept = self._part_of(kind)
                 for name, cell in theirs.items():
                     mine = part.cells.get(name)
                     if mine == cell or (mine is not None and not (isinstance(mine, bytes) and isinstance(cell, bytes))):
@@ -557,6 +622,8 @@ def _unpack(record: bytes, *, is_divisible: bool) -> Collection:
         collection.parts[kind] = new_part(kind, Cells(cells, is_ordered=kind in ORDERED, is_divisible=is_divisible))
     for kind, name, version in gone:
         collection.gone.setdefault((kind, name), []).append(version)
+    if RECEIPTS in parts:
+        collection.link_receipts()
     return collection
 
 

@@ -16,11 +16,14 @@ Rule 4: A fold has seen all writes of the actors that it folds, and says so in i
 afterwards would count its increments twice. So a total of a living actor is never folded.
 Rule 5: A sum begins when its anchor began, and all folds have the same actor. So of two sums only the later one counts,
 as with two totals of a leader (see `cells.counting`). It includes the earlier one, even if it does not know of it.
+Rule 6: A total with a receipt (see `receipts`) is not folded. A fold removes the receipts that apply to no total, once
+all replicas have the reset that wrote them, and all that came before it.
 """
 
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from math import isnan
 from typing import Final, NamedTuple
 
@@ -33,20 +36,21 @@ from respkv.datatypes.cells import (
     Cell,
     anchor_of,
     counting,
+    entries_of,
     is_sum,
     joined,
     replaced_by,
     sum_of,
     value_of,
+    versions_in,
 )
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.parts import new_part, score_of
+from respkv.datatypes.receipts import COUNTING, RECEIPTS, is_in_use, name_of
 from respkv.versions.records import (
     ACTOR_AT,
-    HASH,
     NEVER,
     SORTED_SET,
-    STRING,
     TIME_IN_EXPIRY_AT,
     VERSION_BYTES,
     stamp_at,
@@ -58,7 +62,6 @@ TOTALS_MAX: Final = 3
 INTERVALS_MAX: Final = 4
 NOTED_MAX: Final = 100_000
 _ROUNDINGS_MAX: Final = 3
-_COUNTING: Final = (HASH, SORTED_SET, STRING)
 _SCORE_TOTAL: Final = struct.Struct(">dd")
 
 Place = tuple[int, bytes]
@@ -71,25 +74,46 @@ class Crowded:
     What exceeds `NOTED_MAX` is noted at a later change.
     """
 
-    __slots__ = ("_count", "places")
+    __slots__ = ("_count", "places", "with_receipts")
 
     def __init__(self) -> None:
         self.places: dict[bytes, set[Place]] = {}
         """For each key the cells with too many totals. There are none if only its context is long."""
         self._count = 0
+        self.with_receipts: dict[bytes, int] = {}
+        """The keys that have receipts, with the stamp at which they were noted, in that order."""
 
     def note(self, key: bytes, collection: Collection) -> None:
         """Look at what was changed since the last delta."""
         if _intervals_count(collection.context) > INTERVALS_MAX:
             self.add(key, None)
         for kind, part in collection.parts.items():
-            if kind in _COUNTING:
+            if kind in COUNTING:
                 for name, cell in part.touched.after.items():
                     if isinstance(cell, list) and len(cell[1]) >= TOTALS_MAX and _is_crowded(kind, cell[1]):
                         self.add(key, (kind, name))
+            elif kind == RECEIPTS:
+                self.note_receipts(key, stamp_at(collection.context.newest(), 0))
+
+    def note_receipts(self, key: bytes, stamp: int) -> None:
+        if key not in self.with_receipts and len(self.with_receipts) < NOTED_MAX:
+            self.with_receipts[key] = stamp
+
+    def take_with_receipts(self, ripe: int) -> list[bytes]:
+        """Return the keys with receipts that were noted up to a stamp, and forget them."""
+        keys: list[bytes] = []
+        for key, stamp in self.with_receipts.items():
+            if stamp > ripe:
+                break
+            keys.append(key)
+        for key in keys:
+            del self.with_receipts[key]
+        return keys
 
     def note_all(self, key: bytes, collection: Collection) -> None:
         """Look at all cells of a collection at rest. In a large one that would take too long."""
+        if RECEIPTS in collection.parts:
+            self.note_receipts(key, 0)
         if collection.count() <= sections.CELLS_MAX:
             for kind, part in collection.parts.items():
                 for name, cell in part.cells.items():
@@ -152,9 +176,16 @@ def fold(collection: Collection, places: list[Place], survey: Survey, *, after: 
     if collection.expiry[:VERSION_BYTES] < version:
         # No record is older than its expiry. A later one reaches the other copies by its own delta.
         delta.expiry = collection.expiry
+    is_everywhere = RECEIPTS in collection.parts and all(
+        map(context.between(0, survey.ripe).is_within, survey.replicas)
+    )
     for kind, name in places:
         cell = collection.parts[kind].cells.get(name) if kind in collection.parts else None
-        dead = _foldable(kind, cell, survey)
+        if kind == RECEIPTS:
+            if cell is not None and is_everywhere and _is_spent(collection, name, cell, survey):
+                delta.gone[kind, name] = versions_in(cell)
+            continue
+        dead = _foldable(kind, cell, survey._replace(living=survey.living | _with_receipts(collection, kind, name)))
         total = _sum(kind, cell, dead, version=version) if dead else b""
         if not total:
             continue
@@ -166,10 +197,44 @@ def fold(collection: Collection, places: list[Place], survey: Survey, *, after: 
         for actor in {entry[ACTOR_AT:VERSION_BYTES] for entry in dead} - {FOLDER}:
             seen = context.intervals.get(actor)
             delta.context.intervals[actor] = [seen[-1] if seen else context.covered_stamp(actor), stamp]
-    if not delta.parts:
+    if not delta.gone:
         return None
     delta.context.intervals[FOLDER] = [after, stamp]
     return delta
+
+
+def _with_receipts(collection: Collection, kind: int, name: bytes) -> set[bytes]:
+    """Return the actors whose totals in a cell have receipts."""
+    if RECEIPTS not in collection.parts or kind not in collection.parts:
+        return set()
+    receipts, totals = collection.parts[RECEIPTS].cells, entries_of(collection.parts[kind].cells.get(name))[1]
+    return {total[ACTOR_AT:VERSION_BYTES] for total in totals if name_of(kind, name, total) in receipts}
+
+
+def _is_unused(collection: Collection, name: bytes, cell: Cell) -> bool:
+    numbers = collection.parts.get(name[0])
+    return not is_in_use(name, cell, None if numbers is None else numbers.cells)
+
+
+def _is_spent(collection: Collection, name: bytes, cell: Cell, survey: Survey) -> bool:
+    """Return whether no total can come any more to which a receipt applies."""
+    return _is_unused(collection, name, cell) and all(
+        stamp_at(version, 0) <= survey.ripe and all(seen.has_seen(version) for seen in survey.replicas)
+        for version in versions_in(cell)
+    )
+
+
+def unused_receipts(collection: Collection) -> Iterator[dict[bytes, int]]:
+    """Yield the names of the receipts that apply to no total, with their stamps, section by section.
+
+    The collection may change between two steps.
+    """
+    for _, section in collection.parts[RECEIPTS].cells.share() if RECEIPTS in collection.parts else ():
+        yield {
+            name: stamp_at(max(versions_in(cell)), 0)
+            for name, cell in section.view().items()
+            if _is_unused(collection, name, cell)
+        }
 
 
 def totals_count(collection: Collection, place: Place) -> int:

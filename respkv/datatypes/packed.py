@@ -28,6 +28,8 @@ from respkv.datatypes.cells import (
     without,
 )
 from respkv.datatypes.parts import COLLECTION_FORMS, first_kind
+from respkv.datatypes.receipts import RECEIPTS, remainder
+from respkv.datatypes.sections import Cells
 from respkv.resp.numbers import digits, end_of_number, read_integer
 from respkv.versions.records import (
     ACTOR_AT,
@@ -95,7 +97,11 @@ def value_in(elements: bytes) -> bytes:
         else _have_version(elements, at + TOTAL_BASE_AT, NO_VERSION, 0)
     ):
         return elements[end_of_number(elements, at + TOTAL_HEADER_BYTES, _BLANK) + 1 : -1]
-    return value_of(decode(elements)[0][STRING][b""])
+    parts = decode(elements)[0]
+    cell = parts[STRING][b""]
+    if RECEIPTS in parts:
+        cell = remainder(STRING, b"", cell, Cells(parts[RECEIPTS], is_divisible=False))
+    return value_of(cell)
 
 
 def _have_version(one: bytes, place: int, other: bytes, other_place: int) -> bool:

@@ -9,22 +9,28 @@ list         the place, which is the order of the elements     the element
 stream       the ID of an entry                                its fields and values, as clients receive them
              `STATE`                                           what is known of removed entries
              longer names, see `consumer_groups`               consumer groups
+(hidden)     see `receipts`                                    how much of a total was removed
 """
 
 from __future__ import annotations
 
 import struct
+from math import isinf
 from typing import Any, Final, NamedTuple
 
+from respkv.datatypes import receipts
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.cells import (
+    NO_RESULT,
     NO_VERSION,
+    TOTAL_BEGAN_AT,
     TOTAL_HEADER_BYTES,
     Cell,
     anchor_of,
     anchors_in,
     counting,
     is_result_current,
+    is_sum,
     joined,
     next_total,
     replaced_by,
@@ -35,6 +41,7 @@ from respkv.datatypes.cells import (
 )
 from respkv.datatypes.entry_ids import FIRST_ID, NO_ID
 from respkv.datatypes.ranking import Ranking, ranked_as
+from respkv.datatypes.receipts import NAME_AT, RECEIPTS, applies_to, latest_in, name_of, receipt_for, remainder
 from respkv.datatypes.sections import Cells
 from respkv.versions.records import (
     ACTOR_AT,
@@ -44,6 +51,7 @@ from respkv.versions.records import (
     ORDERED,
     SET,
     SORTED_SET,
+    STAMP_BYTES,
     STREAM,
     STRING,
     VERSION_BYTES,
@@ -53,6 +61,8 @@ from respkv.versions.records import (
 
 ORDER: Final = (LIST, SET, SORTED_SET, HASH, STREAM, STRING)
 """If a key holds several types after a cut, clients see the first of them."""
+KINDS: Final = (*ORDER, RECEIPTS)
+"""The types of all parts, also the hidden one."""
 COLLECTION_FORMS: Final = {kind: bytes((COLLECTION, kind)) for kind in (0, *ORDER)}
 """The form and the type in the record of a collection, by its type."""
 _SCORE: Final = struct.Struct(">d")
@@ -102,10 +112,15 @@ class Changes:
 class Part:
     """The elements of one type."""
 
-    __slots__ = ("cells", "context", "touched", "version")
+    __slots__ = ("cells", "context", "kind", "receipts", "reset", "touched", "version")
 
     def __init__(self, cells: Cells) -> None:
         self.cells = cells
+        self.kind = 0
+        self.receipts: Cells | None = None
+        """The receipts of the key, if it has any. Set with `kind` by `use_receipts`."""
+        self.reset: list[tuple[bytes, bytes]] | None = None
+        """(name, total) for each total that the present command has removed, and that may need a receipt."""
         self.touched = Changes()
         """What the leader has changed since the last delta."""
         self.version = b""
@@ -134,6 +149,29 @@ class Part:
             return True
         self.replace(name, old)
         return False
+
+    def use_receipts(self, kind: int, cells: Cells | None) -> None:
+        self.kind, self.receipts = kind, cells
+
+    def counted(self, name: bytes, cell: Cell) -> Cell:
+        """Return a cell without the increments that were removed, to read it."""
+        return cell if self.receipts is None else remainder(self.kind, name, cell, self.receipts)
+
+    def note_reset(self, name: bytes, totals: list[bytes]) -> None:
+        """Note that the present change has removed some totals."""
+        for total in totals:
+            if self.receipts is not None or not have_same(total, ACTOR_AT, self.version, ACTOR_AT):
+                if self.reset is None:
+                    self.reset = []
+                self.reset.append((name, total))
+
+    def _note_overridden(self, name: bytes, cell: Cell | None) -> None:
+        """Note that an increment removes the totals that began before the latest value."""
+        if isinstance(cell, list) and cell[0]:
+            written = stamp_at(cell[0][-1], 0)
+            for total in cell[1]:
+                if stamp_at(total, TOTAL_BEGAN_AT) <= written:
+                    self.note_reset(name, [total])
 
     def collapse(self, version: bytes, living: frozenset[bytes]) -> None:
         """Make a single value of each cell that has several entries, unless a living actor may add to them."""
@@ -175,7 +213,7 @@ class Part:
         cell = self.cells.get(name)
         if cell is None:
             return None
-        return cell[VERSION_BYTES:] if isinstance(cell, bytes) else value_of(cell)
+        return cell[VERSION_BYTES:] if isinstance(cell, bytes) else value_of(self.counted(name, cell))
 
     def change(self, name: bytes, cell: Cell | None) -> Cell | None:
         """Replace a cell, and note it for the next delta."""
@@ -185,14 +223,24 @@ class Part:
 
     def put(self, name: bytes, value: bytes) -> bool:
         """Write an element. Returns whether it is new."""
-        return self.change(name, self.version + value if len(value) else self.version) is None
+        old = self.change(name, self.version + value if len(value) else self.version)
+        if old is None:
+            return True
+        if isinstance(old, list):
+            self.note_reset(name, old[1])
+        return False
 
     def add(self, name: bytes, amount: bytes, result: bytes) -> None:
         """Add an amount to a number, which gives `result`."""
-        self.change(name, with_increment(self.cells.get(name), self.version, amount, result))
+        old = self.cells.get(name)
+        self._note_overridden(name, old)
+        self.change(name, with_increment(old, self.version, amount, result))
 
     def remove(self, name: bytes) -> bool:
-        return self.change(name, None) is not None
+        old = self.change(name, None)
+        if isinstance(old, list):
+            self.note_reset(name, old[1])
+        return old is not None
 
     def copy_from(self, other: Part) -> None:
         """Write all elements of another part of the same type."""
@@ -203,26 +251,57 @@ class Part:
 class SortedSet(Part):
     """Members and their scores. The order is only kept once a command has needed it."""
 
-    __slots__ = ("_ranking",)
+    __slots__ = ("_ranking", "_reduced")
 
     def __init__(self, cells: Cells) -> None:
         super().__init__(cells)
         self._ranking: Ranking | None = None
+        self._reduced: dict[bytes, bytes] | None = None
+        """The scores in the ranking that receipts have changed. A cell alone does not tell where its member is."""
 
     def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
         old, ranking = super().replace(name, cell), self._ranking
         if ranking is not None:
-            before = None if old is None else _packed_score_of(old)
-            score = None if cell is None else _packed_score_of(cell)
-            if score != before:
-                if before is not None:
-                    ranking.remove(ranked_as(before, name))
-                if score is not None:
-                    ranking.add(ranked_as(score, name))
+            self._move(ranking, name, old, cell)
         elif self.cells.is_divided:
             # Later this would take too long.
             self.ranking()
         return old
+
+    def _move(self, ranking: Ranking, name: bytes, old: Cell | None, cell: Cell | None) -> None:
+        before = None if old is None else _packed_score_of(old)
+        if self._reduced is not None and name in self._reduced:
+            before = self._reduced.pop(name)
+        score = None if cell is None else self._score_to_rank(name, cell)
+        if score != before:
+            if before is not None:
+                ranking.remove(ranked_as(before, name))
+            if score is not None:
+                ranking.add(ranked_as(score, name))
+
+    def _score_to_rank(self, name: bytes, cell: Cell) -> bytes:
+        if isinstance(cell, bytes):
+            return cell[VERSION_BYTES:]
+        counted = self.counted(name, cell)
+        score = _packed_score_of(counted)
+        if counted is not cell:
+            if self._reduced is None:
+                self._reduced = {}
+            self._reduced[name] = score
+        return score
+
+    def rank_again(self, name: bytes) -> None:
+        """Follow a change of the receipts for a member."""
+        cell = None if self._ranking is None else self.cells.get(name)
+        if self._ranking is not None and isinstance(cell, list):
+            self._move(self._ranking, name, cell, cell)
+
+    def use_receipts(self, kind: int, cells: Cells | None) -> None:
+        is_other = cells is not self.receipts
+        super().use_receipts(kind, cells)
+        if is_other and self._ranking is not None:
+            for name in [*(self._reduced or ()), *([] if cells is None else [each[NAME_AT:] for each in cells])]:
+                self.rank_again(name)
 
     def memory_bytes(self) -> int:
         return super().memory_bytes() + (RANKED_BYTES * len(self.cells) if self._ranking is not None else 0)
@@ -238,7 +317,7 @@ class SortedSet(Part):
 
     def score(self, name: bytes) -> float | None:
         cell = self.cells.get(name)
-        return None if cell is None else score_of(cell)
+        return None if cell is None else score_of(cell if self.receipts is None else self.counted(name, cell))
 
     def put_score(self, name: bytes, score: float) -> bool:
         """Write a member. Returns whether it is new."""
@@ -247,10 +326,17 @@ class SortedSet(Part):
     def increase(self, name: bytes, amount: float) -> float:
         """Add to a score, and return the new one. The caller has checked that it is a number."""
         old = self.cells.get(name)
-        score = amount + (0.0 if old is None else score_of(old))
+        counted = None if old is None else self.counted(name, old)
+        score = amount + (0.0 if counted is None else score_of(counted))
+        self._note_overridden(name, old)
         values, others, header, before = next_total(old, self.version)
         if before:
-            amount += _SCORE_TOTAL.unpack(before)[0]
+            total: float = _SCORE_TOTAL.unpack(before)[0]
+            if counted is not old and amount and (isinf(total) or total + amount == total):
+                # What was removed is so large that it would swallow this increment. So a new total takes the rest.
+                total = _SCORE_TOTAL.unpack(next_total(counted, self.version)[3])[0]
+                header = self.version + self.version[:STAMP_BYTES] + NO_RESULT
+            amount += total
         self.change(name, joined(values, [*others, header + _SCORE_TOTAL.pack(amount, score)]))
         return score
 
@@ -258,16 +344,51 @@ class SortedSet(Part):
         """Remove the first or the last members, and return them."""
         found = self.ranking().pop(count, is_last=is_last)
         for _, name in found:
-            self.touched.note(name, self.cells.remove(name), None)
+            old = self.cells.remove(name)
+            self.touched.note(name, old, None)
+            if isinstance(old, list):
+                self.note_reset(name, old[1])
+                if self._reduced is not None:
+                    self._reduced.pop(name, None)
         return found
 
     def scores(self) -> dict[bytes, float]:
-        return {name: score_of(cell) for name, cell in self.cells.items()}
+        return {name: score_of(self.counted(name, cell)) for name, cell in self.cells.items()}
 
     def ranking(self) -> Ranking:
         if self._ranking is None:
-            self._ranking = Ranking([ranked_as(_packed_score_of(cell), name) for name, cell in self.cells.items()])
+            self._ranking = Ranking(
+                [ranked_as(self._score_to_rank(name, cell), name) for name, cell in self.cells.items()]
+            )
         return self._ranking
+
+
+class Receipts(Part):
+    """What resets have removed of the totals in the other parts."""
+
+    __slots__ = ("members",)
+
+    def __init__(self, cells: Cells) -> None:
+        super().__init__(cells)
+        self.members: SortedSet | None = None
+        """The sorted set of the key, whose order depends on these cells."""
+
+    def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
+        old = super().replace(name, cell)
+        if self.members is not None and name[0] == SORTED_SET:
+            self.members.rank_again(name[NAME_AT:])
+        return old
+
+    def write(self, kind: int, name: bytes, total: bytes, *, may_continue: bool) -> None:
+        """Leave the receipt for a removed total. Unless its actor `may_continue` it, only write an old one again."""
+        place = name_of(kind, name, total)
+        old = latest_in(self.cells.get(place))
+        if old and not may_continue:
+            is_needed = applies_to(old, total)
+        else:
+            is_needed = bool(old) or (may_continue and not is_sum(total) and len(self.cells) < receipts.RECEIPTS_MAX)
+        if is_needed:
+            self.put(place, max(old, receipt_for(kind, total)))
 
 
 def pack_score(score: float) -> bytes:
@@ -489,6 +610,8 @@ def new_part(kind: int, cells: Cells | None = None) -> Part:
         return List(cells)
     if kind == STREAM:
         return Stream(cells)
+    if kind == RECEIPTS:
+        return Receipts(cells)
     if kind not in ORDER:
         raise KeyError(kind)
     return Part(cells)
@@ -526,6 +649,8 @@ def delta_of(kind: int, touched: list[Changes]) -> tuple[dict[bytes, Cell], list
             if cell is not None:
                 # The entries that stay are not part of this change.
                 changed[name] = without(cell, before)
+                if changed[name] is None:
+                    del changed[name]
     return changed, [(-kind, b"", b"".join(overwritten)), *gone] if overwritten else gone
 
 

@@ -22,7 +22,8 @@ from respkv.datatypes.cells import (
 )
 from respkv.datatypes.consumer_groups import is_of_group
 from respkv.datatypes.packed import is_counter
-from respkv.datatypes.parts import ORDER, STATE, STATE_BYTES, first_kind
+from respkv.datatypes.parts import KINDS, STATE, STATE_BYTES, first_kind
+from respkv.datatypes.receipts import AMOUNT_AT, NAME_AT, RECEIPTS
 from respkv.resp.replies import are_replies, blobs_in
 from respkv.resp.writer import bulks
 from respkv.versions import records
@@ -110,7 +111,7 @@ def _is_collection(record: bytes) -> bool:
     if context is None or record[TYPE_AT] != first_kind(parts):
         return False
     for kind, cells in parts.items():
-        if kind not in ORDER or not cells or (kind == STRING and list(cells) != [b""]):
+        if kind not in KINDS or not cells or (kind == STRING and list(cells) != [b""]):
             return False
         if not _are_new_values(kind, cells, record):
             for cell in cells.values():
@@ -122,14 +123,16 @@ def _is_collection(record: bytes) -> bool:
             _is_of_stream(name, entry[VERSION_BYTES:]) for name in cells for entry in entries_of(cells[name])[0]
         ):
             return False
+        if kind == RECEIPTS and not all(_are_receipts(name, cell) for name, cell in cells.items()):
+            return False
     return _are_removals(gone, parts, record)
 
 
 def _are_removals(gone: list[tuple[int, bytes, bytes]], parts: dict[int, Any], record: bytes) -> bool:
     """Return whether the removals in a `cells.Body` are well formed."""
     kinds: set[int] = set()
-    for kind, _, versions in gone:
-        if kind in ORDER:
+    for kind, name, versions in gone:
+        if kind in KINDS and (kind != RECEIPTS or len(name) >= NAME_AT):
             count_max = 1
         elif -kind in parts and -kind not in kinds:
             count_max = len(parts[-kind])
@@ -167,6 +170,15 @@ def _are_new_values(kind: int, cells: dict[bytes, Cell], record: bytes) -> bool:
         if kind == SORTED_SET and not _are_scores(cell[VERSION_BYTES:], count=1):
             return False
     return True
+
+
+def _are_receipts(name: bytes, cell: Cell) -> bool:
+    if len(name) < NAME_AT:
+        return False
+    amounts = [entry[VERSION_BYTES + AMOUNT_AT :] for entry in entries_of(cell)[0]]
+    if name[0] == SORTED_SET:
+        return all(_are_scores(amount, count=1) for amount in amounts)
+    return name[0] in {HASH, STRING} and all(map(_is_amount, amounts))
 
 
 def _is_of_stream(name: bytes, value: bytes) -> bool:

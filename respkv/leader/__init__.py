@@ -6,6 +6,7 @@
 `jobs`            are commands on their way to the leader and back.
 `keyspace`        is what a command sees and changes; `limits` bounds its values and replies.
 `undo`            measures what a script or a transaction has changed, and can take it back.
+`resets`          decides when a removal of numbers leaves receipts.
 `room`            knows the limits of the databases and which are full; `usage` ranks keys for eviction.
 `blocked`         has the commands that wait until their key holds something, or is released.
 `wait_list`       keeps those that wait for a key, by age and by deadline.

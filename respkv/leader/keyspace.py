@@ -16,7 +16,6 @@ from typing import cast
 
 from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.request_stats import CoordinatorStatistics
-from respkv.datatypes.cells import anchors_in
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.consumer_groups import keep_late_entries
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, value_in
@@ -24,6 +23,7 @@ from respkv.datatypes.parts import List, Part, SortedSet
 from respkv.errors import ClientError, WrongTypeError
 from respkv.leader.events import Event, Observer
 from respkv.leader.limits import Limits
+from respkv.leader.resets import Resets
 from respkv.leader.room import Room
 from respkv.leader.script_cache import Scripts
 from respkv.leader.undo import Undo
@@ -72,7 +72,7 @@ class Keyspace:
         rng: random.Random,
     ) -> None:
         self._store, self._clock, self._turn, self._statistics = store, clock, turn, statistics
-        self._local_actor, self.rng, self.limits = local_actor, rng, Limits()
+        self._local_actor, self.rng, self.limits, self.resets = local_actor, rng, Limits(), Resets()
         self.scripts: Scripts
         self.asked: list[bytes] | None = None
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
@@ -261,7 +261,7 @@ class Keyspace:
         partition = self.partition(key)
         self._keep(partition, key)
         collection = self._store.open(partition, key)
-        collection.clear(self._version(partition, record))
+        self.resets.clear(collection, self._version(partition, record))
         self._changed.append((partition, key, collection))
 
     def version(self, key: bytes) -> bytes:
@@ -337,13 +337,10 @@ class Keyspace:
         if key not in self._outdated and records.identity(record) == records.identity(seen):
             self.delete(key)
         elif records.is_collection(record):
-            partition, context = self.partition(key), open_record(seen).context
+            partition = self.partition(key)
             self._keep(partition, key)
             collection = self._store.open(partition, key)
-            for kind in list(collection.parts):
-                part = collection.part(kind, self._version(partition, record))
-                for name in [name for name, cell in part.cells.items() if all(map(context.has_seen, anchors_in(cell)))]:
-                    part.remove(name)
+            self.resets.remove_seen(collection, open_record(seen, is_divisible=False), self._version(partition, record))
             self._changed.append((partition, key, collection))
 
     # --- strings
@@ -560,9 +557,9 @@ class Keyspace:
         collection = self._store.open(partition, key)
         # The clock is already past the stamps of a key that was changed since the last `take`.
         version = self._version(partition, ABSENT if key in self.collections else record)
-        if is_new and (collection.parts or collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER):
+        if is_new and (collection.parts_count() or collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER):
             # An expired value may be gone already, but not its expiry.
-            collection.clear(version)
+            self.resets.clear(collection, version)
             version = self._version(partition, record)
         part = collection.part(kind, version)
         self._changed.append((partition, key, collection))
@@ -583,13 +580,14 @@ class Keyspace:
         part = self._part
         if part is not None:
             self._part = None
-            if not part.cells:
+            if not part.cells or part.reset is not None:
                 self._changed.append((self.partition(self._key), self._key, self.collections[self._key]))
         if self._changed:
             self._end_changes()
 
     def _end_changes(self) -> None:
         for partition, key, collection in self._changed:
+            self.resets.end_command(collection)
             kind = collection.kind()
             if not kind and collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
                 collection.set_expiry(self._version(partition, ABSENT), FOREVER)

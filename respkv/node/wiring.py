@@ -295,6 +295,11 @@ class Wiring:
             taking=frozenset(name.encode() for name, command in COMMANDS.items() if command.only_takes),
             internal_error=self.operations.internal_error,
         )
+        resets, cluster = self.executor.keyspace.resets, self.cluster
+        resets.want_format = lambda: self.upgrades.want(formats.REGIONS)
+        resets.expects_other_leaders = lambda: (
+            cluster.ring.has_regions or not self.live.usable().issuperset(cluster.ring.places)
+        )
 
     def _build_repair(self, rng: random.Random) -> None:
         """Build what makes replicas equal, deletes tombstones, and moves partitions between nodes."""

@@ -32,7 +32,7 @@ from respkv.coordinator.replica import KEEP_RECORDS, check_pairs, check_records
 from respkv.coordinator.rpc import ask_one
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.comparison import Comparison, Snapshot
-from respkv.datatypes.parts import ORDER
+from respkv.datatypes.parts import KINDS
 from respkv.datatypes.sections import bytes_in
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
@@ -120,7 +120,7 @@ def sync_collection(
     for _ in mine.prepare():
         yield Rest(local.turn.now)
     comparison = Comparison(mine, other, theirs.kinds)
-    kinds = [kind for kind in ORDER if kind in theirs.kinds or kind in mine.kinds()]
+    kinds = [kind for kind in KINDS if kind in theirs.kinds or kind in mine.kinds()]
     ranges = [_range(mine, kind, b"", b"") for kind in kinds]
     while ranges:
         asked = ranges[:RANGES_PER_RPC]

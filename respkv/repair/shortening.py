@@ -14,6 +14,7 @@ they have answered.
 Rule 5: From its look to its fold, a node lets no other one shorten the key. So of two leaders, one knows the other's
 fold.
 Rule 6: Folds need format 3. The switch ends the way back to earlier releases, so a few totals do not begin it.
+Rule 7: Unused receipts are removed by the node that has noted them, even if it leads the key no more, as after a cut.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Generator, Iterator
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -32,8 +33,9 @@ from respkv.coordinator.routes import RouteTable
 from respkv.coordinator.rpc import is_error
 from respkv.datatypes.causal_context import FOLDER, context_of
 from respkv.datatypes.cells import replaced_by
-from respkv.datatypes.collection import identity_of
-from respkv.datatypes.folding import Crowded, Place, Survey, floor_for, fold, totals_count
+from respkv.datatypes.collection import Collection, identity_of
+from respkv.datatypes.folding import Crowded, Place, Survey, floor_for, fold, totals_count, unused_receipts
+from respkv.datatypes.receipts import RECEIPTS
 from respkv.errors import PeerProtocolError
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair.local_node import LocalNode
@@ -41,11 +43,12 @@ from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import RAW, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Step, Steps, Write
 from respkv.versions.clock import LOGIC_BITS
-from respkv.versions.records import ABSENT, NO_EXPIRY, is_collection, is_visible, stamp_at
+from respkv.versions.records import ABSENT, NO_EXPIRY, holds_value, is_collection, is_visible, stamp_at
 
 PAUSE_S: Final = 1.0
 ANSWER_S: Final = 5.0
 CELLS_PER_STEP: Final = 100
+RECEIPTS_PER_STEP: Final = 500
 FORMAT: Final = 3
 TOTALS_BEFORE_SWITCH_MAX: Final = 6
 """An upgrade of one node after the other adds two or three totals to a number."""
@@ -94,7 +97,7 @@ class Shortening:
         """Whether a fold of this pass waits for a switch of the format that can succeed."""
 
     def next_due(self) -> float:
-        return self._due if self._crowded.places else math.inf
+        return self._due if self._crowded.places or self._crowded.with_receipts else math.inf
 
     def tick(self) -> None:
         if self._ripe_age_ms() is None:
@@ -112,9 +115,12 @@ class Shortening:
         table = local.table
         folded: dict[bytes, int] = {}
         self._is_switching = False
-        for step in _steps(crowded):
+        unused = yield from self._find_unused_receipts()
+        for step in chain(_steps(crowded, CELLS_PER_STEP), _steps(unused, RECEIPTS_PER_STEP)):
             led = {
-                key: places for key, places in step.items() if table.first_live[local.store.partition(key)] == local.me
+                key: places
+                for key, places in step.items()
+                if table.first_live[local.store.partition(key)] == local.me or (places and places[0][0] == RECEIPTS)
             }
             self._surveyed = frozenset(led)
             try:
@@ -130,6 +136,41 @@ class Shortening:
                 for place in [None, *places]:
                     self._crowded.add(key, place)
         return b""
+
+    def _ripe_stamp(self, age_ms: int) -> int:
+        return max(self._local.coordinator.clock.last - (age_ms << LOGIC_BITS), 0)
+
+    def _find_unused_receipts(self) -> Generator[Step, Any, dict[bytes, set[Place]]]:
+        """Return the ripe receipts that apply to no total. A key is noted again until it has no unused ones."""
+        local, store, age_ms = self._local, self._local.store, self._ripe_age_ms()
+        ripe = 0 if age_ms is None else self._ripe_stamp(age_ms)
+        found: dict[bytes, set[Place]] = {}
+        work = 0
+        for key in self._crowded.take_with_receipts(ripe):
+            collection = yield from local.when_loaded([key], partial(self._open_unless_reaped, key, ripe))
+            for unused in [{}] if collection is None else unused_receipts(collection):
+                if unused:
+                    self._crowded.note_receipts(key, local.coordinator.clock.last)
+                if places := {(RECEIPTS, name) for name, stamp in unused.items() if stamp <= ripe}:
+                    found.setdefault(key, set()).update(places)
+                work += 1 + len(unused)
+                if work >= CELLS_PER_STEP or store.elements.is_divided(key):
+                    work = 0
+                    yield from local.background.step()
+                    if store.elements.get(key) is not collection:
+                        # It was packed or dropped, and its sections may be freed.
+                        if collection is not None and collection.is_divided():
+                            self._crowded.note_receipts(key, local.coordinator.clock.last)
+                        break
+        return found
+
+    def _open_unless_reaped(self, key: bytes, ripe: int) -> Collection | None:
+        """Return a collection, unless it is a tombstone at rest. The reaper deletes that with its receipts."""
+        store = self._local.store
+        partition, record = store.partition(key), store.get(key)
+        if not self._local.replica.holds[partition] or not is_collection(record):
+            return None
+        return store.open(partition, key) if holds_value(record) or stamp_at(record, 0) > ripe else None
 
     def _shorten(
         self, places: dict[bytes, list[Place]], table: RouteTable, folded: dict[bytes, int]
@@ -147,7 +188,7 @@ class Shortening:
         # Commands that ran in this turn send their changes first.
         self._flush()
         living = frozenset(seen.actor for seen in answers.values())
-        ripe = max(local.coordinator.clock.last - (age_ms << LOGIC_BITS), 0)
+        ripe = self._ripe_stamp(age_ms)
         surveys: dict[bytes, Survey] = {}
         for index, key in enumerate(keys):
             if self._has_seen(key, [seen.contexts[index] for seen in answers.values()]):
@@ -167,9 +208,9 @@ class Shortening:
         check_records([context for context in seen.contexts if context], wall_ms=self._local.turn.wall_ms)
 
     def _has_seen(self, key: bytes, others: list[bytes | None]) -> bool:
-        """Return whether a key holds a collection, and this node has seen all that the members have."""
+        """Return whether a key is an unexpired collection, and this node has seen all that the members have."""
         record = self._local.store.get(key)
-        if not is_collection(record) or not is_visible(record, self._local.turn.wall_ms):
+        if not is_collection(record) or (holds_value(record) and not is_visible(record, self._local.turn.wall_ms)):
             return False
         mine = context_of(record)
         return all(other is not None and context_of(other).is_within(mine) for other in others)
@@ -257,10 +298,10 @@ def _context_only(record: bytes) -> bytes:
     return identity_of(context_of(record), NO_EXPIRY, 0) if record else ABSENT
 
 
-def _steps(crowded: dict[bytes, set[Place]]) -> Iterator[dict[bytes, list[Place]]]:
+def _steps(crowded: dict[bytes, set[Place]], size: int) -> Iterator[dict[bytes, list[Place]]]:
     """Divide the work into small steps."""
     work = ((key, place) for key, places in crowded.items() for place in [None, *sorted(places)])
-    while items := list(islice(work, CELLS_PER_STEP)):
+    while items := list(islice(work, size)):
         step: dict[bytes, list[Place]] = {}
         for key, place in items:
             step.setdefault(key, []).extend([] if place is None else [place])

@@ -72,7 +72,9 @@ def value_seen(world: World, key: bytes) -> bytes | None:
         return value_of(record, wall_ms)
     if not is_visible(record, wall_ms):
         return None
-    (part,) = open_record(record).parts.values()
+    collection = open_record(record)
+    assert collection.parts_count() == 1
+    part = collection.parts[collection.kind()]
     (name,) = part.cells
     return b"%d" % part.scores()[name] if isinstance(part, SortedSet) else part.get(name)
 

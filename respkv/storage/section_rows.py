@@ -21,7 +21,7 @@ from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.parts import SortedSet, new_part
 from respkv.datatypes.sections import Section
 from respkv.storage.freeze import SECTIONS_PARTITION, Row
-from respkv.versions.records import SORTED_SET, TYPE_AT, context_end, is_collection
+from respkv.versions.records import SORTED_SET, context_end, is_collection
 
 _NUMBER: Final = struct.Struct(">I")
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -37,7 +37,8 @@ def section_of(key: bytes) -> tuple[int, bytes]:
 
 def refers_to_rows(record: bytes) -> bool:
     """Return whether the cells of a record from the tables are in rows of their own."""
-    if not is_collection(record) or not record[TYPE_AT]:
+    # A record without a type may have receipts. If it has no cells at all, its elements take three bytes.
+    if not is_collection(record) or len(record) <= context_end(record) + 3 or record[context_end(record) + 1] == 0x80:
         return False
     # ({type: [(place, count, number), ...], ...}, gone), while the cells of small collections are a map.
     marker = record[context_end(record) + 3]
@@ -91,7 +92,8 @@ def read_sections(record: bytes, rows: Mapping[int, bytes]) -> Collection | None
             sections.append((start, Section(packed=rows[number], count=count, row=number)))
         part = collection.parts[kind] = new_part(kind)
         part.cells.fill(sections)
-        if kind == SORTED_SET:
-            assert isinstance(part, SortedSet)
-            part.ranking()
+    collection.link_receipts()
+    members = collection.parts.get(SORTED_SET)
+    if isinstance(members, SortedSet):
+        members.ranking()
     return collection

@@ -22,12 +22,12 @@ ACTOR = b"actor--1"
 class Leader:
     """Runs commands as the leader of all keys, and keeps a replica up to date with what they change."""
 
-    def __init__(self, *, wall_ms: int = 1_800_000_000_000) -> None:
+    def __init__(self, *, wall_ms: int = 1_800_000_000_000, actor: bytes = ACTOR) -> None:
         self.turn = Turn()
         self.clock = HybridClock()
         self.store = Store(ring_size=16)
         self.replica: dict[bytes, bytes] = {}
-        local_actor = LocalActor(actor=ACTOR, store=self.store, clock=self.clock, turn=self.turn)
+        local_actor = LocalActor(actor=actor, store=self.store, clock=self.clock, turn=self.turn)
         self.db = Keyspace(
             store=self.store,
             clock=self.clock,

@@ -10,7 +10,7 @@ from respkv.commands.shared.elements import random_name, random_names, remove_na
 from respkv.commands.shared.options import leading_flags, parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.databases import shown
-from respkv.datatypes.parts import score_of
+from respkv.datatypes.parts import Part, score_of
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.blocking import parse_pop, parse_timeout, pop_across
 from respkv.engine.spec import BOTH, EITHER, WRITE
@@ -288,13 +288,17 @@ def zrandmember(db: Keyspace, words: list[bytes]) -> bytes:
     if len(words) == 2:
         return random_name(db, words[1], SORTED_SET)
     members, names = random_names(db, words, SORTED_SET, option=b"WITHSCORES")
-    return (
-        bulks(names) if len(words) == 3 else scored([(score_of(members.cells[name]), name) for name in names], db.resp)
-    )
+    return bulks(names) if len(words) == 3 else scored(_with_scores(members, names), db.resp)
 
 
 @key_command(f"ZSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="sorted-set", since="2.8.0")
 def zscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members and scores of a sorted set."""
     members, cursor, names = scan_names(db, words, SORTED_SET)
-    return scan_reply(cursor, [word for name in names for word in (name, format_double(score_of(members.cells[name])))])
+    return scan_reply(
+        cursor, [word for score, name in _with_scores(members, names) for word in (name, format_double(score))]
+    )
+
+
+def _with_scores(members: Part, names: list[bytes]) -> list[tuple[float, bytes]]:
+    return [(score_of(members.counted(name, members.cells[name])), name) for name in names]

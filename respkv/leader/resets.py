@@ -1,0 +1,70 @@
+"""Decide when a command that removes numbers leaves receipts for them (see `datatypes.receipts`). Pure.
+
+Rule 1: Receipts need format 5. The first one that is due begins the switch, and is not written.
+Rule 2: Deleting a key takes no time that grows without limit. So a large collection is deleted without receipts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from respkv.datatypes import sections
+from respkv.datatypes.cells import anchors_in, entries_of, without
+from respkv.datatypes.collection import Collection
+from respkv.datatypes.receipts import RECEIPTS
+from respkv.versions.records import ACTOR_AT
+
+CELLS_MAX: Final = 10_000
+"""While there may be a second leader, a deletion looks at so many elements. Otherwise at one section."""
+
+
+def _never() -> bool:
+    return False
+
+
+class Resets:
+    """Removes elements for a `Keyspace`. Unless its owner sets the two callbacks, it leaves no receipts."""
+
+    def __init__(self) -> None:
+        self.want_format: Callable[[], bool] = _never
+        """Returns whether receipts may be written."""
+        self.expects_other_leaders: Callable[[], bool] = _never
+
+    def clear(self, collection: Collection, version: bytes) -> None:
+        """Remove all elements."""
+        count = collection.count()
+        if RECEIPTS in collection.parts:
+            count -= len(collection.parts[RECEIPTS].cells)
+        is_small = count <= sections.CELLS_MAX or (count <= CELLS_MAX and self.expects_other_leaders())
+        if is_small and collection.needs_receipts(version[ACTOR_AT:]) and self.want_format():
+            collection.remove_each(version)
+        else:
+            collection.clear(version)
+
+    def end_command(self, collection: Collection) -> None:
+        """Leave the receipts for what a command has removed."""
+        for part in collection.parts.values():
+            if part.reset is not None:
+                if self.want_format():
+                    collection.leave_receipts()
+                    return
+                part.reset = None
+
+    def remove_seen(self, collection: Collection, seen: Collection, version: bytes) -> None:
+        """Remove what an earlier copy held. An element that was written since stays, a number with what was added."""
+        for kind in [kind for kind in collection.parts if kind != RECEIPTS]:
+            part = collection.part(kind, version)
+            for name, cell in list(part.cells.items()):
+                anchors = anchors_in(cell)
+                known = [anchor for anchor in anchors if seen.context.has_seen(anchor)]
+                if len(known) == len(anchors):
+                    part.remove(name)
+                elif entries_of(cell)[1] and kind in seen.parts and name in seen.parts[kind].cells:
+                    if not self.want_format():
+                        continue
+                    if known:
+                        part.change(name, without(cell, known))
+                    for total in entries_of(seen.parts[kind].cells[name])[1]:
+                        # This leader may have continued its own total, too.
+                        collection.receipts().write(kind, name, total, may_continue=True)
