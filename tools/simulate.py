@@ -4,6 +4,7 @@ python tools/simulate.py --seeds 1:200                    # seeds 1 to 199
 python tools/simulate.py --seed 81273 -v                  # one seed, with its last events
 python tools/simulate.py --seeds 1:200 --with operators   # every seed with a rare feature
 python tools/simulate.py --seeds 1:200 --linearizable     # short seeds with a linearizable database
+python tools/simulate.py --seeds 1:200 --regions          # short seeds with two or three regions
 python tools/simulate.py --planted                        # check that planted bugs are found
 """
 
@@ -26,6 +27,7 @@ if "--planted" not in sys.argv:
     load_compiled()
 
 from respkv.simulation.linearizable_scenario import draw_linearizable
+from respkv.simulation.region_scenario import draw_regions
 from respkv.simulation.scenario import RARE, draw
 from respkv.simulation.verdict import Verdict, play
 
@@ -54,6 +56,8 @@ def play_seed(seed: int, options: argparse.Namespace, *, keep_trace: bool = Fals
     started = time.process_time()
     if options.linearizable:
         scenario = draw_linearizable(seed, nodes=options.nodes)
+    elif options.regions:
+        scenario = draw_regions(seed)
     else:
         scenario = draw(seed, nodes=options.nodes, forced=options.forced)
     verdict = play(scenario, keep_trace=keep_trace)
@@ -72,12 +76,15 @@ def show(verdict: Verdict, seconds: float) -> None:
 def run_seeds(options: argparse.Namespace) -> int:
     """Play seeds and print a summary. The exit code is 1 if any of them failed."""
     started = time.perf_counter()
-    failed = 0
+    failed = reaped = reaping_seeds = 0
     with ProcessPoolExecutor(options.processes) as pool:
         for verdict, seconds in pool.map(partial(play_seed, options=options), options.seeds, chunksize=2):
             failed += not verdict.passed
+            reaped += verdict.reaped
+            reaping_seeds += verdict.reaped > 0
             if options.verbose or not verdict.passed or sys.stdout.isatty():
                 show(verdict, seconds)
+    print(f"{reaped} copies of tombstones were reaped, in {reaping_seeds} seeds")
     print(f"{len(options.seeds)} seeds in {time.perf_counter() - started:.0f} s, {failed} failed")
     return int(failed > 0)
 
@@ -143,6 +150,7 @@ def main(arguments: list[str]) -> int:
     )
     kinds = parser.add_mutually_exclusive_group()
     kinds.add_argument("--linearizable", action="store_true", help="play short seeds with a linearizable database")
+    kinds.add_argument("--regions", action="store_true", help="play short seeds with two or three regions")
     kinds.add_argument(
         "--with", dest="forced", action="append", default=[], choices=RARE, help="add a rare feature to every seed"
     )
@@ -154,6 +162,8 @@ def main(arguments: list[str]) -> int:
         "-v", "--verbose", action="store_true", help="print every seed, and with --seed its last events"
     )
     options = parser.parse_args(arguments)
+    if options.regions and options.nodes:
+        parser.error("--nodes cannot be used with --regions: the seed decides the size of each region")
     if options.planted:
         return run_planted(options.processes)
     return run_seeds(options) if options.seed is None else run_one(options)

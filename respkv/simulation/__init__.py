@@ -20,6 +20,13 @@ A seed decides everything, so each failure can be repeated.
 `groups`      checks of consumer groups
 `verdict`     one run of a seed, from the start of the cluster to the checks
 
+Regions:
+
+`region_scenario`  what a seed means with `--regions`
+`region_run`       its course: the loads, the operator, and the waits for equal copies and for the reapers
+`region_promises`  when other regions must have a write, and the check that a healthy region serves alone
+`canaries`         keys that are written once, and checks of their copies, of WAIT, of the lag and of blocked clients
+
 Linearizable databases:
 
 `linearizable_scenario`  what a seed means with `--linearizable`

@@ -248,6 +248,12 @@ class Client:
             self._on_closed()
 
 
+def unanswered(clients: list[Client]) -> list[str]:
+    """Describe the requests that wait for a reply, except those to processes that have died."""
+    connections = [client.connection for client in clients if client.connection is not None]
+    return [f"never answered: {request}" for each in connections if each.is_alive for request in each.waiting]
+
+
 class Reader(Connection):
     """A connection for checks and tests.
 

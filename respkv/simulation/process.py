@@ -100,8 +100,9 @@ class Process(Machine):
         )
         self.newest_format: int = formats.NEWEST
         """With a lower one, the next process acts like an earlier release."""
-        self.is_lost = False
-        """Whether the machine is gone for ever."""
+        self.lost_at = math.inf
+        """When the machine was lost for ever."""
+        self._formerly_reaped = 0
         self.channels: dict[int, Channel] = {}
         self.on_turn: Callable[[turns.Departures], None] = lambda departures: None
         """Lets a check look at the node after each turn."""
@@ -183,6 +184,7 @@ class Process(Machine):
         self._note(
             f"{'loses its power' if power_lost else 'is killed'}{', and its directory is deleted' if wiped else ''}"
         )
+        self._formerly_reaped = self.reaped_count
         self.node = None
         self.is_off = power_lost
         self.stopped_until = 0.0
@@ -207,7 +209,16 @@ class Process(Machine):
     def lose(self) -> None:
         if self.node is not None:
             self.kill(power_lost=True)
-        self.is_lost = True
+        self.lost_at = min(self.lost_at, self._schedule.now)
+
+    @property
+    def is_lost(self) -> bool:
+        return self.lost_at < math.inf
+
+    @property
+    def reaped_count(self) -> int:
+        """How many tombstones all its processes have reaped."""
+        return self._formerly_reaped + (self.node.reaper.reaped_total if self.node else 0)
 
     def _restart(self, incarnation: int) -> None:
         if self.incarnation == incarnation:

@@ -14,10 +14,11 @@ from respkv.datatypes import sections
 from respkv.ids import NodeId
 from respkv.placement.layout import Layout
 from respkv.simulation import caches, copies, elements, groups, promises
-from respkv.simulation.clients import Client, Reader
+from respkv.simulation.clients import Client, Reader, unanswered
 from respkv.simulation.faults import Faults
 from respkv.simulation.forgetting import Forgetting
 from respkv.simulation.linearizable_load import LinearizableLoad
+from respkv.simulation.region_run import RegionRun
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import STEP_S, World
@@ -63,6 +64,8 @@ class Verdict:
     violations: list[str]
     virtual_s: float
     requests: int
+    reaped: int
+    """Copies of tombstones that nodes have deleted."""
     digest: int
     trace: list[str]
 
@@ -77,7 +80,10 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
     world = World(scenario, keep_trace=keep_trace)
     load = None if scenario.linearizable is None else LinearizableLoad(world, scenario.linearizable)
     try:
-        found = _play(world, load) if scenario.clients or load is None else list(_play_alone(world, load))
+        if scenario.regions:
+            found = _play_regions(world)
+        else:
+            found = _play(world, load) if scenario.clients or load is None else list(_play_alone(world, load))
         found += load.check_history() if load else ()
     except Exception:
         found = [traceback.format_exc()]
@@ -91,6 +97,7 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
         violations=[_with_database_names(violation, scenario) for violation in found],
         virtual_s=world.schedule.now,
         requests=len(world.history.requests) + (len(load.history.requests) if load else 0),
+        reaped=sum(process.reaped_count for process in world.processes),
         digest=world.trace.digest,
         trace=[f"{when:10.4f}  {text}" for when, text in world.trace.lines],
     )
@@ -102,6 +109,13 @@ def _with_database_names(text: str, scenario: Scenario) -> str:
         if prefix := scenario.prefix(database):
             text = text.replace(repr(prefix)[2:-1], f"db{database}/")
     return text
+
+
+def _play_regions(world: World) -> list[str]:
+    run = RegionRun(world)
+    if obstacle := run.play():
+        return [obstacle]
+    return [*run.check(), *(violation for check in CHECKS for violation in check(world))]
 
 
 def _play_alone(world: World, load: LinearizableLoad) -> Iterator[str]:
@@ -151,7 +165,7 @@ def _play(world: World, load: LinearizableLoad | None) -> list[str]:
     for client in clients:
         client.stop()
     world.trace.note("the load ends")
-    world.wait(lambda: next(iter(_unanswered(clients)), ""), DRAIN_S)
+    world.wait(lambda: next(iter(unanswered(clients)), ""), DRAIN_S)
     if unrest := world.wait(world.unrest, REST_S):
         return [f"not at rest {REST_S} s after everything was healed: {unrest}"]
     schedule.run_until(schedule.now + ROUTES_S)
@@ -166,7 +180,7 @@ def _play(world: World, load: LinearizableLoad | None) -> list[str]:
     if unrest := world.wait(world.unrest, REST_S):
         return [f"not at rest {REST_S} s after the last value expired: {unrest}"]
     return (
-        _unanswered(clients) + [violation for check in CHECKS for violation in check(world)] + list(forgetting.check())
+        unanswered(clients) + [violation for check in CHECKS for violation in check(world)] + list(forgetting.check())
     )
 
 
@@ -233,9 +247,3 @@ def _repair_everything(world: World) -> None:
     is_whole = told.get("is_done") and not told["unreached"] and not told["total"]["failures"]
     if not is_whole:
         world.trace.problems.append(f"a repair at rest is not done {EXCHANGES_S} s later: {reply!r}")
-
-
-def _unanswered(clients: list[Client]) -> list[str]:
-    """Describe the requests that wait for a reply, except those to processes that have died."""
-    connections = [client.connection for client in clients if client.connection is not None]
-    return [f"never answered: {request}" for each in connections if each.is_alive for request in each.waiting]

@@ -105,14 +105,14 @@ class World:
     def client_delay(self) -> float:
         return self.rng.uniform(*CLIENT_DELAY_S)
 
-    def wait(self, find_obstacle: Callable[[], str], seconds: float) -> str:
+    def wait(self, find_obstacle: Callable[[], str], seconds: float, *, step_s: float = STEP_S) -> str:
         """Let time pass until `find_obstacle` returns an empty string.
 
         If that does not happen in time, return its last answer.
         """
         end = self.schedule.now + seconds
         while (obstacle := find_obstacle()) and self.schedule.now < end:
-            self.schedule.run_until(self.schedule.now + STEP_S)
+            self.schedule.run_until(self.schedule.now + step_s)
         return obstacle
 
     # --- Clocks.

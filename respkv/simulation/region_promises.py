@@ -1,0 +1,73 @@
+"""What regions promise beyond the checks of `promises`: when a write has reached the others, and local service."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from respkv.config.quorums import resolve_quorum
+from respkv.simulation.history import NEVER, Request
+from respkv.simulation.scenario import Scenario
+from respkv.simulation.workload import ALONE
+from respkv.simulation.world import World
+
+ORDINARY_ERRORS = ("WRONGTYPE", "NOGROUP", "BUSYGROUP", "TOOMANYSIBLINGS")
+"""Errors that depend only on what a key holds."""
+HOPS = 10
+"""No command needs more messages one after the other, including those of the batch that it waits for."""
+
+
+def local_s(scenario: Scenario) -> float:
+    """Return how long a command may take in a healthy region."""
+    sync_s = scenario.sync_s[1] if scenario.directives.get("appendfsync") == "always" else 0.0
+    read_s = scenario.read_s[1] if "maxmemory" in scenario.directives else 0.0
+    return HOPS * (scenario.delay_s[1] + scenario.turn_s[1] + (sync_s + read_s) / 2)
+
+
+def passage_s(scenario: Scenario) -> float:
+    """Return how long after its reply a write has W copies in every region, if nothing fails."""
+    return (scenario.round_trip_s + scenario.jitter_s) / 2 + local_s(scenario)
+
+
+def written_regions(scenario: Scenario, words: str | None = None) -> int:
+    """Return how many regions have a write at its reply, by the words of a connection or else by `write-regions`."""
+    count = len(set(scenario.regions))
+    # A region that comes or goes does not count all the time.
+    count -= bool(scenario.moves or "wipe" in scenario.faults)
+    return min(resolve_quorum(words or scenario.directives.get("write-regions", "1"), count), count)
+
+
+def mark_spreading(world: World, requests: Iterable[Request]) -> None:
+    """Note in the requests what other regions must have of them."""
+    scenario = world.scenario
+    regions_count = written_regions(scenario)
+    keeps_copies = not (scenario.moves or scenario.factors or scenario.loses_power or world.wipes())
+    for request in requests:
+        arrived_at = NEVER if scenario.faults else request.replied + passage_s(scenario)
+        if keeps_copies:
+            request.spread_at = request.replied if regions_count == len(set(scenario.regions)) else arrived_at
+        elif scenario.newcomers and arrived_at < _first_start(world, scenario.newcomers):
+            request.spread_at = arrived_at
+        lost_at = min(process.lost_at for process in world.processes)
+        is_confirmed = scenario.directives.get("write-regions", "1") != "1"
+        request.is_mirrored = is_confirmed or arrived_at < lost_at
+
+
+def _first_start(world: World, newcomers: int) -> float:
+    return min(process.starts[0] for process in world.processes[-newcomers:])
+
+
+def check_local_service(world: World) -> Iterator[str]:
+    """Check that the clients of a healthy region get no error, and never wait for another region."""
+    scenario = world.scenario
+    if scenario.directives.get("write-regions", "1") != "1" or scenario.factors:
+        return
+    for request in world.history.requests:
+        if not scenario.within(request.region).is_healthy or request.words[0] in ALONE:
+            continue
+        if isinstance(request.reply, Exception) and not str(request.reply).startswith(ORDINARY_ERRORS):
+            yield f"an error in the healthy region {request.region}: {request}"
+        waited_s = request.replied - max(request.invoked, request.expected_after)
+        allowed_s = local_s(scenario) * (1 + len(request.transaction or ()))
+        if allowed_s < waited_s < NEVER and not request.is_queued:
+            took = f"{waited_s * 1000:.0f} ms (bound {allowed_s * 1000:.0f} ms)"
+            yield f"a command took {took} in the healthy region {request.region}: {request}"

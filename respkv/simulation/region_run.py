@@ -1,0 +1,150 @@
+"""The course of a seed with regions: load and faults, what an operator does, and the wait until all copies are equal.
+
+If the scenario reaps, the clients pause until the first records are reaped or settled. A second load begins in that
+moment, so that it meets the reapers.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterator
+
+from respkv.repair.tombstones import KEEP, plan
+from respkv.simulation import copies
+from respkv.simulation.canaries import Canaries
+from respkv.simulation.clients import GIVE_UP_S, Client, Reader, unanswered
+from respkv.simulation.faults import Faults
+from respkv.simulation.region_promises import check_local_service, mark_spreading
+from respkv.simulation.workload import Workload
+from respkv.simulation.world import World
+
+START_S = 20.0
+REST_S = 120.0
+EQUAL_S = 30.0
+"""How long anti-entropy may take once the cluster is at rest."""
+EQUAL_STEP_S = 0.5
+REAPING_S = 40.0
+REAPING_STEP_S = 0.01
+CROWD = 3
+"""The second load has so many times the clients of the first, for `SECOND_LOAD_RATIO` of its time."""
+SECOND_LOAD_RATIO = 0.2
+OPERATOR_S = 0.5
+
+
+class RegionRun:
+    """Plays a scenario with regions. The methods that check yield violations."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._rng = random.Random(f"region run {world.scenario.seed}")
+        self._workload = Workload(self._fork(), world.scenario)
+        self._canaries = Canaries(world, self._fork())
+
+    def _fork(self) -> random.Random:
+        return random.Random(self._rng.random())
+
+    def play(self) -> str:
+        """Play until the cluster is healed and at rest. Return what has prevented that, or an empty string."""
+        world, scenario = self._world, self._world.scenario
+        world.start()
+        if obstacle := world.wait(self._why_not_started, START_S):
+            return f"{START_S} s after the start, {obstacle}"
+        world.grow()
+        if scenario.leaving or scenario.lost:
+            world.schedule.after(self._rng.uniform(0.2, 0.8) * scenario.load_s, self._remove_region)
+        obstacle = self._load(scenario.clients, scenario.load_s) or self._rest()
+        if scenario.reaps and not obstacle:
+            obstacle = (
+                self._wait_for_reaping()
+                or self._load(CROWD * scenario.clients, SECOND_LOAD_RATIO * scenario.load_s)
+                or self._rest()
+            )
+        mark_spreading(world, world.history.requests)
+        return obstacle
+
+    def check(self) -> Iterator[str]:
+        """Check what only regions promise."""
+        yield from check_local_service(self._world)
+        yield from self._canaries.check()
+
+    def _why_not_started(self) -> str:
+        world = self._world
+        if not world.is_founded():
+            return "the cluster is not founded"
+        starting = (
+            process
+            for process, node in world.nodes()
+            if node.schedule.is_starting or not node.cluster.ring.holders <= node.coordinator.table.usable
+        )
+        return next((f"n{process.index} has no routes" for process in starting), "")
+
+    def _load(self, clients_count: int, seconds: float) -> str:
+        world, regions = self._world, list(dict.fromkeys(self._world.scenario.regions))
+        clients = [
+            Client(world, self._workload, self._fork(), number=number, region=regions[number % len(regions)])
+            for number in range(clients_count)
+        ]
+        faults = Faults(world, self._fork())
+        for client in clients:
+            client.start()
+        faults.start()
+        self._canaries.start(seconds)
+        world.schedule.run_until(world.schedule.now + seconds)
+        world.trace.note("healing")
+        faults.end()
+        world.schedule.run_until(world.schedule.now + seconds / 5)
+        for client in clients:
+            client.stop()
+        world.trace.note("the load ends")
+        return world.wait(lambda: next(iter(unanswered(clients) + self._canaries.unanswered()), ""), GIVE_UP_S)
+
+    def _remove_region(self) -> None:
+        """Lose the region if it is to be lost, and repeat the operator's command until the ring has followed it."""
+        world, scenario = self._world, self._world.scenario
+        removed = world.processes_in(scenario.leaving or scenario.lost)
+        for process in removed if scenario.lost else ():
+            process.lose()
+        if self._is_region_removed():
+            return
+        if staying := [process for process, _ in world.nodes() if process not in removed]:
+            reader = Reader(world, self._rng.choice(staying))
+            reader.on_replies = lambda answered: reader.close()
+            command = [b"RECOVER", b"WITHOUT"] if scenario.lost else [b"LEAVE"]
+            reader.send([[b"RESPKV", *command, *(process.me.encode() for process in removed)]])
+        world.schedule.after(OPERATOR_S, self._remove_region)
+
+    def _is_region_removed(self) -> bool:
+        """Return whether some node knows that the region is to hold nothing. True if none is to be removed."""
+        world, region = self._world, self._world.scenario.leaving or self._world.scenario.lost
+        return any(
+            not any(member.weight and member.region == region for member in node.cluster.ring.members)
+            for _, node in world.nodes()
+        )
+
+    def _unrest(self) -> str:
+        return self._world.unrest() if self._is_region_removed() else "the region cannot be removed"
+
+    def _rest(self) -> str:
+        """Wait until the cluster is at rest, all copies are equal, and no key is about to expire."""
+        world = self._world
+        if unrest := world.wait(self._unrest, REST_S):
+            return f"not at rest {REST_S} s after everything was healed: {unrest}"
+        world.schedule.run_until(world.schedule.now + copies.last_expiry_s(world))
+        if left := world.wait(
+            lambda: self._unrest() or next(copies.check_replicas(world), ""), EQUAL_S, step_s=EQUAL_STEP_S
+        ):
+            return f"{EQUAL_S} s after the cluster came to rest, {left}"
+        return ""
+
+    def _wait_for_reaping(self) -> str:
+        world = self._world
+
+        def count() -> int:
+            return sum(node.reaper.reaped_total + node.reaper.settled_total for _, node in world.nodes())
+
+        records = {key: copies.newest_record(world, key) for key in copies.all_keys(world)}
+        due = [key for key, record in records.items() if record and plan(record, wall_ms=world.last_wall_ms()) != KEEP]
+        before = count()
+        if due and world.wait(lambda: "none" * (count() == before), REAPING_S, step_s=REAPING_STEP_S):
+            return f"{REAPING_S} s after the cluster came to rest, none of {due} is reaped or settled"
+        return ""

@@ -1,0 +1,136 @@
+"""What a seed means with `--regions`: a short run of two or three small regions.
+
+To be cheap, a seed sends few commands. They are of few kinds and on few keys, so that regions collide all the same.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+from respkv.simulation.scenario import BUSY_TURN_S, HALF_AN_HOUR_MS, QUORUMS, SIBLINGS_PREFIXES, TURN_S, Scenario
+from respkv.simulation.workload import COLLECTION_KINDS, STRINGS_OF_ELEMENTS
+
+NAMES = ("eu", "us", "asia")
+SIZES = (
+    *((1, 1), (1, 2), (1, 3), (1, 3), (2, 2), (2, 2), (2, 3), (2, 3), (3, 3)),
+    *((1, 1, 1), (1, 1, 1), (1, 1, 2), (1, 1, 3), (1, 2, 2)),
+)
+LARGE_SIZES = ((1, 4), (2, 4), (2, 2, 2), (1, 2, 3), (2, 3, 3), (3, 3, 3))
+LARGE_RATIO = 0.06
+ROUND_TRIPS_S = (0.02, 0.04, 0.08, 0.08, 0.15, 0.3, 0.5)
+PACKETS = 45
+"""About so many packets are sent in the first load, unless faults hold the clients up."""
+KINDS = (
+    "strings",
+    "strings",
+    "locks",
+    "counters",
+    "appends",
+    "expiries",
+    "numbers",
+    "transfers",
+    *COLLECTION_KINDS,
+    *STRINGS_OF_ELEMENTS,
+)
+WIDE = ("wide-cut", "wide-cut", "wide-jam", "outage")
+"""Every scenario with faults has one of them."""
+FAULTS = ("kill", "kill", "term", "power", "full", "stop", "cut", "isolate", "reset", "slow-link", "slow-disk", "clock")
+DEADLY = frozenset(("kill", "term", "power", "outage"))
+
+
+def draw_regions(seed: int) -> Scenario:
+    rng = random.Random(f"region scenario {seed}")
+    sizes = list(rng.choice(LARGE_SIZES if rng.random() < LARGE_RATIO else SIZES))
+    rng.shuffle(sizes)
+    regions = tuple(name for name, size in zip(NAMES, sizes, strict=False) for _ in range(size))
+    round_trip_s = rng.choice(ROUND_TRIPS_S)
+    faults = () if rng.random() < 0.1 else tuple(sorted({rng.choice(WIDE), *rng.sample(FAULTS, rng.randint(0, 4))}))
+    scenario = Scenario(
+        seed=seed,
+        nodes=len(regions),
+        regions=regions,
+        round_trip_s=round_trip_s,
+        jitter_s=round_trip_s * rng.choice((0.1, 0.5)) if round_trip_s < max(ROUND_TRIPS_S) else 0.01,
+        spared=rng.choice(regions) if rng.random() < 0.4 else "",
+        directives=_directives(rng, is_deadly=not DEADLY.isdisjoint(faults)),
+        skew_ms=rng.choice((0.0, 0.0, 5.0, 5.0, 100.0, 100.0, 1500.0)),
+        turn_s=rng.choice((TURN_S, BUSY_TURN_S)),
+        sync_s=(0.0005, 0.005),
+        echoes=rng.random() < 0.3,
+        faults=faults,
+        fault_pause_s=rng.choice((0.3, 0.5, 1.0)),
+        fault_length_ratio=rng.choice((0.3, 0.6, 1.0)),
+        # Nodes that are silent are taken for down only in the longer ones.
+        load_s=rng.choice((1.5, 2.0, 3.0, 3.0, 7.0)),
+        clients=len(sizes) * rng.choice((1, 2)),
+        keys=rng.choice((1, 2, 3)),
+        kinds=tuple(sorted(set(rng.sample(KINDS, rng.randint(1, 3))))),
+        section_cells=rng.choice((2, 4, 256)),
+        memtable_bytes=rng.choice((1 << 26, 1 << 26, 1 << 12)),
+        reaps=rng.random() < 0.4,
+        groups=rng.random() < 0.1,
+    )
+    scenario = _with_change(_with_features(scenario, rng), rng)
+    return replace(scenario, think_s=scenario.load_s * scenario.clients / PACKETS)
+
+
+def _directives(rng: random.Random, *, is_deadly: bool) -> dict[str, str]:
+    """Unless processes die, hints alone have to make all copies equal in half of the scenarios."""
+    read, write = rng.choice((*QUORUMS, *QUORUMS[:3]))
+    directives = {
+        "replication-factor": str(rng.choice((1, 2, 2, 3, 3, 3))),
+        "read-quorum": read,
+        "write-quorum": write,
+        "sloppy-quorum": rng.choice(("yes", "no")),
+        "appendfsync": rng.choice(("everysec", "everysec", "always", "no")),
+        "speculative-retry": str(rng.choice((0, 20, 50, 50))),
+        "membership-protocol": rng.choice(("gossip", "gossip", "gossip", "broadcast")),
+        "anti-entropy-interval": rng.choice(("3",) if is_deadly else ("0", "3")),
+        "tombstone-grace": "1",
+    }
+    if rng.random() < 0.15:
+        directives["write-regions"] = rng.choice(("2", "quorum", "all"))
+    if rng.random() < 0.15:
+        directives["maxmemory"] = rng.choice(("2000", "8000"))
+    if rng.random() < 0.1 and directives["anti-entropy-interval"] != "0":
+        directives["max-hints-size"] = rng.choice(("1", "1000"))
+    return directives
+
+
+def _with_features(scenario: Scenario, rng: random.Random) -> Scenario:
+    if rng.random() < 0.1:
+        scenario = scenario.configured({"conflict-resolution-prefix": SIBLINGS_PREFIXES})
+    if rng.random() < 0.15:
+        scenario = replace(scenario, databases=(0, rng.randint(1, 15)))
+    if rng.random() < 0.03:
+        scenario = replace(scenario, flushes=True)
+    if rng.random() < 0.03:
+        skewed = scenario.configured({"max-clock-skew": str(4 * HALF_AN_HOUR_MS)})
+        scenario = replace(skewed, skew_ms=HALF_AN_HOUR_MS, reaps=False)
+    return scenario
+
+
+def _with_change(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Let a quarter of the scenarios change the ring or lose disks. These need anti-entropy."""
+    regions = scenario.regions
+    if rng.random() >= 0.25:
+        return scenario
+    scenario = replace(scenario.configured({"anti-entropy-interval": "3"}), reaps=scenario.reaps and rng.random() < 0.5)
+    first, last = regions[0], regions[-1]
+    match rng.choice(("add", "add", "leave", "lose", "lose", "join", "shrink", "resize", "wipe", "empty")):
+        case "add":
+            scenario = replace(scenario, newcomers=regions.count(last), load_s=7.0)
+        case "leave":
+            scenario = replace(scenario, leaving=last, load_s=4.0)
+        case "lose":
+            scenario = replace(scenario, lost=last)
+        case "join":
+            scenario = replace(scenario, regions=(*regions, last), nodes=len(regions) + 1, newcomers=1, load_s=5.0)
+        case "shrink":
+            return replace(scenario, leavers=1, load_s=4.0, spared=last if scenario.spared else "")
+        case "resize":
+            return replace(scenario, factors=(1, 2, 3), load_s=4.0, spared="")
+        case fault:
+            return replace(scenario, faults=(fault, *scenario.faults[:2]))
+    return replace(scenario, spared=first if scenario.spared else "")
