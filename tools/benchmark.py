@@ -14,6 +14,7 @@
     python tools/benchmark.py --databases     database 1 beside database 0, through its leader
     python tools/benchmark.py --million       a database with a million keys: turns while it is compared, moved, flushed
     python tools/benchmark.py --linearizable  a linearizable database beside etcd: writes, reads, a killed leader
+    python tools/benchmark.py --regions       two regions behind a slow link: latency, cuts, losses, merging, changes
 
 Both servers use `appendfsync everysec`. A round measures redis-server and then respkv. The ratio is computed for each
 round, because the speed of a machine changes with time. Nothing else should run meanwhile.
@@ -46,6 +47,7 @@ from tools.benchmarks import (  # noqa: E402
     repair,
     returns,
 )
+from tools.benchmarks.regions import table as regions  # noqa: E402
 from tools.benchmarks.servers import redis_server  # noqa: E402
 from tools.cluster.harness import running_cluster  # noqa: E402
 
@@ -184,8 +186,11 @@ def main() -> None:
     parser.add_argument("--test", action="append", choices=PLAIN + TYPES, help="measure only these")
     for name, measurement in MEASUREMENTS.items():
         parser.add_argument(f"--{name}", action="append_const", dest="chosen", const=measurement)
+    regions.add_options(parser)
     arguments = parser.parse_args()
     print(machine())
+    if arguments.regions:
+        sys.exit(0 if regions.run(arguments) else 1)
     if arguments.chosen:
         for measurement in arguments.chosen:
             measurement()

@@ -1,0 +1,119 @@
+"""Hints and tombstones on a healthy cluster, and regions that are added, lost and removed."""
+
+from __future__ import annotations
+
+import math
+import subprocess
+import time
+from collections.abc import Sequence
+from functools import partial
+
+from respkv.cli.processes import respkv_command
+from respkv.config.settings import Settings
+from respkv.versions.records import HEADER_BYTES
+from tools.benchmarks.regions.bench import Bench, Figure, Figures, is_at_rest, total
+from tools.benchmarks.regions.clients import Clients, Words, disturbance, wait_arrived
+from tools.benchmarks.repair import write
+from tools.cluster.harness import ROOT, Cluster, NodeProcess, wait_until
+
+LOAD_S = 90.0
+REAPED_RATIO_MIN = 0.8
+"""Tombstones are reaped in passes, which do not begin at the same time in two clusters."""
+KEYS = 100_000
+VALUE_BYTES = 64
+CROSSED_RATIO_MAX = 1.2
+LOOK_S = 0.5
+PATIENCE_S = 10.0
+
+
+def _string_or_field(number: int) -> Words:
+    """Return a script that writes a key and deletes it."""
+    creation = "'SET', KEYS[1], 1" if number % 2 else "'HSET', KEYS[1], 'field', 1"
+    return "EVAL", f"redis.call({creation}) return redis.call('DEL', KEYS[1])", 1, f"gone:{number}"
+
+
+def healthy(bench: Bench) -> Figures:
+    seconds = LOAD_S * bench.scale
+    grace = ("--tombstone-grace", str(bench.scaled(Settings().tombstone_grace)))
+    with bench.cluster(bench.regions, *grace) as cluster, bench.cluster((), *grace) as single:
+        before = total(cluster.nodes, "hints_stored")
+        with (
+            Clients(cluster.nodes, _string_or_field, pause_s=0.1) as ours,
+            Clients(single.nodes * len(bench.regions), _string_or_field, pause_s=0.1) as theirs,
+            Clients(cluster.nodes, pause_s=0.1),
+        ):
+            time.sleep(seconds)
+        hints = total(cluster.nodes, "hints_stored") - before
+        yield Figure(f"hints in {seconds:g} s of load", str(hints), "none", not hints)
+        reaped, alone = (total(each.nodes, "tombstones_reaped") for each in (cluster, single))
+        # Each replica counts its own.
+        share, share_alone = reaped / len(bench.regions) / len(ours.calls), alone / len(theirs.calls)
+        yield Figure(
+            "tombstones reaped meanwhile",
+            f"{reaped / len(bench.regions):.0f} in each region, {alone} in a single one",
+            f"at least {REAPED_RATIO_MIN:g} of a single region",
+            reaped > 0 and share >= REAPED_RATIO_MIN * share_alone,
+        )
+
+
+def _operate(node: NodeProcess, *arguments: str) -> None:
+    """Run a command as an operator does."""
+    command = respkv_command(*arguments, "--yes", "-p", str(node.port))
+    ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert ran.returncode == 0, f"respkv {' '.join(arguments)}: {ran.stderr.strip()}"
+
+
+def _wait_at_rest(nodes: Sequence[NodeProcess]) -> None:
+    wait_until("the change of the ring has ended", lambda: is_at_rest(nodes), every_s=LOOK_S)
+
+
+def _added(bench: Bench, cluster: Cluster, region: str, *, title: str) -> Figures:
+    """Add a region under load, and check that it has everything."""
+    old = cluster.running
+    with Clients(old, pause_s=0.1) as clients:
+        before, began = cluster.link.carried_bytes(), time.monotonic()
+        new = [cluster.add(region=region) for _ in range(bench.nodes)]
+        _wait_at_rest(old + new)
+        crossed, seconds = cluster.link.carried_bytes() - before, time.monotonic() - began
+    yield disturbance(f"{title}, in {seconds:.0f} s", clients.calls, longest_s=math.inf)
+    lacking = wait_arrived(new[:1], clients.acknowledged, until=time.monotonic() + PATIENCE_S)
+    with new[0].connect() as wire:
+        keys = range(0, bench.scaled(KEYS), 10)
+        lacking += sum(reply != b"v" * VALUE_BYTES for reply in wire.ask_all([("GET", f"key:{at}") for at in keys]))
+    yield Figure("writes that it lacks", f"{lacking} of {len(keys) + len(clients.acknowledged)}", "none", not lacking)
+    count = old[0].ask("DBSIZE")
+    ratio = crossed / (count * (len("key:12345") + HEADER_BYTES + VALUE_BYTES))
+    measured = f"{crossed / 1e6:.1f} MB, {ratio:.2f} times the data"
+    yield Figure("bytes over the link", measured, f"at most {CROSSED_RATIO_MAX:g} times", ratio <= CROSSED_RATIO_MAX)
+
+
+def changes(bench: Bench) -> Figures:
+    home, region = bench.regions[:2]
+    with bench.cluster([home]) as cluster:
+        staying = list(cluster.nodes)
+        write(cluster[0].port, "key", bench.scaled(KEYS))
+        yield from _added(bench, cluster, region, title="a region is added")
+
+        with Clients(staying, pause_s=0.1) as clients:
+            began = time.monotonic()
+            cluster.link.cut(region)
+            for node in cluster.region(region):
+                node.kill()
+            for node in staying:
+                wait_until("the region is down", partial(_sees_down, node, bench.nodes), every_s=LOOK_S)
+            _operate(staying[0], "recover", "--without", region)
+            _wait_at_rest(staying)
+            cluster.link.heal()
+        title = f"it is lost, and the cluster recovered, in {time.monotonic() - began:.0f} s"
+        yield disturbance(title, clients.calls, longest_s=math.inf)
+        yield from _added(bench, cluster, region, title="it is added again")
+
+        with Clients(staying, pause_s=0.1) as clients:
+            began = time.monotonic()
+            _operate(staying[0], "leave", region)
+            _wait_at_rest(staying)
+        yield disturbance(f"it leaves, in {time.monotonic() - began:.0f} s", clients.calls, longest_s=math.inf)
+
+
+def _sees_down(node: NodeProcess, count: int) -> bool:
+    return total([node], "nodes_down") == count
