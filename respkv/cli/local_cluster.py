@@ -1,6 +1,8 @@
 """The folder of a local cluster.
 
-DIR/cluster.json        its format, the number of nodes, how many of them founded the cluster, and the first port
+DIR/cluster.json        its format, the number of nodes, how many of them founded the cluster, and the first port;
+                        with regions, also that of each node, and the round trip between them
+DIR/cut-us              asks `respkv up` to cut a region off, as long as it exists
 DIR/n1/respkv.conf      the configuration of a node; `respkv up` changes only its own lines
 DIR/n1/respkv.log       the output of a node
 DIR/n1/start            asks `respkv up` to start a node again; `respkv console` creates it
@@ -13,19 +15,21 @@ import os
 import secrets
 import socket
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
+from msgspec import UNSET, UnsetType
 
 from respkv import formats
 from respkv.cli.connection import LOOPBACK, Address
 from respkv.cli.output import RefusedError
+from respkv.cli.slow_link import SlowLink
 from respkv.cluster.state import NODE_FILE, RING_FILE
 from respkv.config.conf_file import configure, option_lines, with_directives
 from respkv.config.directives import lookup
-from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, MemberAddress
+from respkv.config.founders import CLUSTER_PORT_OFFSET, PORT_MAX, MemberAddress, region_problem
 from respkv.config.settings import Settings
 from respkv.errors import ConfigurationError, DamageError
 from respkv.migration.steps import awaits_migration
@@ -36,6 +40,10 @@ from respkv.storage.files import LOCK_NAME, read_checked, replace_file
 from respkv.storage.format_file import refuse_newer_format
 
 NODE_COUNT = 5
+REGION_NODE_COUNT = 3
+REGION_NAMES = ("eu", "us", "asia", "africa", "oceania")
+ROUND_TRIP_MS = 80
+NODES_MAX = 100
 FIRST_PORT = 7001
 SECRET_BYTES = 32
 ABOUT_NAME = "cluster.json"
@@ -67,6 +75,8 @@ class LocalNode:
     name: str
     port: int
     folder: Path
+    region: str = ""
+    """Empty if the cluster has only one."""
 
     @property
     def cluster_port(self) -> int:
@@ -101,6 +111,32 @@ class LocalCluster:
     """How many nodes the cluster began with. The others join it, because their `cluster-nodes` only names these."""
     new_nodes: tuple[LocalNode, ...] = ()
     """The nodes that join now."""
+    round_trip_ms: int = 0
+
+    @property
+    def regions(self) -> list[str]:
+        """Empty if there is only one."""
+        return list(dict.fromkeys(node.region for node in self.nodes if node.region))
+
+    def cut_path(self, region: str) -> Path:
+        """Return the file that asks `respkv up` to cut a region off."""
+        return self.folder / f"cut-{region}"
+
+    def regions_to_cut(self) -> list[str]:
+        return [region for region in self.regions if self.cut_path(region).exists()]
+
+    @contextmanager
+    def linked(self) -> Iterator[SlowLink]:
+        """Run the link between the regions, without cuts. With one region it has nothing to do, and no process."""
+        with closing(self._link()) as link:
+            for node in self.nodes:
+                if node.region:
+                    self.cut_path(node.region).unlink(missing_ok=True)
+                    link.add(node.region, host=LOOPBACK, cluster_port=node.cluster_port)
+            yield link
+
+    def _link(self) -> SlowLink:
+        return SlowLink(first_port=self.nodes[0].cluster_port, regions=self.regions, round_trip_ms=self.round_trip_ms)
 
     def write(self) -> None:
         """Update all files.
@@ -118,6 +154,9 @@ class LocalCluster:
                     check_conf(str(node.conf_path), held[node]).replication_factor, wanted=wanted
                 )
         about = About(nodes=len(self.nodes), founders=self.founders_count, port=self.nodes[0].port)
+        if self.regions:
+            about.format, about.round_trip_ms = formats.REGIONS, self.round_trip_ms
+            about.regions = [node.region for node in self.nodes]
         replace_file(self.folder / ABOUT_NAME, msgspec.json.encode(about) + b"\n")
         for node, text in confs.items():
             node.folder.mkdir(exist_ok=True)
@@ -142,6 +181,9 @@ class LocalCluster:
             "cluster-nodes": [
                 str(MemberAddress(host=LOOPBACK, port=each.port, cluster_port=each.cluster_port)) for each in founders
             ],
+            **(
+                {"region": [node.region], "cluster-gateway": [self._link().gateway(node.region)]} if node.region else {}
+            ),
             **self.directives,
         }
 
@@ -181,29 +223,65 @@ def directives_of(arguments: Sequence[str]) -> dict[str, list[str]]:
 
 
 def open_cluster(
-    folder: Path, *, node_count: int | None, first_port: int | None, directives: Mapping[str, Sequence[str]]
+    folder: Path,
+    *,
+    node_count: int | None,
+    first_port: int | None,
+    directives: Mapping[str, Sequence[str]],
+    region_count: int | None = None,
+    round_trip_ms: int | None = None,
 ) -> LocalCluster:
-    """Return the cluster in a folder, with more nodes if that is wanted, or a new one. Write nothing."""
+    """Return the cluster in a folder, with more nodes or regions if that is wanted, or a new one. Write nothing.
+
+    `node_count` is for each region.
+    """
     # First of all, because a later release may have changed the other files, too.
     for state in sorted(folder.glob("n*/state")):
         refuse_newer_format(state.parent)
     held = read_about(folder / ABOUT_NAME)
-    count, port = node_count or held.nodes or NODE_COUNT, first_port or held.port or FIRST_PORT
+    regions = _regions_of_nodes(folder, held, node_count=node_count, region_count=region_count)
+    count, port = len(regions), first_port or held.port or FIRST_PORT
+    if any(regions) and (owned := directives.keys() & {"region", "cluster-gateway"}):
+        raise ConfigurationError(f"--{min(owned)} is what `respkv up` sets for each node if there are several regions.")
+    if round_trip_ms is not None and not any(regions):
+        raise RefusedError("--round-trip is the time between regions, and there is only one; add --regions 2")
+    if round_trip_ms is None:
+        round_trip_ms = ROUND_TRIP_MS if held.round_trip_ms is UNSET else held.round_trip_ms
     if held.nodes and port != held.port:
         raise RefusedError(
             f"{folder} holds a cluster from port {held.port} on; leave out --port, or choose another --dir"
         )
-    if count < held.nodes:
-        raise RefusedError(
-            f"{folder} holds a cluster of {held.nodes} nodes, and each may have the only copy of something. "
-            "Start all of them, and move data away from some with `respkv leave`"
-        )
     if port + count - 1 + CLUSTER_PORT_OFFSET > PORT_MAX:
         raise RefusedError(f"port {port} is too high: nodes reach each other on their port + {CLUSTER_PORT_OFFSET}")
-    nodes = tuple(LocalNode(f"n{index + 1}", port + index, folder / f"n{index + 1}") for index in range(count))
-    return LocalCluster(
-        folder, nodes, directives, held.founders or held.nodes or count, nodes[held.nodes :] if held.nodes else ()
+    nodes = tuple(
+        LocalNode(f"n{index + 1}", port + index, folder / f"n{index + 1}", region)
+        for index, region in enumerate(regions)
     )
+    new_nodes = nodes[held.nodes :] if held.nodes else ()
+    return LocalCluster(folder, nodes, directives, held.founders or held.nodes or count, new_nodes, round_trip_ms)
+
+
+def _regions_of_nodes(folder: Path, held: About, *, node_count: int | None, region_count: int | None) -> list[str]:
+    """Return the region of each node, first of those that the folder holds. A single region has no name here."""
+    regions = list(held.regions or [""] * held.nodes)
+    names = list(dict.fromkeys(regions)) or [""]
+    held_count, region_count = regions.count(names[0]), region_count or len(names)
+    count = node_count or held_count or (NODE_COUNT if region_count == 1 else REGION_NODE_COUNT)
+    if count < held_count or region_count < len(names):
+        what = f"{len(names)} regions of {held_count} nodes" if held.regions else f"{held.nodes} nodes"
+        raise RefusedError(
+            f"{folder} holds a cluster of {what}, and each may have the only copy of something. "
+            "Start all of them, and move data away from some with `respkv leave`"
+        )
+    if region_count > 1 and not held.regions:
+        conf = folder / "n1" / "respkv.conf"
+        names = [check_conf(str(conf), read_text(conf)).region or REGION_NAMES[0]]
+        regions = names * held.nodes
+    names += [name for name in REGION_NAMES if name not in names][: region_count - len(names)]
+    regions += [name for name in names for _ in range(count - regions.count(name))]
+    if len(regions) > NODES_MAX:
+        raise RefusedError(f"{len(regions)} nodes are too many for one machine; the limit is {NODES_MAX}")
+    return regions
 
 
 def identity_of(node: LocalNode) -> tuple[str, Ring] | None:
@@ -306,6 +384,15 @@ class About(Versioned, kw_only=True):
     founders: int = 0
     """Format 1 does not have it, because no node could join."""
     port: int
+    regions: list[str] | UnsetType = UNSET
+    """The region of each node, if there are several."""
+    round_trip_ms: int | UnsetType = UNSET
+
+    def __post_init__(self) -> None:
+        if self.regions and (
+            len(self.regions) != self.nodes or not all(self.regions) or any(map(region_problem, self.regions))
+        ):
+            raise ValueError("not one region for each node")
 
 
 def read_about(path: Path) -> About:

@@ -23,14 +23,16 @@ from respkv.cli.output import RefusedError
 class SlowLink:
     """Starts and controls the process of the link. Each change is in effect when its method returns."""
 
-    def __init__(self, *, first_port: int, round_trip_ms: float, jitter_ms: float = 0) -> None:
+    def __init__(self, *, first_port: int, round_trip_ms: float, regions: Iterable[str] = ()) -> None:
         """`first_port` is a port of one of the nodes. It gives each cluster other addresses."""
         self._network = f"127.{first_port >> 8}.{first_port & 255}"
         self._gateways: dict[str, str] = {}
         self._regions: dict[tuple[str, int], str] = {}
         """By the host and the cluster port of each node."""
-        self._plan = Plan(round_trip_s=round_trip_ms / 1000, jitter_s=jitter_ms / 1000)
+        self._plan = Plan(round_trip_s=round_trip_ms / 1000)
         self._process: subprocess.Popen[bytes] | None = None
+        for region in regions:
+            self.gateway(region)
 
     def gateway(self, region: str) -> str:
         """Return the `cluster-gateway` for the nodes of a region."""
@@ -54,6 +56,10 @@ class SlowLink:
     def cut(self, region: str, *others: str) -> None:
         """Cut a region off from some others, or from all. Earlier cuts stay."""
         self._change(cuts=self._plan.cuts | self._pairs(region, others or self._gateways))
+
+    def cut_only(self, regions: Iterable[str]) -> None:
+        """Cut each of these regions off from all others, and end all other cuts."""
+        self._change(cuts=frozenset(pair for region in regions for pair in self._pairs(region, self._gateways)))
 
     def heal(self, *regions: str) -> None:
         """End the cuts of some regions, or all."""

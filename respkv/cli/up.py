@@ -16,6 +16,8 @@ from respkv.cli import extras, processes
 from respkv.cli.compilation import compile_in_background
 from respkv.cli.legacy import Restart
 from respkv.cli.local_cluster import (
+    NODES_MAX,
+    REGION_NAMES,
     LocalCluster,
     LocalNode,
     directives_of,
@@ -25,20 +27,50 @@ from respkv.cli.local_cluster import (
 )
 from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, RefusedError, own_command, say
 from respkv.cli.readiness import problem_among
+from respkv.cli.slow_link import SlowLink
 from respkv.cli.units import show_nodes
 
 TICK_S = 0.1
 PATIENCE_S = 10.0
 LOG_LINES_SHOWN = 5
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+ROUND_TRIP_MS_MAX = 1000
+
+RegionsOption = Annotated[
+    int | None,
+    typer.Option(
+        min=1,
+        max=len(REGION_NAMES),
+        help="How many regions, with a slow link between them.",
+        show_default="1, or what the folder holds",
+    ),
+]
+RoundTripOption = Annotated[
+    int | None,
+    typer.Option(
+        min=0,
+        max=ROUND_TRIP_MS_MAX,
+        metavar="MS",
+        help="The round trip between regions, in milliseconds.",
+        show_default="80, or what the folder holds",
+    ),
+]
 
 
 def run_cluster(
     arguments: Annotated[list[str] | None, typer.Argument(metavar="[--directive value ...]")] = None,
     *,
     nodes: Annotated[
-        int | None, typer.Option(min=1, max=100, help="How many nodes.", show_default="5, or what the folder holds")
+        int | None,
+        typer.Option(
+            min=1,
+            max=NODES_MAX,
+            help="How many nodes, in each region.",
+            show_default="5, 3 with regions, or what the folder holds",
+        ),
     ] = None,
+    regions: RegionsOption = None,
+    round_trip: RoundTripOption = None,
     port: Annotated[
         int | None,
         typer.Option(
@@ -67,10 +99,17 @@ def run_cluster(
     Exit code 0: stopped as requested; 1: the cluster could not start, or all nodes have ended.
     """
     try:
-        cluster = open_cluster(folder, node_count=nodes, first_port=port, directives=directives_of(arguments or []))
-        with held_by_this_process(cluster):
+        cluster = open_cluster(
+            folder,
+            node_count=nodes,
+            first_port=port,
+            directives=directives_of(arguments or []),
+            region_count=regions,
+            round_trip_ms=round_trip,
+        )
+        with held_by_this_process(cluster), cluster.linked() as link:
             cluster.write()
-            return Supervisor(cluster, restart=restart).run()
+            return Supervisor(cluster, link, restart=restart).run()
     except OSError as error:
         raise RefusedError(f"cannot work in {folder}: {error.filename or folder}: {error.strerror or error}") from None
 
@@ -82,8 +121,10 @@ def server_line(node: LocalNode) -> str:
 class Supervisor:
     """Starts, watches and stops the processes. Its loop runs ten times a second."""
 
-    def __init__(self, cluster: LocalCluster, *, restart: bool = False) -> None:
+    def __init__(self, cluster: LocalCluster, link: SlowLink, *, restart: bool = False) -> None:
         self._cluster = cluster
+        self._link = link
+        self._cut_regions: list[str] = []
         self._is_restarting = restart
         self._restarts = {node: Restart() for node in cluster.nodes}
         removed = cluster.removed_nodes()
@@ -123,6 +164,7 @@ class Supervisor:
             now = time.monotonic()
             self._reap(now)
             self._start_again(now)
+            self._follow_cuts()
             if not self._running and all(restart.due == math.inf for restart in self._restarts.values()):
                 say("All nodes of this `respkv up` have ended.")
                 return EXIT_PROBLEM
@@ -160,6 +202,14 @@ class Supervisor:
                     self._start(node)
                     say(f"{node.name} is started again (process {self._running[node].pid}).")
 
+    def _follow_cuts(self) -> None:
+        """Cut off the regions that `respkv console` or the user has asked for, and no others."""
+        wanted = self._cluster.regions_to_cut()
+        if wanted != self._cut_regions:
+            self._link.cut_only(wanted)
+            self._cut_regions = wanted
+            say(f"Cut off from all other regions: {', '.join(wanted)}." if wanted else "The link is healed.")
+
     def _announce_if_ready(self, now: float) -> None:
         by_address = {self._cluster.address_of(node): node for node in self._running}
         if found := problem_among(list(by_address)):
@@ -178,14 +228,16 @@ class Supervisor:
         nodes, running_count = self._nodes, len(self._running)
         count = f"{running_count} of {show_nodes(len(nodes))}" if running_count < len(nodes) else show_nodes(len(nodes))
         state = "is up and agrees on the ring" if running_count == 1 else "are up and agree on the ring"
+        regions = self._cluster.regions
+        width = max(map(len, ["region", *regions])) + 2 if regions else 0
         lines = [
             f"{count} {state}, after {took_s:.1f} s. Data and logs: {self._cluster.folder}",
             "",
-            "  node  port   process  this line starts it again",
+            f"  node  {'region' if regions else '':<{width}}port   process  this line starts it again",
         ]
         for node in nodes:
             pid = str(self._running[node].pid) if node in self._running else "down"
-            lines.append(f"  {node.name:<4}  {node.port:<5}  {pid:<7}  {server_line(node)}")
+            lines.append(f"  {node.name:<4}  {node.region:<{width}}{node.port:<5}  {pid:<7}  {server_line(node)}")
         port = min(node.port for node in self._running)
         password = " -a PASSWORD" if self._cluster.address_of(self._cluster.nodes[0]).password else ""
         lines += [
@@ -195,6 +247,15 @@ class Supervisor:
         ]
         if extras.is_installed("console"):
             lines.append(f"  {own_command()} console -p {port}{password}")
+        if regions:
+            far, cut = nodes[-1], shlex.quote(str(self._cluster.cut_path(regions[-1])))
+            lines += [
+                "",
+                f"The regions are {self._cluster.round_trip_ms} ms apart, there and back. Each answers by itself.",
+                "",
+                f"  redis-cli -p {far.port}{password} GET greeting",
+                f"  touch {cut}    # cuts {regions[-1]} off, until you remove that file",
+            ]
         if self._cluster.new_nodes:
             names = ", ".join(node.name for node in self._cluster.new_nodes)
             lines += ["", f"New: {names}. Data moves there by itself, and `respkv status` shows how far it is."]

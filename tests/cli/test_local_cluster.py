@@ -242,3 +242,44 @@ def test_a_configuration_with_a_byte_order_mark_is_read_as_the_server_does(tmp_p
     node.conf_path.write_text(node.conf_path.read_text(), encoding=encoding)
     open_cluster(tmp_path, node_count=None, first_port=None, directives={}).write()
     assert cluster.address_of(node).password == "hush"
+
+
+def written(folder, **options):
+    """Write the folder, and return the region and the gateway of each node."""
+    cluster = open_cluster(folder, **{"node_count": None, "first_port": 7101, "directives": {}} | options)
+    cluster.write()
+    return [(each.region, each.cluster_gateway) for each in (settings_of(node.conf_path) for node in cluster.nodes)]
+
+
+def test_the_folder_keeps_its_regions_and_can_get_more_of_them_and_more_nodes(folder):
+    first = written(folder, region_count=2, round_trip_ms=200)
+    eu, us = first[0], first[-1]
+    assert (first, eu[0], us[0]) == ([eu] * 3 + [us] * 3, "eu", "us")
+    assert written(folder) == first
+    *grown, asia = written(folder, node_count=4, region_count=3)
+    assert grown == [*first, eu, us, asia, asia, asia]
+    assert len({gateway for _, gateway in (eu, us, asia)}) == 3
+    cluster = open_cluster(folder, node_count=None, first_port=None, directives={})
+    assert (cluster.round_trip_ms, cluster.founders_count) == (200, 6)
+    assert msgspec.json.decode((folder / "cluster.json").read_bytes())["format"] == formats.REGIONS
+    for fewer in ({"node_count": 3}, {"region_count": 2}):
+        with pytest.raises(RefusedError, match="holds a cluster of 3 regions of 4 nodes"):
+            written(folder, **fewer)
+
+
+@pytest.mark.parametrize(("name", "regions"), [("", ["eu", "us"]), ("us", ["us", "eu"])])
+def test_the_nodes_of_a_folder_without_regions_become_the_first_one(folder, name, regions):
+    assert written(folder, node_count=1, directives={"region": [name]}) == [(name, "")]
+    assert [region for region, _ in written(folder, region_count=2)] == regions
+
+
+def test_options_that_do_not_fit_the_regions_are_refused(folder):
+    with pytest.raises(RefusedError, match="--round-trip is the time between regions"):
+        written(folder, round_trip_ms=10)
+    with pytest.raises(ConfigurationError, match="--region is what `respkv up` sets"):
+        written(folder, region_count=2, directives={"region": ["eu"]})
+    with pytest.raises(RefusedError, match="120 nodes are too many"):
+        written(folder, region_count=2, node_count=60)
+    (folder / "cluster.json").write_text('{"nodes": 2, "port": 7101, "regions": ["eu", "../us"]}')
+    with pytest.raises(RefusedError, match="is damaged"):
+        written(folder)
