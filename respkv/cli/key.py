@@ -69,12 +69,15 @@ def headline(whereabouts: Whereabouts) -> RenderableType:
 
 
 def table(whereabouts: Whereabouts) -> Table:
-    grid = new_table(("Node", "Address", "Role", "State", "Version", "Type"), ("Size", "TTL"))
+    has_regions = len({replica.region for replica in whereabouts.replicas}) > 1
+    titles = ("Node", "Address", *(["Region"] if has_regions else []), "Role", "State", "Version", "Type")
+    grid = new_table(titles, ("Size", "TTL"))
     for replica in whereabouts.replicas:
         holds_value = replica.type is not None
         grid.add_row(
             replica.id[:ID_DIGITS_SHOWN],
             str(Address(replica.host, replica.port)),
+            *([replica.region] if has_regions else []),
             replica.role,
             Text(replica.state, style=STYLES.get(replica.state, "")),
             replica.version or "-",

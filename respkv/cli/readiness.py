@@ -44,9 +44,9 @@ def service_of(client: Any) -> dict[str, str]:
 def view_of(address: Address) -> View:
     with connect(address, timeout_s=PROBE_TIMEOUT_S) as client:
         cluster_info = service_of(client)
-        respkv_info = pairs_of(client.execute_command("INFO", "respkv"))
+        respkv_info = pairs_of(client.execute_command("INFO", "respkv", "ring"))
     return View(
-        members=int(cluster_info.get("cluster_known_nodes", 0)),
+        members=int(respkv_info.get("respkv_ring_members", 0)),
         counting=int(respkv_info.get("respkv_nodes_counting", 0)),
         state=cluster_info.get("cluster_state", "unknown"),
     )

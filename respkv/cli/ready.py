@@ -56,7 +56,9 @@ def check_ready(address: Address, conf: ConfOption = None) -> int:
 
 def why_not_ready(fields: Mapping[str, str]) -> str:
     """Judge the fields of INFO and of `service_of`. Returns an empty string if the node is ready."""
-    members, counting = int(fields["cluster_known_nodes"]), int(fields["respkv_nodes_counting"])
+    # Other regions have no part in what this one serves.
+    members = int(fields.get("respkv_near_nodes") or fields["cluster_known_nodes"])
+    counting = int(fields.get("respkv_near_nodes_counting") or fields["respkv_nodes_counting"])
     served, slots = int(fields["cluster_slots_ok"]), int(fields["cluster_slots_assigned"])
     if not slots:
         return "this node belongs to no cluster"

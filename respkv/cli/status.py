@@ -21,15 +21,18 @@ from respkv.cli.output import (
     warning,
 )
 from respkv.cli.units import UNKNOWN, show_bytes, show_count, show_databases, show_duration, show_nodes, show_share
-from respkv.commands.cluster.reports import Change, Database, Node, Status
+from respkv.commands.cluster.reports import Change, Database, Node, Region, Status
+from respkv.placement.ring import DEFAULT_REGION
 
 STYLES = {"up": "green", "suspect": "yellow", "down": "bold red"}
+LAG_MS_SHOWN_MAX = 10_000
 
 
 def show_status(address: Address, *, as_json: JsonOption = False) -> int:
     """Show each node: state, share of the ring, keys, bytes, hints stored for it, phi, uptime and release.
 
     A second table has the databases in use: consistency, leader, replicas, quorums, keys, and the size of one copy.
+    With several regions, another one has their copies, keys, and the lag of their writes on the way to each other one.
 
     Exit code 0: all nodes are up; 1: some are not; 2: the node did not answer.
     """
@@ -38,7 +41,8 @@ def show_status(address: Address, *, as_json: JsonOption = False) -> int:
     if as_json:
         print_json(status)
     else:
-        print_parts(headline(status), table(status), *databases(status), *warnings(status), *release_notes(status))
+        tables = table(status), *regions(status), *databases(status)
+        print_parts(headline(status), *tables, *warnings(status), *release_notes(status))
     return exit_code(status)
 
 
@@ -56,19 +60,22 @@ def headline(status: Status) -> RenderableType:
     return Text(
         f"Cluster respkv (N={cluster.n} R={cluster.r} W={cluster.w} sloppy={cluster.sloppy})   {nodes}   "
         f"ring of epoch {cluster.epoch} agreed by {cluster.agreed}   format {cluster.format}"
+        + (f"   seen from {cluster.region}" if status.regions else "")
     )
 
 
 def table(status: Status) -> Table:
-    """Return a table with one line per node. The column for zones appears only if there are any."""
+    """Return a table with one line per node. The columns for regions and zones appear only if there are any."""
     has_zones = any(node.zone for node in status.nodes)
-    titles = ("State", "Node", "Address", *(["Zone"] if has_zones else []))
+    has_regions = any(node.region != DEFAULT_REGION for node in status.nodes)
+    titles = ("State", "Node", "Address", *(["Region"] if has_regions else []), *(["Zone"] if has_zones else []))
     grid = new_table(titles, ("Owns", "Load", "Keys", "Hints", "phi", "Uptime", "Release"))
     for node in status.nodes:
         grid.add_row(
             Text(shown_state(node), style="" if node.has_left else STYLES.get(node.state, "")),
             node.name,
             str(Address(node.host, node.port)),
+            *([node.region] if has_regions else []),
             *([node.zone or "-"] if has_zones else []),
             show_share(node.owns_ratio),
             show_bytes(node.bytes),
@@ -81,6 +88,28 @@ def table(status: Status) -> Table:
     return grid
 
 
+def regions(status: Status) -> list[RenderableType]:
+    """Return a table of the regions, if there are several."""
+    if not status.regions:
+        return []
+    names = [region.name for region in status.regions]
+    grid = new_table(("Region",), ("Up", "Copies", "Keys", "Size", *(f"Lag to {name}" for name in names)))
+    for region in status.regions:
+        grid.add_row(
+            Text(region.name, style=STYLES["down"] if region.is_away else ""),
+            f"{region.up}/{region.nodes}",
+            str(region.copies),
+            show_count(region.keys),
+            show_bytes(region.bytes),
+            *("-" if name == region.name else show_lag(region.lags_ms.get(name)) for name in names),
+        )
+    return [Text(""), grid]
+
+
+def show_lag(lag_ms: int | None) -> str:
+    return UNKNOWN if lag_ms is None else f"{lag_ms} ms" if lag_ms < LAG_MS_SHOWN_MAX else show_duration(lag_ms // 1000)
+
+
 def databases(status: Status) -> list[RenderableType]:
     """Return a table of the databases, unless only a spread one without settings is in use."""
     if not any(database.leader or database.settings for database in status.databases):
@@ -88,10 +117,11 @@ def databases(status: Status) -> list[RenderableType]:
     grid = new_table(("Database", "Consistency", "Leader", "Replicas"), ("R", "W", "Keys", "Size"))
     grid.add_column("Settings")
     for database in status.databases:
+        leaders = " ".join(node[:8] for node in (database.leader or "spread", *database.far_leaders))
         grid.add_row(
             str(database.number),
             database.consistency,
-            "none" if database.is_leaderless else (database.leader or "spread")[:8],
+            "none" if database.is_leaderless else leaders,
             " ".join(node[:8] for node in database.replicas) or "spread",
             *("majority" if database.is_linearizable else str(count) for count in (database.r, database.w)),
             show_count(database.keys),
@@ -123,20 +153,42 @@ def database_warnings(described: Sequence[Database]) -> list[Text]:
     return [warning(line) for line in lines]
 
 
+def down_warning(status: Status, region: Region, down: Sequence[Node]) -> Text:
+    """Say what becomes of the writes for the nodes of a region that are down."""
+    hints = show_count(sum(node.hints_held_for or 0 for node in down))
+    if region.is_away:
+        return warning(
+            f"region {region.name} is away, and the writes for it wait here ({hints} hints). Meanwhile no "
+            "partition moves and no tombstone is reaped. "
+            f"If it is lost for ever: {own_command()} recover --without {region.name}"
+        )
+    if status.cluster.sloppy != "yes":
+        instead = "reach fewer replicas or are refused"
+    elif region.nodes > region.copies:
+        instead = "are handed to fallback nodes"
+    else:
+        instead = "reach fewer replicas, which keep hints"
+    who = f"{show_nodes(len(down))} down{f' in {region.name}' if status.regions else ''}"
+    return warning(f"{who}: writes for {show_share(region.short_ratio)} of the ring {instead} ({hints} hints)")
+
+
+def region_warnings(status: Status, down: Sequence[Node]) -> list[Text]:
+    cluster, count = status.cluster, len(status.nodes)
+    only = Region(name="", nodes=count, up=count - len(down), copies=cluster.n, short_ratio=cluster.short_ratio)
+    lines = []
+    for region in status.regions or [only]:
+        if inside := [node for node in down if region is only or node.region == region.name]:
+            lines.append(down_warning(status, region, inside))
+        joins = any(node.region == region.name and node.standing == "joining" for node in status.nodes)
+        if joins and not region.copies:
+            lines.append(Text(f"[INFO] region {region.name} refuses clients until it has a copy of all data"))
+    return lines
+
+
 def warnings(status: Status) -> list[Text]:
     down = [node for node in status.nodes if node.state == "down" and not node.has_left]
-    lines: list[Text] = []
-    if down:
-        share = show_share(status.cluster.short_ratio)
-        hints = show_count(sum(node.hints_held_for or 0 for node in down))
-        if status.cluster.sloppy != "yes":
-            instead = "reach fewer replicas or are refused"
-        elif len(status.nodes) > status.cluster.n:
-            instead = "are handed to fallback nodes"
-        else:
-            instead = "reach fewer replicas, which keep hints"
-        lines.append(warning(f"{show_nodes(len(down))} down: writes for {share} of the ring {instead} ({hints} hints)"))
-    lines += database_warnings(status.databases)
+    is_region_away = any(region.is_away for region in status.regions)
+    lines = region_warnings(status, down) + database_warnings(status.databases)
     rebuilding = [node.name for node in status.nodes if node.rebuilding and node.standing == "member"]
     if rebuilding:
         names = ", ".join(rebuilding)
@@ -165,14 +217,14 @@ def warnings(status: Status) -> list[Text]:
         lines.append(warning(status.cluster.problem))
     if status.cluster.change is not None:
         lines.append(Text(f"[INFO] {subject(status) or 'data moves between nodes'}: {progress(status.cluster.change)}"))
-        if awaited := [node for node in down if node.name in status.cluster.change.waits_for]:
+        if awaited := [node for node in down if node.name in status.cluster.change.waits_for and not is_region_away]:
             lines.append(warning(waiting_for(awaited)))
     elif replaced := [
         (node, other) for node in down for other in status.nodes if other.state == "up" and other.place == node.place
     ]:
         pairs = ", ".join(f"{other.name} takes the place of {node.name}" for node, other in replaced)
         lines.append(Text(f"[INFO] the directory at the same address is new: {pairs}"))
-    elif status.cluster.waits and down and not status.cluster.problem:
+    elif status.cluster.waits and down and not status.cluster.problem and not is_region_away:
         names = " ".join(node.name for node in down)
         waiting = f" ({who})" if (who := subject(status)) else ""
         text = f"no data moves while nodes are down{waiting}. If they do not come back: {own_command()} leave {names}"

@@ -35,6 +35,7 @@ MODULES: Final = (
     "keys.objects",
     "pubsub",
     "cluster.admin",
+    "cluster.status",
     "cluster.ring",
     "cluster.sentinel",
     "scripting.scripts",

@@ -39,7 +39,9 @@ async def keep_house(reactor: Reactor) -> None:
         for handshakes in reactor.sockets.handshakes:
             handshakes.refuse_late(now)
         for link in links.values():
-            node.coordinator.statistics.network.record(link.round_trip_us())
+            # These times predict what quorums cost, and no quorum waits for another region.
+            if link.peer not in node.coordinator.table.far_members:
+                node.coordinator.statistics.network.record(link.round_trip_us())
         reactor.sockets.resume_listeners()
         reactor.peers.hear()
         reactor.clients.note_hang_ups()

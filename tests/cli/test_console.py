@@ -93,9 +93,8 @@ def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
     nodes = [
         Node(id=name, name=name, host="h", port=port, cluster_port=0, state="up") for name, port in (("x", 1), ("y", 2))
     ]
-    text = exposition(
-        nodes, {"x": reading(writes=5, latencies=((300, 2), (3_000_000, 1)), respkv_loop_lag_ms="50")}
-    ).decode()
+    fields = {"respkv_loop_lag_ms": "50", "respkv_region_us": "nodes=3,up=2,lag_ms=1500,hints=7"}
+    text = exposition(nodes, {"x": reading(writes=5, latencies=((300, 2), (3_000_000, 1)), **fields)}).decode()
     families = {family.name: family for family in text_string_to_metric_families(text)}
     values = {
         (sample.name, *sorted(sample.labels.values())): sample.value
@@ -104,6 +103,12 @@ def test_metrics_follow_the_conventions_and_the_dashboard_uses_them() -> None:
     }
     assert values["respkv_up", "h:1"] == 1
     assert values["respkv_up", "h:2"] == 0
+    assert values["respkv_region_info", "default", "h:2"] == 1
+    assert [values[f"respkv_region_{name}", "h:1", "us"] for name in ("lag_seconds", "nodes_up", "hints_held")] == [
+        1.5,
+        2,
+        7,
+    ]
     assert values["respkv_keys_written_total", "h:1"] == 5
     assert values["respkv_loop_lag_seconds", "h:1"] == 0.05
     assert [

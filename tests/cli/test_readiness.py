@@ -59,3 +59,11 @@ def test_a_node_is_ready_for_clients_if_it_serves_all_keys_or_what_the_majority_
     fields = {"cluster_known_nodes": 5, "cluster_slots_assigned": assigned, "cluster_slots_ok": served}
     fields |= {"respkv_nodes_counting": counting, "respkv_rebuilding": rebuilding}
     assert why_not_ready({name: str(value) for name, value in fields.items()}) == reason
+
+
+@pytest.mark.parametrize(("near", "in_all", "is_ready"), [(3, 3, True), (2, 7, False)])
+def test_only_the_own_region_decides_whether_a_node_is_ready(near, in_all, is_ready):
+    fields = {"cluster_known_nodes": 10, "cluster_slots_assigned": 16384, "cluster_slots_ok": 9000}
+    fields |= {"respkv_nodes_counting": in_all, "respkv_rebuilding": 0}
+    fields |= {"respkv_near_nodes": 5, "respkv_near_nodes_counting": near}
+    assert (why_not_ready({name: str(value) for name, value in fields.items()}) == "") == is_ready

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -120,3 +121,44 @@ def test_a_node_is_killed_and_started_and_the_network_cut_from_the_page(tmp_path
         assert page.evaluate("document.documentElement.scrollWidth") == 400
         assert errors == []
         browser.close()
+
+
+@pytest.mark.slow
+@pytest.mark.stock("chromium")
+def test_the_page_shows_regions_and_their_lag_and_cuts_and_heals_their_link(tmp_path):
+    eu = free_run(2)
+    us = eu + 1
+    arguments = ("--regions", "2", "--nodes", "1", "--round-trip", "50", "--port", str(eu))
+    with supervised(tmp_path / "data", *arguments) as up, contextlib.ExitStack() as stack:
+        assert "The regions are 50 ms apart" in up.read_until("Ctrl-C stops all nodes.")
+        address = stack.enter_context(console(eu))
+        place, token = urlsplit(address).netloc, urlsplit(address).fragment
+        browser = stack.enter_context(sync_playwright()).chromium.launch(
+            executable_path=shutil.which("chromium"), args=OFFLINE
+        )
+        page = browser.new_page(viewport={"width": 400, "height": 800})
+        errors = []
+        page.on("pageerror", errors.append)
+        page.set_default_timeout(PATIENCE_S * 1000)
+        expect.set_options(timeout=PATIENCE_S * 1000)
+        page.goto(address)
+        assert request(place, "/link", ["us"])[0] == 403
+
+        page.get_by_role("button", name="Cut the link").click()
+        up.read_until("Cut off from all other regions: us.")
+        assert request(place, "/link", ["mars"], X_Console_Token=token) == (409, "there is no such region")
+        assert ask(us, "SET", "k", "v") == b"OK"
+        expect(page.locator("#notes")).to_contain_text("recover --without us")
+        expect(page.locator("#summary")).to_contain_text("eu and us do not hear each other")
+        expect(page.locator("#regions tr.down")).to_contain_text(re.compile(r"cut off.*\d s"))
+        expect(page.locator("#nodes tr.up")).to_have_count(2)
+        assert f'respkv_region_nodes_up{{node="{HOST}:{us}",to_region="eu"}} 0.0' in request(place, "/metrics")[1]
+        assert ask(eu, "GET", "k") is None
+        assert page.evaluate("document.documentElement.scrollWidth") == 400
+
+        page.get_by_role("button", name="Heal the link").click()
+        wait_until("the write has crossed", lambda: ask(eu, "GET", "k") == b"v")
+        expect(page.locator("#regions tr.up")).to_have_count(2)
+        assert errors == []
+        browser.close()
+        assert up.stop() == 0

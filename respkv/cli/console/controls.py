@@ -1,7 +1,7 @@
-"""Stops, kills and starts the nodes of a cluster of `respkv up`.
+"""Stops, kills and starts the nodes of a cluster of `respkv up`, and cuts its regions off.
 
 Rule 1: a node belongs to such a cluster if its configuration lies in the folder of one, on this machine.
-Rule 2: nodes are started by `respkv up`, which also stops them at its end.
+Rule 2: nodes are started by `respkv up`, which also stops them at its end. It runs the link between regions, too.
 """
 
 from __future__ import annotations
@@ -9,24 +9,33 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import redis
 
 from respkv.cli.connection import LOOPBACK
 from respkv.cli.console.history import Reading
-from respkv.cli.local_cluster import ABOUT_NAME, LocalNode, is_locked, open_cluster
+from respkv.cli.local_cluster import ABOUT_NAME, LocalCluster, LocalNode, is_locked, open_cluster
 from respkv.cli.output import RefusedError
 from respkv.commands.cluster.reports import Node
 from respkv.errors import RespkvError
+
+
+class Link(msgspec.Struct, frozen=True):
+    """The slow link of `respkv up`."""
+
+    round_trip_ms: int
+    cut_regions: list[str]
 
 
 class Controls:
     """The nodes that this process may control."""
 
     def __init__(self) -> None:
+        self._cluster: LocalCluster | None = None
         self._nodes: dict[int, LocalNode] = {}
         """By their ports."""
         self._pids: dict[str, int] = {}
@@ -36,10 +45,11 @@ class Controls:
         for node, reading in readings.items():
             self._pids[node] = int(reading.info.get("process_id") or 0)
             folder = Path(reading.info.get("config_file") or "/").parent.parent
-            if not self._nodes and (folder / ABOUT_NAME).is_file():
+            # A later `respkv up` may have added nodes.
+            if int(reading.info.get("tcp_port") or 0) not in self._nodes and (folder / ABOUT_NAME).is_file():
                 with contextlib.suppress(RespkvError, OSError):
-                    nodes = open_cluster(folder, node_count=None, first_port=None, directives={}).nodes
-                    self._nodes = {each.port: each for each in nodes}
+                    self._cluster = open_cluster(folder, node_count=None, first_port=None, directives={})
+                    self._nodes = {each.port: each for each in self._cluster.nodes}
 
     def find(self, node: Node) -> LocalNode | None:
         """Return the files of a node, or None if it cannot be controlled."""
@@ -67,6 +77,25 @@ class Controls:
             raise RefusedError("the `respkv up` that started this cluster has ended")
         if not local.is_running():
             local.start_path.touch(mode=0o600)
+
+    def link(self) -> Link | None:
+        """Return the state of the link between the regions, or None if no `respkv up` runs one."""
+        cluster = self._cluster
+        if cluster is None or not cluster.regions or not is_locked(cluster.folder):
+            return None
+        return Link(cluster.round_trip_ms, cluster.regions_to_cut())
+
+    def cut_only(self, regions: Collection[str]) -> None:
+        """Ask `respkv up` to cut these regions off, and to heal all other cuts."""
+        if self._cluster is None or self.link() is None:
+            raise RefusedError("only the link of a running `respkv up --regions` on this machine can be cut")
+        if not set(regions) <= set(self._cluster.regions):
+            raise RefusedError("there is no such region")
+        for region in self._cluster.regions:
+            if region in regions:
+                self._cluster.cut_path(region).touch(mode=0o600)
+            else:
+                self._cluster.cut_path(region).unlink(missing_ok=True)
 
     def _found(self, node: Node) -> LocalNode:
         local = self.find(node)

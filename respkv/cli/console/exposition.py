@@ -87,6 +87,17 @@ GAUGES: Final = (
     Field("respkv_loop_lag_seconds", "The longest recent delay of the event loop.", ("respkv_loop_lag_ms",), 1e-3),
     Field("respkv_ring_epoch", "The epoch of the ring that this node uses.", ("respkv_ring_epoch",)),
 )
+OF_FAR_REGIONS: Final = (
+    Field(
+        "respkv_region_lag_seconds",
+        "The age of the oldest write of this node that another region has not acknowledged.",
+        ("lag_ms",),
+        1e-3,
+    ),
+    Field("respkv_region_hints_held", "Hints that this node keeps for another region.", ("hints",)),
+    Field("respkv_region_nodes_up", "Nodes of another region that are up, as this node sees it.", ("up",)),
+)
+"""Their fields are parts of the field of INFO for that region, which is their label `to_region`."""
 HISTOGRAMS: Final = {
     "reads": ("respkv_read_duration_seconds", "How long reads waited for their quorum, one observation for each key."),
     "writes": (
@@ -150,7 +161,22 @@ class _Readings(Collector):
                 total_s = sum(bound_us * count for bound_us, count in pairs) * MICROSECONDS
                 histogram.add_metric([name], buckets=_cumulative(pairs), sum_value=total_s)
             yield histogram
+        yield from self._of_regions()
         yield from self._of_databases()
+
+    def _of_regions(self) -> Iterator[Metric]:
+        info = GaugeMetricFamily(
+            "respkv_region_info", "1, with the node's region as a label.", labels=["node", "region"]
+        )
+        for node in self._nodes:
+            info.add_metric([_label(node), printable(node.region)], 1)
+        yield info
+        for field in OF_FAR_REGIONS:
+            metric = GaugeMetricFamily(field.name, field.help, labels=["node", "to_region"])
+            for name, reading in self._readings.items():
+                for region, parts in reading.far_regions().items():
+                    metric.add_metric([name, printable(region)], float(parts[field.fields[0]]) * field.unit)
+            yield metric
 
     def _of_databases(self) -> Iterator[Metric]:
         keys = GaugeMetricFamily("respkv_database_keys", "Keys in a database.", labels=["database"])
@@ -174,8 +200,9 @@ class _Readings(Collector):
             if database.keys is not None and database.bytes is not None:
                 keys.add_metric([number], database.keys)
                 size.add_metric([number], database.bytes)
-            if database.leader in names and not database.is_leaderless:
-                leader.add_metric([number, names[database.leader]], 1)
+            for node in (database.leader, *database.far_leaders):
+                if node in names and not database.is_leaderless:
+                    leader.add_metric([number, names[node]], 1)
         yield from (keys, size, quorum, leader, linearizable)
 
 

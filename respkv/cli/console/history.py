@@ -25,6 +25,7 @@ LEVELS: Final = {
 }
 """Figures that are shown as they are, and the fields of INFO that add up to them."""
 PERCENTILES: Final = (("p50", 0.5), ("p99", 0.99))
+REGION_FIELD: Final = "respkv_region_"
 
 
 class Reading(NamedTuple):
@@ -36,6 +37,14 @@ class Reading(NamedTuple):
 
     def total(self, fields: Iterable[str]) -> float:
         return sum(float(self.info.get(field) or 0) for field in fields)
+
+    def far_regions(self) -> dict[str, dict[str, str]]:
+        """Return what the node knows of each other region, by the names of the regions."""
+        return {
+            name.removeprefix(REGION_FIELD): dict(part.split("=", 1) for part in value.split(","))
+            for name, value in self.info.items()
+            if name.startswith(REGION_FIELD)
+        }
 
 
 Readings = Mapping[str, Reading]
@@ -86,6 +95,8 @@ def figures(before: Readings, now: Readings, *, elapsed_s: float) -> dict[str, f
         found[name] = sum(_growth(before.get(node), reading, fields) for node, reading in now.items()) / elapsed_s
     for name, fields in LEVELS.items():
         found[name] = sum(reading.total(fields) for reading in now.values())
+    lags_ms = [float(region["lag_ms"]) for reading in now.values() for region in reading.far_regions().values()]
+    found["lag_ms"] = max(lags_ms, default=None)
     return found | _percentiles(before, now)
 
 

@@ -1,10 +1,14 @@
-"""Asks all nodes how they are, every other second, and keeps the answers of the last minutes."""
+"""Asks all nodes how they are, every other second, and keeps the answers of the last minutes.
+
+Each region is shown as one of its own nodes sees it, if one answers. Otherwise a cut link would look like dead nodes.
+"""
 
 from __future__ import annotations
 
+import contextlib
 import random
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -12,6 +16,7 @@ from typing import Any, Final
 import msgspec
 import redis
 import trio
+from msgspec.structs import replace as changed
 
 from respkv.cli.connection import Address, connect, pairs_of, report_of
 from respkv.cli.console.history import History, Reading
@@ -27,6 +32,28 @@ MEASURED_S: Final = 60.0
 SECTIONS: Final = ("server", "clients", "memory", "stats", "cpu", "respkv", "quorum", "hints", "repair", "ring")
 FAILURES: Final = (redis.RedisError, OSError, msgspec.DecodeError)
 
+Holders = list[tuple[int, int, list[str]]]
+"""The first slot, the last slot, and the nodes of each part of the ring."""
+
+
+def with_own_view(status: Status, far: Status) -> Status:
+    """Return a status in which the nodes and figures of a region are those that `far`, a node of it, reports."""
+    name = far.cluster.region
+    theirs = {node.id: node for node in far.nodes}
+    figures = {region.name: region for region in far.regions if region.name == name}
+
+    def seen(node: Node) -> Node:
+        other = theirs.get(node.id, node)
+        # Behind a cut, a region does not know how many hints wait for it.
+        hints = max(node.hints_held_for or 0, other.hints_held_for or 0)
+        return changed(other if node.region == name else node, hints_held_for=hints)
+
+    return changed(
+        status,
+        nodes=[seen(node) for node in status.nodes],
+        regions=[changed(figures.get(each.name, each), is_away=each.is_away) for each in status.regions],
+    )
+
 
 class Sampler:
     """What is known about the cluster."""
@@ -36,10 +63,10 @@ class Sampler:
         self.history = History()
         self.traffic = Traffic(self.client_of)
         self.status: Status | None = None
+        self.seen: Status | None = None
+        """As the one node sees it that was asked first."""
         self.problem = ""
         """Why no node answers, or empty."""
-        self.holders: list[tuple[int, int, list[str]]] = []
-        """The first slot, the last slot, and the nodes of each part of the ring."""
         self.can_cut = False
         """Whether `enable-debug-command` allows to cut the network between nodes."""
         self.costs: list[Cost] = []
@@ -47,7 +74,8 @@ class Sampler:
         self._quorums: tuple[Any, ...] = ()
         self._quorums_since = 0.0
         self._predicted_at = 0.0
-        self._holders_of: object = None
+        self._holders: dict[str, tuple[object, Holders]] = {}
+        """For each region the state of the cluster for which they were asked, and the answer."""
         self._rng = random.Random()
 
     def client_of(self, host: str, port: int, database: int = 0) -> Any:
@@ -79,7 +107,7 @@ class Sampler:
         readings: dict[str, Reading] = {}
         async with trio.open_nursery() as nursery:
             for node in self.nodes:
-                if node.state != "down":
+                if node.state != "down" or (self.status and node.region != self.status.cluster.region):
                     nursery.start_soon(self._read_node, node, readings)
         now = time.time_ns() / 1e9
         self.history.add(now, readings, hints=sum(node.hints_held_for or 0 for node in self.nodes))
@@ -103,6 +131,11 @@ class Sampler:
         return self.status.nodes if self.status else ()
 
     @property
+    def holders(self) -> Holders:
+        """The parts of the ring, once for each region."""
+        return [part for _, parts in list(self._holders.values()) for part in parts]
+
+    @property
     def databases(self) -> Sequence[Database]:
         return self.status.databases if self.status else ()
 
@@ -114,7 +147,7 @@ class Sampler:
         reads, writes, network = (
             self.history.latencies(name, since=0) for name in ("replica_reads", "replica_writes", "network")
         )
-        members = sum(node.standing == "member" for node in status.nodes)
+        members = sum(node.standing == "member" and node.region == status.cluster.region for node in status.nodes)
         # With R=1 or W=1 few round trips of one kind are measured. Both kinds are similar.
         return predict(
             Delays(reads or writes, writes or reads, network),
@@ -132,14 +165,29 @@ class Sampler:
             self.traffic.forget()
 
     def _read_status(self) -> Status:
-        status = msgspec.json.decode(self.ask("RESPKV", "STATUS"), type=Status)
+        status = self.seen = self._read_region(self.ask)
+        answering = {node.region: node for node in status.nodes if node.id in self.history.latest and not node.has_left}
+        for region, node in answering.items():
+            if region != status.cluster.region:
+                with contextlib.suppress(*FAILURES):
+                    status = with_own_view(
+                        status, self._read_region(self.client_of(node.host, node.port).execute_command)
+                    )
+        regions = {node.region for node in status.nodes}
+        self._holders = {region: known for region, known in self._holders.items() if region in regions}
+        return status
+
+    def _read_region(self, ask: Callable[..., Any]) -> Status:
+        """Return the status of a node, and note who holds what in its region."""
+        status = msgspec.json.decode(ask("RESPKV", "STATUS"), type=Status)
         seen = (status.cluster.epoch, status.cluster.n, [node.state for node in status.nodes])
-        if seen != self._holders_of:
-            ranges = self.ask("CLUSTER", "SLOTS") if status.cluster.is_spread else []
-            self.holders = [(first, last, [entry[2].decode() for entry in nodes]) for first, last, *nodes in ranges]
-            _, allowed = self.ask("CONFIG", "GET", "enable-debug-command")
+        if seen != self._holders.get(status.cluster.region, (None,))[0]:
+            is_served = all(each.copies for each in status.regions if each.name == status.cluster.region)
+            ranges = ask("CLUSTER", "SLOTS") if status.cluster.is_spread and is_served else []
+            holders = [(first, last, [entry[2].decode() for entry in nodes]) for first, last, *nodes in ranges]
+            _, allowed = ask("CONFIG", "GET", "enable-debug-command")
             self.can_cut = allowed != b"no"
-            self._holders_of = seen
+            self._holders[status.cluster.region] = (seen, holders)
         return status
 
     async def _read_node(self, node: Node, readings: dict[str, Reading]) -> None:

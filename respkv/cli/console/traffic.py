@@ -1,4 +1,4 @@
-"""Test traffic: writes a key through one node, reads it through another one, and counts stale reads."""
+"""Test traffic: writes a key through one node, reads it through another of its region, and counts stale reads."""
 
 from __future__ import annotations
 
@@ -47,9 +47,9 @@ class Traffic:
     def _send(self, nodes: Sequence[Node]) -> None:
         end = time.monotonic() + BURST_S
         while (now := time.monotonic()) < end:
-            writer, reader = (
-                self._client_of(node.host, node.port) for node in (self._rng.choice(nodes), self._rng.choice(nodes))
-            )
+            first = self._rng.choice(nodes)
+            second = self._rng.choice([node for node in nodes if node.region == first.region])
+            writer, reader = (self._client_of(node.host, node.port) for node in (first, second))
             self._number += 1
             key = f"respkv-console:{self._number % KEYS}"
             try:

@@ -69,6 +69,7 @@ class Console:
         pages = [Route(path, partial(_send_file, name)) for path, name in FILES.items()]
         reads = {"/data": self.data, "/ring": self.ring, "/key": self.key}
         changes = {"/settings": self.settings, "/node": self.node, "/cut": self.cut, "/traffic": self.traffic}
+        changes["/link"] = self.link
         routes = [
             *pages,
             Route("/metrics", self.metrics),
@@ -104,14 +105,14 @@ class Console:
             "problem": sampler.problem,
             "status": sampler.status,
             "notes": []
-            if sampler.problem or not sampler.status
-            else [
-                note.partition("] ")[2] for note in map(str, warnings(sampler.status) + release_notes(sampler.status))
-            ],
+            if sampler.problem or not sampler.seen
+            else [note.partition("] ")[2] for note in map(str, warnings(sampler.seen) + release_notes(sampler.seen))],
             "memory": {node: reading.total(["used_memory"]) for node, reading in latest.items()},
             "controllable": [node.id for node in sampler.nodes if self._controls.find(node)],
             "separated": separated(latest),
             "can_cut": sampler.can_cut,
+            "ring_parts": len(sampler.holders),
+            "link": self._controls.link(),
             "series": sampler.history.series(),
             "costs": [cost._asdict() for cost in sampler.costs],
             "measured": sampler.measured(),
@@ -162,6 +163,10 @@ class Console:
         for node, other in (nodes, reversed(nodes)):
             client = self._sampler.client_of(node.host, node.port)
             await trio.to_thread.run_sync(client.execute_command, "DEBUG", "IGNORE", other.id, CUT_S)
+
+    async def link(self, request: Request) -> None:
+        """Cut off the regions that the request lists, and heal the link of all others."""
+        self._controls.cut_only(msgspec.json.decode(await request.body(), type=list[str]))
 
     async def traffic(self, request: Request) -> None:
         """Begin or end to send test traffic."""

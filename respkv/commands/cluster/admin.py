@@ -2,34 +2,25 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Mapping
 from functools import reduce
 from typing import Any, Final
 
 import msgspec
 
-from respkv.cluster.members import MemberState, MemberView
-from respkv.cluster.published import BYTES, KEYS, REBUILDING, REFUSES, RING_EPOCH, STOPPING
-from respkv.cluster.upgrades import release_of
-from respkv.commands.cluster.databases import count_with_quorum, databases_in_use
 from respkv.commands.cluster.members import (
-    change_progress,
     find_node,
     members_by_id,
     ports_for,
-    standings,
-    state_name,
     yes_or_no,
 )
-from respkv.commands.cluster.reports import Cluster, Node, Replica, Status, Whereabouts
+from respkv.commands.cluster.reports import Replica, Whereabouts
 from respkv.commands.legacy import fields as legacy
 from respkv.commands.shared.options import options_in
 from respkv.config.checks import quorum_problems
 from respkv.config.directive import QUORUM_WORDS
 from respkv.config.quorums import Quorums, resolve_quorum
-from respkv.config.shared_config import mark_of
 from respkv.coordinator.batches import ReadBatch, WriteBatch
+from respkv.coordinator.routes import RouteTable
 from respkv.databases import database_of, is_linearizable, is_together, shown
 from respkv.datatypes.causal_context import CausalContext, context_of
 from respkv.datatypes.collection import merge
@@ -88,7 +79,9 @@ def respkv_key(request: Request) -> Steps:
     table, members, now_ms = context.coordinator.table, members_by_id(context), context.turn.wall_ms
     slot, ports = key_slot(shown(key)), ports_for(request, members)
     partition = context.store.partition(key)
-    preference = table.ring.preference_list(partition)
+    lists = _preference_lists(table, partition)
+    preference = [node for nodes, _ in lists for node in nodes]
+    primaries = {node for nodes, count in lists for node in nodes[:count]}
     up = context.membership.up()
     reachable = [node for node in preference if node in up]
     answers: dict[NodeId, Any] = yield KEY_STATE.to(reachable, key, check=_check_state)
@@ -100,23 +93,34 @@ def respkv_key(request: Request) -> Steps:
     for state in held.values():
         seen.add(context_of(state.record))
     replicas = []
-    for place, node in enumerate(preference):
-        is_primary = place < len(table.primaries(partition))
-        if is_primary or (node in held and held[node].record):
-            role = "primary" if is_primary else "fallback"
+    for node in preference:
+        if node in primaries or (node in held and held[node].record):
+            role = "primary" if node in primaries else "fallback"
             fields = _describe(held.get(node), newest, seen, now_ms=now_ms)
+            fields["region"] = table.whole.region_of(node)
             replicas.append(Replica(id=node, host=members[node].address.host, port=ports[node], role=role, **fields))
     name = shown(key).decode("utf-8", "backslashreplace")
     report = Whereabouts(
         key=name,
         slot=slot,
         partition=partition,
-        preference_list=[*preference],
+        preference_list=preference,
         replicas=replicas,
         database=database_of(key),
         is_spread=not is_together(key),
     )
     return bulk(msgspec.json.encode(report))
+
+
+def _preference_lists(table: RouteTable, partition: int) -> list[tuple[tuple[NodeId, ...], int]]:
+    """Return the preference list of each region, the own one first, and how many of its nodes are primaries.
+
+    A linearizable database has one list for all regions.
+    """
+    whole = table.whole
+    is_one = whole.layout.database(partition) in whole.linearizable
+    far = [whole.regional(region) for region in whole.regions if region != table.region and not is_one]
+    return [(ring.preference_list(partition), len(ring.placements[partition].present)) for ring in (table.ring, *far)]
 
 
 def _lacks_ms(mine: CausalContext, everything: CausalContext) -> tuple[int, int] | None:
@@ -299,78 +303,6 @@ def _describe_batch(batch: ReadBatch | WriteBatch) -> dict[str, Any]:
 
 
 # --- the cluster
-
-
-@command("RESPKV|STATUS", flags=_FLAGS)
-def respkv_status(request: Request) -> bytes:
-    """Returns as JSON the state of the cluster as this node sees it."""
-    context = request.context
-    ring, members = context.cluster.ring, members_by_id(context)
-    standing = standings(context)
-    down = {node for node, member in members.items() if state_name(member) == "down"}
-    shares = ring.sets_of_shares
-    owned = Counter(ring.members[replicas[0]].node for replicas in shares if replicas)
-    outstanding, behind = context.live.hints_outstanding(), context.live.behind()
-    zones, ports = {member.node: member.zone for member in ring.members}, ports_for(request, members)
-    nodes = []
-    for node, member in members.items():
-        published: Mapping[str, Any] = {} if node in down else member.application
-        release = release_of(member)
-        nodes.append(
-            Node(
-                id=node,
-                name=node[:8],
-                host=member.address.host,
-                port=ports[node],
-                cluster_port=member.address.cluster_port,
-                state=state_name(member),
-                owns_ratio=owned[node] / len(shares),
-                keys=published.get(KEYS),
-                bytes=published.get(BYTES),
-                hints_held_for=outstanding.get(node, 0),
-                phi=round(member.phi, 2),
-                uptime_s=None
-                if node in down or not member.generation
-                else max(context.turn.wall_ms - member.generation, 0) // 1000,
-                zone=zones[node],
-                rebuilding=bool(published.get(REBUILDING)),
-                refuses_writes=str(published.get(REFUSES) or "").removeprefix(STOPPING),
-                must_rebuild=bool(mark_of(context.cluster.config, node)),
-                behind=node in behind,
-                standing=standing[node],
-                resize=legacy.resize_of(context, node),
-                release=release.version or None,
-                newest_format=release.newest_format or None,
-            )
-        )
-    present = [member for node, member in members.items() if standing[node] != "left"]
-    return bulk(
-        msgspec.json.encode(Status(_describe_cluster(context, present, down), nodes, databases_in_use(context)))
-    )
-
-
-def _describe_cluster(context: Context, present: list[MemberView], down: set[NodeId]) -> Cluster:
-    """`present` are the members that have not left."""
-    ring = context.cluster.ring
-    agreed = sum(
-        member.application.get(RING_EPOCH) == ring.epoch and member.state is MemberState.UP for member in present
-    )
-    shares = ring.sets_of_shares
-    short = sum(not down.isdisjoint(ring.names(replicas)) for replicas in shares) if down else 0
-    return Cluster(
-        **{name: getattr(context.coordinator.quorum, name) for name in ("n", "r", "w", "pr", "pw")},
-        **legacy.cluster_fields(context),
-        sloppy=yes_or_no(context.coordinator.table.sloppy),
-        epoch=ring.epoch,
-        agreed=f"{agreed}/{len(present)}",
-        short_ratio=short / len(shares),
-        change=change_progress(context),
-        waits=ring.is_due and not ring.stage,
-        problem=(context.live.why_ring_is_stuck() if ring.epoch else "") or context.why_outside(),
-        format=ring.format,
-        is_spread=context.cluster.is_spread,
-        databases_with_quorum=count_with_quorum(context),
-    )
 
 
 @command("RESPKV|LATENCY", flags=_FLAGS)

@@ -5,6 +5,8 @@ Sizes come from gossip, so a report never waits for a node, and is a second or t
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from respkv.cluster import published
 from respkv.commands.cluster.reports import Database
 from respkv.config.database_directives import AVAILABLE, LINEARIZABLE, PER_DATABASE, Databases
@@ -12,6 +14,7 @@ from respkv.consensus.leaders import leader_with_majority
 from respkv.databases import DATABASES
 from respkv.engine.context import Context
 from respkv.ids import NodeId
+from respkv.placement.ring import ReplicaSet, Ring
 
 
 def _size_on(context: Context, node: NodeId, database: int) -> tuple[int, int]:
@@ -24,13 +27,50 @@ def databases_in_use(context: Context) -> list[Database]:
     return [database for database in found if database is not None]
 
 
+def shares_in(ring: Ring, region: str) -> Sequence[ReplicaSet]:
+    """Return `Ring.sets_of_shares` with only the replicas in a region, also of linearizable databases."""
+    shares = ring.regional(region).sets_of_shares
+    return shares if ring.is_spread else [ring.within(region, replicas) for replicas in shares]
+
+
+def _holders_in(context: Context, region: str, number: int) -> list[NodeId]:
+    """Return the nodes of a region that hold a database, or parts of it."""
+    ring, prefix = context.cluster.ring, context.prefix_for(number)
+    first = ring.layout.partitions_behind(prefix).start
+    holders = ring.regional(region).placements[first].present if prefix else sorted(ring.holders)
+    return [node for node in holders if ring.region_of(node) == region]
+
+
+def _size_of_copy(context: Context, holders: Sequence[NodeId], number: int) -> tuple[int, int] | None:
+    """Return the keys and bytes of one copy of a database in the region of its holders, or None if all are away."""
+    table = context.coordinator.table
+    live = {node: _size_on(context, node, number) for node in holders if node in table.usable}
+    if not live:
+        return None
+    if prefix := context.prefix_for(number):
+        first = table.ring.layout.partitions_behind(prefix).start
+        leaders = (table.first_live[first], *table.far_leaders[first])
+        return next((live[node] for node in leaders if node in live), max(live.values()))
+    places, shares = {table.whole.places[node] for node in live}, table.whole.sets_of_shares
+    held = sum(place in places for replicas in shares for place in replicas)
+    keys, size = (sum(column) * len(shares) // max(held, 1) for column in zip(*live.values(), strict=True))
+    return keys, size
+
+
+def size_of_region(context: Context, region: str) -> tuple[int, int] | None:
+    """Return the keys and bytes of one copy of all databases in a region, or None if all its holders are away."""
+    sizes = [_size_of_copy(context, _holders_in(context, region, number), number) for number in range(DATABASES)]
+    known = [size for size in sizes if size is not None]
+    return (sum(keys for keys, _ in known), sum(size for _, size in known)) if known else None
+
+
 def _describe(context: Context, number: int) -> Database | None:
     table, prefix = context.coordinator.table, context.prefix_for(number)
     partitions = table.ring.layout.partitions_behind(prefix)
     first = partitions.start
-    holders = table.primaries(first) if prefix else sorted(table.ring.holders)
-    sizes = {node: _size_on(context, node, number) for node in holders}
     is_linearizable = number in table.ring.linearizable
+    holders = table.primaries(first) if is_linearizable else _holders_in(context, table.region, number)
+    sizes = {node: _size_on(context, node, number) for node in holders}
     families = [family for family in PER_DATABASE if family is not Databases.consistency]
     values = {family.kind: context.settings.of_database(family, number) for family in families}
     settings = {kind.name: " ".join(kind.words(value)) for kind, value in values.items() if value is not None}
@@ -38,14 +78,7 @@ def _describe(context: Context, number: int) -> Database | None:
     # What a node has published before it went down only counts if there is nothing better.
     if not settings and not is_linearizable and not any(keys for keys, _ in live or sizes.values()):
         return None
-    keys: int | None = None
-    size: int | None = None
-    if live and prefix:
-        keys, size = sizes[table.first_live[first]] if table.first_live[first] in sizes else max(live)
-    elif live:
-        places = {table.ring.places[node] for node in sizes if node in table.usable}
-        held = sum(place in places for replicas in table.ring.sets_of_shares for place in replicas)
-        keys, size = (sum(column) * len(partitions) // max(held, 1) for column in zip(*live, strict=True))
+    keys, size = _size_of_copy(context, holders, number) or (None, None)
     quorums = table.quorums(first)
     leader = table.first_live[first] if prefix else None
     has_quorum = all(route.has_quorum() for route in set(table.routes[first : partitions.stop]))
@@ -56,13 +89,14 @@ def _describe(context: Context, number: int) -> Database | None:
         number=number,
         consistency=LINEARIZABLE if is_linearizable else AVAILABLE,
         leader=leader,
-        replicas=list(holders) if prefix else [],
+        replicas=list(table.whole.placements[first].present) if prefix else [],
         keys=keys,
         bytes=size,
         r=quorums.r,
         w=quorums.w,
         has_quorum=has_quorum,
         settings=settings,
+        far_leaders=[node for node in table.far_leaders[first] if prefix and node in table.usable],
     )
 
 

@@ -6,6 +6,7 @@ import msgspec
 
 from respkv import formats
 from respkv.config.database_directives import AVAILABLE, LINEARIZABLE
+from respkv.placement.ring import DEFAULT_REGION
 
 # --- RESPKV STATUS
 
@@ -26,7 +27,7 @@ class Change(msgspec.Struct, frozen=True):
 
 
 class Cluster(msgspec.Struct, frozen=True, kw_only=True):
-    """Values of the whole cluster."""
+    """Values of the whole cluster. Quorums and `short_ratio` are those of `region`."""
 
     n: int
     r: int
@@ -54,6 +55,28 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     """False with `cluster-enabled no`. Then shares of the ring are shares of the databases."""
     databases_with_quorum: int = 0
     """How many of the databases that are together can be read and written."""
+    region: str = DEFAULT_REGION
+    """That of the node which answers."""
+
+
+class Region(msgspec.Struct, frozen=True, kw_only=True):
+    """One of several regions. Nodes that have left do not count."""
+
+    name: str
+    nodes: int
+    up: int
+    copies: int
+    """How many it holds of each key. 0 until it has its first one."""
+    is_away: bool = False
+    """Whether it has copies, and the node which answers reaches none of them."""
+    short_ratio: float = 0.0
+    """The share of the ring with a primary here that is down."""
+    keys: int | None = None
+    bytes: int | None = None
+    """Of one copy. Both are None while all its nodes are down."""
+    lags_ms: dict[str, int] = {}
+    """For each other region, the age of the oldest write of this one that it has not acknowledged. Empty while all
+    nodes of this one are down."""
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
@@ -66,6 +89,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     cluster_port: int
     state: str
     owns_ratio: float | None = None
+    """The shares of each region add up to 1."""
     keys: int | None = None
     bytes: int | None = None
     hints_held_for: int | None = None
@@ -87,6 +111,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
     """Its version of respkv, when it was last heard. None if that is not known: release 0.1.0 reports none."""
     newest_format: int | None = None
     """The newest format that this release reads."""
+    region: str = DEFAULT_REGION
 
     @property
     def place(self) -> tuple[str, int]:
@@ -115,6 +140,8 @@ class Database(msgspec.Struct, frozen=True, kw_only=True):
     has_quorum: bool
     settings: dict[str, str]
     """Its directives that are set, without `dbN-` and apart from `consistency`."""
+    far_leaders: list[str] = []
+    """The leaders in other regions. `replicas` are those of all regions; all else is about the own one."""
 
     @property
     def is_linearizable(self) -> bool:
@@ -132,6 +159,8 @@ class Status(msgspec.Struct, frozen=True):
     cluster: Cluster
     nodes: list[Node]
     databases: list[Database] = []
+    regions: list[Region] = []
+    """The oldest first. Empty if there is only one."""
 
 
 # --- RESPKV KEY
@@ -155,6 +184,7 @@ class Replica(msgspec.Struct, frozen=True):
     lacks_ms: tuple[int, int] | None = None
     """Between which times the writes happened that this copy of a collection has not seen."""
     hints_for: list[str] = []
+    region: str = DEFAULT_REGION
 
 
 class Whereabouts(msgspec.Struct, frozen=True):
@@ -164,6 +194,7 @@ class Whereabouts(msgspec.Struct, frozen=True):
     slot: int
     partition: int
     preference_list: list[str]
+    """That of the own region, and then those of the others."""
     replicas: list[Replica]
     database: int = 0
     is_spread: bool = True

@@ -75,6 +75,8 @@ def _respkv(context: Context) -> Fields:
 def _regions(context: Context) -> Fields:
     table, rows = context.coordinator.table, context.hints.rows
     fields: Fields = {"region": table.region, "regions": len(table.whole.regions)}
+    if table.has_regions:
+        fields |= {"near_nodes": len(table.near), "near_nodes_counting": len(table.near & table.usable)}
     for region, lag_s in context.coordinator.relay.lags().items():
         nodes = table.whole.members_in(region)
         hints = sum(len(rows.get(node, ())) for node in nodes)

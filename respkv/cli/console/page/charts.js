@@ -1,6 +1,6 @@
 // Small charts of the last minutes. All of them show the values of the time under the pointer.
 
-import { bytes, count, make, milliseconds, setText } from "./dom.js";
+import { bytes, count, lag, make, milliseconds, setText } from "./dom.js";
 
 const WIDTH = 300, HEIGHT = 84, SPAN_MIN_S = 60;
 const CHARTS = [
@@ -8,6 +8,7 @@ const CHARTS = [
   ["Reads wait for R replicas", milliseconds, { reads_p50_ms: "p50", reads_p99_ms: "p99" }],
   ["Writes wait for W replicas", milliseconds, { writes_p50_ms: "p50", writes_p99_ms: "p99" }],
   ["Errors per second", count, { refused: "no quorum", timeouts: "timeouts" }],
+  ["Lag between regions", lag, { lag_ms: "longest" }],
   ["Hints that wait for nodes", count, { hints: "hints" }],
   ["Copies repaired per second", count, { read_repairs: "by reads", keys_repaired: "by comparing" }],
   ["Concurrent changes", count, { siblings: "keys with siblings", merges: "merges per second" }],
@@ -38,8 +39,9 @@ export function buildCharts(place) {
       point((event.clientX - box.left) / box.width);
     });
     svg.addEventListener("pointerleave", () => point(null));
-    place.append(make("div", { class: "card chart" }, make("h2", {}, title), legend, svg, make("footer", {}, since, top)));
-    return { format, values, paths, pointer, top, since };
+    const card = make("div", { class: "card chart", hidden: "lag_ms" in names }, make("h2", {}, title), legend, svg, make("footer", {}, since, top));
+    place.append(card);
+    return { card, format, values, paths, pointer, top, since };
   });
 }
 
@@ -49,7 +51,8 @@ export function drawCharts(found) {
   if (!times.length) return;
   const [start, end] = range();
   const x = (time) => ((time - start) / (end - start) * WIDTH).toFixed(1);
-  for (const { format, paths, top, since } of charts) {
+  for (const { card, format, paths, top, since } of charts) {
+    card.hidden = "lag_ms" in paths && series.lag_ms.every((value) => value == null);
     const highest = Math.max(0, ...Object.keys(paths).flatMap((name) => series[name].filter((value) => value != null)));
     for (const [name, path] of Object.entries(paths)) {
       let command = "M";

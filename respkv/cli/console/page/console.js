@@ -2,6 +2,7 @@
 
 import { buildCharts, drawCharts } from "./charts.js";
 import { bytes, count, find, make, milliseconds, percent, setText } from "./dom.js";
+import { buildRegions } from "./regions.js";
 import { drawRing } from "./ring.js";
 
 const INTERVAL_MS = 2000, CHANGING_MS = 20000, COPIES_OFFERED_MAX = 7;
@@ -63,6 +64,7 @@ const haveSame = (field) => new Set(nodes().map((node) => node[field])).size ===
 // The part of the address in which nodes differ.
 const nameOf = (node) => !node ? "?" : haveSame("host") ? `:${node.port}` : haveSame("port") ? node.host : `${node.host}:${node.port}`;
 const nodeOf = (id) => nodes().find((node) => node.id === id);
+const placeOf = (node) => [data.status.regions.length ? node.region : "", node.zone].filter((name) => name).join(" / ") || "–";
 
 function stateOf(node) {
   if (node.standing === "left" || (node.state === "up" && node.standing !== "member")) return node.standing;
@@ -95,6 +97,7 @@ function makeRow(node) {
 }
 
 function showNodes() {
+  setText(find("place-title"), !data.status.regions.length ? "Zone" : nodes().some((node) => node.zone) ? "Region / zone" : "Region");
   for (const [id, { row }] of rows) if (!nodeOf(id)) (row.remove(), rows.delete(id));
   for (const node of nodes()) {
     if (!rows.has(node.id)) rows.set(node.id, makeRow(node));
@@ -102,7 +105,7 @@ function showNodes() {
     const state = stateOf(node), isDown = node.state === "down";
     row.className = state;
     const last = changing.get(node.id), isChanging = last?.state === node.state && Date.now() < last.since + CHANGING_MS;
-    const texts = [`${node.host}:${node.port}`, isChanging ? (isDown ? "starting …" : "stopping …") : state, node.zone || "–", percent(node.owns_ratio), count(node.keys),
+    const texts = [`${node.host}:${node.port}`, isChanging ? (isDown ? "starting …" : "stopping …") : state, placeOf(node), percent(node.owns_ratio), count(node.keys),
       bytes(data.memory[node.id]), count(node.hints_held_for), node.release ? `${node.release} (reads format ${node.newest_format})` : "–"];
     texts.forEach((text, index) => setText(cells[index], text));
     const isOurs = data.controllable.includes(node.id);
@@ -128,7 +131,7 @@ function showCut() {
 function showDatabases() {
   const { databases } = data.status, names = (ids) => ids.map((id) => nameOf(nodeOf(id))).join("  ");
   const isLinearizable = (each) => each.consistency === "linearizable";
-  const leaderOf = (each) => isLinearizable(each) && !each.has_quorum ? "none" : names([each.leader]);
+  const leaderOf = (each) => isLinearizable(each) && !each.has_quorum ? "none" : names([each.leader, ...each.far_leaders]);
   const quorumsOf = (each) => isLinearizable(each) ? "majority" : `R=${each.r} W=${each.w}`;
   find("databases-card").hidden = !databases.length;
   find("databases").tBodies[0].replaceChildren(...databases.map((each) => make("tr", {},
@@ -158,10 +161,16 @@ function choose(id) {
   showRing();
 }
 
+// The place of a replica in the preference list of its region. A linearizable database has one list for all regions.
+function rankOf(replica) {
+  const isOne = data.status.databases.some((each) => each.number === keyFound.database && each.consistency === "linearizable");
+  return keyFound.preference_list.filter((id) => isOne || nodeOf(id)?.region === replica.region).indexOf(replica.id) + 1;
+}
+
 function showRing() {
   drawRing(find("ring"), {
     nodes: nodes(), copies: data.status.cluster.n, holders, databases: data.status.cluster.is_spread ? null : data.status.databases,
-    separated: data.separated, chosen, found: keyFound, choose, nameOf, stateOf,
+    separated: data.separated, chosen, found: keyFound, choose, nameOf, stateOf, rankOf,
   });
   const table = find("replicas");
   table.hidden = !keyFound;
@@ -173,7 +182,7 @@ function showRing() {
   const place = keyFound.is_spread ? `Slot ${keyFound.slot}` : `Database ${keyFound.database}`;
   setText(find("ring-note"), `${place}, partition ${keyFound.partition}. Preference list: ${list}`);
   table.tBodies[0].replaceChildren(...keyFound.replicas.map((replica) => make("tr", {},
-    make("td", {}, String(keyFound.preference_list.indexOf(replica.id) + 1)),
+    make("td", {}, `${data.status.regions.length ? `${replica.region} ` : ""}${rankOf(replica)}`),
     make("td", {}, nameOf(nodeOf(replica.id))),
     make("td", {}, copyOf(replica)),
     make("td", {}, writtenAt(replica)),
@@ -224,7 +233,7 @@ async function changeCopies(n) {
 
 function showQuorums() {
   const { n, r, w, sloppy } = data.status.cluster;
-  const members = nodes().filter((node) => node.standing === "member").length;
+  const members = nodes().filter((node) => node.standing === "member" && node.region === data.status.cluster.region).length;
   const copies = Array.from({ length: Math.max(n, Math.min(members, COPIES_OFFERED_MAX)) }, (_, index) => index + 1);
   showSwitches("n", copies.map((value) => [value, String(value)]), n, changeCopies);
   showSwitches("sloppy", [["yes", "Others stand in"], ["no", "Strict"]], sloppy, (value) => change("settings", { "sloppy-quorum": value }));
@@ -233,7 +242,8 @@ function showQuorums() {
     : sloppy === "yes" ? "A read meets the last acknowledged write, unless others stand in for replicas that are down."
       : "A read always meets the last acknowledged write.";
   const life = sloppy === "yes" ? "" : ` Reads need ${r} live replicas of a key, and writes ${w}.`;
-  setText(find("promise"), sight + life);
+  const reach = data.status.regions.length ? " N, R and W count inside each region. Writes of other regions arrive after the lag." : "";
+  setText(find("promise"), sight + life + reach);
   setText(find("grid-note"), "A read waits for R replicas, a write for W. Choose a field to change both. "
     + (data.costs.length ? "The small figures are the usual times of a read / a write." : "Send test traffic to learn what each choice costs."));
   showMeasured(r, w);
@@ -284,12 +294,22 @@ function showMeasured(r, w) {
 
 // --- The whole page.
 
+const showRegions = buildRegions((regions) => change("link", regions));
+
+// Whether no node of one region hears a node of the other one.
+function areApart(first, second) {
+  const running = (region) => nodes().filter((node) => node.region === region && node.id in data.memory);
+  return running(first).every((a) => running(second).every((b) => data.separated.some((pair) => pair.includes(a.id) && pair.includes(b.id))));
+}
+
 function showSummary() {
   const { epoch, agreed } = data.status.cluster;
   const states = new Map();
   for (const node of nodes()) states.set(stateOf(node), (states.get(stateOf(node)) ?? 0) + 1);
   const parts = [[...states].map(([state, number]) => `${number} ${state}`).join(", "), `ring ${epoch} known to ${agreed} nodes`];
-  for (const pair of data.separated) parts.push(`${pair.map((id) => nameOf(nodeOf(id))).join(" and ")} do not hear each other`);
+  const pairs = data.separated.map((pair) => pair.map(nodeOf)).map(([a, b]) =>
+    a && b && a.region !== b.region && areApart(a.region, b.region) ? [a.region, b.region].sort() : [nameOf(a), nameOf(b)]);
+  for (const names of new Set(pairs.map((pair) => pair.join(" and ")))) parts.push(`${names} do not hear each other`);
   setText(find("summary"), parts.join("  ·  "));
   // The command line shows ids, and this page shows addresses.
   setText(find("notes"), nodes().reduce((text, node) => text.replaceAll(node.name, `${node.host}:${node.port}`), data.notes.join("\n")));
@@ -301,11 +321,12 @@ async function refresh() {
   if (!data.status) return;
   find("page").hidden = false;
   if (data.problem) for (const node of nodes()) Object.assign(node, { state: "down", keys: null });
-  const seen = JSON.stringify([data.status.cluster, nodes().map((node) => node.state)]);
+  const seen = JSON.stringify([data.status.cluster, nodes().map((node) => node.state), data.ring_parts]);
   if (seen !== holdersOf) [holders, holdersOf] = [await ask("ring"), seen];
   showDatabases();
   if (!data.problem) await lookUp();
   showSummary();
+  showRegions(data.status.regions, data.link);
   showRing();
   showNodes();
   showCut();

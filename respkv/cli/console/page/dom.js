@@ -29,6 +29,7 @@ const orDash = (format) => (value) => value == null ? "–" : format(value);
 export const count = orDash((value) => scaled(value, 1000, ["", "k", "M", "G"]));
 export const bytes = orDash((value) => scaled(value, 1024, [" B", " KiB", " MiB", " GiB", " TiB"]));
 export const milliseconds = orDash((value) => `${value < 10 ? value.toFixed(1) : value.toFixed(0)} ms`);
+export const lag = orDash((value) => value < 1000 ? `${value.toFixed(0)} ms` : `${(value / 1000).toFixed(value < 10000 ? 1 : 0)} s`);
 export const percent = orDash((ratio) => {
   const value = ratio * 100;
   return `${value === 0 ? "0" : value < 0.1 ? "< 0.1" : value < 10 ? value.toFixed(1) : value.toFixed(0)} %`;

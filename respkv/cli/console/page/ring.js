@@ -1,4 +1,4 @@
-// The ring: its partitions, the nodes around it by zone, and the way from a key to its replicas.
+// The ring: its partitions, the nodes around it by region or zone, and the way from a key to its replicas.
 
 import { make, percent } from "./dom.js";
 
@@ -14,18 +14,18 @@ const partsOf = (holders, id) => holders.filter(([, , nodes]) => nodes.includes(
 const partOf = ({ number, replicas }) => [number * SLOTS / DATABASES, (number + 1) * SLOTS / DATABASES - 1, replicas];
 const arcOf = ([first, last]) => arc(first / SLOTS, Math.min((last + 1) / SLOTS, first / SLOTS + 0.9999), BAND);
 
-function zoneArcs(places) {
+function groupArcs(places, groupOf) {
   const parts = [];
   for (let first = 0; first < places.length;) {
-    const zone = places[first].node.zone;
+    const group = groupOf(places[first].node);
     let last = first;
-    while (last + 1 < places.length && places[last + 1].node.zone === zone) last++;
+    while (last + 1 < places.length && groupOf(places[last + 1].node) === group) last++;
     const margin = 0.32 / places.length;
     const [from, to] = [places[first].turn - margin, places[last].turn + margin];
     parts.push(make("path", { class: "zone", d: arc(from, to, ZONES) }));
     const [x, y] = at((from + to) / 2, ZONES + 12);
     const side = Math.abs(x - CENTRE) < 60 ? "" : x > CENTRE ? " right" : " left";
-    parts.push(make("text", { x, y, class: `quiet${side}` }, zone));
+    parts.push(make("text", { x, y, class: `quiet${side}` }, group));
     first = last + 1;
   }
   return parts;
@@ -33,8 +33,10 @@ function zoneArcs(places) {
 
 // `chosen` is the id of a node or null, `found` the reply about a key or null.
 // `databases` is null unless the ring has no spread keys. It then shows these instead of slots.
-export function drawRing(place, { nodes, copies, holders, databases, separated, chosen, found, choose, nameOf, stateOf }) {
-  const sorted = [...nodes].sort((a, b) => (a.zone ?? "").localeCompare(b.zone ?? ""));
+export function drawRing(place, { nodes, copies, holders, databases, separated, chosen, found, choose, nameOf, stateOf, rankOf }) {
+  const hasRegions = new Set(nodes.map((node) => node.region)).size > 1;
+  const groupOf = (node) => hasRegions ? node.region : node.zone;
+  const sorted = [...nodes].sort((a, b) => a.region.localeCompare(b.region) || a.zone.localeCompare(b.zone));
   const places = sorted.map((node, index) => ({ node, turn: index / sorted.length }));
   const byId = new Map(nodes.map((node) => [node.id, node]));
   const turns = new Map(places.map(({ node, turn }) => [node.id, turn]));
@@ -47,10 +49,10 @@ export function drawRing(place, { nodes, copies, holders, databases, separated, 
     svg.append(
       make("path", { class: "held", d: parts.map(arcOf).join("") }),
       make("text", { x: CENTRE, y: CENTRE - 11, class: "big" }, chosen ? amount : `N=${copies}`),
-      make("text", { x: CENTRE, y: CENTRE + 12, class: "quiet" }, chosen ? `${what} are on ${nameOf(byId.get(chosen))}` : "copies of each key"),
+      make("text", { x: CENTRE, y: CENTRE + 12, class: "quiet" }, chosen ? `${what} are on ${nameOf(byId.get(chosen))}` : hasRegions ? "copies in each region" : "copies of each key"),
     );
   }
-  if (nodes.some((node) => node.zone)) svg.append(...zoneArcs(places));
+  if (nodes.some(groupOf)) svg.append(...groupArcs(places, groupOf));
 
   for (const pair of separated) {
     const [from, to] = pair.map((id) => at(turns.get(id) ?? 0, NODES));
@@ -61,7 +63,7 @@ export function drawRing(place, { nodes, copies, holders, databases, separated, 
     const turn = found.is_spread ? found.slot / SLOTS : (found.database + 0.5) / DATABASES;
     const [x, y] = at(turn, BAND);
     for (const replica of found.replicas) {
-      ranks.set(replica.id, found.preference_list.indexOf(replica.id) + 1);
+      ranks.set(replica.id, rankOf(replica));
       if (!turns.has(replica.id)) continue;
       const bend = at(turn, BAND * 0.25);
       svg.append(make("path", { class: `way ${replica.role}`, d: `M${x} ${y}Q${bend} ${at(turns.get(replica.id), NODES)}` }));

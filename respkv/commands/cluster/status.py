@@ -1,0 +1,147 @@
+"""RESPKV STATUS: the members, regions and databases, as this node sees them.
+
+Figures of other nodes come from gossip, so a report never waits for a node, and is a second or two old.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import Any
+
+import msgspec
+
+from respkv.cluster.members import MemberState, MemberView
+from respkv.cluster.published import BYTES, KEYS, LAGS, REBUILDING, REFUSES, RING_EPOCH, STOPPING, decode_lags
+from respkv.cluster.upgrades import release_of
+from respkv.commands.cluster.databases import count_with_quorum, databases_in_use, shares_in, size_of_region
+from respkv.commands.cluster.members import (
+    change_progress,
+    members_by_id,
+    ports_for,
+    standings,
+    state_name,
+    yes_or_no,
+)
+from respkv.commands.cluster.reports import Cluster, Node, Region, Status
+from respkv.commands.legacy import fields as legacy
+from respkv.config.shared_config import mark_of
+from respkv.engine.context import Context, Request
+from respkv.engine.declare import command
+from respkv.ids import NodeId
+from respkv.placement.ring import Ring
+from respkv.resp.writer import bulk
+
+
+@command("RESPKV|STATUS", flags="loading stale")
+def respkv_status(request: Request) -> bytes:
+    """Returns as JSON the state of the cluster as this node sees it."""
+    context = request.context
+    ring, members = context.cluster.ring, members_by_id(context)
+    standing = standings(context)
+    down = {node for node, member in members.items() if state_name(member) == "down"}
+    shares = [replicas for region in ring.regions for replicas in shares_in(ring, region)]
+    owned = Counter(ring.members[replicas[0]].node for replicas in shares if replicas)
+    outstanding, behind = context.live.hints_outstanding(), context.live.behind()
+    zones, ports = {member.node: member.zone for member in ring.members}, ports_for(request, members)
+    nodes = []
+    for node, member in members.items():
+        published: Mapping[str, Any] = {} if node in down else member.application
+        release = release_of(member)
+        nodes.append(
+            Node(
+                id=node,
+                name=node[:8],
+                host=member.address.host,
+                port=ports[node],
+                cluster_port=member.address.cluster_port,
+                state=state_name(member),
+                owns_ratio=owned[node] / len(ring.sets_of_shares),
+                keys=published.get(KEYS),
+                bytes=published.get(BYTES),
+                hints_held_for=outstanding.get(node, 0),
+                phi=round(member.phi, 2),
+                uptime_s=None
+                if node in down or not member.generation
+                else max(context.turn.wall_ms - member.generation, 0) // 1000,
+                zone=zones[node],
+                rebuilding=bool(published.get(REBUILDING)),
+                refuses_writes=str(published.get(REFUSES) or "").removeprefix(STOPPING),
+                must_rebuild=bool(mark_of(context.cluster.config, node)),
+                behind=node in behind,
+                standing=standing[node],
+                resize=legacy.resize_of(context, node),
+                release=release.version or None,
+                newest_format=release.newest_format or None,
+                region=ring.region_of(node),
+            )
+        )
+    present = [member for node, member in members.items() if standing[node] != "left"]
+    regions = _describe_regions(context, [node for node in nodes if not node.has_left])
+    status = Status(_describe_cluster(context, present, down), nodes, databases_in_use(context), regions)
+    return bulk(msgspec.json.encode(status))
+
+
+def _describe_cluster(context: Context, present: list[MemberView], down: set[NodeId]) -> Cluster:
+    """`present` are the members that have not left."""
+    ring = context.cluster.ring
+    agreed = sum(
+        member.application.get(RING_EPOCH) == ring.epoch and member.state is MemberState.UP for member in present
+    )
+    table = context.coordinator.table
+    # `Region.is_away` explains more, and has another remedy.
+    why_stuck = context.live.why_ring_is_stuck() if ring.epoch and not table.away_regions else ""
+    return Cluster(
+        **{name: getattr(context.coordinator.quorum, name) for name in ("n", "r", "w", "pr", "pw")},
+        **legacy.cluster_fields(context),
+        sloppy=yes_or_no(table.sloppy),
+        epoch=ring.epoch,
+        agreed=f"{agreed}/{len(present)}",
+        short_ratio=_short_ratio(ring, table.region, down),
+        change=change_progress(context),
+        waits=ring.is_due and not ring.stage,
+        problem=why_stuck or context.why_outside(),
+        format=ring.format,
+        is_spread=context.cluster.is_spread,
+        databases_with_quorum=count_with_quorum(context),
+        region=table.region,
+    )
+
+
+def _short_ratio(ring: Ring, region: str, down: set[NodeId]) -> float:
+    shares = shares_in(ring, region)
+    return sum(not down.isdisjoint(ring.names(replicas)) for replicas in shares) / len(shares) if down else 0.0
+
+
+def _describe_regions(context: Context, present: list[Node]) -> list[Region]:
+    """Describe the regions of the members that have not left, if there are several."""
+    names = [name for name in context.cluster.ring.regions if any(node.region == name for node in present)]
+    return [
+        _describe_region(context, name, [node for node in present if node.region == name], regions=names)
+        for name in (names if len(names) > 1 else ())
+    ]
+
+
+def _describe_region(context: Context, name: str, nodes: list[Node], *, regions: list[str]) -> Region:
+    ring = context.cluster.ring
+    down = {node.id for node in nodes if node.state == "down"}
+    lags_s = [
+        context.coordinator.relay.lags()
+        if node.id == context.me
+        else decode_lags(context.membership.application_value(node.id, LAGS))
+        for node in nodes
+        if node.id not in down
+    ]
+    others = [region for region in regions if region != name and lags_s]
+    keys, size = size_of_region(context, name) or (None, None)
+    return Region(
+        name=name,
+        nodes=len(nodes),
+        up=sum(node.state == "up" for node in nodes),
+        copies=ring.regional(name).replica_count if name in ring.complete_regions else 0,
+        is_away=name in context.coordinator.table.away_regions,
+        short_ratio=_short_ratio(ring, name, down),
+        keys=keys,
+        bytes=size,
+        lags_ms={region: round(max(each.get(region, 0) for each in lags_s) * 1000) for region in others},
+    )

@@ -1,0 +1,97 @@
+"""What RESPKV STATUS and KEY report of several regions, and what the command line and the console make of it."""
+
+import msgspec
+import pytest
+
+from respkv.cli import status as shown
+from respkv.cli.console.sampler import with_own_view
+from respkv.cli.output import print_parts
+from respkv.commands.cluster.reports import Status, Whereabouts
+from tests.simulation.scene import Scene
+
+KEYS = 200
+
+
+def status_of(scene, index):
+    return msgspec.json.decode(scene.ask(index, "RESPKV STATUS")[0], type=Status)
+
+
+def lines_of(capsys, *parts):
+    print_parts(*parts)
+    return [" ".join(line.split()) for line in capsys.readouterr().out.splitlines()]
+
+
+def test_each_region_has_its_own_shares_copies_leaders_and_keys():
+    scene = Scene(regions="eu eu eu eu us us")
+    scene.ask(0, "CONFIG SET db2-consistency linearizable")
+    scene.run(3)
+    scene.ask(0, *(f"SET k{number} v" for number in range(KEYS)), "SELECT 1", "SET a 1", "SELECT 2", "SET b 1")
+    scene.run(5)
+    for index, region, n in ((1, "eu", 3), (5, "us", 2)):
+        status = status_of(scene, index)
+        region_of = {node.id: node.region for node in status.nodes}
+        assert (status.cluster.region, status.cluster.n) == (region, n)
+        assert [(each.name, each.nodes, each.up, each.copies, each.keys) for each in status.regions] == [
+            ("eu", 4, 4, 3, KEYS + 2),
+            ("us", 2, 2, 2, KEYS + 2),
+        ]
+        for name in ("eu", "us"):
+            assert sum(node.owns_ratio for node in status.nodes if node.region == name) == pytest.approx(1)
+        spread, together, linearizable = status.databases
+        assert (spread.keys, together.keys, linearizable.keys) == (KEYS, 1, 1)
+        assert region_of[together.leader] == region != region_of[together.far_leaders[0]]
+        assert (len(together.replicas), len(linearizable.replicas), linearizable.far_leaders) == (5, 5, [])
+        assert shown.warnings(status) == []
+        for database, key in ((0, "k1"), (2, "b")):
+            found = msgspec.json.decode(
+                scene.ask(index, f"SELECT {database}", f"RESPKV KEY {key}")[1], type=Whereabouts
+            )
+            assert sorted((each.region, each.role, each.state) for each in found.replicas) == [
+                *[("eu", "primary", "in step")] * 3,
+                *[("us", "primary", "in step")] * 2,
+            ]
+            assert database or region_of[found.preference_list[0]] == region
+
+
+def test_a_region_that_is_away_is_named_with_its_lag_and_the_remedy(capsys):
+    scene = Scene(regions="eu eu us us")
+    scene.cut(*scene.around("us"))
+    scene.ask(1, "SET here 1")
+    scene.ask(2, "SET there 1")
+    scene.run(15)
+    status = status_of(scene, 0)
+    eu, us = status.regions
+    assert (eu.is_away, us.is_away, us.up, us.keys, us.lags_ms) == (False, True, 0, None, {})
+    assert 12_000 < eu.lags_ms["us"] < 16_000
+    _, titles, _, far, warning = lines_of(capsys, *shown.regions(status), *shown.warnings(status))
+    assert (titles, far) == ("Region Up Copies Keys Size Lag to eu Lag to us", "us 0/2 2 ? ? ? -")
+    assert "no partition moves and no tombstone is reaped" in warning
+    assert warning.endswith("recover --without us")
+
+    both = with_own_view(status, status_of(scene, 3))
+    assert {node.state for node in both.nodes} == {"up"}
+    assert sum(node.hints_held_for for node in both.nodes) == 2
+    assert (both.regions[1].is_away, both.regions[1].keys) == (True, 1)
+    assert both.regions[1].lags_ms["eu"] > 12_000
+
+    scene.mend(*scene.around("us"))
+    scene.wait_until(lambda: [each.lags_ms for each in status_of(scene, 0).regions] == [{"us": 0}, {"eu": 0}])
+
+
+def test_a_node_that_is_down_is_explained_within_its_region():
+    scene = Scene(regions="eu us us us us")
+    scene.process(4).kill(power_lost=False)
+    scene.run(10)
+    status = status_of(scene, 0)
+    assert (status.cluster.short_ratio, status.regions[1].short_ratio) == (0, 0.75)
+    assert [line.plain for line in shown.warnings(status)] == [
+        "[WARN] 1 node down in us: writes for 75.0% of the ring are handed to fallback nodes (0 hints)"
+    ]
+
+
+def test_one_region_is_not_mentioned(capsys):
+    status = status_of(Scene(nodes=2), 0)
+    assert status.regions == shown.regions(status) == []
+    headline, titles, *_ = lines_of(capsys, shown.headline(status), shown.table(status))
+    assert "seen from" not in headline
+    assert titles == "State Node Address Owns Load Keys Hints phi Uptime Release"
