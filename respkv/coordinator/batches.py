@@ -130,6 +130,7 @@ class WriteBatch(Parcel):
         "hinted",
         "instant",
         "is_entering",
+        "near",
         "operation_places",
         "operations",
         "original",
@@ -155,6 +156,8 @@ class WriteBatch(Parcel):
         """The places in `items` of what operations write. The others are plain SETs."""
         self.dependents: list[WriteBatch] = []
         """Other batches that are answered only when this one has its quorum."""
+        self.near: WriteBatch | None = None
+        """If commands wait for other regions: an empty batch that is answered once the own region has the records."""
         self.instant = False
         """Whether this node's own log is enough, so that clients are answered at once."""
         self.is_entering = False

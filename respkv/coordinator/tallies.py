@@ -87,6 +87,10 @@ class WriteTally:
             and not self.outstanding
         )
 
+    def is_reached_near(self) -> bool:
+        """Return whether enough nodes of the own region have acknowledged."""
+        return self.acks >= self.quorum.w and self.primary_acks >= self.quorum.pw
+
     def timeout(self, *, hinted: int) -> QuorumTimeoutError:
         needed, answered = max(self.quorum.w, 1), self.acks
         if answered >= needed and self.far_acks < self.quorum.regions - 1:

@@ -23,7 +23,7 @@ from respkv.coordinator.relay import Relay
 from respkv.coordinator.request_stats import RequestStats
 from respkv.coordinator.restamping import Restamping
 from respkv.coordinator.routes import Route, RouteTable
-from respkv.coordinator.tallies import refusal
+from respkv.coordinator.tallies import NOTHING, refusal
 from respkv.errors import ClockSkewError, ConsistencyChangedError, OverloadedError, PeerProtocolError
 from respkv.ids import NodeId
 from respkv.resp.writer import OK
@@ -213,7 +213,28 @@ class Writes:
             for other in after:
                 if other is not batch and batch not in other.dependents:
                     batch.wait_for(other)
+            if batch.tally.quorum.regions > 1:
+                self._follow_near(batch, after)
         return batch
+
+    def _follow_near(self, batch: WriteBatch, after: list[WriteBatch]) -> None:
+        """Give later commands something to wait for that does not depend on other regions."""
+        near = batch.near
+        if near is None:
+            near = batch.near = WriteBatch(batch.route, NOTHING)
+            near.asked_at = self._turn.now
+            near.wait_for(batch)
+        for other in after:
+            earlier = other.near or other
+            if earlier.open and earlier is not near and near not in earlier.dependents:
+                near.wait_for(earlier)
+
+    def _release_near(self, batch: WriteBatch) -> None:
+        near = batch.near
+        if near is not None and near in batch.dependents and batch.tally.is_reached_near():
+            batch.dependents.remove(near)
+            if near.tally.release():
+                self.finish(near)
 
     def enter(self, partitions: list[int], pairs: list[bytes]) -> list[WriteBatch]:
         """Merge records of another region, and write them to the replicas. Returns the batches that need a quorum."""
@@ -366,7 +387,9 @@ class Writes:
             if batch is not None:
                 self._acknowledge(batch, peer)
             elif sequence in shares:
-                self._fallbacks.acknowledge(shares[sequence], peer)
+                share = shares[sequence]
+                self._fallbacks.acknowledge(share, peer)
+                self._release_near(share.batch)
             else:
                 self.relay.on_ack(peer, sequence)
 
@@ -426,6 +449,8 @@ class Writes:
                 self._request_stats.end_replica_write(node, batch.asked_at)
             if batch.tally.acknowledge(node) and batch.open:
                 self.finish(batch)
+            elif batch.near is not None and batch.open:
+                self._release_near(batch)
             elif not waiting:
                 self._retire(batch)
 

@@ -19,6 +19,10 @@ from respkv.pubsub.messages import Message
 from respkv.versions.records import is_identity
 
 
+def _asks_for_regions(job: Job, default: Quorums) -> bool:
+    return (job.quorum or default).regions > 1
+
+
 class CommandBatch:
     """Commands that share a version check and a write."""
 
@@ -129,6 +133,9 @@ class CommandBatch:
             queue.waiting = later
         return batches
 
+    def waits_for_regions(self, default: Quorums) -> bool:
+        return any(job.is_write and _asks_for_regions(job, default) for job in self.jobs)
+
     def follow(self, write: WriteBatch) -> None:
         """Note the write with the changes of these commands.
 
@@ -221,6 +228,16 @@ class PartitionQueue:
         """How many of the next rehearsals run only one command, because a write was too long for a proposal."""
         self.last: WriteBatch | None = None
         """The last write that needed other nodes."""
+
+    def take_unlike(self, default: Quorums) -> list[Job]:
+        """Leave only the first commands, of which all or none ask for other regions. Returns the others."""
+        jobs = self.waiting
+        is_far = _asks_for_regions(jobs[0], default)
+        for place in range(1, len(jobs)):
+            if _asks_for_regions(jobs[place], default) != is_far:
+                self.waiting = jobs[:place]
+                return jobs[place:]
+        return []
 
     def is_idle(self) -> bool:
         """Return whether a new command has nothing to wait for.

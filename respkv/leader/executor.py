@@ -7,7 +7,7 @@ in one write.
 Rule 1: A command waits for the next version check, never for one that was sent before it arrived. In between, another
 node may have led the key and changed it.
 Rule 2: A reply leaves when every change that the command has made or seen has its quorum. So a write waits for the one
-before it.
+before it. Only writes that ask for other regions wait for these.
 Rule 3: The next batch does not wait for the acknowledgements of this one.
 Rule 4: Only a replica leads a collection. A fallback may lack elements.
 Rule 5: While a script runs, it may turn out that its text or further keys are needed. Then it and the commands behind
@@ -118,6 +118,7 @@ class Executor:
         self._queues = queues_of(store.layout)
         self._routes: list[Route] = []
         self._epoch = 0
+        self._has_regions = False
         self._linearizable: tuple[int, ...] = ()
         self._has_new_routes = False
         """Whether commands that wait may have another leader now."""
@@ -150,7 +151,7 @@ class Executor:
     def use_routes(self, table: RouteTable) -> None:
         """Call this before `Coordinator.use_routes`, because requests that are sent again there can run commands."""
         self._routes, self._leaders, self._epoch = table.routes, table.first_live, table.ring.epoch
-        self.keyspace.places = table.places
+        self.keyspace.places, self._has_regions = table.places, table.has_regions
         self._has_new_routes = True
         for database in sorted(set(self._linearizable) ^ set(table.ring.linearizable)):
             queue = self._queues[table.ring.layout.first(database)]
@@ -287,8 +288,11 @@ class Executor:
             return False
         ready, self._ready = self._ready, []
         shared: dict[Any, list[PartitionQueue]] = {}
+        later: list[tuple[PartitionQueue, list[Job]]] = []
         for queue in ready:
             if queue.waiting:
+                if self._has_regions:
+                    later.append((queue, queue.take_unlike(self._routes[queue.partition].quorum)))
                 shared.setdefault(self._sharing_key(queue), []).append(queue)
             else:
                 queue.is_ready = False
@@ -307,6 +311,8 @@ class Executor:
             )
             for (_, quorum, _, is_confirmed), queues in shared.items()
         ]
+        for queue, jobs in later:
+            queue.waiting += jobs
         for batch, is_confirmed in batches:
             scripts = [job.script for job in batch.jobs if job.script]
             route = self._routes[batch.queues[0].partition]
@@ -429,6 +435,8 @@ class Executor:
         before = list(
             dict.fromkeys([queue.last for queue in batch.queues if queue.last is not None and queue.last.open])
         )
+        if self._has_regions and before and not batch.waits_for_regions(route.quorum):
+            before = [write for write in dict.fromkeys([each.near or each for each in before]) if write.open]
         if pairs:
             batch.follow(self._writes.lead(batch, pairs, batch.quorum, after=before))
         elif before:
