@@ -118,7 +118,6 @@ class Executor:
         self._queues = queues_of(store.layout)
         self._routes: list[Route] = []
         self._epoch = 0
-        self._has_regions = False
         self._linearizable: tuple[int, ...] = ()
         self._has_new_routes = False
         """Whether commands that wait may have another leader now."""
@@ -151,7 +150,7 @@ class Executor:
     def use_routes(self, table: RouteTable) -> None:
         """Call this before `Coordinator.use_routes`, because requests that are sent again there can run commands."""
         self._routes, self._leaders, self._epoch = table.routes, table.first_live, table.ring.epoch
-        self.keyspace.places, self._has_regions = table.places, table.has_regions
+        self.keyspace.places = table.places
         self._has_new_routes = True
         for database in sorted(set(self._linearizable) ^ set(table.ring.linearizable)):
             queue = self._queues[table.ring.layout.first(database)]
@@ -291,7 +290,7 @@ class Executor:
         later: list[tuple[PartitionQueue, list[Job]]] = []
         for queue in ready:
             if queue.waiting:
-                if self._has_regions:
+                if self._coordinator.table.has_regions:
                     later.append((queue, queue.take_unlike(self._routes[queue.partition].quorum)))
                 shared.setdefault(self._sharing_key(queue), []).append(queue)
             else:
@@ -435,7 +434,7 @@ class Executor:
         before = list(
             dict.fromkeys([queue.last for queue in batch.queues if queue.last is not None and queue.last.open])
         )
-        if self._has_regions and before and not batch.waits_for_regions(route.quorum):
+        if before and self._coordinator.table.has_regions and not batch.waits_for_regions(route.quorum):
             before = [write for write in dict.fromkeys([each.near or each for each in before]) if write.open]
         if pairs:
             batch.follow(self._writes.lead(batch, pairs, batch.quorum, after=before))
