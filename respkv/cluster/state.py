@@ -140,7 +140,7 @@ class ClusterState:
         """The members of other regions."""
         ring = self.ring
         if ring is not self._far_members[0]:
-            near = ring.members_in(ring.region_of(self.me))
+            near = ring.members_in(self.region)
             self._far_members = ring, frozenset(ring.places.keys() - near)
         return self._far_members[1]
 

@@ -51,6 +51,8 @@ class Entrance:
         self._turn = coordinator.turn
         self._store = coordinator.store
         self._load_queue = coordinator.load_queue
+        self.on_entering: Callable[[list[bytes]], None] = _ignore
+        """Called with [key, record, ...] before this node merges them."""
         self.on_entered: Callable[[list[bytes]], None] = _ignore
         """Called with keys whose writes this node has merged."""
 
@@ -77,6 +79,7 @@ class Entrance:
         if reason := self._refusal(peer, pairs, partitions, is_hinted=is_hinted):
             replica.refuse(peer, sequence, reason)
             return
+        self.on_entering(pairs)
         entering = _Entering(replica, peer, sequence)
         for batch in self._coordinator.writes.enter(partitions, pairs):
             batch.operations.append(entering)
@@ -99,5 +102,6 @@ class Entrance:
     def spread(self, pairs: list[bytes]) -> None:
         """Take in [key, record, ...] that a far node has sent in another way. This node holds the keys, in memory."""
         layout, keys = self._store.layout, pairs[::2]
+        self.on_entering(pairs)
         self._coordinator.writes.enter([layout.partition(key) for key in keys], pairs)
         self.on_entered(keys)

@@ -31,6 +31,7 @@ class Unacknowledged(msgspec.Struct, frozen=True, array_like=True):
     """For each other region: of the oldest write that it may lack. Negative if there is none."""
     reachable: list[str]
     """The nodes of its own region that it reaches."""
+    wall_ms: int
 
 
 UNACKNOWLEDGED: Final = RpcMethod("unacknowledged", argument=NOTHING, answer=packed(Unacknowledged))
@@ -44,7 +45,8 @@ def rpc_handler(coordinator: Coordinator) -> RpcHandler:
             region: math.inf if missed[region] < math.inf else now - since
             for region, since in relay.sent_since().items()
         }
-        request.answer(UNACKNOWLEDGED.encode_answer(Unacknowledged(ages_s, sorted(table.near & table.reachable))))
+        answer = Unacknowledged(ages_s, sorted(table.near & table.reachable), coordinator.turn.wall_ms)
+        request.answer(UNACKNOWLEDGED.encode_answer(answer))
 
     return UNACKNOWLEDGED.served_by(serve)
 

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
 from respkv.config.quorums import Quorums, joint_quorums, resolve_quorum
+from respkv.datatypes.entry_ids import REPLICAS_MAX, first_range
 from respkv.ids import NodeId
 from respkv.placement.ring import NOWHERE, Placement, Ring
 
@@ -248,9 +249,9 @@ def _far_leaders(ring: Ring, view: View) -> list[tuple[NodeId, ...]]:
     return ring.by_partition(found, missing=nowhere)
 
 
-def _places(ring: Ring, me: NodeId) -> list[int]:
-    places = [each.stored.index(me) if me in each.stored else 0 for each in ring.placements_of_sets]
-    return ring.by_partition(places, missing=0)
+def _places(ring: Ring, me: NodeId, *, first: int) -> list[int]:
+    places = [each.stored.index(me) % REPLICAS_MAX if me in each.stored else 0 for each in ring.placements_of_sets]
+    return ring.by_partition([first + place for place in places], missing=first)
 
 
 class PartitionRoute:
@@ -353,8 +354,8 @@ class RouteTable:
         self.first_live: list[NodeId] = ring.by_partition([each.leader for each in found], missing=nowhere.leader)
         """The first live primary of each partition. It leads commands that read before they write, and clients see it
         as the master."""
-        self.places = _places(whole, view.me)
-        """For each partition the place of this node among the primaries of all regions, or 0."""
+        self.places = _places(ring, view.me, first=first_range(self.region, whole.regions) if whole.has_regions else 0)
+        """For each partition the range of the stream IDs that this node makes (see `datatypes.entry_ids`)."""
         self.holds: list[bool] = ring.by_partition([each.holds for each in found], missing=False)
         """For each partition whether this node is one of its primaries."""
 

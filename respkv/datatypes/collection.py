@@ -251,6 +251,13 @@ class Collection:
         assert isinstance(part, Receipts)
         return part
 
+    def end_at(self, stamp: int, version: bytes) -> None:
+        """Remove everything as a SET at an earlier stamp would: also the expiry, and older writes that are unseen."""
+        self.clear(version)
+        self._remove_parts(list(self.parts))
+        self.context.raise_floor(flushed_floor(pack_stamp(stamp + 1)))
+        self.expiry = NO_EXPIRY
+
     def set_expiry(self, version: bytes, at_ms: int) -> None:
         """Change the expiry. FOREVER removes it."""
         self.begin(version)

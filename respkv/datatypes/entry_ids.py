@@ -3,11 +3,16 @@
 Two leaders on both sides of a network cut add entries at the same time. Their IDs must differ, or one entry would
 replace the other. So each replica of a key has its own sequence numbers: the first one uses those below a million, the
 second one the next million, and so on. Usually the first replica leads, and users see IDs like 1700000000000-0.
+
+With several regions, each has its own block of such ranges, which follows from its name. Its number among the regions
+would not do: that changes with the ring, and two regions that are cut off from each other may use different rings.
 """
 
 from __future__ import annotations
 
 import struct
+import zlib
+from collections.abc import Iterable
 from typing import Final
 
 _ID: Final = struct.Struct(">QQ")
@@ -21,6 +26,8 @@ SEQUENCES: Final = 1_000_000
 """How many sequence numbers in a row belong to one replica."""
 REPLICAS_MAX: Final = 16
 """The ranges belong to this many replicas in turn."""
+BLOCKS: Final = 1000
+"""With several regions, so many blocks of `REPLICAS_MAX` ranges follow in turn. The first one is not used."""
 
 pack_id: Final = _ID.pack
 
@@ -44,16 +51,29 @@ def id_before(entry_id: bytes) -> bytes:
     return (int.from_bytes(entry_id, "big") - 1).to_bytes(ID_BYTES, "big")
 
 
+def first_range(region: str, regions: Iterable[str]) -> int:
+    """Return the first range in the block of one of several regions. A name whose block is taken gets the next one."""
+    blocks: dict[str, int] = {}
+    for name in sorted({region, *regions}):
+        block = zlib.crc32(name.encode()) % (BLOCKS - 1) + 1
+        while block in blocks.values() and len(blocks) < BLOCKS - 1:
+            block = block % (BLOCKS - 1) + 1
+        blocks[name] = block
+    return blocks[region] * REPLICAS_MAX
+
+
 def new_id(last_id: bytes, milliseconds: int, *, replica: int) -> bytes | None:
     """Return the first ID after the last one that has these milliseconds, or None if there is none.
 
-    `replica` is the place of this node among the replicas of the key.
+    `replica` is the place of this node among the replicas of the key, plus the `first_range` of its region.
     """
     last_milliseconds, last_sequence = _ID.unpack(last_id)
     if not last_milliseconds <= milliseconds <= PART_MAX:
         return None
     sequence = last_sequence + 1 if milliseconds == last_milliseconds else 0
-    foreign_ranges = (replica - sequence // SEQUENCES) % REPLICAS_MAX
+    foreign_ranges = (replica - sequence // SEQUENCES) % (
+        REPLICAS_MAX if replica < REPLICAS_MAX else REPLICAS_MAX * BLOCKS
+    )
     if foreign_ranges:
         sequence = (sequence // SEQUENCES + foreign_ranges) * SEQUENCES
     return _ID.pack(milliseconds, sequence) if sequence <= PART_MAX else None

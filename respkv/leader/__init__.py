@@ -5,6 +5,7 @@
 `linearizable`    runs the batches of a linearizable database; `asking` gets their keys from a majority.
 `jobs`            are commands on their way to the leader and back.
 `keyspace`        is what a command sees and changes; `limits` bounds its values and replies.
+`endings`         decides how expired collections end while there are several regions.
 `undo`            measures what a script or a transaction has changed, and can take it back.
 `resets`          decides when a removal of numbers leaves receipts.
 `room`            knows the limits of the databases and which are full; `usage` ranks keys for eviction.

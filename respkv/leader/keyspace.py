@@ -21,6 +21,7 @@ from respkv.datatypes.consumer_groups import keep_late_entries
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, value_in
 from respkv.datatypes.parts import List, Part, SortedSet
 from respkv.errors import ClientError, WrongTypeError
+from respkv.leader.endings import Endings
 from respkv.leader.events import Event, Observer
 from respkv.leader.limits import Limits
 from respkv.leader.resets import Resets
@@ -71,8 +72,8 @@ class Keyspace:
         statistics: CoordinatorStatistics,
         rng: random.Random,
     ) -> None:
-        self._store, self._clock, self._turn, self._statistics = store, clock, turn, statistics
-        self._local_actor, self.rng, self.limits, self.resets = local_actor, rng, Limits(), Resets()
+        self._store, self._clock, self._turn, self._statistics, self.rng = store, clock, turn, statistics, rng
+        self._local_actor, self.limits, self.resets, self.endings = local_actor, Limits(), Resets(), Endings()
         self.scripts: Scripts
         self.asked: list[bytes] | None = None
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
@@ -229,7 +230,7 @@ class Keyspace:
         """Delete the value of a key to make room, but no write that this node has not seen."""
         record = self._store.get(key)
         if records.is_collection(record):
-            self._clear(key, record)
+            self._clear(key, record, keeps_expiry=self.endings.has_regions)
         elif records.is_plain(record) and not self.keeps_siblings(key):
             self._clock.absorb(records.newest_stamp_of(record))
             self._write(key, records.evicted(record, stamp=self._clock.next(), now_ms=self._turn.wall_ms))
@@ -247,7 +248,13 @@ class Keyspace:
         record = self._store.get(key)
         if not self.has_expired(key) or not (records.is_collection(record) or self.rehearsal is not None):
             return False
-        if records.is_collection(record):
+        if self.endings.has_regions and self.rehearsal is None:
+            partition = self.partition(key)
+            collection = self._store.open(partition, key)
+            if not self.endings.delete(collection, self._version(partition, record)):
+                return False
+            self._changed.append((partition, key, collection))
+        elif records.is_collection(record):
             self._clear(key, record)
         else:
             self._write(key, records.tombstone(stamp=self._clock.next(), actor=self._local_actor.actor))
@@ -257,12 +264,19 @@ class Keyspace:
         if self.rehearsal is not None:
             self.rehearsal.keep(partition, key)
 
-    def _clear(self, key: bytes, record: bytes) -> None:
+    def _clear(self, key: bytes, record: bytes, *, keeps_expiry: bool = False) -> None:
+        """With `keeps_expiry`, what another leader adds meanwhile still expires."""
         partition = self.partition(key)
         self._keep(partition, key)
         collection = self._store.open(partition, key)
+        expiry = collection.expiry
         self.resets.clear(collection, self._version(partition, record))
-        self._changed.append((partition, key, collection))
+        if keeps_expiry:
+            collection.expiry = expiry
+            self._store.update(partition, key, collection)
+            self.collections[key] = collection
+        else:
+            self._changed.append((partition, key, collection))
 
     def version(self, key: bytes) -> bytes:
         """Return a value that changes with each write to a key, and with FLUSHALL.
@@ -559,7 +573,8 @@ class Keyspace:
         version = self._version(partition, ABSENT if key in self.collections else record)
         if is_new and (collection.parts_count() or collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER):
             # An expired value may be gone already, but not its expiry.
-            self.resets.clear(collection, version)
+            if self.rehearsal is not None or not self.endings.end_before_write(collection, version, now_ms=self.now_ms):
+                self.resets.clear(collection, version)
             version = self._version(partition, record)
         part = collection.part(kind, version)
         self._changed.append((partition, key, collection))

@@ -2,6 +2,8 @@
 
 The leader of a key runs the commands on it, and publishes their events once the changes have a quorum. Subscribers on
 all nodes get them. While notifications are on, every write runs on the leader, even a plain SET.
+
+A key expires in every region, so only the first live one publishes `expired`.
 """
 
 from __future__ import annotations
@@ -12,7 +14,8 @@ from typing import Final
 
 from respkv.config.directive import USUAL_EVENTS
 from respkv.config.settings import Settings
-from respkv.databases import database_of, shown
+from respkv.coordinator.routes import RouteTable
+from respkv.databases import database_of, is_linearizable, shown
 from respkv.leader.events import CALLED, Event
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.pubsub.messages import Message, Messages
@@ -80,6 +83,10 @@ class Notifications:
         self._messages = messages
         self._show_line = show_line
         self._flags = ""
+        self._is_first_region = True
+
+    def use_routes(self, table: RouteTable) -> None:
+        self._is_first_region = table.is_first_region
 
     def apply_settings(self, settings: Settings) -> None:
         """Take over `notify-keyspace-events`."""
@@ -99,7 +106,7 @@ class Notifications:
             event, key = each
             if event == CALLED:
                 self._show_line(key)
-            elif CLASS_OF[event] in flags:
+            elif CLASS_OF[event] in flags and (event != "expired" or self._is_first_region or is_linearizable(key)):
                 if "K" in flags:
                     publish(CHANNEL, b"__keyspace@%d__:%b" % (database_of(key), shown(key)), event.encode())
                 if "E" in flags:

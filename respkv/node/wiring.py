@@ -36,7 +36,7 @@ from respkv.engine.plans.script import host_of
 from respkv.engine.renames import Renames
 from respkv.engine.snapshots import Snapshots
 from respkv.engine.table import COMMANDS, events_of
-from respkv.leader.entered import wake
+from respkv.leader.entered import Waking
 from respkv.leader.executor import Executor
 from respkv.leader.linearizable import Linearizable
 from respkv.leader.notifications import Notifications
@@ -66,6 +66,7 @@ from respkv.node.upkeep.caches import Caches
 from respkv.node.upkeep.cron import Cron
 from respkv.node.upkeep.eviction import Eviction
 from respkv.node.upkeep.expiry import Expiry
+from respkv.node.upkeep.far_writes import FarWrites
 from respkv.node.upkeep.flush import Flush
 from respkv.node.upkeep.persistence import Persistence, Pressure
 from respkv.placement.ring import Ring
@@ -279,7 +280,7 @@ class Wiring:
         )
         self.tracking = Tracking(self.subscriptions, clients=self.clients, settings=self.settings, turn=self._turn)
         peers = Peers(
-            near=lambda: sorted(self.live.usable() - self.live.far_members() - {self.me}),
+            near=lambda: sorted(self.live.near() - {self.me}),
             far=lambda: sorted(self.live.usable() & self.live.far_members()),
             send=self.operations.rpc.make,
         )
@@ -323,7 +324,7 @@ class Wiring:
             membership=self.membership,
             operations=self.operations,
             replica=self.replica,
-            on_routes=lambda: self.master_switches.follow_routes(),  # noqa: PLW0108 - it is built later
+            on_routes=self._follow_routes,
         )
         local, topology = self.local, self.topology
         self.anti_entropy = AntiEntropy(local, returns=topology.returns, is_flushing=self.flush.is_under_way, rng=rng)
@@ -457,6 +458,7 @@ class Wiring:
     def _build_service(self) -> None:
         context = self.context
         self.scripts = Scripts(turn=self._turn, texts=self._texts, host=host_of(context))
+        self.waking = Waking(self.executor)
         self.command_stats = CommandStats(context)
         self.master_switches = MasterSwitches(context)
         self.schedule = Schedule(self.coordinator, self.executor.keyspace.limits, self.clients, context.pause)
@@ -512,6 +514,7 @@ class Wiring:
         self.pressure = Pressure(
             coordinator=self.coordinator, replica=self.replica, settings=self.settings, freeze_soon=self.freeze_soon
         )
+        self.far_writes = FarWrites(self.local, self.executor.keyspace.endings)
         self.expiry = Expiry(
             executor=self.executor,
             operations=self.operations,
@@ -520,6 +523,7 @@ class Wiring:
             tracking=self.tracking,
             statistics=self.statistics,
             rows=self.rows,
+            far_writes=self.far_writes,
         )
         self.cron = Cron(
             coordinator=self.coordinator,
@@ -540,7 +544,7 @@ class Wiring:
         self.executor.decide = self.linearizable.begin
         catching_up = CatchingUp(self.local, self.executor, self.collection_syncs, self.forwarding)
         self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
-        self.entrance.on_entered = partial(wake, self.executor)
+        self.entrance.on_entering, self.entrance.on_entered = self._on_entering, self._on_entered
         self.coordinator.writes.on_long_hinted = self.handoff.expect
         self.coordinator.request_stats.on_ended = self.command_stats.plain_ended
         # This is the last draw from `rng`. The keyspace keeps the generator with which the actor was built.
@@ -565,6 +569,7 @@ class Wiring:
             self.reaper,
             self.shortening,
             self.caches,
+            self.far_writes,
             self.scripts.texts,
             self.linearizable,
         )
@@ -635,6 +640,19 @@ class Wiring:
 
     def _fetch_scripts(self, wanted: list[bytes], route: Route, then: Callable[[], None]) -> None:
         self.operations.start(self._texts.fetch(wanted, everywhere=route.is_linearizable), on_done=lambda _: then())
+
+    def _follow_routes(self) -> None:
+        self.master_switches.follow_routes()
+        self.notifications.use_routes(self.coordinator.table)
+        self.far_writes.follow_routes()
+
+    def _on_entering(self, pairs: list[bytes]) -> None:
+        self.expiry.before_entering(pairs)
+        self.waking.before_entering(pairs)
+
+    def _on_entered(self, keys: list[bytes]) -> None:
+        self.expiry.after_entering()
+        self.waking.wake(keys)
 
     def _start_again(self) -> None:
         self.stopping.abandon(turns.START_AGAIN)

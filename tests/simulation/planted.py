@@ -38,6 +38,8 @@ from tests.simulation import (
 from tests.simulation import test_linearizable_copies as decided
 from tests.simulation import test_linearizable_leaders as leaders
 from tests.simulation import test_rare_ring_changes as rare_rings
+from tests.simulation import test_regional_expiry as far_expiry
+from tests.simulation import test_regional_streams as far_streams
 from tests.simulation.bug import BUGS, Bug
 from tests.simulation.bugs import (
     ballots,
@@ -52,6 +54,7 @@ from tests.simulation.bugs import (
     shortcuts,
     siblings,
     storage,
+    two_leaders,
     types,
 )
 
@@ -68,6 +71,7 @@ FILES = (
     shortcuts,
     siblings,
     storage,
+    two_leaders,
     types,
 )
 """Importing them fills `BUGS`."""
@@ -83,6 +87,11 @@ SCENES: dict[str, Callable[[], None]] = {
     "empty node counts": test_rare_orders.test_a_node_that_has_lost_its_data_does_not_say_that_a_key_is_missing,
     "evicted key returns": partial(test_caches.test_an_evicted_key_does_not_return_with_a_replica_that_was_away, "cut"),
     "exchange gives, never takes": test_anti_entropy.test_only_keys_that_hints_did_not_repair_are_exchanged,
+    "expiry overtakes far writes": partial(far_expiry.test_deleting_an_expired_key_spares_the_writes_on_their_way, 0.8),
+    "expiry removed with a new version": far_expiry.test_the_end_of_a_key_does_not_remove_the_expiry_of_its_next_life,
+    "floor rises while a region is away": partial(
+        far_expiry.test_a_key_that_expires_during_a_cut_keeps_what_the_other_region_wrote, 6.0
+    ),
     "fold is an ordinary write": partial(
         test_shortening.test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_a_fold,
         "HINCRBY {} f 10",
@@ -180,6 +189,8 @@ SCENES: dict[str, Callable[[], None]] = {
     "majority of the present replicas": decided.test_a_moving_database_needs_a_majority_of_its_next_replicas,
     "hidden records not moved": decided.test_a_write_that_is_only_in_a_proposal_moves_with_the_keys,
     "ballot of an older ring granted": decided.test_a_leader_with_an_older_ring_finds_no_majority,
+    "two regions publish expired": far_expiry.test_the_expiry_of_a_key_is_published_once,
+    "two regions use the same stream IDs": far_streams.test_two_regions_never_make_the_same_id,
 }
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
 others."""

@@ -26,6 +26,9 @@ class Scene:
             scenario |= {"regions": tuple(regions.split()), "nodes": len(regions.split())}
         self.world = World(Scenario(seed=scenario.pop("seed", 1), **scenario), keep_trace=True)
         self.world.start()
+        if regions:
+            # Over a slow link this takes seconds, in which the world looks at rest.
+            self.wait_until(lambda: (found := self.world.nodes()) and all(node.cluster.is_founded for _, node in found))
         self.wait_for_rest()
         self.run(2.5)
         self._readers: dict[tuple[int, int], Reader] = {}

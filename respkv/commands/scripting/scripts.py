@@ -110,7 +110,7 @@ def script_kill(request: Request) -> Steps:
 def kill_everywhere(request: Request, *, functions: bool) -> Steps:
     """Kill the scripts or the functions that run in a thread on any live node of this region, or else of the others."""
     live, kind = request.context.live, ONE if functions else ZERO
-    answers = yield KILL.to(sorted({request.context.me, *(live.usable() - live.far_members())}), kind)
+    answers = yield KILL.to(sorted({request.context.me, *live.near()}), kind)
     if ONE not in answers.values() and (far := live.usable() & live.far_members()):
         answers |= yield KILL.to(sorted(far), kind)
     if ONE in answers.values():

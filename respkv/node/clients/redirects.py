@@ -32,7 +32,7 @@ def is_cut_off(context: Context) -> bool:
     cluster = context.cluster
     if cluster.is_founded and cluster.members_count - len(cluster.far_members) == 1:
         return False
-    return len(context.live.usable() - cluster.far_members) == 1
+    return len(context.live.near()) == 1
 
 
 def check_cluster_support(command: Command) -> None:

@@ -163,7 +163,7 @@ class Topology:
         that they hold no data. Other regions are not waited for, and so no linearizable database that spans them.
         """
         # Every node publishes the hash of its shared config. Until it is known, the peer may be marked for rebuilding.
-        near = self._live.usable() - self._cluster.far_members
+        near = self._live.near()
         if any(self._membership.application_value(node, published.CONFIG_HASH) is None for node in near):
             return False
         # Clients wait for this, and the next regular update may be a second away.

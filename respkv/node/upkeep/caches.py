@@ -8,6 +8,8 @@ is slower than the writers, it is *behind*, and these commands wait.
 Rule 1: Nothing runs, and nothing is sent, while no database has a limit.
 Rule 2: Nodes of earlier formats know none of these RPCs. In such a cluster each leader follows its own `maxmemory`, and
 knows only the uses of its own clients.
+Rule 3: With several regions, the first live one evicts for all, and the others send it their uses and their requests
+to shrink. They evict only what exceeds a limit by more than the slack, so they never wait for it.
 """
 
 from __future__ import annotations
@@ -53,6 +55,10 @@ SLACK_BYTES_MIN: Final = 256 << 10
 """Writers wait once they have gained an eighth of the limit on eviction, and at least this much."""
 
 
+def _slack(bytes_max: int) -> int:
+    return max(bytes_max // SLACK_SHARE, SLACK_BYTES_MIN)
+
+
 class _Watched:
     """A quota, and whether eviction keeps up with it."""
 
@@ -65,7 +71,7 @@ class _Watched:
         """The lowest excess so far. After a limit was lowered, writers only wait if the excess grows."""
 
     def observe(self, excess_bytes: int) -> None:
-        slack = max(self.quota.bytes_max // SLACK_SHARE, SLACK_BYTES_MIN)
+        slack = _slack(self.quota.bytes_max)
         lowest = excess_bytes if self._lowest_bytes is None else self._lowest_bytes
         if self.is_behind and excess_bytes > max(lowest - slack, slack // 2):
             return
@@ -91,6 +97,9 @@ class Caches:
         self._led: list[int] = []
         self._pooled: dict[NodeId, list[int]] = {}
         """The partitions that this node's `maxmemory` limits, by leader."""
+        self._far_leaders: list[NodeId] = []
+        """The leader of each partition in the first live region, unless that is this one."""
+        self._pooled_far: dict[NodeId, list[int]] = {}
         self._own: list[_Watched] = []
         self._asked: dict[NodeId, _Watched] = {}
         self._shortage = (0, 0)
@@ -150,15 +159,20 @@ class Caches:
         self._led = [partition for partition in held if table.first_live[partition] == local.me]
         room.usage.keep_only({each for each in self._led if room.sampled >> layout.database(each) & 1})
         self._asked.clear()
-        self._pooled = {}
+        self._far_leaders = _leaders_of_first_region(table)
+        self._pooled, self._pooled_far = {}, {}
         for partition in held:
             if room.pooled >> layout.database(partition) & 1:
                 self._pooled.setdefault(table.first_live[partition], []).append(partition)
+                if self._far_leaders:
+                    self._pooled_far.setdefault(self._far_leaders[partition], []).append(partition)
         self._own = []
         for database, limit in enumerate(room.limits):
             if limit and (led := self._led_in(1 << database)):
                 count = layout.ring_size if led[0] < layout.ring_size else layout.width
                 quota = Quota(led, bytes_max=limit * len(led) // count, policy=room.policy(database))
+                if self._far_leaders and quota.policy != NO_EVICTION:
+                    quota.bytes_max += _slack(quota.bytes_max)
                 self._own.append(_Watched(quota, databases=1 << database))
 
     def _led_in(self, databases: int) -> list[int]:
@@ -185,7 +199,10 @@ class Caches:
         local = self._local
         by_leader: dict[NodeId, dict[bytes, int]] = {}
         for key, count in self._room.take_sample().items():
-            by_leader.setdefault(local.table.first_live[local.store.partition(key)], {})[key] = count
+            partition = local.store.partition(key)
+            by_leader.setdefault(local.table.first_live[partition], {})[key] = count
+            if self._far_leaders:
+                by_leader.setdefault(self._far_leaders[partition], {})[key] = count
         for leader, uses in by_leader.items():
             self._send(USES.to([leader], uses))
 
@@ -202,15 +219,20 @@ class Caches:
     # --- The `maxmemory` of a node.
 
     def _check_pool(self) -> None:
+        limit = self._local.cluster.settings.maxmemory
+        self._shrink(self._pooled_far, limit)
+        self._shrink(self._pooled, limit + _slack(limit) if self._far_leaders else limit)
+
+    def _shrink(self, pooled: dict[NodeId, list[int]], bytes_max: int) -> None:
         """If this node's copies take too much, ask all their leaders to evict the same fraction."""
         settings = self._local.cluster.settings
-        shares = {leader: self._eviction.used_bytes(partitions) for leader, partitions in self._pooled.items()}
+        shares = {leader: self._eviction.used_bytes(partitions) for leader, partitions in pooled.items()}
         used = sum(shares.values())
-        if used <= settings.maxmemory:
+        if used <= bytes_max:
             return
         for leader, share in shares.items():
             if share > 0:
-                kept = share * settings.maxmemory // used
+                kept = share * bytes_max // used
                 self._send(SHRINK.to([leader], (self._room.pooled, settings.maxmemory_policy, kept, share - kept)))
 
     def _serve_shrink(self, request: RpcRequest, argument: tuple[int, str, int, int]) -> None:
@@ -221,8 +243,8 @@ class Caches:
         databases &= self._room.poolable()
         watched = self._asked.get(request.source)
         if watched is None or (watched.databases, watched.quota.policy) != (databases, policy):
-            stored = self._local.table.stored
-            partitions = [each for each in self._led_in(databases) if request.source in stored(each)]
+            placements = self._local.table.whole.placements
+            partitions = [each for each in self._led_in(databases) if request.source in placements[each].stored]
             watched = _Watched(Quota(partitions, bytes_max=0, policy=policy), databases=databases)
             watched.quota.place = self._turn.number
             self._asked[request.source] = watched
@@ -272,3 +294,14 @@ class Caches:
         self._room.set_shortage(request.source, full=shortage[0], behind=shortage[1])
         self._wake()
         request.answer(OK)
+
+
+def _leaders_of_first_region(table: RouteTable) -> list[NodeId]:
+    """Return the leader of each partition in the first live region, or nothing if that is the own one."""
+    if table.is_first_region:
+        return []
+    first = next(region for region in table.whole.regions if region in table.far_regions - table.away_regions)
+    return [
+        next((node for node in far if table.far_members[node] == first), near)
+        for far, near in zip(table.far_leaders, table.first_live, strict=True)
+    ]

@@ -9,6 +9,7 @@ be lost, because hash trees treat a copy with its value and one without as equal
 Rule 3: the elements of a collection are removed by its leader only, like by any command. A replica that removed them by
 itself would lose those of which another node has changed the expiry.
 Rule 4: in a linearizable database that also holds for strings, because a key must not return when the leader changes.
+Rule 5: with several regions, only the first live one deletes collections, when `leader.endings` allows it.
 """
 
 from __future__ import annotations
@@ -22,11 +23,13 @@ from respkv.cluster.gossip import Membership
 from respkv.coordinator.operations import Operations
 from respkv.databases import is_linearizable
 from respkv.errors import ClientError
+from respkv.leader.endings import end_of
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.notifications import EXPIRED, Notifications
 from respkv.metrics import NodeStatistics
+from respkv.node.upkeep.far_writes import FarWrites
 from respkv.pubsub.tracking import Tracking
 from respkv.repair.background import Arrears
 from respkv.repair.rows import RowReader, Rows
@@ -34,7 +37,8 @@ from respkv.resp.writer import ONE, ZERO
 from respkv.storage.key_counts import first_expiry_ms
 from respkv.storage.timetables import NEVER_MS, tick_of
 from respkv.transport.steps import Pause, Steps
-from respkv.versions.records import is_collection, will_expire
+from respkv.versions.clock import milliseconds
+from respkv.versions.records import EXPIRY_AT, INTERVALS_COUNT_AT, is_collection, stamp_of, will_expire
 
 INTERVAL_S: Final = 0.03
 KEYS_PER_TURN: Final = 200
@@ -92,6 +96,7 @@ class Expiry:
         tracking: Tracking,
         statistics: NodeStatistics,
         rows: RowReader,
+        far_writes: FarWrites,
     ) -> None:
         coordinator = self._coordinator = operations.coordinator
         turn = self._turn = coordinator.turn
@@ -103,6 +108,9 @@ class Expiry:
         self._tracking = tracking
         self._statistics = statistics
         self._rows = rows
+        self._far_writes = far_writes
+        self._overwritten: list[bytes] = []
+        """Expired keys for which a later write of another region is being merged."""
         self.due = turn.now
         self._has_started = False
         self._sweep_at = turn.now
@@ -206,14 +214,14 @@ class Expiry:
         if at_ms <= wall_ms:
             at_ms = _retry_ms(at_ms, wall_ms)
             if _needs_leader(key, record) and key not in self._deleting:
-                self._delete_collection(partition, key)
+                self._delete_collection(partition, key, record)
         self._key_counts.postpone(partition, key, at_ms, now_ms=wall_ms)
 
-    def _delete_collection(self, partition: int, key: bytes) -> None:
+    def _delete_collection(self, partition: int, key: bytes, record: bytes) -> None:
         """Delete an expired collection if this node leads its key."""
         if not self._leads(partition):
             return
-        if self._may_miss_writes(partition):
+        if self._may_miss_writes(partition) or not self._has_far_writes(key, record):
             # The other side of a network cut may have changed the expiry. Clients do not see the key meanwhile, nor may
             # they cache it.
             self._tracking.expired([key])
@@ -229,18 +237,49 @@ class Expiry:
         return self._coordinator.table.first_live[partition] == self._coordinator.me
 
     def _may_miss_writes(self, partition: int) -> bool:
-        """Return whether a read quorum may lack acknowledged writes, because replicas are away or wait for hints."""
+        """Return whether a read quorum may lack acknowledged writes, because replicas are away or wait for hints.
+
+        That also holds while a region is away, and in those that leave the deletion to the first one.
+        """
         table = self._coordinator.table
         route = table.routes[partition]
+        if not route.is_linearizable and (table.away_regions or not table.is_first_region):
+            return True
         if route.is_linearizable or (not table.sloppy and route.quorum.r + route.quorum.w > route.quorum.n):
             return False
         return route.spread_count + route.local_confirms < route.quorum.n or bool(route.consulted)
+
+    def _has_far_writes(self, key: bytes, record: bytes) -> bool:
+        """Return whether all has arrived that other regions wrote before a collection expired. If not, ask them."""
+        endings, expiry = self._executor.keyspace.endings, record[EXPIRY_AT:INTERVALS_COUNT_AT]
+        if not endings.has_regions or is_linearizable(key) or endings.may_delete(expiry):
+            return True
+        self._far_writes.want(milliseconds(end_of(expiry)))
+        return False
 
     def _deleted(self, key: bytes, reply: bytes) -> None:
         self._deleting.discard(key)
         self._statistics.expired_keys += reply == ONE
         if reply == ONE and is_linearizable(key):
             self._tracking.expired([key])
+
+    # --- keys that another region has written after their end
+
+    def before_entering(self, pairs: list[bytes]) -> None:
+        """Look at [key, record, ...] of another region. If they end expired keys, `after_entering` publishes that."""
+        if self._notifications.is_on and self._coordinator.table.is_first_region:
+            keyspace = self._executor.keyspace
+            self._overwritten = [
+                key
+                for key, record in zip(pairs[::2], pairs[1::2], strict=True)
+                if keyspace.has_expired(key) and milliseconds(stamp_of(record)) >= first_expiry_ms(self._store.get(key))
+            ]
+
+    def after_entering(self) -> None:
+        if self._overwritten:
+            keys, self._overwritten = dict.fromkeys(self._overwritten), []
+            has_expired = self._executor.keyspace.has_expired
+            self._notifications.publish([("expired", key) for key in keys if not has_expired(key)])
 
     # --- keys that the timetable has left out
 

@@ -1,0 +1,40 @@
+"""Planted bugs in the commands of keys that have a leader in each region."""
+
+from __future__ import annotations
+
+from respkv.coordinator import routes
+from respkv.datatypes.collection import Collection
+from respkv.leader.endings import Endings
+from respkv.leader.notifications import Notifications
+from respkv.node.upkeep.far_writes import FarWrites
+from tests.simulation.bug import Patch, bug
+
+
+@bug("expiry removed with a new version")
+def expiry_removed_with_a_new_version() -> list[Patch]:
+    """An expired key ends as with one leader. That wins over the EXPIRE of its next life in another region."""
+    return [(Collection, "end_at", lambda self, stamp, version: self.clear(version))]
+
+
+@bug("floor rises while a region is away")
+def floor_rises_while_a_region_is_away() -> list[Patch]:
+    """A write to an expired key removes what a region beyond a cut wrote after it had extended the time."""
+    return [(FarWrites, "_update", lambda self: setattr(self._endings, "is_in_step", True))]
+
+
+@bug("expiry overtakes far writes")
+def expiry_overtakes_far_writes() -> list[Patch]:
+    """An expired key is deleted unasked while earlier writes of another region are on their way."""
+    return [(Endings, "may_delete", lambda self, expiry: self.is_in_step)]
+
+
+@bug("two regions publish expired")
+def two_regions_publish_expired() -> list[Patch]:
+    """Each region takes itself for the first one."""
+    return [(Notifications, "use_routes", lambda self, table: None)]
+
+
+@bug("two regions use the same stream IDs")
+def two_regions_use_the_same_stream_ids() -> list[Patch]:
+    """The ID of an entry depends only on the place of its leader in the region."""
+    return [(routes, "first_range", lambda region, regions: 0)]
