@@ -13,6 +13,7 @@
 `comparison`       what two copies of a large collection lack of each other
 `folding`          replaces the totals of dead leaders by their sum
 `packed`           the most frequent changes of small collections, without opening them
+`packed_totals`    the same for a counter that several leaders increment
 `validity`         checks collections that come from other nodes
 
 `rdb` has values as DUMP returns them, and the files of Redis.

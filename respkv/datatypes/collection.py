@@ -252,9 +252,8 @@ class Collection:
         return part
 
     def end_at(self, stamp: int, version: bytes) -> None:
-        """Remove everything as a SET at an earlier stamp would: also the expiry, and older writes that are unseen."""
+        """Remove all elements as a SET at an earlier stamp would: also the expiry, and older writes that are unseen."""
         self.clear(version)
-        self._remove_parts(list(self.parts))
         self.context.raise_floor(flushed_floor(pack_stamp(stamp + 1)))
         self.expiry = NO_EXPIRY
 

@@ -1,8 +1,9 @@
 """Change small collections in their packed form. Pure.
 
 Opening a `Collection` takes several times as long as the rest of an INCR. So these functions make the same bytes
-directly in the most frequent case: only one actor has changed the key since it was created or written as a whole. They
-leave all other cases to `Collection`.
+directly in the most frequent case: only one actor has changed the key since it was created or written as a whole. With
+several actors they merge the next delta of any of them, and `packed_totals` increments. They leave all other cases to
+`Collection`.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from respkv.datatypes.cells import (
     versions_in,
     without,
 )
+from respkv.datatypes.packed_totals import after_increment, last_interval
 from respkv.datatypes.parts import COLLECTION_FORMS, first_kind
 from respkv.datatypes.receipts import RECEIPTS, remainder
 from respkv.datatypes.sections import Cells
@@ -43,18 +45,23 @@ from respkv.versions.records import (
     FORM_AT,
     HEADER_BYTES,
     INTERVAL_AFTER_AT,
+    INTERVAL_BYTES,
     INTERVAL_LAST_AT,
     INTERVALS_AT,
     INTERVALS_COUNT_AT,
+    LAST_IN_INTERVAL_AT,
+    NEVER,
     NO_EXPIRY,
     NO_FLOOR,
     STAMP_BYTES,
     STRING,
+    TIME_IN_EXPIRY_AT,
     TYPE_AT,
     VALUE,
     VERSION_BYTES,
     have_same,
     intervals_count,
+    is_collection,
     pack_stamp,
     stamp_at,
 )
@@ -226,7 +233,8 @@ def is_counter(record: bytes) -> bool:
 
 def expiring(record: bytes, version: bytes, at_ms: int) -> bytes | None:
     """Change when a packed collection expires. Returns its new record, or None if `Collection` has to do it."""
-    if intervals_count(record) != 1 or not have_same(record, INTERVALS_AT, version, ACTOR_AT):
+    at = last_interval(record, version, ACTOR_AT)
+    if not at:
         return None
     stamp = version[:STAMP_BYTES]
     return b"%b%b%b%b%b%b%b%b" % (
@@ -235,21 +243,23 @@ def expiring(record: bytes, version: bytes, at_ms: int) -> bytes | None:
         version,
         stamp,
         pack_stamp(at_ms),
-        record[INTERVALS_COUNT_AT:INTERVAL_LAST_AT],
+        record[INTERVALS_COUNT_AT : at + LAST_IN_INTERVAL_AT],
         stamp,
-        record[FIRST_INTERVAL_END:],
+        record[at + INTERVAL_BYTES :],
     )
 
 
 def delta_of_expiry(before: bytes, after: bytes) -> bytes:
     """Return the delta for what `expiring` has changed."""
-    return b"%b%b%b%b%b%b%b" % (
+    at = last_interval(before, after, ACTOR_AT)
+    return b"%b%b%b%b%b%b%b%b" % (
         after[:VERSION_BYTES],
         _NOTHING_FORM,
         after[EXPIRY_AT:INTERVALS_COUNT_AT],
-        before[INTERVALS_COUNT_AT:INTERVAL_AFTER_AT],
-        before[INTERVAL_LAST_AT:FIRST_INTERVAL_END],
-        after[INTERVAL_LAST_AT:FIRST_INTERVAL_END],
+        ONE_INTERVAL,
+        after[ACTOR_AT:VERSION_BYTES],
+        before[at + LAST_IN_INTERVAL_AT : at + INTERVAL_BYTES],
+        after[:STAMP_BYTES],
         _NOTHING,
     )
 
@@ -282,7 +292,7 @@ def replaces(record: bytes, newer: bytes, *, floor: bytes = NO_FLOOR) -> int:
 
 
 def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FLOOR) -> bytes | None:
-    """Merge the next delta of the only actor, or its newer record.
+    """Merge the next delta of an actor, or the newer record of the only one.
 
     Returns the new record, or None if `Collection` has to do it. `elements` are those of the record. `floor` is that of
     a key that does not exist.
@@ -297,6 +307,8 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
         return None
     if len(elements) + len(delta) > sections.BYTES_MAX:
         return None
+    if is_collection(record) and intervals_count(record) > 1:
+        return _merged_among_others(record, elements, delta)
     changed, gone = take_body(delta)
     expiry = delta[EXPIRY_AT:INTERVALS_COUNT_AT]
     if not record:
@@ -330,6 +342,33 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
         delta[INTERVAL_LAST_AT:FIRST_INTERVAL_END],
         _encode((parts, [])),
     )
+
+
+def _merged_among_others(record: bytes, elements: bytes, delta: bytes) -> bytes | None:
+    """Merge a delta into a record with several intervals, if it continues one of them."""
+    at = last_interval(record, delta, INTERVALS_AT) + LAST_IN_INTERVAL_AT
+    if at == LAST_IN_INTERVAL_AT or not have_same(record, at, delta, INTERVAL_AFTER_AT):
+        return None
+    version, header = max(record[:VERSION_BYTES], delta[:VERSION_BYTES]), record[FORM_AT:at]
+    mine, theirs = record[EXPIRY_AT:INTERVALS_COUNT_AT], delta[EXPIRY_AT:INTERVALS_COUNT_AT]
+    if mine != theirs:
+        expiry = max(mine, theirs)
+        may_have_expired = expiry[TIME_IN_EXPIRY_AT:] not in NEVER and (
+            stamp_at(version, 0) >> 16 >= stamp_at(expiry, TIME_IN_EXPIRY_AT)
+        )
+        if may_have_expired or expiry[:VERSION_BYTES] < record[FLOOR_AT:FLOOR_END]:
+            return None
+        header = b"%b%b%b" % (record[FORM_AT:EXPIRY_AT], expiry, record[INTERVALS_COUNT_AT:at])
+    rest = record[at + STAMP_BYTES : len(record) - len(elements)]
+    now = after_increment(elements, delta)
+    if now is None:
+        changed, gone = take_body(delta)
+        parts, unseen = decode(elements)
+        if unseen or not _are_small(parts) or not _are_small(changed) or not _change(parts, changed, gone):
+            return None
+        parts = {kind: cells for kind, cells in parts.items() if cells}
+        now, header = _encode((parts, unseen)), COLLECTION_FORMS[first_kind(parts)] + header[HEADER_BYTES - FORM_AT :]
+    return b"%b%b%b%b%b" % (version, header, delta[:STAMP_BYTES], rest, now)
 
 
 def _are_small(parts: dict[int, Any]) -> bool:

@@ -22,6 +22,7 @@ from respkv.datatypes.cells import (
 )
 from respkv.datatypes.consumer_groups import is_of_group
 from respkv.datatypes.packed import is_counter
+from respkv.datatypes.packed_totals import is_increment
 from respkv.datatypes.parts import KINDS, STATE, STATE_BYTES, first_kind
 from respkv.datatypes.receipts import AMOUNT_AT, NAME_AT, RECEIPTS
 from respkv.resp.replies import are_replies, blobs_in
@@ -66,7 +67,7 @@ _DOUBLE: Final = struct.Struct(">d")
 
 def is_well_formed(record: bytes) -> bool:
     """Return whether a node can have written a record of any form."""
-    if is_counter(record):
+    if is_counter(record) or is_increment(record):
         return True
     if not records.is_well_formed(record):
         return False

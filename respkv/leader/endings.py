@@ -13,6 +13,7 @@ Rule 4: That deletion gets the earliest possible version. It must not look like 
 from __future__ import annotations
 
 from respkv.datatypes.collection import Collection
+from respkv.leader.resets import Resets
 from respkv.versions.clock import LOGIC_BITS, milliseconds
 from respkv.versions.records import ACTOR_AT, NEVER, STAMP_IN_EXPIRY_AT, TIME_IN_EXPIRY_AT, stamp_at, stamped
 
@@ -29,7 +30,8 @@ def end_of(expiry: bytes) -> int:
 class Endings:
     """What a `Keyspace` knows of other regions. Only `node.upkeep.far_writes` changes it."""
 
-    def __init__(self) -> None:
+    def __init__(self, resets: Resets) -> None:
+        self._resets = resets
         self.has_regions = False
         self.is_in_step = False
         """Whether there are other regions, and they lag only by the writes on their way."""
@@ -40,7 +42,7 @@ class Endings:
         """End a collection by rule 1 if it has expired, unless rule 2 forbids it. Returns whether it did."""
         if not self.is_in_step or collection.expiry[TIME_IN_EXPIRY_AT:] in NEVER or collection.expire_at_ms() > now_ms:
             return False
-        collection.end_at(end_of(collection.expiry), version)
+        self._resets.end_at(collection, end_of(collection.expiry), version)
         return True
 
     def may_delete(self, expiry: bytes) -> bool:
@@ -52,5 +54,6 @@ class Endings:
         if not self.may_delete(collection.expiry):
             return False
         end = end_of(collection.expiry)
-        collection.end_at(end, stamped(max(end, stamp_at(collection.context.newest(), 0)) + 1, version[ACTOR_AT:]))
+        earliest = stamped(max(end, stamp_at(collection.context.newest(), 0)) + 1, version[ACTOR_AT:])
+        self._resets.end_at(collection, end, earliest)
         return True

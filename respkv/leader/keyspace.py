@@ -19,6 +19,7 @@ from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.consumer_groups import keep_late_entries
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, value_in
+from respkv.datatypes.packed_totals import incremented_among_others
 from respkv.datatypes.parts import List, Part, SortedSet
 from respkv.errors import ClientError, WrongTypeError
 from respkv.leader.endings import Endings
@@ -73,7 +74,8 @@ class Keyspace:
         rng: random.Random,
     ) -> None:
         self._store, self._clock, self._turn, self._statistics, self.rng = store, clock, turn, statistics, rng
-        self._local_actor, self.limits, self.resets, self.endings = local_actor, Limits(), Resets(), Endings()
+        self._local_actor, self.limits, self.resets = local_actor, Limits(), Resets()
+        self.endings = Endings(self.resets)
         self.scripts: Scripts
         self.asked: list[bytes] | None = None
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
@@ -83,10 +85,9 @@ class Keyspace:
         """Whether this node is only a fallback for these keys, so that it may lack elements of collections."""
         self.prefix = b""
         """The prefix of the database, inside a script or a transaction. Other commands can tell it by their keys."""
-        self.resp = 2
+        self.resp, self.has_replaced = 2, False
         self.seen: bytes | None = None
         """What the client has read of a key that keeps siblings. Its SET replaces only that."""
-        self.has_replaced = False
         self.pairs: list[bytes] = []
         """[key, record, ...] that the other replicas need."""
         self.collections: dict[bytes, Collection] = {}
@@ -418,13 +419,17 @@ class Keyspace:
         if total.bit_length() > 63 and total != INTEGER_MIN:
             raise ClientError("increment or decrement would overflow")
         if elements is not None and (value is not None or not record):
-            floor = self._store.lowest_version(partition)
-            made = incremented(
-                record, elements, self._version(partition, record), amount=amount, result=total, floor=floor
-            )
+            floor, version = self._store.lowest_version(partition), self._version(partition, record)
+            made = incremented(record, elements, version, amount=amount, result=total, floor=floor)
             if made is not None:
                 self._store.replace(partition, key, made, is_alike=records.is_collection(record))
                 self.pairs += (key, made)
+                return total
+            if is_counter and (
+                both := incremented_among_others(record, elements, version, amount=amount, result=total)
+            ):
+                self._store.replace(partition, key, both[0], is_alike=True)
+                self.pairs += (key, both[1])
                 return total
         self.add_to_string(key, b"%d" % amount, b"%d" % total)
         return total

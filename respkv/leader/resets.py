@@ -33,14 +33,23 @@ class Resets:
 
     def clear(self, collection: Collection, version: bytes) -> None:
         """Remove all elements."""
+        if self._leaves_receipts(collection, version):
+            collection.remove_each(version)
+        else:
+            collection.clear(version)
+
+    def end_at(self, collection: Collection, stamp: int, version: bytes) -> None:
+        """End a collection that has expired. A leader that does not know of the expiry may still add to its totals."""
+        if self._leaves_receipts(collection, version):
+            collection.remove_each(version)
+        collection.end_at(stamp, version)
+
+    def _leaves_receipts(self, collection: Collection, version: bytes) -> bool:
         count = collection.count()
         if RECEIPTS in collection.parts:
             count -= len(collection.parts[RECEIPTS].cells)
         is_small = count <= sections.CELLS_MAX or (count <= CELLS_MAX and self.expects_other_leaders())
-        if is_small and collection.needs_receipts(version[ACTOR_AT:]) and self.want_format():
-            collection.remove_each(version)
-        else:
-            collection.clear(version)
+        return is_small and collection.needs_receipts(version[ACTOR_AT:]) and self.want_format()
 
     def end_command(self, collection: Collection) -> None:
         """Leave the receipts for what a command has removed."""

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import random
+from collections import Counter
 
 import msgspec
 import pytest
 
+from respkv.datatypes import validity
 from respkv.datatypes.collection import merge, open_record
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, merged, value_in
+from respkv.datatypes.packed_totals import incremented_among_others, is_increment
 from respkv.datatypes.parts import List
 from respkv.versions import records
 from respkv.versions.records import COLLECTION, FOREVER, HASH, LIST, SORTED_SET, STREAM, STRING, context_end
+from tests.support.histories import contents
 
 ACTORS = [b"actor--1", b"actor--2"]
 
@@ -153,3 +157,79 @@ def test_replicas_merge_deltas_into_packed_elements(seed: int) -> None:
         if rng.random() < 0.02:
             leader = replica = records.string(b"12", stamp=stamp, actor=ACTORS[0])
     assert direct_count
+
+
+class Regions:
+    """The copies of two or three leaders. Each short way is compared with what `Collection` makes."""
+
+    def __init__(self, seed: int) -> None:
+        self.rng = random.Random(seed)
+        self.actors = [b"leader-%d" % number for number in range(2 + seed % 2)]
+        self.copies = [records.string(b"12", stamp=9, actor=ACTORS[0]) if seed % 3 else b""] * len(self.actors)
+        self.waiting: list[list[bytes]] = [[] for _ in self.actors]
+        self.stamp = 1 << 40
+        self.kind = HASH if seed % 4 == 3 else STRING
+        self.short: Counter[str] = Counter()
+
+    def change(self, place: int) -> None:
+        self.stamp += 1
+        version, record, chance = records.stamped(self.stamp, self.actors[place]), self.copies[place], self.rng.random()
+        collection, found = open_record(record), None
+        is_collection = records.is_collection(record)
+        if chance < 0.9:
+            amount = self.rng.choice([1, -3, 10**18])
+            part = collection.part(self.kind, version)
+            part.add(b"", b"%d" % amount, b"77")
+            if records.is_collection_of(record, STRING):
+                found = incremented_among_others(record, elements_of(record), version, amount=amount, result=77)
+                self.short["increments"] += found is not None
+        elif chance < 0.95:
+            at_ms = self.rng.choice([FOREVER, 1 << 40, 1 << 40, self.stamp >> 16])
+            collection.set_expiry(version, at_ms)
+            if is_collection and (made := expiring(record, version, at_ms)):
+                found = made, delta_of_expiry(record, made)
+        else:
+            collection.remove_each(version)
+        (delta,) = collection.take_deltas()
+        self.copies[place] = collection.pack()
+        assert found in {None, (self.copies[place], delta)}
+        for other, waiting in enumerate(self.waiting):
+            if other != place:
+                waiting.append(delta)
+
+    def deliver(self, place: int) -> None:
+        waiting = self.waiting[place]
+        while waiting and self.rng.random() < 0.9:
+            record, delta = self.copies[place], waiting.pop(0 if self.rng.random() < 0.97 else -1)
+            self.copies[place] = merge(record, delta)
+            if records.is_collection(record) and (found := merged(record, elements_of(record), delta)):
+                self.short["merges"] += 1
+                assert contents(found) == contents(self.copies[place])
+
+
+def test_the_short_ways_serve_two_and_three_leaders() -> None:
+    short: Counter[str] = Counter()
+    for seed in range(60):
+        regions = Regions(seed)
+        for _ in range(100):
+            regions.rng.choice([regions.change, regions.deliver])(regions.rng.randrange(len(regions.actors)))
+        short += regions.short
+    assert short["increments"] > 1000
+    assert short["merges"] > 2000
+
+
+def test_what_passes_as_an_increment_is_well_formed() -> None:
+    collection, rng, passed_count = open_record(b""), random.Random(1), 0
+    for stamp in (1 << 40, 2 << 40):
+        collection.part(STRING, records.stamped(stamp, ACTORS[0])).add(b"", b"-5", b"7")
+        (delta,) = collection.take_deltas()
+    assert is_increment(delta)
+    for place in range(len(delta)):
+        for byte in (0, 32, 255, (delta[place] + 1) % 256, rng.randrange(256)):
+            changed = delta[:place] + bytes((byte,)) + delta[place + 1 :]
+            if is_increment(changed):
+                passed_count += 1
+                assert records.is_well_formed(changed)
+                assert validity._is_collection(changed), place
+        assert not is_increment(delta[:place])
+    assert passed_count
