@@ -174,6 +174,9 @@ class Handoff:
         partition = self._store.partition(key)
         replicas, far = self._replicas(partition), self._far_members
         leaders = self._far_leaders[partition] if far else ()
+        if owner in far and owner in replicas:
+            # In a linearizable database each replica gets its own hints. Two that are down would pass them to and fro.
+            return [owner]
         if owner in far:
             return [node for node in (*leaders, *replicas) if far.get(node) == far[owner]]
         # This region may have left. Or the owner was forgotten, and with it its region.
