@@ -279,6 +279,15 @@ class Group:
         value = _TIMES.pack(pending.delivered_ms, pending.deliveries_count) + pending.consumer
         self.stream.put(self._name(PENDING, pending.entry_id), value)
 
+    def may_arrive(self, entry_id: bytes) -> bool:
+        """Return whether a missing entry may be on its way. Its delivery in another region can arrive before it."""
+        stream, state = self.stream, self.stream.state()
+        if not all(position.seen.is_within(stream.context) for position in self._positions()):
+            return True
+        # A later delivery in this region has replaced what the other one had seen.
+        is_trimmed = state.removed_count > 0 and entry_id < self._first_id()
+        return entry_id > state.deleted_id and not is_trimmed
+
     def acknowledge(self, entry_id: bytes) -> bool:
         """Remove a pending entry. Returns whether it was one."""
         return self.stream.remove(self._name(PENDING, entry_id))

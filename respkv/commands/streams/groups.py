@@ -267,7 +267,7 @@ def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
         pending = group.find_pending(entry_id)
         entries = group.stream.entries(entry_id, entry_id)
         if not entries:
-            group.acknowledge(entry_id)
+            _forget_deleted(db, group, entry_id)
         elif pending is None and b"FORCE" not in options:
             continue
         elif pending is None or not idle_ms or db.now_ms - pending.delivered_ms >= idle_ms:
@@ -276,6 +276,11 @@ def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
             replies += [bulk(format_id(entry_id))] if wants_ids else encode_entries(entries)
     note_consumer(db, words[1], group, words[3], is_active=bool(replies))
     return array(replies)
+
+
+def _forget_deleted(db: Keyspace, group: Group, entry_id: bytes) -> bool:
+    """Remove a pending entry that the stream lacks, unless it is on its way from another region."""
+    return not (db.endings.has_regions and group.may_arrive(entry_id)) and group.acknowledge(entry_id)
 
 
 def _parse_count(word: bytes) -> int:
@@ -311,8 +316,7 @@ def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
             break
         entries = group.stream.entries(pending.entry_id, pending.entry_id)
         if not entries:
-            group.acknowledge(pending.entry_id)
-            deleted.append(bulk(format_id(pending.entry_id)))
+            deleted += [bulk(format_id(pending.entry_id))] * _forget_deleted(db, group, pending.entry_id)
         elif not idle_ms or db.now_ms - pending.delivered_ms >= idle_ms:
             group.put_pending(
                 Pending(pending.entry_id, words[3], db.now_ms, pending.deliveries_count + (not wants_ids))
