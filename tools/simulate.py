@@ -6,6 +6,7 @@ python tools/simulate.py --seeds 1:200 --with operators   # every seed with a ra
 python tools/simulate.py --seeds 1:200 --linearizable     # short seeds with a linearizable database
 python tools/simulate.py --seeds 1:200 --regions          # short seeds with two or three regions
 python tools/simulate.py --planted                        # check that planted bugs are found
+python tools/simulate.py --planted --regions              # show how soon seeds find those that concern regions
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import argparse
 import gc
 import sys
 import time
+from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from functools import partial
 from pathlib import Path
@@ -28,13 +30,13 @@ if "--planted" not in sys.argv:
 
 from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.region_scenario import draw_regions
-from respkv.simulation.scenario import RARE, draw
+from respkv.simulation.scenario import RARE, Scenario, draw
 from respkv.simulation.verdict import Verdict, play
 
 if "--planted" in sys.argv:
     # The only import of tests outside that folder. It needs pytest, which seeds do not.
     from tests.simulation.bug import BUGS
-    from tests.simulation.planted import SCENES, expose, fails_its_scene
+    from tests.simulation.planted import REGION_BUGS, SCENES, expose, fails_its_scene
 
 VIOLATION_CHARACTERS_MAX = 5000
 TRACE_LINES = 150
@@ -105,21 +107,22 @@ def run_one(options: argparse.Namespace) -> int:
     return int(not verdict.passed)
 
 
-def run_planted(processes: int) -> int:
+def run_planted(options: argparse.Namespace) -> int:
     """Print which seed or scene finds each planted bug, and after how much processor time.
 
     The exit code is 1 if a bug was not found.
     """
     missed, total_s = 0, 0.0
     print(f"{'planted bug':<34}{'found by':<15}{'after':<9}first violation")
-    with ProcessPoolExecutor(processes) as pool:
-        names = {pool.submit(hunt, name): name for name in BUGS}
+    with ProcessPoolExecutor(options.processes) as pool:
+        hunter, bugs = (hunt_in_regions, REGION_BUGS) if options.regions else (hunt, list(BUGS))
+        names = {pool.submit(hunter, name): name for name in bugs}
         for hunted in as_completed(names):
             finder, seconds, violation = hunted.result()
             missed += not finder
             total_s += seconds
             print(f"{names[hunted]:<34}{finder or 'nothing':<15}{seconds:5.1f} s  {violation[:100]}", flush=True)
-    print(f"{len(BUGS) - missed} of {len(BUGS)} planted bugs found after {total_s:.0f} s of processor time")
+    print(f"{len(bugs) - missed} of {len(bugs)} planted bugs found after {total_s:.0f} s of processor time")
     return int(missed > 0)
 
 
@@ -132,8 +135,19 @@ def hunt(name: str) -> tuple[str, float, str]:
     if name in SCENES:
         SCENES[name]()  # It has to pass without the bug.
         return "its scene" * fails_its_scene(name), time.process_time() - started, ""
+    return hunt_with_seeds(name, draw)
+
+
+def hunt_in_regions(name: str) -> tuple[str, float, str]:
+    """Play seeds with regions until one finds a planted bug. If none does, play its scene."""
+    found = hunt_with_seeds(name, draw_regions)
+    return found if found[0] else hunt(name)
+
+
+def hunt_with_seeds(name: str, draw_scenario: Callable[[int], Scenario]) -> tuple[str, float, str]:
+    started = time.process_time()
     for seed in range(1, PLANTED_SEEDS_MAX + 1):
-        if verdict := expose(draw(seed), name):
+        if verdict := expose(draw_scenario(seed), name):
             return f"seed {seed}", time.process_time() - started, verdict.violations[0].strip().splitlines()[-1]
     return "", time.process_time() - started, ""
 
@@ -165,7 +179,7 @@ def main(arguments: list[str]) -> int:
     if options.regions and options.nodes:
         parser.error("--nodes cannot be used with --regions: the seed decides the size of each region")
     if options.planted:
-        return run_planted(options.processes)
+        return run_planted(options)
     return run_seeds(options) if options.seed is None else run_one(options)
 
 

@@ -4,7 +4,8 @@ Rule 1: at a reply, W nodes of the own region have the write, and so have W node
 `WAIT` reports no more copies than there are.
 Rule 2: while a region lacks an acknowledged write, the lag to it is at least the age of that write.
 Rule 3: a client that waits for a list in a healthy region gets its element as soon as that region has it.
-Rule 4: in the end every acknowledged write is there, unless all nodes that had to have it were lost.
+Rule 4: only the region in which a write was made sends it to the others.
+Rule 5: in the end every acknowledged write is there, unless all nodes that had to have it were lost.
 """
 
 from __future__ import annotations
@@ -15,9 +16,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 
+import msgspec
+
 from respkv.simulation.clients import Reader
 from respkv.simulation.copies import held_record, newest_record
 from respkv.simulation.history import Outcome, Request
+from respkv.simulation.network import Machine
 from respkv.simulation.process import Process
 from respkv.simulation.promises import is_excused
 from respkv.simulation.region_promises import local_s, mark_spreading, written_regions
@@ -155,6 +159,15 @@ class Canaries:
         lags = [each.node.coordinator.relay.lags().get(region, 0.0) for each in near if each.node is not None]
         if max(lags) < now - write.replied - LAG_ERROR_S:
             yield f"at {now:.3f} s the lag to {region} is {max(lags):.3f} s, although it lacks {write}"
+
+    def on_relayed(self, source: Machine, body: bytes) -> None:
+        """Look at a write that a node sends to another region."""
+        keys = msgspec.msgpack.decode(body)[::2]
+        self._problems += [
+            f"n{source.index} sends a write of another region on: {canary.write}"
+            for canary in self._canaries
+            if canary.key in keys and canary.waiter is None and canary.write.region != source.region
+        ]
 
     def unanswered(self) -> list[str]:
         writers = [canary.writer for canary in self._canaries if canary.writer.is_alive]

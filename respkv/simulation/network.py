@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter, deque
+from collections.abc import Callable
 from typing import Final
 
 from respkv.ids import NodeId
@@ -124,6 +125,8 @@ class Network:
         self._echoes = echoes
         self.wide_bytes: Counter[tuple[str, str]] = Counter()
         """The bytes of the frames that one region has sent to another."""
+        self.on_wide_frame: Callable[[Link, bytes], None] = lambda link, frame: None
+        """Lets a check look at each frame that is sent to another region."""
         self.machines: list[Machine] = []
         self.slowness: dict[tuple[int, int], float] = {}
         """Factors by which delays between two nodes are multiplied."""
@@ -187,6 +190,7 @@ class Network:
         """Send a frame over a link. A control frame may overtake the others."""
         if link.source.region != link.target.region:
             self.wide_bytes[link.source.region, link.target.region] += len(frame)
+            self.on_wide_frame(link, frame)
         if link.broken or self._is_caught(link, frame):
             return
         when = link.next_arrival(

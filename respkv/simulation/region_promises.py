@@ -9,11 +9,16 @@ from respkv.simulation.history import NEVER, Request
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.workload import ALONE
 from respkv.simulation.world import World
+from respkv.transport import frames
 
 ORDINARY_ERRORS = ("WRONGTYPE", "NOGROUP", "BUSYGROUP", "TOOMANYSIBLINGS")
 """Errors that depend only on what a key holds."""
 HOPS = 10
 """No command needs more messages one after the other, including those of the batch that it waits for."""
+LOCAL_KINDS = frozenset(
+    (frames.WRITE, frames.FALLBACK_WRITE, frames.READ, frames.FALLBACK_READ, frames.COMPARE, frames.FALLBACK_COMPARE)
+)
+"""The messages of quorums, which never leave a region."""
 
 
 def local_s(scenario: Scenario) -> float:

@@ -14,9 +14,11 @@ from respkv.simulation import copies
 from respkv.simulation.canaries import Canaries
 from respkv.simulation.clients import GIVE_UP_S, Client, Reader, unanswered
 from respkv.simulation.faults import Faults
-from respkv.simulation.region_promises import check_local_service, mark_spreading
+from respkv.simulation.network import Link
+from respkv.simulation.region_promises import LOCAL_KINDS, check_local_service, mark_spreading
 from respkv.simulation.workload import Workload
 from respkv.simulation.world import World
+from respkv.transport import frames
 
 START_S = 20.0
 REST_S = 120.0
@@ -39,6 +41,15 @@ class RegionRun:
         self._rng = random.Random(f"region run {world.scenario.seed}")
         self._workload = Workload(self._fork(), world.scenario)
         self._canaries = Canaries(world, self._fork())
+        world.network.on_wide_frame = self._on_wide_frame
+
+    def _on_wide_frame(self, link: Link, frame: bytes) -> None:
+        for kind, _, body in frames.messages(frame):
+            if kind == frames.RELAY:
+                self._canaries.on_relayed(link.source, body)
+            elif kind in LOCAL_KINDS:
+                ends = f"n{link.source.index} asks n{link.target.index}"
+                self._world.trace.problems.append(f"{ends}, in another region, for a quorum: {kind} {body[:60]!r}")
 
     def _fork(self) -> random.Random:
         return random.Random(self._rng.random())

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from inspect import getattr_static
+from inspect import getattr_static, getmodule
 
 from respkv.config.database_directives import OF_DATABASES
 from respkv.placement.decoding import decode_ring
@@ -30,6 +30,8 @@ from tests.simulation import (
     test_lost_disks,
     test_rare_orders,
     test_reaper,
+    test_regions,
+    test_relay,
     test_returns,
     test_ring_changes,
     test_settling,
@@ -49,6 +51,7 @@ from tests.simulation.bugs import (
     decided_copies,
     handovers,
     quorums,
+    relays,
     repair,
     rings,
     shortcuts,
@@ -66,6 +69,7 @@ FILES = (
     decided_copies,
     handovers,
     quorums,
+    relays,
     repair,
     rings,
     shortcuts,
@@ -75,6 +79,8 @@ FILES = (
     types,
 )
 """Importing them fills `BUGS`."""
+REGION_FILES = (relays, two_leaders)
+REGION_BUGS = [name for name, bug in BUGS.items() if getmodule(bug.patches) in REGION_FILES]
 
 SCENES: dict[str, Callable[[], None]] = {
     "absent newcomer counts": rare_rings.test_writes_stop_counting_on_a_newcomer_that_is_away,
@@ -191,6 +197,19 @@ SCENES: dict[str, Callable[[], None]] = {
     "ballot of an older ring granted": decided.test_a_leader_with_an_older_ring_finds_no_majority,
     "two regions publish expired": far_expiry.test_the_expiry_of_a_key_is_published_once,
     "two regions use the same stream IDs": far_streams.test_two_regions_never_make_the_same_id,
+    # The relay between regions.
+    "far acknowledgement counts": test_regions.test_a_far_acknowledgement_does_not_count_for_w,
+    "fallback in another region": test_relay.test_a_region_without_its_quorum_does_not_borrow_one,
+    "question in another region": test_regions.test_a_leader_does_not_ask_another_region_that_has_hints_for_it,
+    "entering write sent on": test_regions.test_a_write_crosses_once_to_each_region,
+    "entering write restamped": test_regions.test_a_write_that_arrives_later_does_not_replace_a_later_one,
+    "entering write answered early": test_regions.test_a_region_acknowledges_a_write_when_w_of_its_nodes_have_it,
+    "no hint for a far region": partial(test_relay.test_both_regions_go_on_during_a_cut, breaks=True),
+    "hint stays with a dead leader": test_relay.test_a_hint_moves_to_the_next_far_leader,
+    "entering write wakes nobody": test_relay.test_a_far_push_serves_those_who_wait_in_their_order,
+    "WAIT answered early": test_relay.test_wait_counts_a_far_region_once_it_has_the_write,
+    "lag ignores hints": partial(test_relay.test_both_regions_go_on_during_a_cut, breaks=True),
+    "new region serves early": test_relay.test_a_new_region_refuses_clients_until_it_has_its_copy,
 }
 """Bugs that need a rare order of events, each with a test that plays this order step by step. Random seeds find the
 others."""
@@ -198,6 +217,8 @@ others."""
 
 def adapt(scenario: Scenario, bug: Bug) -> Scenario:
     """Return a scenario in which a bug can show."""
+    if scenario.regions:
+        return scenario
     if bug.rare:
         scenario = RARE[bug.rare][1](scenario, random.Random(scenario.seed))
     # Anti-entropy and full hints would hide most bugs, and so would the directives of single databases.

@@ -36,3 +36,69 @@ def test_with_write_regions_a_read_waits_for_the_own_replicas_only():
     scene.run(0.01)
     replies, seconds = scene.timed(leader, "HLEN k")
     assert (replies, seconds) == ([1], pytest.approx(0.2, abs=LOCAL_S))
+
+
+def test_a_far_acknowledgement_does_not_count_for_w():
+    scene = Scene(regions=TWO)
+    for index in (1, 2):
+        scene.process(index).stop(0.5)
+    replies, seconds = scene.timed(0, "SET k v")
+    assert (replies, seconds) == ([b"OK"], pytest.approx(0.5, abs=LOCAL_S))
+    assert all(scene.node(index).store.get(b"k") for index in scene.indexes("us"))
+
+
+def test_a_leader_does_not_ask_another_region_that_has_hints_for_it():
+    scene = Scene(regions=TWO, directives={"handoff-rate-min": "1024", "handoff-rate-max": "1024"})
+    leader = scene.replicas("{k}", "us")[0]
+    scene.kill_region("us")
+    scene.ask(0, *[f"SET {{k}}{number} {'v' * 1000}" for number in range(2000)])
+    scene.start_region("us")
+    scene.run(3.0)
+    replies, seconds = scene.timed(leader, "INCR {k}")
+    assert (replies, seconds < LOCAL_S, bool(scene.node(0).hints.rows)) == ([1], True, True)
+
+
+def test_a_region_acknowledges_a_write_when_w_of_its_nodes_have_it():
+    scene = Scene(regions=TWO, directives={"write-regions": "2"})
+    for index in scene.replicas("k", "us")[1:]:
+        scene.process(index).stop(0.5)
+    replies, seconds = scene.timed(0, "SET k v")
+    assert (replies, seconds) == ([b"OK"], pytest.approx(0.54, abs=LOCAL_S))
+
+
+def test_a_write_crosses_once_to_each_region():
+    scene = Scene(regions="eu eu us us asia asia")
+    crossed, size = scene.world.network.wide_bytes, 50_000
+    crossed.clear()
+    scene.ask(0, "SET k " + "v" * size)
+    scene.run(0.5)
+    assert {pair: count // size for pair, count in crossed.items() if count > size} == {
+        ("eu", "us"): 1,
+        ("eu", "asia"): 1,
+    }
+
+
+def test_a_write_that_arrives_later_does_not_replace_a_later_one():
+    scene = Scene(regions=TWO)
+    scene.ask(0, "SET k first")
+    scene.run(0.01)
+    scene.ask(3, "SET k second")
+    scene.run(0.2)
+    assert [scene.ask(index, "GET k") for index in (0, 3)] == [[b"second"]] * 2
+
+
+@pytest.mark.parametrize("claim", ["XAUTOCLAIM s g other 0 0", "XCLAIM s g other 0 1-1 2-1 3-1"])
+def test_a_claim_does_not_take_an_entry_on_its_way_for_a_deleted_one(claim):
+    """It was no longer pending, so no consumer got it again."""
+    scene = Scene(regions="eu us asia")
+    scene.ask(0, "XGROUP CREATE s g 0 MKSTREAM", "XADD s 1-1 f v", "XADD s 2-1 f v")
+    scene.run(0.1)
+    scene.cut(*scene.around("eu", "asia"))
+    scene.ask(0, "XADD s 3-1 f v")
+    scene.run(0.1)
+    scene.ask(1, "XREADGROUP GROUP g worker STREAMS s >", "XDEL s 2-1", "XTRIM s MAXLEN 1")
+    scene.run(0.1)
+    scene.ask(2, claim)
+    scene.mend(*scene.around("eu", "asia"))
+    scene.wait_until(lambda: not scene.differences())
+    assert scene.ask(2, claim, "XPENDING s g")[1][:3] == [1, b"3-1", b"3-1"]
