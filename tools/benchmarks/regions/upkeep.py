@@ -16,7 +16,8 @@ from tools.benchmarks.regions.clients import Clients, Words, disturbance, wait_a
 from tools.benchmarks.repair import write
 from tools.cluster.harness import ROOT, Cluster, NodeProcess, wait_until
 
-LOAD_S = 90.0
+REAPING_S = 30
+"""The load lasts so much longer than `tombstone-grace`."""
 REAPED_RATIO_MIN = 0.8
 """Tombstones are reaped in passes, which do not begin at the same time in two clusters."""
 KEYS = 100_000
@@ -33,8 +34,8 @@ def _string_or_field(number: int) -> Words:
 
 
 def healthy(bench: Bench) -> Figures:
-    seconds = LOAD_S * bench.scale
-    grace = ("--tombstone-grace", str(bench.scaled(Settings().tombstone_grace)))
+    grace_s = bench.scaled(Settings().tombstone_grace)
+    seconds, grace = grace_s + REAPING_S, ("--tombstone-grace", str(grace_s))
     with bench.cluster(bench.regions, *grace) as cluster, bench.cluster((), *grace) as single:
         before = total(cluster.nodes, "hints_stored")
         with (
