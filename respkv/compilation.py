@@ -32,7 +32,7 @@ _HOT_BY_PACKAGE: Final = {
     "versions": "clock policy records",
     "resp": "numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
-    "datatypes": "causal_context cells sections receipts ranking names parts collection folding packed "
+    "datatypes": "causal_context cells sections receipts ranking names parts unions collection folding packed "
     "packed_totals validity",
     "scripting": "machine",
     "storage": "log_format log timetables key_counts freeze hash_trees section_rows garbage open_collections "

@@ -9,6 +9,7 @@
 `entry_ids`        the IDs of the entries of a stream
 `parts`            the elements of one type, with their order
 `consumer_groups`  the consumer groups of a stream
+`unions`           the cells of bitmaps and HyperLogLogs, whose concurrent values are united
 `collection`       one copy of a key: changes, deltas, merging, and its bytes
 `comparison`       what two copies of a large collection lack of each other
 `folding`          replaces the totals of dead leaders by their sum

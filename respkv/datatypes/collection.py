@@ -43,6 +43,7 @@ from respkv.datatypes.parts import (
 )
 from respkv.datatypes.receipts import COUNTING, RECEIPTS, has_other_totals
 from respkv.datatypes.sections import Cells
+from respkv.datatypes.unions import BASE, is_union, string_of
 from respkv.versions import vectors
 from respkv.versions.records import (
     ABSENT,
@@ -152,9 +153,9 @@ class Collection:
         return int.from_bytes(self.expiry[TIME_IN_EXPIRY_AT:], "big") if self.expiry != NO_EXPIRY else FOREVER
 
     def string(self) -> bytes | None:
-        """Return the value of a string that was incremented, or None if there is none."""
+        """Return the value of a string, or None if there is none."""
         part = self.parts.get(STRING)
-        return None if part is None else part.get(b"")
+        return None if part is None else string_of(part)
 
     # --- changes by the leader
 
@@ -440,8 +441,9 @@ class Collection:
         has_seen_all = self.context.is_within(other.context)
         for kind, part in list(self.parts.items()):
             theirs, kept = other.parts[kind].cells if kind in other.parts else Cells(), part
-            if has_seen_all and (part.cells.is_divided or not theirs):
-                # Only entries that both have can stay. Removing all the rest one by one would take too long.
+            if has_seen_all and (part.cells.is_divided or not theirs or (kind == STRING and is_union(part.cells))):
+                # Only entries that both have can stay. Removing all the rest one by one would take too long, and
+                # `go_back` could not undo it after a SET.
                 self._remove_parts([kind])
                 kept = self._part_of(kind)
                 for name, cell in theirs.items():
@@ -523,7 +525,7 @@ class Collection:
             part.collapse(floor, living)
         if self.expiry != NO_EXPIRY:
             self.expiry = floor + self.expiry[VERSION_BYTES:]
-        string = self.parts[STRING].cells[b""] if list(self.parts) == [STRING] else None
+        string = self._only_base()
         if isinstance(string, bytes):
             # Then it can be stored as a plain string again.
             self.parts[STRING].replace(b"", floor + string[VERSION_BYTES:])
@@ -580,12 +582,16 @@ class Collection:
                 if expires
                 else floor + bytes((TOMBSTONE, 0))
             )
-        cell = self.parts[STRING].cells[b""] if list(self.parts) == [STRING] else None
+        cell = self._only_base()
         if not isinstance(cell, bytes) or cell[:VERSION_BYTES] != floor:
             return None
         if not expires:
             return floor + bytes((VALUE, STRING)) + cell[VERSION_BYTES:]
         return floor + bytes((VALUE_EXPIRING, STRING)) + self.expiry[VERSION_BYTES:] + b"\x01" + cell[VERSION_BYTES:]
+
+    def _only_base(self) -> Cell | None:
+        """Return the base of a string (see `unions`), unless the key has other cells."""
+        return self.parts[STRING].cells.get(BASE) if list(self.parts) == [STRING] and self.count() == 1 else None
 
 
 def identity_of(context: CausalContext, expiry: bytes, kind: int) -> bytes:

@@ -29,9 +29,10 @@ from respkv.datatypes.cells import (
     without,
 )
 from respkv.datatypes.packed_totals import after_increment, last_interval
-from respkv.datatypes.parts import COLLECTION_FORMS, first_kind
-from respkv.datatypes.receipts import RECEIPTS, remainder
+from respkv.datatypes.parts import COLLECTION_FORMS, Part, first_kind
+from respkv.datatypes.receipts import RECEIPTS
 from respkv.datatypes.sections import Cells
+from respkv.datatypes.unions import BASE, PACKED_BYTES_MAX, string_of
 from respkv.resp.numbers import digits, end_of_number, read_integer
 from respkv.versions.records import (
     ACTOR_AT,
@@ -105,10 +106,13 @@ def value_in(elements: bytes) -> bytes:
     ):
         return elements[end_of_number(elements, at + TOTAL_HEADER_BYTES, _BLANK) + 1 : -1]
     parts = decode(elements)[0]
-    cell = parts[STRING][b""]
+    cells = parts[STRING]
+    if len(cells) == 1 and BASE in cells and RECEIPTS not in parts:
+        return value_of(cells[BASE])
+    part = Part(Cells(cells, is_ordered=True, is_divisible=False))
     if RECEIPTS in parts:
-        cell = remainder(STRING, b"", cell, Cells(parts[RECEIPTS], is_divisible=False))
-    return value_of(cell)
+        part.use_receipts(STRING, Cells(parts[RECEIPTS], is_divisible=False))
+    return string_of(part) or b""
 
 
 def _have_version(one: bytes, place: int, other: bytes, other_place: int) -> bool:
@@ -305,7 +309,7 @@ def merged(record: bytes, elements: bytes, delta: bytes, *, floor: bytes = NO_FL
         or delta[FLOOR_AT:FLOOR_END] != NO_FLOOR
     ):
         return None
-    if len(elements) + len(delta) > sections.BYTES_MAX:
+    if len(elements) + len(delta) > (PACKED_BYTES_MAX if delta[TYPE_AT] == STRING else sections.BYTES_MAX):
         return None
     if is_collection(record) and intervals_count(record) > 1:
         return _merged_among_others(record, elements, delta)

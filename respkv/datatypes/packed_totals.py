@@ -66,8 +66,8 @@ def incremented_among_others(
     """
     at = last_interval(record, version, ACTOR_AT)
     parts, unseen = decode(elements)
-    cell = parts[STRING][b""]
-    if not at or unseen or isinstance(cell, bytes) or len(cell[0]) > 1:
+    cell = parts[STRING].get(b"") if len(parts[STRING]) == 1 else None  # A bitmap has further cells.
+    if not at or unseen or not isinstance(cell, list) or len(cell[0]) > 1:
         return None
     totals = cell[1]
     place = _own_place(totals, version, stamp_at(cell[0][0], 0) if cell[0] else 0)
@@ -154,7 +154,7 @@ def after_increment(elements: bytes, delta: bytes) -> bytes | None:
     ):
         return None
     parts, unseen = decode(elements)
-    cell = parts[STRING][b""] if STRING in parts else b""
+    cell = parts[STRING].get(b"", b"") if STRING in parts else b""
     if unseen or isinstance(cell, bytes):
         return None
     totals = cell[1]

@@ -2,6 +2,7 @@
 
 type         name of a cell                                    value
 string       empty                                             the string
+             other names, see `unions`                         a HyperLogLog, or a piece of a bitmap
 hash         field                                             the value
 set          member                                            nothing
 sorted set   member                                            the score, 8 bytes

@@ -25,6 +25,7 @@ from respkv.datatypes.packed import is_counter
 from respkv.datatypes.packed_totals import is_increment
 from respkv.datatypes.parts import KINDS, STATE, STATE_BYTES, first_kind
 from respkv.datatypes.receipts import AMOUNT_AT, NAME_AT, RECEIPTS
+from respkv.datatypes.unions import are_of_string
 from respkv.resp.replies import are_replies, blobs_in
 from respkv.resp.writer import bulks
 from respkv.versions import records
@@ -112,7 +113,7 @@ def _is_collection(record: bytes) -> bool:
     if context is None or record[TYPE_AT] != first_kind(parts):
         return False
     for kind, cells in parts.items():
-        if kind not in KINDS or not cells or (kind == STRING and list(cells) != [b""]):
+        if kind not in KINDS or not cells:
             return False
         if not _are_new_values(kind, cells, record):
             for cell in cells.values():
@@ -120,6 +121,8 @@ def _is_collection(record: bytes) -> bool:
                     _is_value(kind, cell, context) if isinstance(cell, bytes) else _are_entries(kind, cell, context)
                 ):
                     return False
+        if kind == STRING and not are_of_string(cells):
+            return False
         if kind == STREAM and not all(
             _is_of_stream(name, entry[VERSION_BYTES:]) for name in cells for entry in entries_of(cells[name])[0]
         ):

@@ -16,10 +16,11 @@ from collections.abc import Callable, Iterator
 from respkv.datatypes import sections
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.packed import SMALL_CELLS_MAX
+from respkv.datatypes.unions import PACKED_BYTES_MAX
 from respkv.storage.freeze import Row, in_tables
 from respkv.storage.garbage import Garbage
 from respkv.storage.section_rows import delete_sections, write_sections
-from respkv.versions.records import is_collection
+from respkv.versions.records import STRING, is_collection
 
 OPEN_BYTES = 1200
 OPEN_CELL_BYTES = 110
@@ -155,7 +156,7 @@ class OpenCollections:
         Most keys are small, and as objects they would take five times the memory.
         """
         collection = self._open.get(key)
-        if collection is not None and _entries_count(collection) <= SMALL_CELLS_MAX and not _is_long(collection):
+        if collection is not None and _is_small(collection):
             pack(key, self._close(key, collection))
             self._used.pop(key, None)
 
@@ -246,6 +247,14 @@ class OpenCollections:
         self._open, self._used, self._unused = {}, {}, []
         self.bytes = self.large_bytes = 0
         self.element_bytes, self._counted, self._uncounted = [0] * len(self.element_bytes), {}, {}
+
+
+def _is_small(collection: Collection) -> bool:
+    """Return whether it can be packed after each use."""
+    if _entries_count(collection) > SMALL_CELLS_MAX or _is_long(collection):
+        return False
+    string = collection.parts.get(STRING)
+    return string is None or string.cells.packed_bytes() <= PACKED_BYTES_MAX
 
 
 def _is_long(collection: Collection) -> bool:

@@ -51,8 +51,8 @@ SET: Final = ord("e")
 SORTED_SET: Final = ord("z")
 LIST: Final = ord("l")
 STREAM: Final = ord("x")
-ORDERED: Final = (LIST, STREAM)
-"""Types whose elements are in the order of their names. Those of the others are in the order of hashes."""
+ORDERED: Final = (LIST, STREAM, STRING)
+"""Types whose cells are in the order of their names. Those of the others are in the order of hashes."""
 
 STAMP_BYTES: Final = 8
 VERSION_BYTES: Final = 16

@@ -30,6 +30,7 @@ from respkv.commands.keys.listings import (
     ScanRequest,
 )
 from respkv.databases import shown
+from respkv.datatypes.unions import view_of
 from respkv.errors import ClientError, PeerProtocolError
 from respkv.repair.local_node import CHANGES_PER_CHECK, LocalNode
 from respkv.repair.rows import Rows
@@ -170,7 +171,8 @@ class Scans:
             size = None
             if is_collection(record):
                 collection = store.open(store.partition(key), key)
-                size = collection.count() if kind_of(record) != STRING else len(collection.string() or b"")
+                is_string = collection.kind() == STRING
+                size = view_of(collection.parts[STRING]).length if is_string else collection.count()
             request.answer(KEY_STATE.encode_answer(KeyState(record, owners, size)))
 
         self._local.load_queue.when_loaded([key], answer)
