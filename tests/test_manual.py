@@ -182,10 +182,10 @@ class Reader:
                 )
             )
 
-    def start_cluster(self, expected: str = "") -> str:
+    def start_cluster(self, expected: str = "", command: str = UP) -> str:
         """Run `respkv up`, wait for its banner, and learn the process ids."""
         output = self.folder / "up.log"
-        self.start(f"{UP} --port {FIRST_PORT} --request-timeout {REQUEST_TIMEOUT_MS}", output)
+        self.start(f"{command} --port {FIRST_PORT} --request-timeout {REQUEST_TIMEOUT_MS}", output)
         deadline = time.monotonic() + START_S
         while READY not in output.read_text() and self.started[-1].poll() is None and time.monotonic() < deadline:
             time.sleep(POLL_S)
@@ -231,8 +231,8 @@ class Reader:
         if command.endswith("&"):
             self.start(command.removesuffix("&"), self.folder / f"background-{len(self.started)}.log")
             return expected
-        if command == UP:
-            return self.start_cluster(expected)
+        if command.startswith(UP):
+            return self.start_cluster(expected, command)
         if shutdown := re.fullmatch(r"(redis-cli .*)SHUTDOWN", command):
             return self.shut_down(shutdown[1])
         may_repeat = not command.startswith("kill") and "--pipe" not in command
@@ -412,7 +412,7 @@ def test_nothing_advises_to_install_from_pypi() -> None:
 def test_every_command_does_what_it_shows(page: Path, tmp_path: Path) -> None:
     reader, blocks = Reader(tmp_path), blocks_to_run(page)
     try:
-        if not any(f"$ {UP}\n" in block.body for block in blocks):
+        if not any(f"$ {UP}" in block.body for block in blocks):
             printed = reader.start_cluster()
             assert READY in printed, printed
         for block in blocks:

@@ -107,8 +107,13 @@ class Cron:
     def _check_distance(self) -> None:
         """Say once if commands cannot reach far nodes in time."""
         timeout_ms = self._settings.request_timeout
+        table = self._coordinator.table
         for node, round_trip_s in self._membership.far_peers.items():
-            needed_ms = round(ROUND_TRIPS_PER_COMMAND * round_trip_s * 1000)
+            if node in table.near or table.ring.linearizable:
+                count = ROUND_TRIPS_PER_COMMAND
+            else:
+                count = int(table.cluster_quorums.regions > 1)
+            needed_ms = round(count * round_trip_s * 1000)
             if (
                 needed_ms >= timeout_ms
                 and timeout_ms != self._warned_timeout_ms
