@@ -64,6 +64,8 @@ FORMAT = "format"
 and "census"."""
 LAGS = "lags"
 """REGION:MILLISECONDS,...: the age of its oldest write that each other region has not acknowledged."""
+UNHINTED = "unhinted"
+"""REGION:COUNT,...: how many writes it could neither deliver to each other region nor keep a hint for."""
 ID_DIGITS = 8
 
 
@@ -91,6 +93,11 @@ def decode_hints(text: object) -> dict[str, int]:
             if count.isascii() and count.isdigit():
                 counts[owner] = int(count)
     return counts
+
+
+def encode_unhinted(counts: Mapping[str, int]) -> str:
+    """Encode the number of writes for each region that has any. `decode_hints` reads them."""
+    return _encode_largest({region: count for region, count in counts.items() if count})
 
 
 def encode_lags(lags_s: Mapping[str, float]) -> str:

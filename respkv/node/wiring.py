@@ -79,6 +79,7 @@ from respkv.repair.cleanup import Cleanup
 from respkv.repair.collection_sync import CollectionSyncs, CollectionSyncServer
 from respkv.repair.downtime import Downtime
 from respkv.repair.exchange import ExchangeServer
+from respkv.repair.far_exchange import FarExchangeServer
 from respkv.repair.handoff import Handoff
 from respkv.repair.local_node import LocalNode
 from respkv.repair.moving import Moving
@@ -304,7 +305,10 @@ class Wiring:
 
     def _build_repair(self, rng: random.Random) -> None:
         """Build what makes replicas equal, deletes tombstones, and moves partitions between nodes."""
-        self.collection_syncs = CollectionSyncs(self.local)
+        self.collection_syncs = CollectionSyncs(
+            self.local,
+            on_entered=lambda keys: self.entrance.on_entered(keys),  # noqa: PLW0108 - it is set later
+        )
         self.handoff = Handoff(
             me=self.me,
             turn=self._turn,
@@ -541,6 +545,7 @@ class Wiring:
         self.operations.lead = self.coordinator.request_stats.lead = self.forwarding.run_words
         self.executor.keyspace.scripts = self.scripts
         self.executor.redirect = self.forwarding.redirect
+        self.coordinator.writes.relay.owed_since = self.anti_entropy.far.owed_since
         self.executor.decide = self.linearizable.begin
         catching_up = CatchingUp(self.local, self.executor, self.collection_syncs, self.forwarding)
         self.executor.hold, self.executor.repair = catching_up.hold, catching_up.repair
@@ -565,6 +570,7 @@ class Wiring:
             self.regions,
             self.downtime,
             self.anti_entropy,
+            self.anti_entropy.far,
             self.collection_sync_server,
             self.reaper,
             self.shortening,
@@ -607,6 +613,7 @@ class Wiring:
             *anti_entropy.rpc_handlers(),
             *Scans(local, rng=self.context.rng).rpc_handlers(),
             *exchange_server.rpc_handlers(),
+            *FarExchangeServer(local, spread=self.entrance.spread, figures=anti_entropy.figures).rpc_handlers(),
             *self.collection_sync_server.rpc_handlers(),
             *self.collection_syncs.rpc_handlers(),
             *self.joining.rpc_handlers(),

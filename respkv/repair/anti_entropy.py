@@ -9,6 +9,7 @@ because after a short absence they repair everything at a lower cost.
 Rule 3: a node takes part in one exchange at a time.
 Rule 4: while partitions move, each pair that shares them is compared at once, because the change waits for it. So data
 can move away from a node whose disk is nearly full.
+Rule 5: nodes of different regions are a pair only for linearizable databases. `far_comparisons` does the rest.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ from respkv.ids import NodeId
 from respkv.placement.ring import BOTH
 from respkv.repair.background import PeerBackoffs
 from respkv.repair.exchange import Exchange, ExchangeStats
+from respkv.repair.far_comparisons import FarComparisons
 from respkv.repair.local_node import LocalNode
 from respkv.transport.rpc_methods import NOTHING, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import RpcRequest, Steps
@@ -138,6 +140,7 @@ class AntiEntropy:
         """When the hash trees take in the next changes. While there are clients, they only do so for a change of the
         ring."""
         self.figures = ExchangeStats()
+        self.far = FarComparisons(local, returns=returns, figures=self.figures, rng=rng)
         self._compared: dict[NodeId, int] = {}
         """The epoch of the ring at the beginning of the last complete exchange with each node."""
         self.completed_at_ms: dict[NodeId, int] = {}
@@ -168,7 +171,7 @@ class AntiEntropy:
                 pair.not_before = now + RETURN_S
         self._look_at = now + LOOK_S
         self._is_sparing = self._local.background.pace().is_sparing
-        may_lag = self._is_sparing and not self._local.table.ring.stage
+        may_lag = self._is_sparing and not self._local.table.whole.stage
         self._follow_at = math.inf if may_lag or not self._local.store.changes.count() else now
         self._look_at_pairs(now)
         self._publish()
@@ -217,6 +220,7 @@ class AntiEntropy:
             self._pairs = {peer: self._pairs.get(peer) or self._new_pair(now) for peer in sorted(peers)}
         self._table = table
         missed = self._local.hints.take_missed()
+        self.far.watch_hints()
         for peer, pair in self._pairs.items():
             pair.is_behind = pair.is_behind or peer in missed
             returns = self._returns.get(peer, 0)
@@ -395,6 +399,9 @@ class AntiEntropy:
             if self._local.me < peer and is_wanted and (peer, wanted.partition) not in self._requests:
                 self._requests.append((peer, wanted.partition))
                 self._progress.pairs += 1
+        self._progress.pairs += self.far.request(
+            partition=wanted.partition, node=wanted.node, on_end=self._end_far_request
+        )
         self._look_at = self._local.turn.now
         request.answer(REPAIR.encode_answer(self._present_progress()))
 
@@ -406,6 +413,10 @@ class AntiEntropy:
         if self._exchange is not None and self._is_requested:
             _add_up(progress, self._exchange.figures)
         return progress
+
+    def _end_far_request(self, peer: NodeId, failure: str, figures: ExchangeStats) -> None:
+        _add_up(self._progress, figures)
+        self._end_request(peer, failure)
 
     def _end_request(self, peer: NodeId, failure: str) -> None:
         self._progress.pairs_done += 1

@@ -16,6 +16,8 @@ Usually the node that has more gives it to the other one. In two cases it lets t
 
 A fallback would have to read the owner's whole collection only to compare it with its fragment. And what one command
 has written is one delta, which may be too long for a frame, while a node that takes reads it range by range.
+
+A leader in another region always takes, because it has to pass the collection on to the replicas there.
 """
 
 from __future__ import annotations
@@ -36,11 +38,13 @@ from respkv.datatypes.parts import KINDS
 from respkv.datatypes.sections import bytes_in
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
+from respkv.repair.background import FAR_FACTOR
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import OK
+from respkv.storage.log_format import LOG_HINTS
 from respkv.transport.bounds import transfer_s
 from respkv.transport.rpc_methods import RAW, Answer, Argument, RpcHandler, RpcMethod, packed
-from respkv.transport.steps import Rest, Rpc, RpcRequest, Steps
+from respkv.transport.steps import Pause, Rest, Rpc, RpcRequest, Steps
 from respkv.versions.records import VERSION_BYTES, is_identity
 
 ANSWER_S: Final = 5.0
@@ -56,6 +60,8 @@ UNKNOWN_RPC: Final = b"-ERR unknown call\r\n"
 """What nodes of an earlier release answer."""
 TAKE_S: Final = 600.0
 """How long a node may take for one collection. If it dies, the broken link ends the RPC earlier."""
+TAKING: Final = b"-BUSY this node takes this collection from another one\r\n"
+TAKING_PAUSE_S: Final = 0.5
 _encode: Final = msgspec.msgpack.Encoder().encode
 _NOTHING: Final = _encode(({}, []))
 
@@ -123,7 +129,7 @@ def sync_collection(
     kinds = [kind for kind in KINDS if kind in theirs.kinds or kind in mine.kinds()]
     ranges = [_range(mine, kind, b"", b"") for kind in kinds]
     while ranges:
-        asked = ranges[:RANGES_PER_RPC]
+        asked = ranges[: RANGES_PER_RPC * (FAR_FACTOR if local.is_far(peer) else 1)]
         divisions = yield from ask(DIVIDE, (key, asked))
         if not 0 < len(divisions) <= len(asked):
             raise PeerProtocolError("other ranges than it was asked for")
@@ -155,6 +161,17 @@ def sync_collection(
         except RpcFailedError:
             return False
     return gives
+
+
+def let_take(local: LocalNode, peer: NodeId, key: bytes) -> Steps:
+    """Ask a leader in another region to take what it lacks of a collection. Returns OK once its region has it."""
+    give_up_at = local.turn.now + TAKE_S
+    while peer in local.live.links and local.turn.now < give_up_at:
+        answer = (yield TAKE.to([peer], key, timeout_s=TAKE_S))[peer]
+        if answer != TAKING:
+            return answer or b""
+        yield Pause(local.turn.now + TAKING_PAUSE_S)
+    return b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,8 +248,10 @@ def _raise_floor(local: LocalNode, key: bytes, other: Collection) -> None:
 class CollectionSyncs:
     """The syncs that hints and leaders ask for. Only one repair of a key runs with each peer."""
 
-    def __init__(self, local: LocalNode) -> None:
+    def __init__(self, local: LocalNode, *, on_entered: Callable[[list[bytes]], None]) -> None:
+        """`on_entered` is called with keys that were taken from another region."""
         self._local = local
+        self._on_entered = on_entered
         self._repairing: set[tuple[NodeId, bytes]] = set()
         self._taking: set[bytes] = set()
 
@@ -263,6 +282,8 @@ class CollectionSyncs:
     def _repair(self, peer: NodeId, key: bytes) -> Steps:
         local = self._local
         partition = local.store.partition(key)
+        if self._crosses_regions(peer, key):
+            return (yield from let_take(local, peer, key))
         if peer not in local.table.stored(partition):
             # Fallbacks keep only what they were sent for others.
             yield from self.sync_collection(peer, key, gives=False)
@@ -275,11 +296,17 @@ class CollectionSyncs:
             return OK
         return answer or b""
 
+    def _crosses_regions(self, peer: NodeId, key: bytes) -> bool:
+        local = self._local
+        return local.is_far(peer) and not local.table.routes[local.store.partition(key)].is_linearizable
+
     def rpc_handlers(self) -> list[RpcHandler]:
         return [TAKE.served_by(self._serve_take)]
 
     def _serve_take(self, request: RpcRequest, key: bytes) -> None:
-        if key in self._taking or not self._may_take(request.source, key):
+        if key in self._taking:
+            request.answer(TAKING)
+        elif not self._may_take(request.source, key):
             request.answer(b"-ERR this node cannot take this collection now\r\n")
         else:
             self._taking.add(key)
@@ -290,7 +317,35 @@ class CollectionSyncs:
 
     def _take(self, source: NodeId, key: bytes) -> Steps:
         is_taken = yield from self.sync_collection(source, key, gives=False)
+        if self._crosses_regions(source, key) and self._may_take(source, key):
+            self._on_entered([key])
+            is_taken = (yield from self._spread(key)) and is_taken
         return OK if is_taken and self._may_take(source, key) else b"-ERR this node could not take everything\r\n"
+
+    def _spread(self, key: bytes) -> Generator[Any, Any, bool]:
+        """Give a collection to the other replicas of this region, or keep hints.
+
+        Returns whether W of them have it, or all that can be reached.
+        """
+        local = self._local
+        partition = local.store.partition(key)
+        lacking = set(local.table.stored(partition)) - {local.me}
+        live = sorted(lacking & local.live.usable())
+
+        def give(peer: NodeId) -> Steps:
+            if (yield from self._repair(peer, key)) == OK:
+                lacking.discard(peer)
+            return OK
+
+        def keep_hints() -> None:
+            pair = [key, local.store.get_for_log(key)]
+            for peer in sorted(lacking):
+                if pair[1] and local.hints.add(peer, pair, local.turn.now):
+                    local.turn.log.append((LOG_HINTS, _encode([peer, pair])))
+
+        yield from local.side_by_side(map(give, live))
+        yield from local.when_loaded([key], keep_hints)
+        return len(set(live) - lacking) >= min(local.table.quorums(partition).w - 1, len(live))
 
     def _taken(self, request: RpcRequest, key: bytes, answer: bytes) -> None:
         self._taking.discard(key)
@@ -356,9 +411,10 @@ class CollectionSyncServer:
             request.answer(b"-ERR it has forgotten what was compared\r\n")
             return
         self._snapshots[request.source, key] = kept[0], self._local.turn.now
-        self._local.operations.start(self._divisions(kept[0], ranges), on_done=request.answer)
+        bytes_max = ANSWER_BYTES * (FAR_FACTOR if self._local.is_far(request.source) else 1)
+        self._local.operations.start(self._divisions(kept[0], ranges, bytes_max), on_done=request.answer)
 
-    def _divisions(self, snapshot: Snapshot, ranges: list[Range]) -> Steps:
+    def _divisions(self, snapshot: Snapshot, ranges: list[Range], bytes_max: int) -> Steps:
         divisions: list[Division] = []
         size = 0
         for each in ranges:
@@ -367,7 +423,7 @@ class CollectionSyncServer:
             )
             divisions.append(Division(starts, snapshot.digests(each.kind, starts, each.end) if starts else [], cells))
             size += 20 * len(starts) + bytes_in(cells)
-            if size >= ANSWER_BYTES:
+            if size >= bytes_max:
                 break
             yield Rest(self._local.turn.now)
         return DIVIDE.encode_answer(divisions)

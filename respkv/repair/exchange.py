@@ -20,7 +20,7 @@ from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_pairs
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.background import PeerBackoffs
+from respkv.repair.background import FAR_FACTOR, PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
 from respkv.repair.differences import (
     DONE,
@@ -96,6 +96,9 @@ class ExchangeStats(msgspec.Struct):
 
 class Exchange:
     """An exchange that this node has started."""
+
+    _leaves_per_rpc = LEAVES_PER_RPC
+    _offers_per_rpc = OFFERS_PER_RPC
 
     def __init__(self, local: LocalNode, peer: NodeId, *, backoff: PeerBackoffs, only: int | None = None) -> None:
         """Compare all partitions that both nodes hold, or `only` one of them."""
@@ -212,7 +215,7 @@ class Exchange:
     def _compare_keys(self, leaves: list[Leaf]) -> Generator[Any, Any, list[Leaf]]:
         """Compare the keys of some leaves. Returns the leaves that the answer did not cover."""
         local = self._local
-        listings = yield from self._ask(KEYS, leaves[:LEAVES_PER_RPC])
+        listings = yield from self._ask(KEYS, leaves[: self._leaves_per_rpc])
         if not 0 < len(listings) <= len(leaves):
             raise ExchangeFailedError("it has sent the keys of other leaves")
         compared, clock = 0, local.coordinator.clock.last
@@ -227,7 +230,7 @@ class Exchange:
                     (self._young if found.is_young(clock) else self._found).append(found)
         self.figures.keys_compared += compared
         yield from self._rest(self._answer_bytes + compared * KEY_COST_BYTES, is_prompt=False)
-        if len(self._found) >= OFFERS_PER_RPC:
+        if len(self._found) >= self._offers_per_rpc:
             yield from self._repair()
         if len(self._young) >= YOUNG_KEYS_MAX:
             yield from self._repair_young()
@@ -344,14 +347,9 @@ class ExchangeServer:
         self._peer, self._asked_at = source, now
         return False
 
-    def _is_unable(self, source: NodeId) -> bool:
-        """Return whether this node lacks data, or must not merge what the other one holds."""
-        local = self._local
-        return local.replica.rebuilding or source in local.replica.distrusted or local.cluster.ring.is_outsider(source)
-
     def _roots(self, request: RpcRequest, wanted: RootsRequest) -> None:
         local = self._local
-        if self._is_unable(request.source) or local.store.trees.spoilt:
+        if not local.may_merge_from(request.source) or local.store.trees.spoilt:
             request.answer(b"-ERR it lacks data, or its hash trees are being rebuilt\r\n")
         elif wanted.epoch != local.table.ring.epoch:
             request.answer(b"-ERR it has another ring\r\n")
@@ -386,14 +384,16 @@ class ExchangeServer:
 
     def _keys(self, request: RpcRequest, leaves: list[Leaf]) -> None:
         store = self._local.store
-        self._asked_at = self._local.turn.now
+        factor = FAR_FACTOR if self._local.is_far(request.source) else 1
+        if factor == 1 or request.source == self._peer:
+            self._asked_at = self._local.turn.now
         partitions, count = store.layout.count, 1 << store.trees.leaf_bits
         if not leaves or not all(0 <= partition < partitions and 0 <= leaf < count for partition, leaf in leaves):
             request.answer(b"-ERR there are no such leaves\r\n")
             return
-        self._local.operations.start(self._listings(leaves[:LEAVES_PER_RPC]), on_done=request.answer)
+        self._local.operations.start(self._listings(leaves[: factor * LEAVES_PER_RPC], factor), on_done=request.answer)
 
-    def _listings(self, leaves: list[Leaf]) -> Steps:
+    def _listings(self, leaves: list[Leaf], factor: int) -> Steps:
         local = self._local
         listings: list[Listing] = []
         size = keys_count = 0
@@ -406,7 +406,8 @@ class ExchangeServer:
                 listings.append(listing)
                 keys_count += len(rows)
                 size += len(listing.versions) + sum(map(len, listing.keys))
-            if size >= REPLY_BYTES_MAX or keys_count >= KEYS_PER_LISTING_MAX or local.turn.now >= enough_at:
+            is_full = size >= factor * REPLY_BYTES_MAX or keys_count >= factor * KEYS_PER_LISTING_MAX
+            if is_full or local.turn.now >= enough_at:
                 break
         return KEYS.encode_answer(listings)
 
@@ -416,7 +417,8 @@ class ExchangeServer:
         check_pairs(
             [word for offer in offers if offer.record for word in (offer.key, offer.record)], wall_ms=local.turn.wall_ms
         )
-        if self._is_unable(request.source) or (local.replica.writes_disabled and any(offer.record for offer in offers)):
+        has_no_room = local.replica.writes_disabled and any(offer.record for offer in offers)
+        if has_no_room or not local.may_merge_from(request.source):
             request.answer(b"-ERR it lacks data or disk space\r\n")
             return
         self._local.operations.start(self._take_offers(request, offers))

@@ -10,7 +10,7 @@ read within one turn. Otherwise the tree shows whether anything has changed.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeVar
@@ -29,14 +29,15 @@ from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
 from respkv.coordinator.routes import RouteTable
 from respkv.ids import NodeId
-from respkv.repair.background import Background
+from respkv.repair.background import FAR_FACTOR, Background
 from respkv.repair.differences import pack_hashes
 from respkv.repair.rows import RowReader, Rows
+from respkv.resp.writer import OK
 from respkv.storage.hints import HintBook
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.log_format import LOG_KEYS_DROPPED, LOG_WRITES
 from respkv.storage.store import Store
-from respkv.transport.steps import Rest, Result, Step
+from respkv.transport.steps import Rest, Result, Step, Steps
 from respkv.transport.turn import Turn
 from respkv.versions.records import identity, is_collection, is_identity
 
@@ -100,7 +101,52 @@ class LocalNode:
 
     @property
     def table(self) -> RouteTable:
+        """The routes. Their ring has only the replicas of this region, except in linearizable databases."""
         return self.coordinator.table
+
+    def is_far(self, node: NodeId) -> bool:
+        """Return whether a node is in another region."""
+        return self.table.has_regions and node not in self.table.near
+
+    def far_replicas(self, partition: int) -> list[NodeId]:
+        """Return the nodes that have all the data of a partition, and that `table` leaves out."""
+        near = self.table.primaries(partition)
+        return [node for node in self.table.whole.placements[partition].present if node not in near]
+
+    def is_with_its_region(self) -> bool:
+        """Return whether there are several regions, and this node reaches most holders of data in its own."""
+        holders = self.table.whole.holders & self.table.near
+        return self.table.has_regions and 2 * len(holders & self.live.usable()) > len(holders)
+
+    def may_merge_from(self, source: NodeId) -> bool:
+        """Return whether this node has all its data, and may merge what another one holds."""
+        replica = self.replica
+        return not (replica.rebuilding or source in replica.distrusted or self.cluster.ring.is_outsider(source))
+
+    def side_by_side(self, works: Iterable[Steps]) -> Generator[Step, Any, bool]:
+        """Run a few works at a time, so that they wait for their round trips together.
+
+        Returns whether all have returned OK. No further one begins after a failure.
+        """
+        waiting = iter(works)
+        replies: list[bytes] = []
+        ended: Result[None] = Result()
+
+        def work_off() -> Steps:
+            for work in waiting:
+                if (yield from work) != OK or any(reply != OK for reply in replies):
+                    return b""
+            return OK
+
+        def end(reply: bytes) -> None:
+            replies.append(reply)
+            if len(replies) == FAR_FACTOR:
+                ended.set(None)
+
+        for _ in range(FAR_FACTOR):
+            self.operations.start(work_off(), on_done=end)
+        yield ended
+        return all(reply == OK for reply in replies)
 
     def shared_with(self, peer: NodeId, only: int | None) -> list[int]:
         """Return the partitions that both nodes are replicas of, or just one partition if `only` names it."""
@@ -114,7 +160,9 @@ class LocalNode:
         roots = self.store.trees.roots
         return pack_hashes(roots[partition] for partition in partitions)
 
-    def follow_changes(self, *, look: int | None = None, until: float = math.inf) -> Generator[Rest, None, bool]:
+    def follow_changes(
+        self, *, look: int | None = None, until: float = math.inf, per_step: int = CHANGES_PER_STEP
+    ) -> Generator[Rest, None, bool]:
         """Let the trees take in all changes up to now, or up to an earlier look at them.
 
         Returns False if `until` came first. Later changes are left out, because under load they never end. All they
@@ -123,7 +171,7 @@ class LocalNode:
         store = self.store
         if look is None:
             look = store.changes.rounds
-        while not store.update_trees(CHANGES_PER_STEP) and not store.changes.are_up_to_date(look):
+        while not store.update_trees(per_step) and not store.changes.are_up_to_date(look):
             if self.turn.now >= until:
                 return False
             yield from self.background.step()

@@ -7,6 +7,7 @@ adds or drops some also writes that to the turn's log, and each freeze takes the
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
@@ -44,7 +45,9 @@ class HintBook:
         self.closed: AbstractSet[NodeId] = frozenset()
         """Owners that have been away for longer than `max-hint-window`. They get no more hints."""
         self._refused: set[NodeId] = set()
-        """Owners for which there was no room since `take_missed`."""
+        """Owners for which hints were refused since `take_missed`."""
+        self.refused_counts: Counter[NodeId] = Counter()
+        """How many hints were refused for each owner."""
         self.statistics = HintStatistics()
         self._oldest: dict[NodeId, float] = {}
         self._changed: dict[tuple[NodeId, bytes], bool] = {}
@@ -68,6 +71,7 @@ class HintBook:
         """
         if owner in self.closed and not replaces:
             self.statistics.dropped["window"] += len(pairs) >> 1
+            self._refuse(owner, len(pairs) >> 1)
             return []
         taken: list[bytes] = []
         items = iter(pairs)
@@ -77,7 +81,7 @@ class HintBook:
             if key not in self.rows.get(owner, ()):
                 if 0 < self._bytes_max < self.bytes + cost and not replaces:
                     self.statistics.dropped["space"] += 1
-                    self._refused.add(owner)
+                    self._refuse(owner, 1)
                     continue
                 self.statistics.stored_total += 1
                 self._changed[owner, key] = True
@@ -87,9 +91,13 @@ class HintBook:
             self._oldest[owner] = min(self._oldest[owner], now)
         return taken
 
+    def _refuse(self, owner: NodeId, count: int) -> None:
+        self._refused.add(owner)
+        self.refused_counts[owner] += count
+
     def has_missed(self, owner: NodeId) -> bool:
-        """Return whether `take_missed` would name an owner."""
-        return owner in self._refused or owner in self.closed
+        """Return whether a hint for an owner was refused since `take_missed`."""
+        return owner in self._refused
 
     def take_missed(self) -> set[NodeId]:
         """Return the owners that may have missed a write without getting a hint since the last call."""

@@ -66,6 +66,7 @@ class Replica:
             turn=turn,
             replica=copies,
             operations=SimpleNamespace(start=_run_to_end),
+            is_far=lambda _: False,
             when_loaded=lambda keys, action: LocalNode.when_loaded(self.local, keys, action),
         )
         self.answers = CollectionSyncServer(cast("Any", self.local), may_set_aside=lambda: False)

@@ -375,7 +375,7 @@ def _parse_repair(context: Context, words: list[bytes]) -> RepairRequest:
 
 
 def _replicas_to_compare(context: Context, wanted: RepairRequest) -> set[NodeId]:
-    table = context.coordinator.table
-    partitions = context.cluster.ring.partitions if wanted.partition is None else [wanted.partition]
-    groups = {frozenset(table.primaries(partition)) for partition in partitions}
+    ring = context.cluster.ring
+    partitions = ring.partitions if wanted.partition is None else [wanted.partition]
+    groups = {frozenset(ring.placements[partition].present) for partition in partitions}
     return {node for group in groups if wanted.node is None or wanted.node in group for node in group}

@@ -1,0 +1,312 @@
+"""Decide when this node compares its partitions with the leaders in other regions. Pure. `far_exchange` does it.
+
+Relayed writes and their hints keep regions equal. A comparison brings what they have lost:
+
+    when                                                     who compares            with
+    a node of this region has gone, returned or started      all replicas            all regions
+    a node of this region had to drop hints for a region     all replicas            that region
+    a far node has gone. It may have reached only this one   all replicas            the third regions
+    a far node has returned                                  all replicas            its region
+    this node has become a replica                           this node               all regions
+    every `anti-entropy-interval`                            the first replica       all regions
+
+Rule 1: all replicas compare, because an acknowledged write may be on any W of them. Each begins with the partitions in
+which it comes first, so that a record usually crosses once.
+Rule 2: hints are delivered first: those for the far node because they are cheaper, and those for this node because it
+has to pass on what they bring.
+Rule 3: after the first two events a region may lack acknowledged writes. They count as lag until the comparison ends.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from respkv.cluster import published
+from respkv.coordinator.routes import RouteTable
+from respkv.ids import NodeId
+from respkv.repair.background import PeerBackoffs
+from respkv.repair.exchange import ExchangeStats
+from respkv.repair.far_exchange import FarExchange
+from respkv.repair.local_node import LocalNode
+
+LOOK_S: Final = 0.2
+GATHER_S: Final = 0.5
+"""How long to wait after an event. Others often follow, and hints that it has caused have to become known."""
+RETRY_S: Final = 1.0
+HINTS_PATIENCE_S: Final = 30.0
+ANSWER_S: Final = 5.0
+BACKOFF_MAX: Final = 8
+EXCHANGES_MAX: Final = 8
+
+OnEnd = Callable[[NodeId, str, ExchangeStats], None]
+"""Gets the other node, why the exchange failed or an empty string, and what it has done."""
+
+
+@dataclass(slots=True)
+class _Region:
+    """What is left to compare with another region."""
+
+    name: str
+    periodic_at: float = math.inf
+    left: set[int] = field(default_factory=set)
+    """Partitions for which an exchange has yet to begin."""
+    running_count: int = 0
+    due: float = 0.0
+    wanted_at: float = 0.0
+    owed_since: float = math.inf
+    epoch: int = 0
+    """That of the ring when all partitions were last added to `left`."""
+    compared_epoch: int = 0
+
+
+class FarComparisons:
+    """The exchanges that this node starts with nodes of other regions."""
+
+    def __init__(
+        self, local: LocalNode, *, returns: Mapping[NodeId, int], figures: ExchangeStats, rng: random.Random
+    ) -> None:
+        """`returns` counts how many times each node has returned. `figures` counts what exchanges do."""
+        self._local = local
+        self._returns = returns
+        self._figures = figures
+        self._rng = rng
+        self._look_at = 0.0
+        self._table: RouteTable | None = None
+        """The routes at the last look."""
+        self._regions: dict[str, _Region] = {}
+        self._ranks: dict[int, int] = {}
+        """The partitions to compare, each with the place of this node among its replicas in this region."""
+        self._presences: dict[NodeId, tuple[bool, int]] = {}
+        """Whether each member was up with all its data, and how many times it had returned."""
+        self._unhinted: set[tuple[NodeId, str, int]] = set()
+        """Nodes of this region, each with another region and the number of hints that it has dropped for that."""
+        self._running: set[NodeId] = set()
+        self._backoffs: dict[NodeId, PeerBackoffs] = {}
+        self.completed_counts: Counter[str] = Counter()
+        """How many times nothing was left to compare with each region."""
+        self._requests: dict[tuple[NodeId, tuple[int, ...]], OnEnd] = {}
+
+    def next_due(self) -> float:
+        return self._look_at if self._regions or self._local.table.has_regions else math.inf
+
+    def tick(self) -> None:
+        now = self._local.turn.now
+        self._look_at = now + LOOK_S
+        self._watch()
+        self._start_requested()
+        interval = self._local.cluster.settings.anti_entropy_interval
+        for region in self._regions.values():
+            region.periodic_at = min(region.periodic_at, now + 1.1 * interval) if interval else math.inf
+            if not region.left and not region.running_count and now >= region.periodic_at:
+                self._add(region, [partition for partition, rank in self._ranks.items() if not rank])
+            if region.left and now >= region.due:
+                self._start_next(region)
+
+    def owed_since(self, region: str) -> float:
+        """Return since when a region may lack writes that only a comparison can bring there, or infinity."""
+        if self._table is not self._local.table:
+            self._watch()
+        return self._regions[region].owed_since if region in self._regions else math.inf
+
+    def is_idle(self) -> bool:
+        return not self._requests and not self._running and not any(each.left for each in self._regions.values())
+
+    def has_compared(self, names: Collection[str], epoch: int) -> bool:
+        """Return whether all partitions were compared with some regions since the ring of this epoch is in force.
+
+        If not, see to it.
+        """
+        if not names or self._local.table.ring.epoch != epoch:
+            return not names
+        self._watch()
+        self._want([name for name in names if self._regions[name].epoch != epoch])
+        return all(self._regions[name].compared_epoch == epoch for name in names)
+
+    # --- events
+
+    def _watch(self) -> None:
+        """Follow the ring, and the members that have gone or returned."""
+        local, table = self._local, self._local.table
+        if self._table is None or table.whole is not self._table.whole:
+            self._follow_ring(table)
+        self._table = table
+        usable, former = local.live.usable(), self._presences
+        self._presences = {
+            node: (node in usable and not local.live.lacks_data(node), self._returns.get(node, 0))
+            for node in table.whole.places
+            if node != local.me and self._regions
+        }
+        for node, (is_up, returns) in self._presences.items():
+            was_up, returns_before = former.get(node, (False, returns))
+            has_returned = is_up and (not was_up or returns != returns_before)
+            has_gone = was_up and (not is_up or returns != returns_before)
+            home = table.whole.region_of(node)
+            if has_gone and home == table.region:
+                self._owe_for(node)
+            elif has_gone or (has_returned and home == table.region):
+                self._want(self._regions.keys() - {home})
+            if has_returned and home != table.region and local.cluster.settings.anti_entropy_interval:
+                self._want([home])
+
+    def _follow_ring(self, table: RouteTable) -> None:
+        me, now = self._local.me, self._local.turn.now
+        names = [name for name in table.whole.regions if name != table.region]
+        ranks = {
+            partition: placement.present.index(me)
+            for placement, partitions in (table.ring.groups if names else ())
+            if me in placement.present
+            for partition in partitions
+            if not table.routes[partition].is_linearizable
+        }
+        has_gained, self._ranks = not ranks.keys() <= self._ranks.keys(), ranks
+        self._regions = {name: self._regions.get(name) or _Region(name) for name in names}
+        if has_gained:
+            # The last process may have died before it had relayed its writes, and perhaps no other node has seen that.
+            self._want(names, owed_since=now if self._table is None else math.inf)
+
+    def _owe_for(self, node: NodeId) -> None:
+        """Take over the lag of a node of this region that has gone."""
+        lags = published.decode_lags(self._local.membership.application_value(node, published.LAGS))
+        for name in self._regions:
+            self._want([name], owed_since=self._local.turn.now - lags.get(name, 0.0))
+
+    def watch_hints(self) -> None:
+        """Tell this region for which others this node has dropped hints, and find out what its nodes tell."""
+        local = self._local
+        if not local.table.has_regions:
+            return
+        self._watch()
+        counts: Counter[str] = Counter()
+        for node, name in local.table.far_members.items():
+            counts[name] += local.hints.refused_counts[node]
+        local.membership.publish(published.UNHINTED, published.encode_unhinted(counts))
+        former, value_of = self._unhinted, local.membership.application_value
+        self._unhinted = {
+            (node, name, count)
+            for node in local.table.near
+            for name, count in published.decode_hints(value_of(node, published.UNHINTED)).items()
+        }
+        self._want(self._regions.keys() & {name for _, name, _ in self._unhinted - former}, owed_since=local.turn.now)
+
+    def _want(self, names: Collection[str], *, owed_since: float = math.inf) -> None:
+        """Compare all partitions with some regions. Exchanges that have begun already do not count."""
+        for name in sorted(names):
+            region = self._regions[name]
+            region.epoch = self._local.table.ring.epoch
+            region.owed_since = min(region.owed_since, owed_since)
+            self._add(region, self._ranks)
+
+    def _add(self, region: _Region, partitions: Iterable[int]) -> None:
+        now = self._local.turn.now
+        if not region.left:
+            region.wanted_at, region.due = now, now + GATHER_S
+        region.left.update(partitions)
+        self._end_if_complete(region)
+
+    def _end_if_complete(self, region: _Region) -> None:
+        if not region.left and not region.running_count:
+            interval = self._local.cluster.settings.anti_entropy_interval
+            region.periodic_at = self._local.turn.now + interval * self._rng.uniform(0.9, 1.1)
+            region.owed_since, region.compared_epoch = math.inf, region.epoch
+            self.completed_counts[region.name] += 1
+
+    # --- exchanges
+
+    def _by_leader(self, name: str, partitions: Iterable[int]) -> dict[NodeId, list[int]]:
+        """Return with which node of a region to compare each partition. It may be unable to, if all of them are.
+
+        Partitions are left out that this node does not hold, or that have no replica there.
+        """
+        ring, live = self._local.table.whole, self._local.live
+        members = ring.members_in(name) - live.lost
+        able = {node for node in members if not self._obstacle(node)}
+        found: defaultdict[NodeId, list[int]] = defaultdict(list)
+        for partition in sorted(self._ranks.keys() & partitions, key=lambda each: (self._ranks[each], each)):
+            if replicas := [node for node in ring.placements[partition].counting if node in members]:
+                found[next((node for node in replicas if node in able), replicas[0])].append(partition)
+        return found
+
+    def _obstacle(self, peer: NodeId) -> str:
+        """Return why this node cannot give records to a far one now, or an empty string."""
+        local = self._local
+        if local.replica.rebuilding:
+            return f"{local.me[:8]} lacks data and is being rebuilt"
+        if peer not in local.live.usable():
+            return f"{peer[:8]} cannot be reached"
+        if local.live.lacks_data(peer):
+            return f"{peer[:8]} lacks data and is being rebuilt"
+        reason = local.membership.application_value(peer, published.REFUSES)
+        return f"{peer[:8]} stores no writes: {reason}" if reason else ""
+
+    def _may_start(self, peer: NodeId) -> bool:
+        return peer not in self._running and len(self._running) < EXCHANGES_MAX
+
+    def _start_next(self, region: _Region) -> None:
+        local, now = self._local, self._local.turn.now
+        leaders = self._by_leader(region.name, region.left)
+        region.left = {partition for partitions in leaders.values() for partition in partitions}
+        hinted = local.live.hints_outstanding() if now < region.wanted_at + HINTS_PATIENCE_S else {}
+        for peer, partitions in leaders.items():
+            if self._obstacle(peer):
+                region.due = now + GATHER_S
+            elif self._may_start(peer) and peer not in hinted and local.me not in hinted:
+                region.left.difference_update(partitions)
+                region.running_count += 1
+                self._start(peer, partitions, partial(self._ended, region, partitions))
+        self._end_if_complete(region)
+
+    def _ended(self, region: _Region, partitions: list[int], _: NodeId, failure: str, __: ExchangeStats) -> None:
+        region.running_count -= 1
+        if failure:
+            region.left.update(partitions)
+            region.due = self._local.turn.now + RETRY_S
+        self._end_if_complete(region)
+
+    def _start(self, peer: NodeId, partitions: list[int], on_end: OnEnd) -> None:
+        local = self._local
+        backoff = self._backoffs.setdefault(peer, PeerBackoffs(local.turn, ANSWER_S, factor_max=BACKOFF_MAX))
+        exchange = FarExchange(local, peer, partitions, backoff=backoff, sharers=self._running.__len__)
+        self._running.add(peer)
+
+        def ended(_: bytes) -> None:
+            self._running.discard(peer)
+            figures = exchange.figures
+            figures.exchanges_failed = int(bool(exchange.failure))
+            self._figures.add(figures)
+            if exchange.failure:
+                local.turn.events.append(("verbose", f"the exchange with {peer[:8]} ended early: {exchange.failure}"))
+            else:
+                del self._backoffs[peer]
+            if figures.keys_given:
+                text = (
+                    f"in region {local.table.whole.region_of(peer)}: sent {figures.keys_given} records that it lacked"
+                )
+                local.turn.events.append(("notice", f"compared data with {peer[:8]} {text}"))
+            on_end(peer, exchange.failure, figures)
+
+        local.operations.start(exchange.run(), on_done=ended)
+
+    # --- requests of operators
+
+    def request(self, *, partition: int | None, node: NodeId | None, on_end: OnEnd) -> int:
+        """Queue exchanges: of all partitions or of one, with all nodes or with one. Returns how many were added."""
+        self._watch()
+        count = len(self._requests)
+        for name in self._regions:
+            for peer, partitions in self._by_leader(name, self._ranks if partition is None else [partition]).items():
+                if node in {None, self._local.me, peer}:
+                    self._requests[peer, tuple(partitions)] = on_end
+        return len(self._requests) - count
+
+    def _start_requested(self) -> None:
+        for peer, partitions in list(self._requests):
+            if obstacle := self._obstacle(peer):
+                self._requests.pop((peer, partitions))(peer, obstacle, ExchangeStats())
+            elif self._may_start(peer):
+                self._start(peer, list(partitions), self._requests.pop((peer, partitions)))
