@@ -74,23 +74,25 @@ class Crowded:
     What exceeds `NOTED_MAX` is noted at a later change.
     """
 
-    __slots__ = ("_count", "places", "with_receipts")
+    __slots__ = ("_count", "far_leaders_count", "places", "with_receipts")
 
     def __init__(self) -> None:
         self.places: dict[bytes, set[Place]] = {}
         """For each key the cells with too many totals. There are none if only its context is long."""
         self._count = 0
+        self.far_leaders_count = 0
+        """How many other regions lead each key. Their totals and intervals stay. Set by `repair.shortening`."""
         self.with_receipts: dict[bytes, int] = {}
         """The keys that have receipts, with the stamp at which they were noted, in that order."""
 
     def note(self, key: bytes, collection: Collection) -> None:
         """Look at what was changed since the last delta."""
-        if _intervals_count(collection.context) > INTERVALS_MAX:
+        if _intervals_count(collection.context) > INTERVALS_MAX + self.far_leaders_count:
             self.add(key, None)
         for kind, part in collection.parts.items():
             if kind in COUNTING:
                 for name, cell in part.touched.after.items():
-                    if isinstance(cell, list) and len(cell[1]) >= TOTALS_MAX and _is_crowded(kind, cell[1]):
+                    if isinstance(cell, list) and len(cell[1]) >= TOTALS_MAX and self._is_crowded(kind, cell[1]):
                         self.add(key, (kind, name))
             elif kind == RECEIPTS:
                 self.note_receipts(key, stamp_at(collection.context.newest(), 0))
@@ -117,8 +119,16 @@ class Crowded:
         if collection.count() <= sections.CELLS_MAX:
             for kind, part in collection.parts.items():
                 for name, cell in part.cells.items():
-                    if isinstance(cell, list) and _is_crowded(kind, cell[1]):
+                    if isinstance(cell, list) and self._is_crowded(kind, cell[1]):
                         self.add(key, (kind, name))
+
+    def _is_crowded(self, kind: int, totals: list[bytes]) -> bool:
+        if len(totals) > TOTALS_MAX + self.far_leaders_count:
+            return True
+        for total in totals:  # noqa: SIM110 - a generator would take longer than the check
+            if is_sum(total) and replaced_by(kind, total):
+                return True
+        return False
 
     def add(self, key: bytes, place: Place | None) -> None:
         if self._count < NOTED_MAX:
@@ -139,15 +149,6 @@ def _intervals_count(context: CausalContext) -> int:
     for intervals in context.intervals.values():
         count += len(intervals) >> 1
     return count
-
-
-def _is_crowded(kind: int, totals: list[bytes]) -> bool:
-    if len(totals) > TOTALS_MAX:
-        return True
-    for total in totals:  # noqa: SIM110 - a generator would take longer than the check
-        if is_sum(total) and replaced_by(kind, total):
-            return True
-    return False
 
 
 class Survey(NamedTuple):

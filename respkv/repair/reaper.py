@@ -6,6 +6,8 @@ measured in calm time (see `calm`).
 
 All replicas delete only what is still exactly what the leader asked about, and log each deletion.
 
+With several regions, one node reaps a partition for all of them: its first primary in the oldest region.
+
 In a linearizable database a tombstone goes only if no replica's proposal names its key, and all have the same promise
 on their disks. Otherwise a later leader could bring an older write again. Its collections are never settled, because
 that could undo a proposed removal.
@@ -30,7 +32,7 @@ from respkv.databases import database_of, is_linearizable
 from respkv.datatypes.folding import Crowded
 from respkv.ids import ACTOR_BYTES, NodeId
 from respkv.repair import tombstones
-from respkv.repair.background import Arrears
+from respkv.repair.background import FAR_FACTOR, Arrears
 from respkv.repair.calm import LOOK_S, Calm
 from respkv.repair.differences import record_hash
 from respkv.repair.local_node import LocalNode, delete_copies
@@ -145,9 +147,12 @@ class Reaper:
     def _rested_at(self) -> float:
         """Return when the next batch can be finished."""
         now = self._local.turn.now
-        if not self._resting or self._asking_count >= ASKING_MAX or not self._calm.is_running(now):
+        if not self._resting or self._asking_count >= self._asking_max() or not self._calm.is_running(now):
             return math.inf
         return now + self._resting[0].rested_at_s - self._calm.seconds(now)
+
+    def _asking_max(self) -> int:
+        return ASKING_MAX * (FAR_FACTOR if self._local.table.has_regions else 1)
 
     def figures(self) -> dict[str, int | str]:
         key_counts = self._local.store.key_counts
@@ -181,7 +186,7 @@ class Reaper:
     def _find_unrest(self) -> str:
         members, me = self.members(), self._local.me
         if not self._local.live.usable().issuperset(members):
-            return "a node is away"
+            return "a region is away" if self._local.table.away_regions else "a node is away"
         if self._local.replica.rebuilding or any(
             self._local.live.lacks_data(member) for member in members if member != me
         ):
@@ -202,6 +207,14 @@ class Reaper:
         now = self._local.turn.now
         age_s = self._calm.age_s(self._grace_s(), now)
         return math.ceil(age_s * 1000) if self._calm.is_running(now) and age_s < math.inf else None
+
+    def is_relay_late(self) -> bool:
+        """Return whether this node has a write on its way to another region that may be older than a ripe record.
+
+        Such a write can still become a hint. Under load some writes are always on their way, but they are young.
+        """
+        sent_since = min(self._local.coordinator.writes.relay.sent_since().values(), default=math.inf)
+        return self._local.turn.now - sent_since >= self._grace_s() / 2
 
     def _is_current(self, members: list[NodeId], epoch: int) -> bool:
         """Return whether nothing has changed that decides which node leads a partition."""
@@ -269,10 +282,10 @@ class Reaper:
 
     def _led_partitions(self) -> list[int]:
         """Return the partitions whose first primary is this node, not counting members that will be rebuilt."""
-        table, members = self._local.table, set(self.members())
+        ring, members = self._local.table.whole, set(self.members())
         leaders = [
-            next((node for node in table.primaries(number) if node in members), None)
-            for number in table.ring.partitions
+            next((node for node in ring.placements[number].present if node in members), None)
+            for number in ring.partitions
         ]
         return [number for number, leader in enumerate(leaders) if leader == self._local.me]
 
@@ -351,7 +364,7 @@ class Reaper:
 
     def _has_room(self) -> bool:
         """Return whether another batch may begin. Those that have rested go first."""
-        asking_max = ASKING_MAX // 2
+        asking_max = self._asking_max() // 2
         if not self._local.store.resident:
             asking_max = min(asking_max, LOADING_MIN + self._arrears.owed // OWED_PER_BATCH)
         return self._asking_count < asking_max and self._bytes_under_way < UNDER_WAY_BYTES_MAX and not self.unrest
@@ -433,7 +446,9 @@ class Reaper:
         def answer() -> None:
             proposals = [writes_in(self._local.acceptor.proposal(database)) for database in databases]
             named = {key for proposal in proposals for write in proposal for key in write[::2]}
-            agreements = bytes([self._agrees(each, named) for each in look.batch]) + self._local.coordinator.actor
+            is_late = self.is_relay_late()
+            votes = [not is_late and self._agrees(each, named) for each in look.batch]
+            agreements = bytes(votes) + self._local.coordinator.actor
             self._local.turn.when_durable(lambda: request.answer(agreements))
 
         self._local.load_queue.when_loaded([each.key for each in look.batch], answer)

@@ -15,6 +15,7 @@ Rule 5: From its look to its fold, a node lets no other one shorten the key. So 
 fold.
 Rule 6: Folds need format 3. The switch ends the way back to earlier releases, so a few totals do not begin it.
 Rule 7: Unused receipts are removed by the node that has noted them, even if it leads the key no more, as after a cut.
+Rule 8: The leaders of several regions pause for different times. Otherwise they could refuse each other for ever.
 """
 
 from __future__ import annotations
@@ -100,6 +101,7 @@ class Shortening:
         return self._due if self._crowded.places or self._crowded.with_receipts else math.inf
 
     def tick(self) -> None:
+        self._crowded.far_leaders_count = len(self._local.table.far_regions)
         if self._ripe_age_ms() is None:
             self._pause()
         else:
@@ -107,7 +109,8 @@ class Shortening:
             self._local.operations.start(self._pass(self._crowded.take()), on_done=lambda _: self._pause())
 
     def _pause(self) -> None:
-        self._due = self._local.turn.now + PAUSE_S
+        ring = self._local.table.whole
+        self._due = self._local.turn.now + PAUSE_S * (1 + ring.regions.index(ring.region_of(self._local.me)) / 2)
 
     def _pass(self, crowded: dict[bytes, set[Place]]) -> Steps:
         """Shorten some keys. If the pass ends early, the others are noted again at their next change."""
@@ -192,7 +195,8 @@ class Shortening:
         surveys: dict[bytes, Survey] = {}
         for index, key in enumerate(keys):
             if self._has_seen(key, [seen.contexts[index] for seen in answers.values()]):
-                replicas = [answers[node] for node in table.stored(local.store.partition(key)) if node in answers]
+                stored = table.whole.placements[local.store.partition(key)].stored
+                replicas = [answers[node] for node in stored if node in answers]
                 surveys[key] = Survey(stamp, living, ripe, [context_of(seen.contexts[index]) for seen in replicas])
         self._raise_floors(list(surveys), ripe)
         pairs = [

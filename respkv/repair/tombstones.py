@@ -1,8 +1,8 @@
 """When tombstones, expired records and the vectors of siblings can be deleted. Pure.
 
 Rule 1: a tombstone may go when all replicas have it, and when nothing older is left anywhere: no hint, no copy on a
-fallback, no request under way. Age alone is never enough: a replica that was away for longer would bring the deleted
-value back.
+fallback, no request under way. This means all regions. Age alone is never enough: a replica that was away for longer
+would bring the deleted value back.
 Rule 2: this takes three steps:
 
     look   The leader of the partition (its first primary) asks all members. Each primary says whether it has exactly

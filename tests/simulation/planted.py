@@ -24,6 +24,8 @@ from tests.simulation import (
     test_absences,
     test_anti_entropy,
     test_caches,
+    test_far_comparisons,
+    test_far_reaping,
     test_forgotten_nodes,
     test_handover,
     test_listings,
@@ -160,6 +162,13 @@ SCENES: dict[str, Callable[[], None]] = {
     "forwarded version never too old": test_rare_orders.test_a_forwarded_version_grows_old_on_a_slow_link,
     "votes forgotten": test_rare_orders.test_a_ring_that_only_its_proposer_knows_is_the_next_one_on_all_nodes,
     "write answered early": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
+    "reaping asks one region": test_far_reaping.test_a_tombstone_stays_while_another_region_lacks_it,
+    "reaping gives new versions": (
+        test_far_reaping.test_a_field_that_another_region_deletes_while_it_is_settled_does_not_return
+    ),
+    "writes of a dead node stay in its region": partial(
+        test_far_comparisons.test_the_writes_of_a_node_that_dies_for_ever_reach_the_other_region, "eu eu eu us", 0.08
+    ),
     # Linearizable databases.
     "proposals ordered by stamp": leaders.test_a_later_proposal_of_a_deposed_leader_loses,
     "write decided key by key": leaders.test_a_write_of_several_keys_takes_effect_whole,
