@@ -9,6 +9,8 @@ Rule 2: only the node with the lowest id of a majority marks, also when an opera
 decided at the same time, each could mark the other one that has acknowledged the same writes.
 Rule 3: a small file keeps the counts, and when this node was last with the majority. A node that starts after a long
 time first asks whether it was marked (see `rebuild`).
+Rule 4: a region that is cut off goes on taking writes. So a member is not absent while most of its region is, unless it
+was told to leave. For rule 3, a node that is with most of its own region is with the majority.
 """
 
 from __future__ import annotations
@@ -97,23 +99,40 @@ class Downtime:
         members = self._local.cluster.members
         away = members - usable
         self._local.membership.publish(AWAY, encode_away(away))
-        if not self._local.live.has_majority() or self._rebuild.is_held:
+        has_majority = self._local.live.has_majority()
+        if self._rebuild.is_held or not (has_majority or self._local.is_with_its_region()):
             self._save_at = now
             return
-        away -= reached_by((usable & members) - {self._local.me}, away, membership=self._local.membership)
-        self._away_s = {member: self._away_s.get(member, 0.0) + step_s for member in away}
+        if has_majority:
+            away -= reached_by((usable & members) - {self._local.me}, away, membership=self._local.membership)
+            self._count(away, step_s)
+        if now >= self._save_at:
+            self._save_at = now + SAVE_S
+            self._save_file(SEEN_FILE, _encode(Seen(self._local.turn.wall_ms, self._away_s)))
+        if has_majority and min(usable) == self._local.me and not self._is_marking:
+            self._mark_next()
+
+    def _count(self, away: set[NodeId], step_s: float) -> None:
         leaving = {member.node for member in self._local.cluster.ring.members if not member.weight}
         displaced = self._local.membership.displaced()
+        absent = away - (self._cut_off() - leaving)
+        self._away_s = {member: self._away_s.get(member, 0.0) + step_s for member in absent}
         self._local.live.lost = frozenset(
             member
             for member, seconds in self._away_s.items()
             if member in leaving and seconds >= (DISPLACED_S if member in displaced else LOST_S)
         )
-        if now >= self._save_at:
-            self._save_at = now + SAVE_S
-            self._save_file(SEEN_FILE, _encode(Seen(self._local.turn.wall_ms, self._away_s)))
-        if min(usable) == self._local.me and not self._is_marking:
-            self._mark_next()
+
+    def _cut_off(self) -> set[NodeId]:
+        """Return the members of the regions in which this node reaches fewer than half of the holders of data."""
+        ring, usable = self._local.cluster.ring, self._local.live.usable()
+        regions = [ring.members_in(name) for name in ring.regions if ring.has_regions]
+        return {
+            node
+            for members in regions
+            if 2 * len(members & ring.holders & usable) < len(members & ring.holders)
+            for node in members
+        }
 
     def _mark_next(self) -> None:
         limit, marked = self._local.cluster.settings.max_downtime, marked_nodes(self._local.cluster.config)

@@ -5,6 +5,8 @@ all replicas that are not lost were read, there is nothing more to copy.
 Rule 2: copies are merged, so writes that arrive meanwhile are safe.
 Rule 3: a node that may have to set aside its own data sends none of it: it may be older than tombstones that were
 deleted everywhere, and a copy would bring deleted values back.
+Rule 4: a replica in another region is read only if this region may lack acknowledged writes, and then a single one.
+Comparisons bring what that one lacks.
 """
 
 from __future__ import annotations
@@ -23,19 +25,22 @@ from respkv.coordinator.replica import check_pairs
 from respkv.coordinator.routes import RouteTable
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
+from respkv.repair.background import FAR_FACTOR, PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
 from respkv.repair.local_node import LocalNode, is_sendable
 from respkv.repair.tombstones import check_reaped_stamp, raise_reaped_stamp
+from respkv.resp.writer import OK
 from respkv.storage.hash_trees import HASH_MAX
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
-from respkv.transport.steps import Pause, Result, RpcRequest, Steps, Until
+from respkv.transport.steps import Pause, Result, RpcRequest, Step, Steps, Until
 from respkv.versions.records import is_identity
 
 PIECE_ROWS = 150
 """How many rows an answer has at most. That takes one to two milliseconds on both sides."""
 SPARING_ROWS = 40
 """How many it has while there are clients. Their requests wait behind a piece."""
+FAR_PIECES_MAX = 64
+"""An answer to another region has as many pieces as the pace allows in two round trips, up to this number."""
 PARTITIONS_PER_RPC = 256
 ANSWER_S = 5.0
 RETRY_S = 0.1
@@ -77,6 +82,10 @@ def sources_needed(quorum: Quorums) -> int:
     return max(quorum.n - quorum.w + 1, quorum.r)
 
 
+def _rows_per_step(local: LocalNode) -> int:
+    return SPARING_ROWS if local.background.pace().is_sparing else PIECE_ROWS
+
+
 class PartitionTransfer:
     """Copies some partitions from the replicas that are read at present."""
 
@@ -93,7 +102,8 @@ class PartitionTransfer:
         self._whole: defaultdict[int, set[NodeId]] = defaultdict(set)
         """Those of them that had all their data."""
         self._backoffs: dict[NodeId, PeerBackoffs] = {}
-        self._running: set[NodeId] = set()
+        self._running: dict[NodeId, frozenset[int]] = {}
+        """The sources that are being read, with their partitions."""
         self._assigned_by: tuple[RouteTable, frozenset[NodeId]] | None = None
         """The routes and the lost nodes when partitions were last assigned to sources. None after a source was read, or
         has failed."""
@@ -108,16 +118,20 @@ class PartitionTransfer:
             self._assigned_by = state
             for source, partitions in sorted(self._assign().items()):
                 if source not in self._running:
-                    self._running.add(source)
+                    self._running[source] = frozenset(partitions)
                     self._local.operations.start(self._copy(source, partitions), on_done=partial(self._ended, source))
         return not self._left
 
     def _ended(self, source: NodeId, _: bytes) -> None:
-        self._running.discard(source)
+        del self._running[source]
         self._assigned_by = None
 
     def percent(self) -> int:
         return 100 * len(self._read) // max(self._total, 1)
+
+    def copied(self) -> set[int]:
+        """Return the partitions that were read from end to end, from a source that had all its data."""
+        return {partition for partition, sources in self._whole.items() if sources}
 
     def _assign(self) -> dict[NodeId, list[int]]:
         """Return what to read from whom now, and forget the partitions that are complete.
@@ -125,25 +139,47 @@ class PartitionTransfer:
         Nodes that lack data are only read if there are not enough others. What they still have may be older than
         tombstones that were deleted everywhere.
         """
-        local, table = self._local, self._local.table
+        local = self._local
         usable = local.live.usable()
         lacking = {node for node in usable if node != local.me and local.live.lacks_data(node)}
         assigned: dict[NodeId, list[int]] = {node: [] for node in sorted(usable - {local.me})}
+        distances_s = self._distances_s(usable)
+        # What another region is sending already must not cross the wide link twice.
+        crossing = {each for source, some in self._running.items() if local.is_far(source) for each in some}
         left = []
-        set_aside, nobody = {local.me, *local.live.lost}, set[NodeId]()
         for partition in self._left:
-            others = {node for node in table.primaries(partition) if node not in set_aside}
-            read = self._read.get(partition, nobody)
-            missing = self._needed(partition) - len(self._whole.get(partition, nobody))
-            if missing <= 0 or others <= read:
+            unread, missing = self._sources(partition)
+            if not unread or missing <= 0:
                 continue
             left.append(partition)
-            unread = others & usable - read
-            whole = sorted(unread - lacking, key=lambda node: (len(assigned[node]), node))
+            unread &= usable
+            whole = sorted(unread - lacking, key=lambda node: (distances_s[node], len(assigned[node]), node))
             for source in whole[:missing] if len(whole) >= missing else sorted(unread):
-                assigned[source].append(partition)
+                if partition not in crossing or not local.is_far(source):
+                    assigned[source].append(partition)
         self._left = left
         return {source: partitions for source, partitions in assigned.items() if partitions}
+
+    def _sources(self, partition: int) -> tuple[set[NodeId], int]:
+        """Return the replicas that may still be read, and how many with all their data are needed."""
+        local = self._local
+        read, whole = self._read.get(partition, set()), self._whole.get(partition, set())
+        useless = {local.me, *local.live.lost, *read}
+        near, needed = set(local.table.primaries(partition)) - useless, self._needed(partition)
+        if near or not local.table.has_regions:
+            return near, needed - len(whole)
+        quorums, far = local.table.quorums(partition), set(local.far_replicas(partition))
+        is_enough = len(whole) >= min(needed, max(quorums.n - quorums.w + 1, 1)) or not far.isdisjoint(whole)
+        return far - useless, int(not is_enough)
+
+    def _distances_s(self, nodes: frozenset[NodeId]) -> dict[NodeId, float]:
+        """Return the round trip to the region of each node. Inside a region all nodes are equally good."""
+        ring, far_peers = self._local.table.whole, self._local.membership.far_peers
+        by_region = {
+            name: min((far_peers[node] for node in ring.members_in(name) if node in far_peers), default=math.inf)
+            for name in ring.regions
+        }
+        return {node: by_region[ring.region_of(node)] if self._local.is_far(node) else 0.0 for node in nodes}
 
     def _copy(self, source: NodeId, partitions: list[int]) -> Steps:
         """Read partitions from one source, until it fails."""
@@ -168,12 +204,8 @@ class PartitionTransfer:
                 return b""
             backoff.reset()
             raise_reaped_stamp(piece.reaped_below, store=local.store, turn=turn)
-            yield from self._merge(piece.pairs)
-            for key in piece.large:
-                try:
-                    yield from sync_collection(local, source, key, gives=False, may_lack_data=True)
-                except (RpcFailedError, PeerProtocolError):
-                    return b""
+            if not (yield from self._take(source, piece)):
+                return b""
             self.keys_total += len(piece.large)
             is_whole = is_whole and piece.is_whole
             for partition in partitions[: piece.done]:
@@ -183,8 +215,35 @@ class PartitionTransfer:
                 is_whole = piece.is_whole
             partitions, next_hash = partitions[piece.done :], piece.next_hash
             size = sum(map(len, piece.pairs)) + (len(piece.pairs) >> 1) * ROW_COST_BYTES
-            yield from local.background.rest(size, since=asked_at, sharers=len(self._running))
+            yield from local.background.rest(
+                size, since=asked_at, is_prompt=not local.is_far(source), sharers=len(self._running)
+            )
         return b""
+
+    def _take(self, source: NodeId, piece: Piece) -> Generator[Step, Any, bool]:
+        """Merge the records of a piece, and copy its large collections. Returns whether that was possible."""
+        local = self._local
+        if not local.is_far(source):
+            yield from self._merge(piece.pairs)
+            for key in piece.large:
+                if (yield from self._copy_large(source, key)) != OK:
+                    return False
+            return True
+        count = 2 * _rows_per_step(local)
+        for start in range(0, len(piece.pairs), count):
+            if start:
+                yield from local.background.step()
+            if self.is_over:
+                return False
+            yield from self._merge(piece.pairs[start : start + count])
+        return (yield from local.side_by_side(self._copy_large(source, key) for key in piece.large))
+
+    def _copy_large(self, source: NodeId, key: bytes) -> Steps:
+        try:
+            yield from sync_collection(self._local, source, key, gives=False, may_lack_data=True)
+        except (RpcFailedError, PeerProtocolError):
+            return b""
+        return OK
 
     def _check(self, wanted: Wanted, piece: Piece) -> None:
         """Check an answer. Each one has to make progress, or copying would never end."""
@@ -234,28 +293,39 @@ class TransferServer:
         else:
             local.operations.start(self._collect(request.source, wanted), on_done=request.answer)
 
+    def _pieces_count(self, source: NodeId, step_rows: int) -> int:
+        local = self._local
+        round_trip_s = local.membership.far_peers.get(source, 0.0) if local.is_far(source) else 0.0
+        allowed = 2 * round_trip_s * local.background.pace().rate / (step_rows * ROW_COST_BYTES)
+        return min(max(int(allowed), 1), FAR_PIECES_MAX)
+
     def _collect(self, source: NodeId, wanted: Wanted) -> Steps:
         """Collect one answer from as many partitions as fit into it."""
         local = self._local
         yield from local.background.step()
-        rows_max = SPARING_ROWS if local.background.pace().is_sparing else PIECE_ROWS
+        step_rows = _rows_per_step(local)
+        pieces_count = self._pieces_count(source, step_rows)
+        rows_max, bytes_max = pieces_count * step_rows, min(pieces_count, FAR_FACTOR // 2) * PIECE_BYTES
         give_up_at = local.turn.now + PIECE_S
         pairs: list[bytes] = []
         large: list[bytes] = []
-        size = done = 0
+        size = done = stepped = 0
         first_hash = wanted.first_hash
         is_whole = True
         while (
             done < len(wanted.partitions)
-            and size < PIECE_BYTES
+            and size < bytes_max
             and len(pairs) < 2 * rows_max
             and local.turn.now < give_up_at
         ):
+            if len(pairs) - stepped >= 2 * step_rows:
+                stepped = len(pairs)
+                yield from local.background.step()
             rows, next_hash = yield from local.rows.fetch(
-                wanted.partitions[done], first_hash, rows_max - len(pairs) // 2
+                wanted.partitions[done], first_hash, min(rows_max - len(pairs) // 2, step_rows)
             )
             for key, record in (yield from local.whole(rows)):
-                if size >= PIECE_BYTES and (place := xxh64_intdigest(key)) != xxh64_intdigest(pairs[-2]):
+                if size >= bytes_max and (place := xxh64_intdigest(key)) != xxh64_intdigest(pairs[-2]):
                     next_hash = place
                     break
                 if is_identity(record):

@@ -10,9 +10,11 @@ that this happens once. When the copy is complete, the node removes its mark fro
 Rule 3: a damaged node marks itself if the other replicas have everything that was acknowledged, because its own records
 may be older than tombstones that were deleted everywhere. Otherwise it keeps them, and merges what the others have.
 Rule 4: the copy is complete when it is on the disk, because nobody checks it again.
-Rule 5: a node that was perhaps away for too long is held: it counts once it has the shared config of a majority.
+Rule 5: a node that was perhaps away for too long is held: it counts once it has the shared config of a majority, of
+the cluster or of its region. No tombstone is reaped without it before all of them know that it is marked.
 Rule 6: a copied directory may lack promises and proposals, so it counts as damaged on a replica of a linearizable
 database. The ring in the copy may be old too, so this applies to each ring until all members have the same one.
+Rule 7: only the replicas in a node's own region can show that it may be marked. The others may lack its last writes.
 """
 
 from __future__ import annotations
@@ -168,15 +170,19 @@ class Rebuild:
 
     def _judge(self) -> None:
         """End the hold if a majority has the shared config of this node, which has no mark for it."""
-        if self._agrees_with_majority(published.CONFIG_HASH) or not self._local.cluster.settings.max_downtime:
+        local, name = self._local, published.CONFIG_HASH
+        agrees_with_region = local.is_with_its_region() and self._all_agree(name)
+        if self._agrees_with_majority(name) or agrees_with_region or not local.cluster.settings.max_downtime:
             self.is_held = False
             self._on_change()
             self._local.turn.events.append(("notice", "this node need not be rebuilt, so it counts again"))
 
     def _agrees_with_majority(self, name: str) -> bool:
         """Return whether a majority of the nodes is up, and all of them have published the same value under a name."""
-        live, value_of = self._local.live, self._local.membership.application_value
-        return live.has_majority() and len({value_of(node, name) for node in live.usable()}) == 1
+        return self._local.live.has_majority() and self._all_agree(name)
+
+    def _all_agree(self, name: str) -> bool:
+        return len({self._local.membership.application_value(node, name) for node in self._local.live.usable()}) == 1
 
     def _marks_itself(self) -> bool:
         """Return whether the other live replicas have all acknowledged writes.
@@ -212,15 +218,20 @@ class Rebuild:
         whole = {node for node in members - marked_nodes(self._local.cluster.config) - {member} if not lacks_data(node)}
         if among is not None:
             whole &= among
-        for partition in range(len(table.holds)):
-            primaries, quorum = table.primaries(partition), table.quorums(partition)
+        ring = table.whole.regional(table.whole.region_of(member))
+        for partition, placement in enumerate(ring.placements):
+            primaries = placement.present
+            count = None if table.routes[partition].is_linearizable else ring.replica_count
+            quorum = table.quorums(partition, replicas=count)
             needed = quorum.n - quorum.w + 1
             if member in primaries and len(whole.intersection(primaries)) < needed:
                 left = len(whole.intersection(primaries))
                 database = table.ring.layout.database(partition)
-                keys = "some keys" if quorum == table.cluster_quorums else f"the keys of database {database}"
+                is_usual = quorum == table.cluster_quorums or (table.has_regions and not database)
+                keys = "some keys" if is_usual else f"the keys of database {database}"
+                where = " in its region" if table.has_regions and count else ""
                 return (
-                    f"{keys} have only {left} other complete replicas, "
+                    f"{keys} have only {left} other complete replicas{where}, "
                     f"and {needed} are needed to have all acknowledged writes"
                 )
         return ""
