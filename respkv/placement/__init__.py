@@ -6,4 +6,5 @@
 `packing`   the bytes of a ring; `decoding` reads and checks them
 `claim`     decides which nodes hold each partition, and moves as few copies as possible when the members change
 `planning`  does that for each region of a ring
+`moves`     what a change of the ring means for each region
 """

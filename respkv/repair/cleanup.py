@@ -9,13 +9,15 @@ Rule 3: a deleted value must not return. So a version that the other node may ha
 replaced.
 Rule 4: a replica drops the copies of a node that was removed from the ring if they may have been deleted meanwhile (see
 `coordinator.old_copies`).
+Rule 5: the copies of a region that has left go to another one. They are compared by hash trees, because a list of all
+keys would be too much for the wide link.
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final
 
 from respkv.cluster.published import CLEANUP
@@ -25,6 +27,7 @@ from respkv.ids import NodeId
 from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
 from respkv.repair.differences import Listing, differences, listing_of
+from respkv.repair.far_exchange import FarExchange
 from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.rows import Rows
 from respkv.resp.writer import OK
@@ -88,13 +91,17 @@ class Cleanup:
         """Tell the others how many of these partitions have to be cleared before the ring changes."""
         # The only replicas of the others are lost. A change of the ring has to give them to nodes that can take these
         # copies.
-        lost, primaries = self._local.live.lost, self._local.table.primaries
+        lost = self._local.live.lost
         awaited = [
             number
             for number in partitions
-            if self._cleared.get(number) != epoch and not lost.issuperset(primaries(number))
+            if self._cleared.get(number) != epoch and not lost.issuperset(self._holders(number))
         ]
         self._local.membership.publish(CLEANUP, f"{epoch}.{len(awaited)}")
+
+    def _holders(self, partition: int) -> Sequence[NodeId]:
+        """Return the nodes that can take the copies of a partition, in this region if it has any."""
+        return self._local.table.primaries(partition) or self._local.far_replicas(partition)
 
     def _end(self, epoch: int) -> None:
         self._clean_epoch = epoch
@@ -108,11 +115,10 @@ class Cleanup:
         """Clear those partitions together whose copies the same node holds. Most have few keys."""
         local = self._local
         yield from local.background.step()
-        table = local.table
         whole = {node for node in local.live.usable() if not local.live.lacks_data(node)}
         held: defaultdict[NodeId, list[int]] = defaultdict(list)
         for partition in partitions:
-            held[next((node for node in table.primaries(partition) if node in whole), "")].append(partition)
+            held[next((node for node in self._holders(partition) if node in whole), "")].append(partition)
         # Those that no live node holds come last.
         for holder in sorted(held, reverse=True):
             if not holder or not (yield from self._clear(holder, held[holder])):
@@ -135,6 +141,23 @@ class Cleanup:
         Returns False if this node holds one again, or if the other node cannot take its data.
         """
         local = self._local
+        # The copies of a node that was removed have to be judged one by one.
+        is_far = local.is_far(holder) and not local.cluster.ring.is_outsider(local.me)
+        given = {each for each in partitions if is_far and not local.table.routes[each].is_linearizable}
+        if given and not (yield from self._give_far(holder, sorted(given))):
+            return False
+        return (yield from self._drop_all(None, sorted(given))) and (
+            yield from self._drop_all(holder, [each for each in partitions if each not in given])
+        )
+
+    def _give_far(self, holder: NodeId, partitions: list[int]) -> Generator[Step, Any, bool]:
+        exchange = FarExchange(self._local, holder, partitions, backoff=self._backoff)
+        yield from exchange.run()
+        return not exchange.failure and not exchange.has_left_out
+
+    def _drop_all(self, holder: NodeId | None, partitions: list[int]) -> Generator[Step, Any, bool]:
+        """Without a `holder`, the copies have been handed over already."""
+        local = self._local
         rows: Rows = []
         for partition in partitions:
             next_hash: int | None = 0
@@ -149,13 +172,13 @@ class Cleanup:
                     del rows[:ROWS_PER_RPC]
         return (yield from self._drop(holder, rows))
 
-    def _drop(self, holder: NodeId, rows: Rows) -> Generator[Step, Any, bool]:
+    def _drop(self, holder: NodeId | None, rows: Rows) -> Generator[Step, Any, bool]:
         """Delete some copies, and let clients have their turn."""
         local = self._local
         began = local.turn.now
         rows = [row for row in rows if not local.hints.is_held(row[0])]
         if rows:
-            if not (yield from self._hand_over(holder, rows)):
+            if holder is not None and not (yield from self._hand_over(holder, rows)):
                 return False
             yield from local.when_loaded([key for key, _ in rows], lambda: self._delete(rows))
         yield from local.background.rest(len(rows) * ROW_COST_BYTES, since=began)

@@ -10,6 +10,8 @@ Rule 3: progress is published when the copies are on the disk. After a restart i
 is missing.
 Rule 4: the promise and the proposal of a linearizable database are fetched apart from that. A comparison leaves out
 records that keep changing.
+Rule 5: each region moves its own copies. If a region has none of a partition, or gives up its last ones, the present
+replicas give it to the other regions in the second stage (see `far_comparisons`).
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from functools import partial
 
 from respkv.cluster.published import DONE, MOVES, MOVES_SINCE
 from respkv.consensus.rounds import Rounds
+from respkv.placement.moves import Move, regional_moves
 from respkv.placement.ring import BOTH, COPY, Ring
 from respkv.repair.anti_entropy import AntiEntropy
 from respkv.repair.local_node import LocalNode
@@ -42,6 +45,9 @@ class Moving:
         self._lacking_ballots: set[int] = set()
         """The linearizable databases whose hidden records this node has yet to fetch in this stage."""
         self._is_fetching = False
+        self._moves: frozenset[Move] = frozenset()
+        self._copied: set[int] = set()
+        """The partitions that it has copied in this change. Nodes that join meanwhile make new rings."""
 
     def next_due(self) -> float:
         ring = self._local.cluster.ring
@@ -62,19 +68,28 @@ class Moving:
     def _begin(self, ring: Ring) -> None:
         if self._transfer is not None:
             self._transfer.is_over = True
+            self._copied |= self._transfer.copied()
             self._transfer = None
+        if not ring.stage:
+            self._copied.clear()
         self._epoch = ring.epoch
+        self._moves = regional_moves(ring) if ring.stage == BOTH else frozenset()
         self._is_done = self._is_ending = False
         self._local.membership.publish(MOVES, "")
         moving = {ring.layout.database(ring.layout.partitions_of_set(number).start) for number in self._joined(ring)}
         self._lacking_ballots = moving.intersection(ring.linearizable) if ring.stage == BOTH else set()
         if ring.stage == COPY:
-            gained = ring.gained_by(self._local.me)
-            # If some data is there already, comparing it is cheaper than copying everything again.
-            self._transfer = PartitionTransfer(
-                self._local, [each for each in gained if not self._local.store.size(each)], sources_needed=lambda _: 1
-            )
+            wanted = [each for each in ring.gained_by(self._local.me) if self._is_worth_copying(ring, each)]
+            self._transfer = PartitionTransfer(self._local, wanted, sources_needed=lambda _: 1)
             self._local.membership.publish(MOVES_SINCE, self._local.turn.wall_ms // 1000)
+
+    def _is_worth_copying(self, ring: Ring, partition: int) -> bool:
+        """If some data is there already, comparing is cheaper than copying everything again, except between regions."""
+        local = self._local
+        sources = ring.members_in(ring.region_of(local.me)).intersection(ring.placements[partition].present)
+        if ring.has_regions and sources <= local.live.lost:
+            return partition not in self._copied
+        return not local.store.size(partition)
 
     def _end(self, epoch: int) -> None:
         self._is_done = self._is_done or epoch == self._epoch
@@ -90,7 +105,7 @@ class Moving:
         if self._lacking_ballots and not self._is_fetching:
             self._is_fetching = True
             self._local.operations.start(self._fetch_ballots(ring), on_done=self._fetched)
-        return ring.stage != BOTH or (not self._lacking_ballots and self._has_compared(ring))
+        return ring.stage != BOTH or (self._has_given(ring) and not self._lacking_ballots and self._has_compared(ring))
 
     def _joined(self, ring: Ring) -> list[int]:
         """Return the numbers of the replica sets that move, and that this node will belong to."""
@@ -117,21 +132,24 @@ class Moving:
     def _has_compared(self, ring: Ring) -> bool:
         """Return whether this node was compared with enough present replicas of each partition that it will hold."""
         local = self._local
-        me = ring.places.get(local.me)
-        live = {
-            ring.places[node] for node in local.live.usable() if node in ring.places and not local.live.lacks_data(node)
-        }
-        peers = self._anti_entropy.compared_in(ring.epoch)
-        compared = {me, *(ring.places[node] for node in peers if node in ring.places)}
-        lost = {ring.places[node] for node in local.live.lost if node in ring.places}
+        live = {node for node in local.live.usable() if not local.live.lacks_data(node)}
+        compared = {local.me, *self._anti_entropy.compared_in(ring.epoch)}
         groups = {
-            (frozenset(present) - lost, sources_needed(local.table.quorums(partition)))
-            for partition, present, following in ring.transfers_by_database
-            if me in following
+            (move.present - local.live.lost, sources_needed(local.table.quorums(move.partition)))
+            for move in self._moves
+            if local.me in move.following and move.present != move.following
         }
         return all(
             group & live <= compared and len(group & compared) >= min(needed, len(group)) for group, needed in groups
         )
+
+    def _has_given(self, ring: Ring) -> bool:
+        """Return whether this node has given its copies to the regions that depend on them."""
+        local = self._local
+        regions = {
+            region for move in self._moves if local.me in move.present for region in move.takers(local.live.lost)
+        }
+        return self._anti_entropy.far.has_compared(regions, ring.epoch)
 
 
 def progress_of(published: object, epoch: int) -> str:

@@ -16,6 +16,8 @@ Rule 4: a member whose disk was lost does not come back: another node runs at it
 being told.
 Rule 5: after a newcomer was away for some time, its copies are no longer waited for by writes: the change goes back to
 its first stage.
+Rule 6: each region has its own quorums, so each is judged alone. A region that gets its first copies, or gives up its
+last ones, also waits until enough of the present replicas have given theirs across the wide link.
 """
 
 from __future__ import annotations
@@ -28,10 +30,12 @@ import msgspec
 from respkv.cluster.published import CLEANUP, DISK, MOVES, REFUSES, RING_EPOCH
 from respkv.cluster.ring_paxos import RingPaxos
 from respkv.ids import NodeId
+from respkv.placement.moves import Move, regional_moves
 from respkv.placement.planning import copies_problem, has_wanted_counts, next_counts, plan_sets
 from respkv.placement.ring import BOTH, COPY, Member, ReplicaSet, Ring
 from respkv.repair.local_node import LocalNode
 from respkv.repair.moving import is_done
+from respkv.repair.partition_transfer import sources_needed
 from respkv.resp.writer import OK
 from respkv.transport.steps import Rest, Steps
 from respkv.transport.turn import Turn
@@ -68,6 +72,8 @@ class RingChanges:
         self._epoch = -1
         self._since = 0.0
         """When this node first saw the present ring."""
+        self._moves: frozenset[Move] | None = None
+        """Those of the present ring, once they were needed."""
         self._away_since: dict[NodeId, float] = {}
         self._told: set[str] = set()
         """What the log says about this ring. Without a majority, the same change is tried again every second."""
@@ -82,6 +88,7 @@ class RingChanges:
         if self._epoch != ring.epoch:
             self._epoch, self._since = ring.epoch, now
             self._told.clear()
+            self._moves = None
         if not local.cluster.is_founded:
             return
         if local.cluster.decides_changes():
@@ -230,31 +237,43 @@ class RingChanges:
             return None
         if ring.stage == COPY:
             return BOTH
-        holders = ring.nodes({place for _, following in ring.transfers for place in following})
+        if self._moves is None:
+            self._moves = regional_moves(ring)
         knowing = frozenset(node for node in live if node == local.me or published(node, RING_EPOCH) == ring.epoch)
         storing = frozenset(node for node in live if not published(node, REFUSES))
-        are_ready = holders & storing <= done and self._can_read(ring, done) and self._know_enough(ring, knowing)
-        return BOTH + 1 if are_ready else None
+        moving = [move for move in self._moves if move.present != move.following]
+        giving = [move for move in self._moves if move.takers(local.live.lost)]
+        holders = {node for move in moving for node in move.following}.union(*(move.present for move in giving))
+        are_ready = holders & storing <= done and self._can_read(moving, done) and self._know_enough(moving, knowing)
+        return BOTH + 1 if are_ready and self._have_given(giving, done) else None
 
     def _is_anyone_away(self, away: frozenset[NodeId]) -> bool:
         now = self._local.turn.now
         self._away_since = {node: self._away_since.get(node, now) for node in away}
         return any(now - since >= ABSENCE_MAX_S for since in self._away_since.values())
 
-    def _know_enough(self, ring: Ring, knowing: frozenset[NodeId]) -> bool:
+    def _know_enough(self, moves: list[Move], knowing: frozenset[NodeId]) -> bool:
         """Return whether enough of the present replicas refuse reads that ignore the newcomers."""
-        sets = {(partition, present) for partition, present, _ in ring.transfers_by_database}
-        return self._meet_all_reads(ring, knowing | self._local.live.lost, sets)
+        return self._meet_all_reads(knowing | self._local.live.lost, {(move.partition, move.present) for move in moves})
 
-    def _can_read(self, ring: Ring, done: frozenset[NodeId]) -> bool:
+    def _can_read(self, moves: list[Move], done: frozenset[NodeId]) -> bool:
         """Return whether every read of the next replicas meets one that was compared."""
-        sets = {(partition, following) for partition, _, following in ring.transfers_by_database}
-        return self._meet_all_reads(ring, done, sets)
+        return self._meet_all_reads(done, {(move.partition, move.following) for move in moves})
 
-    def _meet_all_reads(self, ring: Ring, nodes: frozenset[NodeId], sets: set[tuple[int, ReplicaSet]]) -> bool:
+    def _meet_all_reads(self, nodes: frozenset[NodeId], sets: set[tuple[int, frozenset[NodeId]]]) -> bool:
         """Return whether each read quorum of these partitions and replica sets has one of the nodes."""
         quorums = self._local.table.quorums
         return all(
-            len(ring.nodes(replicas) & nodes) > len(replicas) - quorums(partition, replicas=len(replicas)).r
+            len(replicas & nodes) > len(replicas) - quorums(partition, replicas=len(replicas)).r
             for partition, replicas in sets
+            if replicas
+        )
+
+    def _have_given(self, moves: list[Move], done: frozenset[NodeId]) -> bool:
+        """Return whether the present replicas that are done have every acknowledged write of their region."""
+        quorums, lost = self._local.table.quorums, self._local.live.lost
+        return all(
+            len(move.present & done) >= sources_needed(quorums(move.partition, replicas=len(move.present)))
+            for move in moves
+            if not move.present <= done | lost
         )

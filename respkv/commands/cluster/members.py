@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 
 from respkv.cluster.members import MemberState, MemberView
 from respkv.cluster.published import CLEANUP, DONE, HINTS, MOVES, MOVES_SINCE, TLS_PORT
@@ -12,6 +13,7 @@ from respkv.engine.client import Client
 from respkv.engine.context import Context, Request
 from respkv.errors import ClientError
 from respkv.ids import NodeId
+from respkv.placement.moves import regional_moves
 from respkv.placement.ring import BOTH, COPY
 from respkv.repair.moving import progress_of
 from respkv.repair.partition_transfer import sources_needed
@@ -47,6 +49,24 @@ def find_node(context: Context, word: bytes) -> NodeId:
     return found[0]
 
 
+def find_nodes(context: Context, words: Iterable[bytes]) -> frozenset[NodeId]:
+    """Return the nodes that these words name. The name of a region stands for all its members."""
+    ring = context.cluster.ring
+    found: set[NodeId] = set()
+    for word in words:
+        name = word.decode("utf-8", "replace")
+        try:
+            found |= ring.members_in(name) or {find_node(context, word)}
+        except ClientError:
+            if not ring.has_regions:
+                raise
+            raise ClientError(
+                f"no node, or more than one, has this id or address, and it is none of the regions "
+                f"({', '.join(ring.regions)}); see RESPKV STATUS"
+            ) from None
+    return frozenset(found)
+
+
 def uses_tls(client: Client | None, settings: Settings) -> bool:
     return bool(settings.tls_port) and client is not None and client.local_address.endswith(f":{settings.tls_port}")
 
@@ -75,8 +95,9 @@ def _missing_sources(context: Context) -> set[NodeId]:
     """Return the replicas that are away and needed for comparing, because the others may lack acknowledged writes."""
     ring, live, table = context.cluster.ring, context.live.usable(), context.coordinator.table
     groups = {
-        (ring.nodes(present) - context.live.lost, sources_needed(table.quorums(partition)))
-        for partition, present, _ in ring.transfers_by_database
+        (move.present - context.live.lost, sources_needed(table.quorums(move.partition, replicas=len(move.present))))
+        for move in regional_moves(ring)
+        if move.present and (move.present != move.following or move.takers(context.live.lost))
     }
     return {node for group, needed in groups if len(group & live) < needed for node in group - live}
 

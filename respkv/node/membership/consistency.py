@@ -78,7 +78,7 @@ class ConsistencyChanges:
         if not switched:
             return OK
         # A node that has left may be gone. While it runs, it still serves clients.
-        members = sorted(ring.active | (ring.places.keys() & local.table.usable - local.table.suspects))
+        members = sorted(ring.active | (ring.places.keys() & local.membership.prompt()))
         closings = [Closing(each, ring.epoch, is_closed=True) for each in switched]
         try:
             for closing in closings:
