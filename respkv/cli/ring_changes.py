@@ -25,6 +25,7 @@ from respkv.config.founders import parse_founder
 
 EXIT_CODES = "Exit code 0: started, or only shown; 1: nothing was changed; 2: the node did not answer."
 NODE_HELP = "A node is named by its id, the beginning of it, or HOST:PORT."
+NODES_HELP = f"{NODE_HELP} The name of a region stands for all its nodes."
 
 
 class Proposal(NamedTuple):
@@ -35,6 +36,16 @@ class Proposal(NamedTuple):
     command: Sequence[str]
     """Empty if there is nothing to do."""
     done: str
+
+
+class Chosen(NamedTuple):
+    """The nodes that an operator has named, one by one or by their regions."""
+
+    nodes: list[Node]
+    regions: list[str]
+    words: list[str]
+    """How a RESPKV command names them."""
+    shown: str
 
 
 def run_change(
@@ -73,14 +84,15 @@ def is_confirmed(question: str) -> bool:
 # --- The commands. `run_change` supplies their client.
 
 
-def leave(client: Any, nodes: Annotated[list[str], typer.Argument(metavar="NODE...", help=NODE_HELP)]) -> Proposal:
-    """Move all data of some nodes to the others, so that they can be stopped. Clients notice nothing.
+def leave(client: Any, nodes: Annotated[list[str], typer.Argument(metavar="NODE...", help=NODES_HELP)]) -> Proposal:
+    """Move all data of some nodes, or of a region, to the others, so that they can be stopped. Clients notice nothing.
 
     Nodes that are down can leave, too: the other replicas have their data.
     """
     members = status_of(client).nodes
-    wanted = [find(members, name).id for name in nodes]
-    plan = report_of(client, Plan, "LEAVE", *wanted, "PLAN")
+    chosen = choose(members, nodes)
+    wanted = [node.id for node in chosen.nodes]
+    plan = report_of(client, Plan, "LEAVE", *chosen.words, "PLAN")
     shown = plan_table(plan)
     if earlier := [node.name for node in members if node.standing == "leaving" and node.id not in wanted]:
         shown.append(
@@ -89,9 +101,8 @@ def leave(client: Any, nodes: Annotated[list[str], typer.Argument(metavar="NODE.
                 style="yellow",
             )
         )
-    names = ", ".join(sorted(node_id[:8] for node_id in wanted))
-    done = "Data moves now. Stop a node only when it is shown as `left`: {status}"
-    return Proposal(shown, f"Let {names} leave?", ["LEAVE", *wanted, "EPOCH", str(plan.epoch)], done)
+    done = "Data moves now. Stop a node only when it is shown as `left`: {status}" + forgetting(chosen)
+    return Proposal(shown, f"Let {chosen.shown} leave?", ["LEAVE", *chosen.words, "EPOCH", str(plan.epoch)], done)
 
 
 def replace(
@@ -164,35 +175,37 @@ def cancel(client: Any) -> Proposal:
     return Proposal([Text(f"The present change: {shown}.")], "Take it back?", ["CANCEL"], done)
 
 
-def forget(client: Any, name: Annotated[str, typer.Argument(metavar="NODE", help=NODE_HELP)]) -> Proposal:
-    """Remove a node that has left from the list of members."""
-    node = find(status_of(client).nodes, name)
-    shown = f"{node.name} ({Address(node.host, node.port)}) {'has left' if node.has_left else 'holds data'}."
-    return Proposal(
-        [Text(shown)], "Remove it from the list of members?", ["FORGET", node.id], f"{node.name} is no member any more."
-    )
+def forget(client: Any, name: Annotated[str, typer.Argument(metavar="NODE", help=NODES_HELP)]) -> Proposal:
+    """Remove a node or a region that has left from the list of members."""
+    chosen = choose(status_of(client).nodes, [name])
+    shown = [
+        Text(f"{node.name} ({Address(node.host, node.port)}) {'has left' if node.has_left else 'holds data'}.")
+        for node in chosen.nodes
+    ]
+    done = f"{chosen.shown} is no member any more."
+    return Proposal(shown, "Remove it from the list of members?", ["FORGET", *chosen.words], done)
 
 
 def recover(
     client: Any,
-    names: Annotated[list[str], typer.Argument(metavar="NODE...", help=f"All lost nodes. {NODE_HELP}")],
+    names: Annotated[list[str], typer.Argument(metavar="NODE...", help=f"All lost nodes. {NODES_HELP}")],
     *,
     is_without: Annotated[
         bool, typer.Option("--without", help="Says that these nodes are the lost ones, not those that remain.")
     ] = False,
 ) -> Proposal:
-    """Go on without nodes that are lost for ever, if the others are no majority: `respkv recover --without NODE...`.
+    """Go on without lost nodes or regions, if the others are no majority: `respkv recover --without NODE...`.
 
     Data of which only the lost nodes had replicas is gone. Make sure that they do not run behind a network cut.
     """
     if not is_without:
         raise typer.BadParameter("say --without before the nodes that are lost")
     status = status_of(client)
-    lost = [find(status.nodes, name) for name in names]
-    command = ["RECOVER", "WITHOUT", *(node.id for node in lost)]
+    lost = choose(status.nodes, names)
+    command = ["RECOVER", "WITHOUT", *lost.words]
     plan = report_of(client, Plan, *command, "PLAN")
     parts: list[RenderableType] = [
-        Text(f"{node.name} ({Address(node.host, node.port)}) is {node.state}.") for node in lost
+        Text(f"{node.name} ({Address(node.host, node.port)}) is {node.state}.") for node in lost.nodes
     ]
     if affected := part_of_data(plan, partitions=plan.lost, databases=plan.databases_lost):
         gone = f"All replicas were there, and the data is lost, of {affected}."
@@ -202,7 +215,7 @@ def recover(
     if linearizable := [database.number for database in status.databases if database.is_linearizable]:
         risk = "Acknowledged writes may be lost: a lock may get a second holder, and a fencing token may be given twice"
         parts.append(warning(f"this ends the promise of linearizable {show_databases(linearizable)}. {risk}"))
-    done = "The cluster goes on without them, and new nodes can join: {status}"
+    done = "The cluster goes on without them, and new nodes can join: {status}" + forgetting(lost)
     question = "Are they lost for ever, and not just out of reach?"
     return Proposal(parts, question, command, done)
 
@@ -279,6 +292,33 @@ def find(nodes: Sequence[Node], name: str) -> Node:
     return found[0]
 
 
+def choose(nodes: Sequence[Node], names: Sequence[str]) -> Chosen:
+    """Return the nodes and regions with these names. The name of a region goes before the beginning of an id."""
+    known = list(dict.fromkeys(node.region for node in nodes))
+    regions = [name for name in known if name in names]
+    for name in names:
+        if len(known) > 1 and name not in known and not matching(nodes, name):
+            raise RefusedError(
+                f"no member has the id or address {name}, and the regions are {', '.join(known)}; "
+                "`respkv status` shows them"
+            )
+    single = [find(nodes, name) for name in names if name not in regions]
+    return Chosen(
+        nodes=[node for node in nodes if node.region in regions and node not in single] + single,
+        regions=regions,
+        words=[*regions, *(node.id for node in single)],
+        shown=", ".join([*(f"region {name}" for name in regions), *sorted(node.name for node in single)]),
+    )
+
+
+def forgetting(chosen: Chosen) -> str:
+    """Return what to do about regions that are gone. While they are members, the others keep their tombstones."""
+    return "".join(
+        f"\nOnce the nodes of {name} are stopped for good, remove them: {own_command()} forget {name}"
+        for name in chosen.regions
+    )
+
+
 def status_of(client: Any) -> Status:
     return report_of(client, Status, "STATUS")
 
@@ -289,23 +329,42 @@ def part_of_data(plan: Plan, *, partitions: int, databases: list[int]) -> str:
     return " and ".join(parts + ([show_databases(databases)] if databases else []))
 
 
+def fewer_copies(plan: Plan) -> list[RenderableType]:
+    """Warn of the regions that will hold fewer copies of each key."""
+    parts: list[RenderableType] = []
+    for region in dict.fromkeys(share.region for share in plan.nodes):
+        shares = [share for share in plan.nodes if share.region == region]
+        before = sum(share.partitions_before for share in shares) // plan.partitions
+        after = sum(share.partitions_after for share in shares) // plan.partitions
+        if before and not after:
+            parts.append(warning(f"region {region} will hold no data. Move its clients to another region first"))
+        elif after < before:
+            parts.append(
+                warning(f"too few nodes remain in {region}: it will have {after} replicas instead of {before}")
+            )
+    return parts
+
+
 def plan_table(plan: Plan) -> list[RenderableType]:
     """Show how much each node holds before and after, and what is copied."""
     has_zones = any(share.zone for share in plan.nodes)
     has_databases = any(share.databases_before for share in plan.nodes)
     titles = ["Holds", "Afterwards"] * plan.is_spread + ["Databases", "Afterwards"] * has_databases
-    grid = new_table(("Node", "Address", *(["Zone"] if has_zones else [])), titles)
+    has_regions = len({share.region for share in plan.nodes}) > 1
+    grid = new_table(("Node", "Address", *["Region"] * has_regions, *["Zone"] * has_zones), titles)
     for share in plan.nodes:
         held = [show_share(count / plan.partitions) for count in (share.partitions_before, share.partitions_after)]
         cells = held * plan.is_spread + [str(share.databases_before), str(share.databases_after)] * has_databases
-        grid.add_row(share.name, share.address, *([share.zone or "-"] if has_zones else []), *cells)
+        grid.add_row(share.name, share.address, *[share.region] * has_regions, *[share.zone or "-"] * has_zones, *cells)
     copies = [f"{plan.copies} copies of partitions"] * plan.is_spread
     copies += [f"{sum(plan.database_copies.values())} copies of databases"] * has_databases
     parts: list[RenderableType] = [grid, Text(f"{' and '.join(copies)} are made, with about {show_bytes(plan.bytes)}.")]
     if plan.database_copies:
         parts.append(Text(f"Copied whole: {show_databases(sorted(plan.database_copies))}."))
     before = sum(each.partitions_before for each in plan.nodes) // plan.partitions
-    if plan.replicas < before:
+    if has_regions:
+        parts += fewer_copies(plan)
+    elif plan.replicas < before:
         parts.append(warning(f"too few nodes remain: each key will have {plan.replicas} replicas instead of {before}"))
     if crowded := part_of_data(plan, partitions=plan.crowded, databases=plan.databases_crowded):
         parts.append(warning(f"{crowded} cannot be kept in as many zones as now"))

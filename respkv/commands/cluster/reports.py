@@ -216,6 +216,7 @@ class Share(msgspec.Struct, frozen=True):
     databases_before: int = 0
     databases_after: int = 0
     """How many of the databases that are together it holds."""
+    region: str = DEFAULT_REGION
 
 
 class Plan(msgspec.Struct, frozen=True):

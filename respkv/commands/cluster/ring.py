@@ -14,7 +14,7 @@ import msgspec
 
 from respkv.cluster.upgrades import release_of
 from respkv.commands.cluster.databases import stored_bytes
-from respkv.commands.cluster.members import find_node, is_cleaning_up, members_by_id
+from respkv.commands.cluster.members import find_node, find_nodes, is_cleaning_up, members_by_id
 from respkv.commands.cluster.reports import Plan, Share
 from respkv.config.founders import CLUSTER_PORT_OFFSET, MemberAddress, founder_problem, host_and_port
 from respkv.engine.context import Context, Request
@@ -34,11 +34,21 @@ _ADMIN = "admin loading stale"
 
 @command(f"RESPKV|LEAVE id ... {_PLAN}", flags=_ADMIN)
 def respkv_leave(request: Request) -> Steps:
-    """Moves all data of nodes to the others. Afterwards the nodes can be stopped."""
-    nodes, options = _split(request.words[2:])
-    if not nodes:
+    """Moves all data of nodes, or of a region, to the others. Afterwards the nodes can be stopped."""
+    names, options = _split(request.words[2:])
+    if not names:
         raise SyntaxProblemError
-    return _change(request.context, {find_node(request.context, word): 0 for word in nodes}, options)
+    context, ring = request.context, request.context.cluster.ring
+    nodes = find_nodes(context, names)
+    if (regions := _regions_among(ring, names)) and all(each.node in nodes for each in ring.members if each.weight):
+        raise ClientError(
+            f"region {regions[-1]} is the last one, and no other could take its data; nothing was changed"
+        )
+    return _change(context, dict.fromkeys(nodes, 0), options)
+
+
+def _regions_among(ring: Ring, names: Sequence[bytes]) -> list[str]:
+    return [region for region in ring.regions if region.encode() in names]
 
 
 @command(f"RESPKV|WEIGHT id weight:integer {_PLAN}", flags=_ADMIN)
@@ -69,17 +79,18 @@ def respkv_cancel(request: Request) -> Steps:
 
 @command("RESPKV|FORGET id", flags=_ADMIN)
 def respkv_forget(request: Request) -> Steps:
-    """Removes a node that has left from the list of members."""
+    """Removes a node or a region that has left from the list of members."""
     context = request.context
-    node = find_node(context, request.words[2])
+    nodes = find_nodes(context, request.words[2:3])
 
     def without(ring: Ring) -> Ring:
-        if node in ring.active:
-            raise ClientError(f"{node[:8]} holds data, or is to get some: let it leave first, with RESPKV LEAVE")
-        return ring.with_members([member for member in ring.members if member.node != node], is_due=False)
+        if active := nodes & ring.active:
+            raise ClientError(f"{min(active)[:8]} holds data, or is to get some: let it leave first, with RESPKV LEAVE")
+        return ring.with_members([member for member in ring.members if member.node not in nodes], is_due=False)
 
-    if is_cleaning_up(context, node) and node not in context.cluster.ring.active:
-        raise ClientError(f"{node[:8]} still hands over its last keys; try again in a moment")
+    for node in sorted(nodes - context.cluster.ring.active):
+        if is_cleaning_up(context, node):
+            raise ClientError(f"{node[:8]} still hands over its last keys; try again in a moment")
     return context.ring_paxos.change(without)
 
 
@@ -92,13 +103,19 @@ def respkv_found(request: Request) -> bytes:
 
 @command("RESPKV|RECOVER WITHOUT id ... [PLAN]", flags=_ADMIN)
 def respkv_recover(request: Request) -> Steps:
-    """Goes on without nodes that are lost for ever, if the others are no majority. \
+    """Goes on without nodes or regions that are lost for ever, if the others are no majority. \
     What only the lost nodes had is lost, too."""
     context, words = request.context, request.words[2:]
     names, options = _split(words[1:])
     if words[0].upper() != b"WITHOUT" or not names or [word.upper() for word in options] not in ([], [b"PLAN"]):
         raise SyntaxProblemError
-    lost = frozenset(find_node(context, word) for word in names)
+    lost = find_nodes(context, names)
+    for region in _regions_among(context.cluster.ring, names):
+        if reached := sorted(node[:8] for node in context.cluster.ring.members_in(region) & context.live.usable()):
+            raise ClientError(
+                f"region {region} is not lost: {', '.join(reached)} can be reached. "
+                "Send this command to a node of a region that remains, or let the region leave with RESPKV LEAVE"
+            )
     alive = sorted(node[:8] for node in lost & context.live.usable())
     if alive:
         raise ClientError(f"{', '.join(alive)} is not lost: it can be reached")
@@ -225,6 +242,7 @@ def _show_plan(context: Context, wanted: Ring, *, lost: frozenset[NodeId] = froz
                 name=member.node[:8],
                 address=f"{members[member.node].address.host}:{members[member.node].address.port}",
                 zone=member.zone,
+                region=member.region,
                 partitions_before=before[place],
                 partitions_after=after[place],
                 databases_before=databases_before[place],
