@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import traceback
+from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -188,9 +189,22 @@ def _wait_for_exchanges(world: World) -> str:
     """Wait until every pair of replicas has compared its hash trees. Return who has not done so in time."""
     # Earlier comparisons may have later times, because clocks were set back.
     before = {process.me: dict(node.anti_entropy.completed_at_ms) for process, node in world.nodes()}
-    return world.wait(
-        lambda: _unmet(world, before), EXCHANGES_INTERVALS * world.settings.anti_entropy_interval + EXCHANGES_S
-    )
+    within_s = EXCHANGES_INTERVALS * world.settings.anti_entropy_interval + EXCHANGES_S
+    if missing := world.wait(lambda: _unmet(world, before), within_s):
+        return missing
+    # Only then do the first replicas, which compare with other regions, have all that their regions have.
+    counts = {process.me: node.anti_entropy.far.completed_counts.copy() for process, node in world.nodes()}
+    return world.wait(lambda: _unmet_regions(world, counts), 2 * within_s)
+
+
+def _unmet_regions(world: World, before: dict[NodeId, Counter[str]]) -> str:
+    """The first comparison that ends may have begun too early."""
+    for process, node in world.nodes():
+        counts = node.anti_entropy.far.completed_counts - before.get(process.me, Counter())
+        for region in sorted(node.coordinator.table.far_regions):
+            if counts[region] < 2:
+                return f"n{process.index} has not compared its trees with region {region}"
+    return ""
 
 
 def _unmet(world: World, before: dict[NodeId, dict[NodeId, int]]) -> str:
@@ -199,12 +213,10 @@ def _unmet(world: World, before: dict[NodeId, dict[NodeId, int]]) -> str:
     used = {
         layout.home(each) for number in scenario.databases for each in layout.partitions_behind(scenario.prefix(number))
     }
-    lists = [world.primaries_of(partition) for partition in used & placed]
     for process, node in world.nodes():
         met = node.anti_entropy.completed_at_ms
-        others = {
-            other.me for primaries in lists if process in primaries for other in primaries if other is not process
-        }
+        lists = [node.coordinator.table.stored(partition) for partition in used & placed]
+        others = {other for primaries in lists if process.me in primaries for other in primaries} - {process.me}
         missing = [
             f"n{world.index_of[other]}"
             for other in sorted(others)

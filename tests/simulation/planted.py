@@ -51,6 +51,7 @@ from tests.simulation.bugs import (
     copies,
     databases,
     decided_copies,
+    far_repair,
     handovers,
     quorums,
     relays,
@@ -69,6 +70,7 @@ FILES = (
     copies,
     databases,
     decided_copies,
+    far_repair,
     handovers,
     quorums,
     relays,
@@ -81,7 +83,7 @@ FILES = (
     types,
 )
 """Importing them fills `BUGS`."""
-REGION_FILES = (relays, two_leaders)
+REGION_FILES = (far_repair, relays, two_leaders)
 REGION_BUGS = [name for name, bug in BUGS.items() if getmodule(bug.patches) in REGION_FILES]
 
 SCENES: dict[str, Callable[[], None]] = {

@@ -6,13 +6,11 @@ from typing import Any
 
 import msgspec
 
-from respkv.repair import exchange, reaper
+from respkv.repair import exchange
 from respkv.repair.differences import differing
 from respkv.repair.exchange import Exchange
-from respkv.repair.far_comparisons import FarComparisons
 from respkv.repair.reaper import Reaper
 from respkv.repair.rebuild import Rebuild
-from respkv.repair.tombstones import SETTLE
 from respkv.simulation.disk import Disk
 from respkv.storage.log_format import LOG_KEYS_DROPPED
 from respkv.storage.store import Store
@@ -85,22 +83,3 @@ def absent_node_merged() -> list[Patch]:
 def rebuilt_unjudged() -> list[Patch]:
     """RESPKV REBUILD accepts every node, even if it is the only one that holds an acknowledged write."""
     return [(Rebuild, "objection", lambda self, member, among=None: "")]
-
-
-@bug("reaping asks one region", faults=("cut",), directives=ANTI_ENTROPY)
-def reaping_asks_one_region() -> list[Patch]:
-    """A tombstone is removed once the replicas in the region of its reaper have it."""
-    members = Reaper.members
-    return [(Reaper, "members", lambda self: [node for node in members(self) if node in self._local.table.near])]
-
-
-@bug("reaping gives new versions", faults=(), directives=ANTI_ENTROPY)
-def reaping_gives_new_versions() -> list[Patch]:
-    """The reaper makes a new value of each number, although another region may delete it at that moment."""
-    return [(reaper, "RAISE_FLOOR", SETTLE)]
-
-
-@bug("writes of a dead node stay in its region", faults=("kill",), directives=STRICT)
-def writes_of_a_dead_node_stay() -> list[Patch]:
-    """The other replicas do not compare with other regions when a node has gone."""
-    return [(FarComparisons, "_owe_for", lambda self, node: None)]
