@@ -244,6 +244,8 @@ class Executor:
             pairs = keyspace.pairs
             if pairs and len(pairs[-1]) > LONG_VALUE_BYTES and bytes_in(pairs) > RUN_BYTES_MAX * WRITTEN_RATIO:
                 return None  # Commands like SETRANGE have written enough for one turn.
+            if keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
+                return None
             if route is not self._route:
                 self._route, self._routes_count = route, self._routes_count + 1
         keyspace.begin(None, resp=resp)
@@ -470,6 +472,8 @@ class Executor:
         place = 0
         while place < len(batch.jobs):
             job = batch.jobs[place]
+            if keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
+                left_bytes = 0
             if job.is_write and write_error is not None and (deletion_error is not None or not self._is_exempt(job)):
                 job.refuse(write_error)
             elif job.joined and left_bytes > 0:
@@ -529,7 +533,7 @@ class Executor:
                 self.execute(job)
                 replies.append(job.reply)
                 bytes_max -= len(job.reply) + bytes_in(call) // WRITTEN_RATIO
-                if bytes_max <= 0:
+                if bytes_max <= 0 or keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
                     break
             job.words = words
         if len(replies) < len(job.joined):

@@ -21,6 +21,7 @@ from respkv.datatypes.consumer_groups import keep_late_entries
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, value_in
 from respkv.datatypes.packed_totals import incremented_among_others
 from respkv.datatypes.parts import List, Part, SortedSet
+from respkv.datatypes.unions import PIECE_BYTES, StringView, copy_union, is_union, set_bit, set_registers, view_of
 from respkv.errors import ClientError, WrongTypeError
 from respkv.leader.endings import Endings
 from respkv.leader.events import Event, Observer
@@ -40,16 +41,19 @@ from respkv.versions.clock import HybridClock
 from respkv.versions.records import (
     ABSENT,
     COLLECTION,
+    EXPIRING_HEADER_BYTES,
     FOREVER,
     FORM_AT,
     HEADER_BYTES,
     LIST,
     NEVER,
+    SIBLINGS,
     SORTED_SET,
     STRING,
     TIME_IN_EXPIRY_AT,
     TYPE_AT,
     VALUE,
+    VALUE_EXPIRING,
     stamped,
 )
 
@@ -57,10 +61,21 @@ Run = Callable[["Keyspace", list[bytes]], bytes]
 """Runs a command, which it gets as words, and returns the reply."""
 
 
+class UnionWrites:
+    """The writes to the cells of bitmaps and HyperLogLogs (see `datatypes.unions`)."""
+
+    def __init__(self) -> None:
+        self.want_format: Callable[[], bool]
+        """Returns whether such cells may be written."""
+        self.unsent_bytes = 0
+        """About how much was written since the last `Keyspace.take`. A short command writes a whole cell."""
+
+
 class Keyspace:
     """The keys.
 
-    The owner sets `scripts`. The caller of a command calls `begin` before it, and `end` after it.
+    The owner sets `scripts` and `unions.want_format`. The caller of a command calls `begin` before it, and `end` after
+    it.
     """
 
     def __init__(
@@ -74,7 +89,7 @@ class Keyspace:
         rng: random.Random,
     ) -> None:
         self._store, self._clock, self._turn, self._statistics, self.rng = store, clock, turn, statistics, rng
-        self._local_actor, self.limits, self.resets = local_actor, Limits(), Resets()
+        self._local_actor, self.limits, self.resets, self.unions = local_actor, Limits(), Resets(), UnionWrites()
         self.endings = Endings(self.resets)
         self.scripts: Scripts
         self.asked: list[bytes] | None = None
@@ -308,6 +323,9 @@ class Keyspace:
     def put(self, key: bytes, value: Collection) -> None:
         """Replace a key by this value with its expiry. The elements get new versions."""
         kind, at_ms = value.kind(), value.expire_at_ms()
+        if kind == STRING and is_union(value.parts[kind].cells) and self.unites(key):
+            copy_union(self.overwrite(key, kind, at_ms), value.parts[kind])
+            return
         if kind == STRING:
             self.set_string(key, value.string() or b"", None if at_ms == FOREVER else at_ms)
             return
@@ -385,6 +403,27 @@ class Keyspace:
         self._count(is_hit=value is not None)
         return value
 
+    def view(self, key: bytes) -> StringView | None:
+        """Return a string to read parts of it, or None if the key does not exist. Raises WrongTypeError."""
+        partition, record = self._locate(key)
+        if not records.is_visible(record, self._turn.wall_ms):
+            return None
+        form = record[FORM_AT]
+        if form == SIBLINGS:
+            return StringView(records.value_of(record, self._turn.wall_ms) or b"")
+        if form != COLLECTION:
+            return StringView(record, HEADER_BYTES if form == VALUE else EXPIRING_HEADER_BYTES)
+        if record[TYPE_AT] != STRING:
+            raise WrongTypeError
+        part = self._store.open(partition, key).parts.get(STRING)
+        return view_of(part) if part is not None and part.cells else None
+
+    def view_read(self, key: bytes) -> StringView | None:
+        """Return `view`, and count a hit or a miss."""
+        view = self.view(key)
+        self._count(is_hit=view is not None)
+        return view
+
     def _count(self, *, is_hit: bool) -> None:
         self._statistics.hits_total += is_hit
         self._statistics.misses_total += not is_hit
@@ -401,13 +440,21 @@ class Keyspace:
         if self.keeps_siblings(key) or self.has_one_order:
             self.set_string(key, total, self.expire_at_ms(key))
             return
+        part = self._write_string(key)
+        if is_union(part.cells):
+            # SETBIT has made this number, so there is no single value to which a total could add.
+            self.set_string(key, total, self.expire_at_ms(key))
+        else:
+            part.add(b"", amount, total)
+
+    def _write_string(self, key: bytes) -> Part:
+        """Return the cells of a string to change them. The caller has checked the type."""
         part = self._write_again(key, STRING)
-        if part is None:
-            partition, record = self._locate(key)
-            part = self._write_part(
-                partition, key, record, kind=STRING, is_new=not records.is_visible(record, self._turn.wall_ms)
-            )
-        part.add(b"", amount, total)
+        if part is not None:
+            return part
+        partition, record = self._locate(key)
+        is_new = not records.is_visible(record, self._turn.wall_ms)
+        return self._write_part(partition, key, record, kind=STRING, is_new=is_new)
 
     def add_integer(self, key: bytes, amount: int) -> int:
         """Add an integer to the number in a string, and return the total."""
@@ -479,6 +526,33 @@ class Keyspace:
         self.has_replaced = True
         record = records.string(value, stamp=self._clock.next(), actor=self._local_actor.actor)
         self._write(key, self._local_actor.replaced(key, record, seen))
+
+    # --- bitmaps and HyperLogLogs
+
+    def unites(self, key: bytes) -> bool:
+        """Return whether a key may get the cells of `datatypes.unions`. If not, it is written as a plain string."""
+        if self.has_one_order or self.keeps_siblings(key):
+            return False
+        record = self._locate(key)[1]
+        return not (record and record[FORM_AT] == SIBLINGS) and self.unions.want_format()
+
+    def set_bit(self, key: bytes, offset: int, bit: int) -> None:
+        """Change one bit of a key that `unites`, and that holds a string or nothing."""
+        record = self._locate(key)[1]
+        # A replica that misses a later PERSIST drops a plain value when it expires, and no merge brings that back.
+        may_be_dropped = len(record) > 0 and record[FORM_AT] == VALUE_EXPIRING
+        part = self._write_string(key)
+        count = len(part.touched.before)
+        set_bit(part, offset, bit, keeps_base=not may_be_dropped)
+        self.unions.unsent_bytes += (len(part.touched.before) - count) * PIECE_BYTES
+
+    def set_registers(self, key: bytes, value: bytes) -> None:
+        """Write a packed HyperLogLog that includes the present one. The expiry stays."""
+        if self.unites(key):
+            set_registers(self._write_string(key), value)
+            self.unions.unsent_bytes += len(value)
+        else:
+            self.set_string(key, value, self.expire_at_ms(key))
 
     # --- collections
 
@@ -623,6 +697,7 @@ class Keyspace:
         """Return [key, record, ...] for everything that was changed since the last call."""
         pairs, self.pairs = self.pairs, []
         self._taken = self._clock.last
+        self.unions.unsent_bytes = 0
         if self.collections:
             store = self._store
             for key, collection in self.collections.items():

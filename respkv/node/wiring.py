@@ -544,6 +544,7 @@ class Wiring:
         """Set the fields that cannot be arguments of constructors, because what they refer to is built later."""
         self.operations.lead = self.coordinator.request_stats.lead = self.forwarding.run_words
         self.executor.keyspace.scripts = self.scripts
+        self.executor.keyspace.unions.want_format = partial(self.upgrades.want, formats.REGIONS)
         self.executor.redirect = self.forwarding.redirect
         self.coordinator.writes.relay.owed_since = self.anti_entropy.far.owed_since
         self.executor.decide = self.linearizable.begin

@@ -19,7 +19,8 @@ commands = forms(
     "SREM key 3 x", "SUNIONSTORE key a b", f"ZADD key {many}", "ZADD key 7 x", "ZINCRBY key 2 3", "ZPOPMIN key 3",
     f"RPUSH key {many}", "LPUSH key x", "LPOP key 2",
     "RPOP key 30", "LINSERT key BEFORE 3 y", "LTRIM key 2 5", "XADD key * f v", "XADD key MAXLEN 1 * f v",
-    "XGROUP CREATE key g 0", key=st.sampled_from(KEYS),
+    "XGROUP CREATE key g 0", "SETBIT key 7 1", "SETBIT key 2 0", "SETBIT key 40000 1", "PFADD key x", "PFMERGE key",
+    key=st.sampled_from(KEYS),
 )  # fmt: skip
 sequences = st.lists(st.one_of(commands), max_size=8)
 

@@ -117,7 +117,9 @@ MERGED = [
     Merged("RPUSH k a b c", "LPOP k", "LPOP k", "LRANGE k 0 -1", [b"b", b"c"]),
     Merged("SET k 1", "INCR k", "SET k 5", "GET k", b"5"),
     Merged("SADD k a", "SADD k b", "SET k text", "GET k", b"text"),
-    Merged("SET k 0", "SETBIT k 7 1", "SETBIT k 6 1", "GET k", b"2"),
+    Merged("PFADD k a", "PFADD k b", "PFADD k c", "PFCOUNT k", 3),
+    Merged("SET k 0", "SETBIT k 7 1", "SETBIT k 6 1", "GET k", b"3"),
+    Merged("SET k 0", "APPEND k a", "APPEND k b", "GET k", b"0b"),
     Merged("DEL k", "SADD k a", "LPUSH k b", "TYPE k", b"list"),
     Merged("DEL k", "SADD k a", "LPUSH k b", "DEL k", 1),
 ]

@@ -36,6 +36,7 @@ class Leader:
             statistics=CoordinatorStatistics(),
             rng=random.Random(1),
         )
+        self.db.unions.want_format = lambda: True
         self.at(wall_ms)
 
     def at(self, wall_ms: int) -> None:

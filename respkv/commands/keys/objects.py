@@ -38,7 +38,7 @@ def encoding(db: Keyspace, words: list[bytes]) -> bytes:
     if not kind:
         return db.nil
     if kind == STRING:
-        return bulk(encoding_of_string(db.string(words[2]) or b""))
+        return bulk(_encoding_of_string(db, words[2]))
     return bulk(_encoding_of(elements_of(db, words[2], kind), kind))
 
 
@@ -75,10 +75,12 @@ def freq(db: Keyspace, words: list[bytes]) -> bytes:
     )
 
 
-def encoding_of_string(value: bytes) -> bytes:
-    if _are_integers([value]):
-        return b"int"
-    return b"embstr" if len(value) <= EMBSTR_BYTES_MAX else b"raw"
+def _encoding_of_string(db: Keyspace, key: bytes) -> bytes:
+    view = db.view(key)
+    assert view is not None
+    if view.length > EMBSTR_BYTES_MAX or view.is_union:
+        return b"raw"
+    return b"int" if _are_integers([view.whole()]) else b"embstr"
 
 
 def _encoding_of(part: Part, kind: int) -> bytes:

@@ -278,7 +278,8 @@ def _write_all(request: Request) -> Write:
 @read_command("STRLEN key", flags="readonly fast", group="string", since="2.2.0", access=EITHER)
 def strlen(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns the length of a string value."""
-    return integer(len(db.string(words[1]) or b""))
+    view = db.view(words[1])
+    return ZERO if view is None else integer(view.length)
 
 
 @read_command("SUBSTR key start:integer end:integer", flags="readonly", group="string", shows_values=True)
@@ -288,12 +289,12 @@ def strlen(db: Keyspace, words: list[bytes]) -> bytes:
 def getrange(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a substring of the string stored at a key."""
     start, end = parse_integer(words[2]), parse_integer(words[3])
-    value = db.string(words[1]) or b""
-    if start < 0 and end < 0 and start > end:
+    view = db.view(words[1])
+    if view is None or (start < 0 and end < 0 and start > end):
         return EMPTY_BULK
     # As in Redis, a position before the beginning counts as the first one, even as the end.
-    first, last = (max(place + len(value) if place < 0 else place, 0) for place in (start, end))
-    return bulk(value[first : last + 1])
+    first, last = (max(place + view.length if place < 0 else place, 0) for place in (start, end))
+    return bulk(view.read(first, last + 1))
 
 
 @write_command(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from respkv.commands.shared.options import options_in, parse_choice
@@ -18,6 +19,7 @@ from respkv.datatypes.bitmaps import (
     inverted,
     set_bits,
 )
+from respkv.datatypes.unions import StringView
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import BOTH, READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError
@@ -31,6 +33,9 @@ _CHANGE = f"SET ({_FIELD} value:integer) | INCRBY ({_FIELD} increment:integer)"
 _TYPE_ERROR: Final = "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
 _BIT_ERROR: Final = "bit is not an integer or out of range"
 _OFFSET_ERROR: Final = "bit offset is not an integer or out of range"
+_CHUNK_BITS: Final = 8 << 16
+"""Long ranges are read in parts of this size."""
+_EMPTY: Final = StringView(b"")
 
 
 def _offset(db: Keyspace, word: bytes, *, size: int = 1) -> int:
@@ -39,12 +44,6 @@ def _offset(db: Keyspace, word: bytes, *, size: int = 1) -> int:
     if not 0 <= offset >> 3 < db.limits.bulk_bytes_max:
         raise ClientError(_OFFSET_ERROR)
     return offset
-
-
-def _write(db: Keyspace, key: bytes, old: bytes | None, new: bytes | bytearray) -> None:
-    """Replace a string, unless nothing has changed."""
-    if old is None or old != new:
-        db.set_string(key, bytes(new), db.expire_at_ms(key))
 
 
 @write_command(
@@ -60,11 +59,15 @@ def setbit(db: Keyspace, words: list[bytes]) -> bytes:
     key, offset, bit = words[1], _offset(db, words[2]), words[3]
     if bit not in {b"0", b"1"}:
         raise ClientError(_BIT_ERROR)
-    old = db.string(key)
-    buffer = bytearray((old or b"").ljust((offset >> 3) + 1, b"\0"))
-    before = bits_between(buffer, offset, offset)
-    set_bits(buffer, offset, 1, int(bit))
-    _write(db, key, old, buffer)
+    view = db.view(key) or _EMPTY
+    before, after = view.bit(offset), int(bit)
+    if before != after or offset >> 3 >= view.length:
+        if db.unites(key):
+            db.set_bit(key, offset, after)
+        else:
+            buffer = bytearray(view.whole().ljust((offset >> 3) + 1, b"\0"))
+            set_bits(buffer, offset, 1, after)
+            db.set_string(key, bytes(buffer), db.expire_at_ms(key))
     return ONE if before else ZERO
 
 
@@ -72,7 +75,7 @@ def setbit(db: Keyspace, words: list[bytes]) -> bytes:
 def getbit(db: Keyspace, words: list[bytes]) -> bytes:
     """Returns a bit value by offset."""
     offset = _offset(db, words[2])
-    return ONE if bits_between(db.string_read(words[1]) or b"", offset, offset) else ZERO
+    return ONE if (db.view_read(words[1]) or _EMPTY).bit(offset) else ZERO
 
 
 # --- counting and finding
@@ -88,15 +91,26 @@ def _span(start: int, end: int, size: int) -> tuple[int, int]:
     return first, min(last, size - 1)
 
 
+def _chunks(view: StringView, first: int, last: int) -> Iterator[tuple[int, bytes, int, int]]:
+    """Divide a range of bits. Yields the position of some bytes, these bytes, and the part of the range in them."""
+    for start in range(first & ~7, last + 1, _CHUNK_BITS):
+        end = min(start + _CHUNK_BITS - 1, last)
+        yield start, view.read(start >> 3, (end >> 3) + 1), max(first - start, 0), end - start
+
+
+def _count(view: StringView, first: int, last: int) -> int:
+    return sum(bits_between(chunk, low, high).bit_count() for _, chunk, low, high in _chunks(view, first, last))
+
+
 @key_command("BITCOUNT key [start:integer end:integer [BYTE | BIT]]", flags="readonly", group="bitmap", since="2.6.0")
 def bitcount(db: Keyspace, words: list[bytes]) -> bytes:
     """Counts the number of set bits (population counting) in a string."""
-    value = db.string_read(words[1])
-    if value is None:
+    view = db.view_read(words[1])
+    if view is None:
         # Like Redis, do not check the range if the key does not exist.
         return ZERO
     if len(words) == 2:
-        return integer(int.from_bytes(value, "big").bit_count())
+        return integer(_count(view, 0, view.length * 8 - 1))
     if len(words) not in {4, 5}:
         raise SyntaxProblemError
     start, end = parse_integer(words[2]), parse_integer(words[3])
@@ -104,8 +118,8 @@ def bitcount(db: Keyspace, words: list[bytes]) -> bytes:
         # Redis has not looked at the unit by then.
         return ZERO
     unit = _unit(words[4]) if len(words) == 5 else 8
-    first, last = _span(start, end, len(value) * 8 // unit)
-    return integer(bits_between(value, first * unit, last * unit + unit - 1).bit_count()) if first <= last else ZERO
+    first, last = _span(start, end, view.length * 8 // unit)
+    return integer(_count(view, first * unit, last * unit + unit - 1)) if first <= last else ZERO
 
 
 @key_command(
@@ -116,22 +130,22 @@ def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
     bit = parse_integer(words[2])
     if bit not in {0, 1}:
         raise ClientError("The bit argument must be 1 or 0.")
-    value = db.string_read(words[1])
-    if value is None:
+    view = db.view_read(words[1])
+    if view is None:
         return integer(-1 if bit else 0)
     if len(words) > 6:
         raise SyntaxProblemError
     start = parse_integer(words[3]) if len(words) > 3 else 0
     unit = _unit(words[5]) if len(words) == 6 else 8
     end = parse_integer(words[4]) if len(words) > 4 else -1
-    first, last = _span(start, end, len(value) * 8 // unit)
+    first, last = _span(start, end, view.length * 8 // unit)
     if first > last:
         return integer(-1)
-    found = find_bit(value, bit, first * unit, last * unit + unit - 1)
-    if found < 0 and not bit and len(words) < 5:
-        # Without an end, the string counts as if zeros followed it.
-        found = len(value) * 8
-    return integer(found)
+    for position, chunk, low, high in _chunks(view, first * unit, last * unit + unit - 1):
+        if (found := find_bit(chunk, bit, low, high)) >= 0:
+            return integer(position + found)
+    # Without an end, the string counts as if zeros followed it.
+    return integer(view.length * 8 if not bit and len(words) < 5 else -1)
 
 
 @write_command(
@@ -214,7 +228,8 @@ def bitfield(db: Keyspace, words: list[bytes]) -> bytes:
     old = db.string(words[1])
     buffer = bytearray((old or b"").ljust((max(ends) + 7) >> 3, b"\0"))
     replies = [_change(buffer, operation) for operation in operations]
-    _write(db, words[1], old, buffer)
+    if (new := bytes(buffer)) != old:
+        db.set_string(words[1], new, db.expire_at_ms(words[1]))
     return array([db.nil if reply is None else integer(reply) for reply in replies])
 
 
@@ -231,8 +246,12 @@ def _change(buffer: bytearray, operation: _Operation) -> int | None:
 
 
 def _read_fields(db: Keyspace, key: bytes, operations: list[_Operation]) -> bytes:
-    value = db.string_read(key) or b""
-    return array([integer(operation.kind.read(value, operation.offset)) for operation in operations])
+    view = db.view_read(key) or _EMPTY
+    replies = []
+    for _, kind, offset, _, _ in operations:
+        around = view.read(offset >> 3, (offset + kind.size + 7) >> 3)
+        replies.append(integer(kind.read(around, offset & 7)))
+    return array(replies)
 
 
 @key_command(f"BITFIELD_RO key [GET ({_FIELD}) ...]", flags="readonly fast", group="bitmap", since="6.0.0")

@@ -5,14 +5,22 @@ The registers are stored in a string, in Redis's own format.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import reduce
 
+from respkv import formats
 from respkv.datatypes.hyperloglog import EMPTY, added, cached, estimate, is_dense, is_packed, packed, united, unpacked
-from respkv.engine.declare import key_command, write_command
-from respkv.engine.spec import BOTH, READ, WRITE
+from respkv.engine.context import Request
+from respkv.engine.declare import internal, key_command, write_command
+from respkv.engine.plans.cross_partition import lead_or_raise, raise_error, run_across
+from respkv.engine.spec import BOTH, READ, WRITE, Command
 from respkv.errors import ClientError, WrongTypeError
+from respkv.leader.internal_names import UNITE
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
+from respkv.resp.replies import blobs_in
 from respkv.resp.writer import OK, ONE, ZERO, integer
+from respkv.transport.steps import Lead, Steps
 
 
 def _registers(value: bytes | None) -> bytes:
@@ -45,7 +53,7 @@ def pfadd(db: Keyspace, words: list[bytes]) -> bytes:
     after = added(before, words[2:])
     if value is not None and after == before:
         return ZERO
-    db.set_string(words[1], packed(after, dense=value is not None and is_dense(value)), db.expire_at_ms(words[1]))
+    db.set_registers(words[1], packed(after, dense=value is not None and is_dense(value)))
     return ONE
 
 
@@ -59,20 +67,51 @@ def pfcount(db: Keyspace, words: list[bytes]) -> bytes:
     return integer(estimate(reduce(united, (_registers(db.string_read(key)) for key in dict.fromkeys(words[1:])))))
 
 
+def _merged(values: Iterable[bytes | None]) -> bytes:
+    """Return the HyperLogLog that includes all of these."""
+    merged, dense = EMPTY, False
+    for value in values:
+        merged = united(merged, _registers(value))
+        dense = dense or (value is not None and is_dense(value))
+    return packed(merged, dense=dense)
+
+
+def _value_in(reply: bytes) -> bytes | None:
+    raise_error(reply)
+    return next(iter(blobs_in(reply)), None)
+
+
+def _merge_across(request: Request, command: Command) -> Steps:
+    """Let the leader of the destination merge the sources into it.
+
+    Writing a copy over the destination would remove what has arrived from other leaders meanwhile.
+    """
+    if not request.context.upgrades.want(formats.REGIONS):
+        return (yield from run_across(request, command))
+    keys = list(dict.fromkeys(request.words[1:]))
+    destination, *sources = yield Lead([[b"GET", key] for key in keys], 2, request.context.limits.budget().keep)
+    _registers(_value_in(destination))  # As in Redis, the first key with an error decides the reply.
+    (reply,) = yield from lead_or_raise([[UNITE, keys[0], _merged(map(_value_in, sources))]])
+    return reply
+
+
+@internal(UNITE, event=KeyEvents("pfadd"))
+def unite(db: Keyspace, words: list[bytes]) -> bytes:
+    """Merge packed HyperLogLogs into that of a key."""
+    db.set_registers(words[1], _merged([db.string(words[1]), *words[2:]]))
+    return OK
+
+
 @write_command(
     "PFMERGE destkey:key [sourcekey:key ...]",
     flags="write denyoom",
     group="hyperloglog",
     since="2.8.9",
     access=(BOTH, READ),
+    across=_merge_across,
     event="pfadd",
 )
 def pfmerge(db: Keyspace, words: list[bytes]) -> bytes:
     """Merges one or more HyperLogLog values into a single key."""
-    merged, dense = EMPTY, False
-    for key in dict.fromkeys(words[1:]):
-        value = db.string(key)
-        merged = united(merged, _registers(value))
-        dense = dense or (value is not None and is_dense(value))
-    db.set_string(words[1], packed(merged, dense=dense), db.expire_at_ms(words[1]))
+    db.set_registers(words[1], _merged(map(db.string, dict.fromkeys(words[1:]))))
     return OK

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Mapping
 
+from respkv import formats
 from respkv.coordinator.actor import LocalActor
 from respkv.engine.context import Request
 from respkv.engine.spec import Command
@@ -36,6 +37,8 @@ class Scratch:
             rng=rng,
         )
         db.limits, db.observer = context.limits, context.executor.keyspace.observer
+        has_unions = context.upgrades.in_use >= formats.REGIONS
+        db.unions.want_format = lambda: has_unions
         for key, record in records.items():
             if record:
                 db.load(key, record)
