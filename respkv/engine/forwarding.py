@@ -4,6 +4,7 @@ Rule 1: The commands of a turn for one leader travel in one RPC, in order. Their
 Rule 2: A command that was sent is never sent again, because the leader may have carried it out. So it is not sent while
 the leader is suspected to be away: soon the leader is heard again, or another node leads.
 Rule 3: A node that does not lead the key, as it sees the cluster, passes a command on once.
+Rule 4: A node that starts does not wait for other regions. So commands of linearizable databases wait for them here.
 """
 
 from __future__ import annotations
@@ -82,6 +83,8 @@ class Forwarding:
         """The routes when `_held` was looked through last."""
         self._answers: defaultdict[RpcRequest, list[tuple[int, bool, bytes]]] = defaultdict(list)
         """The replies of this turn to the commands in each RPC of another node."""
+        self._started = self._turn.now
+        self._is_starting = True
         self.detours: dict[int, NodeId] = {}
         """The leaders of linearizable databases whose first live replica does not reach a majority."""
         self.divert: Callable[[Job, NodeId], bool] | None = None
@@ -103,14 +106,24 @@ class Forwarding:
         # it back.
         if self.divert is not None and job.hops_count <= HOPS_MAX and self.divert(job, leader):
             return
-        if leader == coordinator.me or job.hops_count >= HOPS_MAX:
+        if self._is_starting and self._awaits_regions(job):
+            self._hold(job)
+        elif leader == coordinator.me or job.hops_count >= HOPS_MAX:
             self.submit(job)
         elif leader in coordinator.table.suspects:
-            job.held_since = job.held_since or self._turn.now
-            self._held.append(job)
-            self._held_since = min(self._held_since, job.held_since)
+            self._hold(job)
         else:
             self._send_soon(job, leader)
+
+    def _hold(self, job: Job) -> None:
+        job.held_since = job.held_since or self._turn.now
+        self._held.append(job)
+        self._held_since = min(self._held_since, job.held_since)
+
+    def _awaits_regions(self, job: Job) -> bool:
+        self._is_starting = self._turn.now < self._started + self._patience_s()
+        route = self._coordinator.table.routes[job.partition]
+        return self._is_starting and route.is_linearizable and not route.has_quorum() and self.live.shares_databases()
 
     def submit(self, job: Job) -> None:
         """Run a command on this node. Raises ClientError before any effect."""

@@ -48,6 +48,8 @@ RESIGN: Final = RpcMethod("resign", argument=packed(int), answer=RAW)
 """The leader of a database answers OK once it has no batch under way, and has dropped its ballot."""
 IDLE_S: Final = 0.05
 """How long a leader has nothing to do before it proposes an empty write, or takes over unasked."""
+IDLE_ROUND_TRIPS: Final = 1.5
+"""With several regions, an empty write waits so much longer. A far client's next command would have to wait for it."""
 LOOK_S: Final = 0.25
 PAUSE_MIN_S, PAUSE_MAX_S = 0.02, 0.25
 """The pauses of a leader whose rounds fail."""
@@ -113,7 +115,11 @@ class _Leadership:
 
     def upkeep_at(self) -> float:
         is_needed = not self.proposer.ballot or not self.proposer.is_at_rest
-        return self._idle_since + IDLE_S if is_needed and not self._is_busy and self._leads() else math.inf
+        if not is_needed or self._is_busy or not self._leads():
+            return math.inf
+        is_far = bool(self.proposer.ballot) and self._local.table.has_regions
+        round_trip_s = max(self._local.membership.far_peers.values(), default=0.0) if is_far else 0.0
+        return self._idle_since + IDLE_S + IDLE_ROUND_TRIPS * round_trip_s
 
     def tick(self) -> None:
         if self._is_busy:

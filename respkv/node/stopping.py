@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from respkv.cluster import published
 from respkv.engine.client import Client
-from respkv.engine.forwarding import Forwarding
+from respkv.engine.forwarding import PASSED_ON_TIMEOUTS, Forwarding
 from respkv.leader.executor import Executor
 from respkv.node.clients.admission import Admission
 from respkv.node.membership.handover import Handover
@@ -145,14 +145,15 @@ class Stopping:
         )
 
     def _answer_peers(self) -> Generator[Step, Any, None]:
-        until = self._turn.now + LAST_COMMANDS_S
+        everywhere = self._local.live.shares_databases()
+        # A command that is passed on to another region may take as long as its sender waits.
+        passed_on_s = PASSED_ON_TIMEOUTS * self._local.coordinator.request_timeout_s if everywhere else 0.0
+        until = self._turn.now + max(LAST_COMMANDS_S, passed_on_s)
         while self._turn.now < until:
             was_idle = yield from self._await(self._is_idle, until=until)
-            answers = yield from self._handover.ask_peers(
-                until=self._deadline, everywhere=self._local.live.shares_databases()
-            )
+            answers = yield from self._handover.ask_peers(until=self._deadline, everywhere=everywhere)
             if any(answer is not None and answer.needs_replicas for answer in answers):
-                until = self._turn.now + LAST_COMMANDS_S
+                until = max(until, self._turn.now + LAST_COMMANDS_S)
             elif was_idle and self._is_idle():
                 return
             yield Pause(self._turn.now + STEP_S)

@@ -1,0 +1,154 @@
+"""A linearizable database has one leader for three regions, and goes on when any one of them is lost."""
+
+from __future__ import annotations
+
+import pytest
+
+from respkv.simulation.linearizable_load import LinearizableLoad
+from tests.simulation.listener import Listener
+from tests.simulation.scene import Scene
+
+NAMES = ("ap", "eu", "us")
+SMALL, LARGE = "ap eu us", "ap ap ap eu eu eu us us us"
+PATIENT = {"request-timeout": "3000"}
+"""Six round trips of 500 ms, as the manual advises."""
+
+
+def three_regions(regions: str, *, round_trip_s: float = 0.08, seed: int = 1) -> Scene:
+    directives = PATIENT if round_trip_s > 0.15 else {}
+    # The faults are made by hand. Naming one tells the checks that errors are to be expected.
+    load = {"linearizable": 2, "think_s": 0.1, "faults": ("isolate",)}
+    scene = Scene(regions=regions, round_trip_s=round_trip_s, directives=directives, seed=seed, **load)
+    scene.wait_until(lambda: isinstance(call(scene, 0, "EXISTS ready"), int))
+    return scene
+
+
+def call(scene: Scene, index: int, line: str) -> object:
+    """Return the reply, or the word of an error."""
+    reply = scene.ask(index, "SELECT 2", line)[1]
+    return str(reply).split()[0] if isinstance(reply, Exception) else reply
+
+
+def succeeds(scene: Scene, region: str) -> bool:
+    return isinstance(call(scene, scene.indexes(region)[-1], "INCR written"), int)
+
+
+def leader(scene: Scene) -> int:
+    (index,) = [process.index for process, node in scene.world.nodes() if node.linearizable.led()]
+    return index
+
+
+def lose_each_region(scene: Scene, fault: str) -> None:
+    load = LinearizableLoad(scene.world, 2)
+    load.start()
+    for lost in NAMES:
+        scene.run(1)
+        if fault == "kill":
+            scene.kill_region(lost, power_lost=True)
+        else:
+            scene.cut(*scene.around(lost), breaks=fault == "break")
+        for region in [name for name in NAMES if name != lost]:
+            scene.wait_until(lambda region=region: succeeds(scene, region), within_s=15, step_s=0.1)
+        if fault == "kill":
+            scene.start_region(lost)
+        else:
+            assert not succeeds(scene, lost)
+            scene.mend(*scene.around(lost), breaks=fault == "break")
+        scene.wait_until(lambda lost=lost: succeeds(scene, lost), within_s=20, step_s=0.1)
+    assert [*load.finish(), *load.check_history(), *scene.world.trace.problems] == []
+    assert sum(not isinstance(request.reply, Exception) for request in load.history.requests) > 50
+
+
+@pytest.mark.parametrize(
+    ("regions", "fault", "round_trip_s"),
+    [
+        (SMALL, "stall", 0.08),
+        (SMALL, "break", 0.08),
+        (SMALL, "kill", 0.08),
+        (SMALL, "stall", 0.5),
+        (LARGE, "stall", 0.08),
+        (LARGE, "kill", 0.08),
+    ],
+)
+def test_the_history_is_linearizable_while_each_region_is_lost_in_turn(
+    regions: str, fault: str, round_trip_s: float
+) -> None:
+    lose_each_region(three_regions(regions, round_trip_s=round_trip_s), fault)
+
+
+@pytest.mark.parametrize("regions", [SMALL, LARGE])
+def test_all_regions_go_on_while_one_link_of_the_leader_is_cut(regions: str) -> None:
+    scene = three_regions(regions)
+    load = LinearizableLoad(scene.world, 2)
+    load.start()
+    first = scene.process(leader(scene)).region
+    pairs = scene.around(first, next(name for name in NAMES if name != first))
+    scene.cut(*pairs)
+    scene.run(5)
+    for region in NAMES:
+        scene.wait_until(lambda region=region: succeeds(scene, region), within_s=10, step_s=0.1)
+    scene.mend(*pairs)
+    scene.run(3)
+    assert [*load.finish(), *load.check_history(), *scene.world.trace.problems] == []
+
+
+def test_a_lock_has_one_holder_in_the_world_and_expires_while_a_region_is_away() -> None:
+    scene = three_regions(SMALL)
+    asking = [scene.send(index, "SELECT 2", f"SET lock {index} NX PX 15000") for index in range(3)]
+    scene.run(1)
+    (holder,) = [index for index, each in enumerate(asking) if each.replies[1] == b"OK"]
+    assert call(scene, 0, "SADD members x") == call(scene, 0, "PEXPIRE members 9000") == 1
+    lost = leader(scene)
+    one, other = (index for index in range(3) if index != lost)
+    scene.cut(*scene.around(NAMES[lost]))
+    scene.run(6)
+    assert [call(scene, index, "SET lock next NX") for index in (lost, one, other)] == ["NOQUORUM", None, None]
+    assert call(scene, other, "GET lock") == b"%d" % holder
+    scene.run(10)
+    assert scene.node(one).store.keys_count() == 0
+    assert [call(scene, index, "SET lock next NX") for index in (lost, other, one)] == ["NOQUORUM", b"OK", None]
+
+
+def test_blocked_clients_of_all_regions_keep_their_order_when_the_leader_is_lost() -> None:
+    scene = three_regions(SMALL)
+    lost = leader(scene)
+    near, far = (index for index in range(3) if index != lost)
+    waiting = []
+    for index in (far, near, far):
+        waiting.append(scene.send(index, "SELECT 2", "BLPOP queue 0"))
+        scene.run(0.5)
+    scene.process(lost).terminate(restart_after_s=60)
+    scene.run(0.5)
+    assert call(scene, near, "RPUSH queue a b c") == 3
+    scene.run(3)
+    assert [each.replies[1] for each in waiting] == [[b"queue", element] for element in (b"a", b"b", b"c")]
+
+
+@pytest.mark.parametrize(("regions", "round_trip_s"), [(SMALL, 0.08), (SMALL, 0.5), (LARGE, 0.5)])
+def test_a_restart_of_the_leader_causes_no_error_in_other_regions(regions: str, round_trip_s: float) -> None:
+    scene = three_regions(regions, round_trip_s=round_trip_s)
+    scene.run(3)
+    process = scene.process(leader(scene))
+    client = next(each.index for each in scene.world.processes[::-1] if each.region != process.region)
+    process.terminate(restart_after_s=2)
+    end, counted = scene.world.schedule.now + 16, 0
+    while scene.world.schedule.now < end:
+        counted += 1
+        assert call(scene, client, "INCR n") == counted
+    assert (process.incarnation, leader(scene)) == (2, process.index)
+
+
+def test_a_script_and_an_invalidation_reach_the_other_regions() -> None:
+    scene = three_regions(SMALL)
+    near = leader(scene)
+    far = (near + 1) % 3
+    assert call(scene, far, "EVAL return(1) 0") == 1
+    client = Listener(scene, far)
+    assert client.call("HELLO 3", "SELECT 2", "CLIENT TRACKING ON", "GET k")[-1] is None
+    scene.run(0.5)
+    client.texts()
+    sha1 = scene.ask(far, "SCRIPT LOAD return(redis.call('set',KEYS[1],'v'))")[0]
+    assert isinstance(sha1, bytes)
+    assert call(scene, near, f"EVALSHA {sha1.decode()} 1 k") == b"OK"
+    scene.run(0.5)
+    assert client.texts()[:1] == [[b"k"]]
