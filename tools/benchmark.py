@@ -3,6 +3,7 @@
     python tools/benchmark.py                 one node (N=1) and three (N=3, R=W=2): SET and GET, -P 1 and -P 16
     python tools/benchmark.py --types         INCR, MSET, commands on lists, sets, hashes and sorted sets, and a script
     python tools/benchmark.py --large         a million elements in one key: cost of one more, memory, stalls, a restart
+    python tools/benchmark.py --bitmaps       one SETBIT on 1 KB and on 4 MB, and one PFADD
     python tools/benchmark.py --memory        resident memory of a node with a million keys, and with maxmemory 100mb
     python tools/benchmark.py --restart       how long a node with a million keys takes to serve again
     python tools/benchmark.py --stall         latency at a low fixed rate before, during and after a node is stopped
@@ -37,6 +38,7 @@ TOP = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(TOP))
 
 from tools.benchmarks import (  # noqa: E402
+    bitmaps,
     cache,
     changes,
     databases,
@@ -72,6 +74,7 @@ TYPES = (
 SCRIPT = "redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 100) return redis.call('GET', KEYS[1])"
 MEASUREMENTS = {
     "large": large.run,
+    "bitmaps": bitmaps.run,
     "memory": operations.measure_memory,
     "restart": operations.measure_restart,
     "stall": operations.measure_stall,
