@@ -38,6 +38,7 @@ from tests.simulation import (
     test_ring_changes,
     test_settling,
     test_shortening,
+    test_unions,
 )
 from tests.simulation import test_linearizable_copies as decided
 from tests.simulation import test_linearizable_leaders as leaders
@@ -170,6 +171,10 @@ SCENES: dict[str, Callable[[], None]] = {
     ),
     "writes of a dead node stay in its region": partial(
         test_far_comparisons.test_the_writes_of_a_node_that_dies_for_ever_reach_the_other_region, "eu eu eu us", 0.08
+    ),
+    "later HyperLogLog wins": test_unions.test_what_both_sides_of_a_cut_add_to_a_hyperloglog_is_counted,
+    "later piece of a bitmap wins": partial(
+        test_unions.test_the_first_setbit_of_both_sides_on_a_long_string_keeps_both_bits, "PERSIST {}"
     ),
     # Linearizable databases.
     "proposals ordered by stamp": leaders.test_a_later_proposal_of_a_deposed_leader_loses,

@@ -70,6 +70,18 @@ def test_the_first_setbit_of_both_sides_on_a_long_string_keeps_both_bits(expiry)
     assert replies == [b"A\xff", LONG_BYTES, 8 * LONG_BYTES - 6, b"string"]
 
 
+def test_two_regions_that_write_all_the_time_lose_nothing():
+    scene = Scene(regions="eu eu eu us us us")
+    for number in range(0, 60, 2):
+        for index, added in ((0, number), (3, number + 1)):
+            lines = f"SETBIT bits {added * 1500} 1", f"PFADD new{index} {added}", f"PFMERGE count new{index}"
+            scene.send(index, *lines)
+        scene.run(0.01)
+    scene.run(2.0)
+    assert everywhere(scene, "BITCOUNT bits", "PFCOUNT count") == [60, *scene.ask(0, "PFCOUNT new0 new3")]
+    assert scene.ask(0, "PFCOUNT count")[0] >= 59
+
+
 @pytest.mark.parametrize("is_divided", [False, True])
 def test_a_long_bitmap_survives_restarts_and_reaches_a_replica_that_has_missed_all_of_it(is_divided):
     scene = Scene(directives={"tombstone-grace": "10"}, memtable_bytes=1 << 20)

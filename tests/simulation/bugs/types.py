@@ -7,7 +7,7 @@ from typing import Any
 
 from respkv.coordinator.routes import Route
 from respkv.coordinator.writes import Writes
-from respkv.datatypes import cells, parts
+from respkv.datatypes import cells, parts, unions
 from respkv.datatypes import collection as collection_module
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.cells import Cell, with_increment
@@ -231,3 +231,15 @@ def late_entries_skipped() -> list[Patch]:
 def acknowledgement_forgotten() -> list[Patch]:
     """XACK replies that it has removed a pending entry, and leaves it there."""
     return [(Group, "acknowledge", lambda self, entry_id: self.find_pending(entry_id) is not None)]
+
+
+@bug("later HyperLogLog wins", faults=("cut",))
+def later_hyperloglog_wins() -> list[Patch]:
+    """Of concurrent HyperLogLogs, clients see only the latest."""
+    return [(unions, "_united_registers", lambda cell, base: cells.value_of(cell))]
+
+
+@bug("later piece of a bitmap wins", faults=("cut",))
+def later_piece_wins() -> list[Patch]:
+    """Of the concurrent values of a piece, clients see only the latest."""
+    return [(unions, "_united_bits", lambda cell: b"" if cell is None else cells.value_of(cell))]
