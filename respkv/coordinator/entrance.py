@@ -3,6 +3,8 @@
 Rule 1: they enter at the leader of their key, so that it is never behind its replicas. It writes them to these with the
 same versions, and acknowledges when W have them.
 Rule 2: they are never sent on to a third region. Each region gets a write from the node that coordinated it.
+Rule 3: a delta that would take the place of an expired copy is refused. Its hint then brings the whole key.
+Rule 4: a node that cannot reach the leader sends to the next replica. That one tells the leader, where commands wait.
 """
 
 from __future__ import annotations
@@ -10,12 +12,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+import msgspec
+
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import NOT_HELD, QUEUE_FULL, Replica, decode_pairs
+from respkv.datatypes.packed import outlives
 from respkv.errors import ClientError
 from respkv.ids import NodeId
+from respkv.transport import frames
+from respkv.versions.records import is_collection
 
 TOO_OLD: Final = "a record may be older than a forgotten tombstone"
+NEEDS_WHOLE: Final = "a key has expired here, so all of it is needed"
 
 
 class _Entering:
@@ -79,6 +87,8 @@ class Entrance:
         if reason := self._refusal(peer, pairs, partitions, is_hinted=is_hinted):
             replica.refuse(peer, sequence, reason)
             return
+        if peer not in self._coordinator.table.near:
+            self._tell_leaders(partitions, pairs)
         self.on_entering(pairs)
         entering = _Entering(replica, peer, sequence)
         for batch in self._coordinator.writes.enter(partitions, pairs):
@@ -87,6 +97,18 @@ class Entrance:
         if not entering.batches_left:
             self._turn.when_logged(lambda: replica.acknowledge(peer, sequence))
         self.on_entered(keys)
+
+    def _tell_leaders(self, partitions: list[int], pairs: list[bytes]) -> None:
+        """Let records enter at their leaders, too, if the sender has taken this node for the leader."""
+        turn, table, me = self._turn, self._coordinator.table, self._coordinator.me
+        shares: dict[NodeId, list[bytes]] = {}
+        for index, partition in enumerate(partitions):
+            leader = table.first_live[partition]
+            if leader != me and not table.routes[partition].is_linearizable:
+                shares.setdefault(leader, []).extend(pairs[2 * index : 2 * index + 2])
+        for leader, share in shares.items():
+            if turn.fits(leader, body := msgspec.msgpack.encode(share)):
+                turn.post(leader, frames.RELAY_HINTED, turn.next_sequence(), body)
 
     def _refusal(self, peer: NodeId, pairs: list[bytes], partitions: list[int], *, is_hinted: bool) -> str:
         replica, holds = self._replica, self._coordinator.table.holds
@@ -97,11 +119,23 @@ class Entrance:
             return replica.refusal(peer, pairs[::2])
         if not is_hinted and replica.late(pairs):
             return TOO_OLD
+        if not is_hinted and self._outlives_expiry(pairs, partitions):
+            return NEEDS_WHOLE
         return replica.refusal_to_store(pairs) if replica.writes_disabled else ""
+
+    def _outlives_expiry(self, pairs: list[bytes], partitions: list[int]) -> bool:
+        store = self._store
+        for index, partition in enumerate(partitions):
+            record = pairs[2 * index + 1]
+            if is_collection(record) and outlives(record, store.held(partition, pairs[2 * index])):
+                return True
+        return False
 
     def spread(self, pairs: list[bytes]) -> None:
         """Take in [key, record, ...] that a far node has sent in another way. This node holds the keys, in memory."""
         layout, keys = self._store.layout, pairs[::2]
+        partitions = [layout.partition(key) for key in keys]
+        self._tell_leaders(partitions, pairs)
         self.on_entering(pairs)
-        self._coordinator.writes.enter([layout.partition(key) for key in keys], pairs)
+        self._coordinator.writes.enter(partitions, pairs)
         self.on_entered(keys)

@@ -60,6 +60,7 @@ from respkv.versions.records import (
     TYPE_AT,
     VALUE,
     VERSION_BYTES,
+    expiry_of,
     have_same,
     intervals_count,
     is_collection,
@@ -233,6 +234,18 @@ def is_counter(record: bytes) -> bool:
     while 48 <= record[end] <= 57:  # At the latest, `_END` ends it.
         end += 1
     return end > first and record[end] == _BLANK
+
+
+def outlives(delta: bytes, record: bytes) -> bool:
+    """Return whether a leader has written a delta after the expiry of a record, without knowing of that expiry.
+
+    A merge then keeps only the delta (see `Collection.had_expired_before`).
+    """
+    at_ms = expiry_of(record)
+    if at_ms is None or not is_collection(delta) or stamp_at(delta, 0) >> 16 < at_ms:
+        return False
+    version = record[EXPIRY_AT:EXPIRY_STAMP_AT] if is_collection(record) else record[:VERSION_BYTES]
+    return max(delta[EXPIRY_AT:EXPIRY_STAMP_AT], delta[FLOOR_AT:FLOOR_END]) < version
 
 
 def expiring(record: bytes, version: bytes, at_ms: int) -> bytes | None:

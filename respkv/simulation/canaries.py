@@ -87,7 +87,7 @@ class Canaries:
         writer.on_replies = partial(self._on_replies, canary)
         self._canaries.append(canary)
         far = [each for each in running if each.region != process.region and self._is_healthy(each.region)]
-        if words[0] == b"RPUSH" and far:
+        if words[0] == b"RPUSH" and far and world.settings.write_regions == "1":
             canary.waiter = Reader(world, rng.choice(far))
             canary.waiter.send([[b"BRPOP", key, BLOCK_S]])
 

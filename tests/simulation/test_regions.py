@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.simulation.scene import Scene
+from tests.simulation.scene import Scene, both_ways
 
 TWO = "eu eu eu us us us"
 LOCAL_S = 0.02
@@ -102,3 +102,41 @@ def test_a_claim_does_not_take_an_entry_on_its_way_for_a_deleted_one(claim):
     scene.mend(*scene.around("eu", "asia"))
     scene.wait_until(lambda: not scene.differences())
     assert scene.ask(2, claim, "XPENDING s g")[1][:3] == [1, b"3-1", b"3-1"]
+
+
+@pytest.mark.parametrize("is_one_way", [False, True])
+@pytest.mark.parametrize(
+    ("first", "second", "read", "expected"),
+    [
+        ("SADD k old", "SADD k new", "SCARD k", 2),
+        ("INCRBY k 10", "INCR k", "GET k", b"11"),
+        ("SET k 10", "INCR k", "GET k", b"11"),
+    ],
+)
+def test_a_key_that_outlives_its_expiry_in_another_region_returns_whole(first, second, read, expected, is_one_way):
+    """The region with the expiry dropped its copy for a delta, and held only that until anti-entropy ran."""
+    scene = Scene(regions="eu eu us")
+    scene.ask(0, first)
+    scene.run(0.1)
+    cut = scene.world.network.wide_pairs(source="eu") if is_one_way else scene.around("us")
+    scene.cut(*cut)
+    scene.ask(0, "PEXPIRE k 100")
+    scene.run(0.2)
+    scene.ask(2, second)
+    scene.run(0.1)
+    scene.mend(*cut)
+    scene.run(4.0)
+    assert ([scene.ask(index, read) for index in (0, 2)], scene.differences()) == ([[expected]] * 2, [])
+
+
+def test_a_write_that_enters_at_another_replica_wakes_those_who_wait_at_the_leader():
+    """They waited for up to ten seconds while the other region could not reach their leader."""
+    scene = Scene(regions="eu us us us")
+    leader = scene.replicas("q", "us")[0]
+    scene.cut(*both_ways(0, leader), breaks=True)
+    scene.wait_until(lambda: scene.process(leader).me not in scene.node(0).coordinator.table.reachable)
+    waiter = scene.send(leader, "BRPOP q 0")
+    scene.run(0.1)
+    scene.ask(0, "LPUSH q a")
+    scene.run(0.06)
+    assert waiter.replies == [[b"q", b"a"]]
