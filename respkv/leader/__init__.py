@@ -8,6 +8,7 @@
 `endings`         decides how expired collections end while there are several regions.
 `undo`            measures what a script or a transaction has changed, and can take it back.
 `resets`          decides when a removal of numbers leaves receipts.
+`renewals`        begins new totals before a flush, and when other leaders are lost.
 `room`            knows the limits of the databases and which are full; `usage` ranks keys for eviction.
 `blocked`         has the commands that wait until their key holds something, or is released.
 `wait_list`       keeps those that wait for a key, by age and by deadline.

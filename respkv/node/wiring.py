@@ -40,6 +40,7 @@ from respkv.leader.entered import Waking
 from respkv.leader.executor import Executor
 from respkv.leader.linearizable import Linearizable
 from respkv.leader.notifications import Notifications
+from respkv.leader.renewals import Renewals
 from respkv.leader.room import Room
 from respkv.leader.script_cache import Peers, Scripts, Texts
 from respkv.metrics import NodeStatistics
@@ -297,6 +298,7 @@ class Wiring:
             taking=frozenset(name.encode() for name, command in COMMANDS.items() if command.only_takes),
             internal_error=self.operations.internal_error,
         )
+        self.renewals = Renewals(self.local)
         resets, cluster = self.executor.keyspace.resets, self.cluster
         resets.want_format = lambda: self.upgrades.want(formats.REGIONS)
         resets.expects_other_leaders = lambda: (
@@ -628,6 +630,7 @@ class Wiring:
             *self.consistency_changes.rpc_handlers(),
             *self.reaper.rpc_handlers(),
             *self.shortening.rpc_handlers(),
+            *self.renewals.rpc_handlers(),
             *self.caches.rpc_handlers(),
             *self.scripts.rpc_handlers(),
             *self.scripts.texts.rpc_handlers(),
@@ -653,6 +656,7 @@ class Wiring:
         self.master_switches.follow_routes()
         self.notifications.use_routes(self.coordinator.table)
         self.far_writes.follow_routes()
+        self.renewals.follow_routes()
 
     def _on_entering(self, pairs: list[bytes]) -> None:
         self.expiry.before_entering(pairs)

@@ -302,6 +302,7 @@ def _call_directly(world: World) -> None:
             [node.cluster.ring.epoch, record[:8], [[key, record_hash(key, record), SETTLE]], [record[8:16]]]
         ),
         "shorten-floor": encode([[key, identity(record), record[:16]]]),
+        "renew": encode([0, 1]),
         "large-take": key,
         "resign": encode(2),
         "format": encode([node.cluster.ring.epoch, node.cluster.ring.format]),

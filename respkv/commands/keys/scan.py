@@ -21,6 +21,7 @@ from respkv.engine.declare import at_leader, command
 from respkv.engine.plans.cross_partition import lead_or_raise
 from respkv.errors import OverloadedError
 from respkv.leader.internal_names import SETTLE
+from respkv.leader.renewals import end_totals
 from respkv.resp.numbers import parse_cursor
 from respkv.resp.writer import OK, array, bulk, integer
 from respkv.transport.steps import Step, Steps, Write
@@ -206,7 +207,10 @@ def _flush(request: Request, databases: Sequence[int]) -> Steps:
             if found:
                 yield Write([(key, request.tombstone()) for key in found])
         databases = yield from _empty_linearizable(request, databases[1:])
-    return (yield from cluster.flush(databases)) if databases else OK
+    if not databases:
+        return OK
+    yield from end_totals(request.context.coordinator, databases)
+    return (yield from cluster.flush(databases))
 
 
 def _empty_linearizable(request: Request, databases: Sequence[int]) -> Generator[Step, Any, Sequence[int]]:

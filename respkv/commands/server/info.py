@@ -73,7 +73,7 @@ def _zeros(names: str) -> Fields:
 
 def _run_id(context: Context) -> str:
     """Return 40 hexadecimal digits that change with each start."""
-    return hashlib.sha1(context.me.encode() + context.coordinator.actor, usedforsecurity=False).hexdigest()
+    return hashlib.sha1(context.me.encode() + context.cluster.actor, usedforsecurity=False).hexdigest()
 
 
 def _server(context: Context) -> Fields:

@@ -23,7 +23,7 @@ def _respkv(context: Context) -> Fields:
     return {
         "node_id": context.me,
         "cluster_id": context.cluster.ring.cluster.hex(),
-        "actor": coordinator.actor.hex(),
+        "actor": context.cluster.actor.hex(),
         "code": facts.get("code", "interpreted"),  # Or "compiled".
         "format": context.upgrades.in_use,
         "format_newest": context.upgrades.newest,
