@@ -128,7 +128,8 @@ class LocalNode:
 
         Returns whether all have returned OK. No further one begins after a failure.
         """
-        waiting = iter(works)
+        listed = list(works)
+        waiting, count = iter(listed), min(len(listed), FAR_FACTOR)
         replies: list[bytes] = []
         ended: Result[None] = Result()
 
@@ -140,12 +141,13 @@ class LocalNode:
 
         def end(reply: bytes) -> None:
             replies.append(reply)
-            if len(replies) == FAR_FACTOR:
+            if len(replies) == count:
                 ended.set(None)
 
-        for _ in range(FAR_FACTOR):
+        for _ in range(count):
             self.operations.start(work_off(), on_done=end)
-        yield ended
+        if count:
+            yield ended
         return all(reply == OK for reply in replies)
 
     def shared_with(self, peer: NodeId, only: int | None) -> list[int]:
