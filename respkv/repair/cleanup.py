@@ -24,7 +24,7 @@ from respkv.cluster.published import CLEANUP
 from respkv.coordinator.replica import KEEP_RECORDS
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
-from respkv.repair.background import PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
+from respkv.repair.background import FAR_FACTOR, PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import sync_collection
 from respkv.repair.differences import Listing, differences, listing_of
 from respkv.repair.far_exchange import FarExchange
@@ -141,7 +141,7 @@ class Cleanup:
         Returns False if this node holds one again, or if the other node cannot take its data.
         """
         local = self._local
-        # The copies of a node that was removed have to be judged one by one.
+        # The copies of a node that may have been removed have to be judged one by one.
         is_far = local.is_far(holder) and not local.cluster.ring.is_outsider(local.me)
         given = {each for each in partitions if is_far and not local.table.routes[each].is_linearizable}
         if given and not (yield from self._give_far(holder, sorted(given))):
@@ -159,6 +159,7 @@ class Cleanup:
         """Without a `holder`, the copies have been handed over already."""
         local = self._local
         rows: Rows = []
+        count = ROWS_PER_RPC * (FAR_FACTOR if holder is not None and local.is_far(holder) else 1)
         for partition in partitions:
             next_hash: int | None = 0
             while next_hash is not None:
@@ -166,10 +167,10 @@ class Cleanup:
                 rows += found
                 if local.replica.holds[partition]:
                     return False
-                while len(rows) >= ROWS_PER_RPC:
-                    if not (yield from self._drop(holder, rows[:ROWS_PER_RPC])):
+                while len(rows) >= count:
+                    if not (yield from self._drop(holder, rows[:count])):
                         return False
-                    del rows[:ROWS_PER_RPC]
+                    del rows[:count]
         return (yield from self._drop(holder, rows))
 
     def _drop(self, holder: NodeId | None, rows: Rows) -> Generator[Step, Any, bool]:
