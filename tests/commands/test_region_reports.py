@@ -95,3 +95,18 @@ def test_one_region_is_not_mentioned(capsys):
     headline, titles, *_ = lines_of(capsys, shown.headline(status), shown.table(status))
     assert "seen from" not in headline
     assert titles == "State Node Address Owns Load Keys Hints phi Uptime Release"
+
+
+def test_a_new_region_is_shown_as_changing_until_it_has_all_its_copies():
+    """Between its two changes, the status showed a cluster at rest."""
+    scene = Scene(regions="eu eu us us", newcomers=2)
+    scene.start_region("us")
+    scene.wait_until(lambda: status_of(scene, 0).regions, step_s=0.05)
+    status = status_of(scene, 0)
+    assert "[INFO] region us refuses clients until it has a copy of all data" in map(str, shown.warnings(status))
+    seen = set()
+    while status.cluster.change or status.cluster.waits:
+        seen.add(status.regions[1].copies)
+        scene.run(0.1)
+        status = status_of(scene, 0)
+    assert (seen, status.regions[1].copies) == ({0, 1}, 2)

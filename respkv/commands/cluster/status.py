@@ -29,6 +29,7 @@ from respkv.config.shared_config import mark_of
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command
 from respkv.ids import NodeId
+from respkv.placement.planning import has_wanted_counts
 from respkv.placement.ring import Ring
 from respkv.resp.writer import bulk
 
@@ -89,6 +90,8 @@ def _describe_cluster(context: Context, present: list[MemberView], down: set[Nod
         member.application.get(RING_EPOCH) == ring.epoch and member.state is MemberState.UP for member in present
     )
     table = context.coordinator.table
+    # A new region gets its further copies in a second change.
+    is_due = ring.is_due or (ring.has_regions and not has_wanted_counts(ring, context.settings.replication_factor))
     # `Region.is_away` explains more, and has another remedy.
     why_stuck = context.live.why_ring_is_stuck() if ring.epoch and not table.away_regions else ""
     return Cluster(
@@ -99,7 +102,7 @@ def _describe_cluster(context: Context, present: list[MemberView], down: set[Nod
         agreed=f"{agreed}/{len(present)}",
         short_ratio=_short_ratio(ring, table.region, down),
         change=change_progress(context),
-        waits=ring.is_due and not ring.stage,
+        waits=is_due and not ring.stage,
         problem=why_stuck or context.why_outside(),
         format=ring.format,
         is_spread=context.cluster.is_spread,

@@ -20,7 +20,8 @@ REAPING_S = 30
 """The load lasts so much longer than `tombstone-grace`."""
 REAPED_RATIO_MIN = 0.8
 """Tombstones are reaped in passes, which do not begin at the same time in two clusters."""
-KEYS = 100_000
+FEW_KEYS = 10_000
+KEYS = 200_000
 VALUE_BYTES = 64
 CROSSED_RATIO_MAX = 1.2
 LOOK_S = 0.5
@@ -68,32 +69,36 @@ def _wait_at_rest(nodes: Sequence[NodeProcess]) -> None:
     wait_until("the change of the ring has ended", lambda: is_at_rest(nodes), every_s=LOOK_S)
 
 
-def _added(bench: Bench, cluster: Cluster, region: str, *, title: str) -> Figures:
-    """Add a region under load, and check that it has everything."""
-    old = cluster.running
+def _added(bench: Bench, cluster: Cluster, region: str, *, count: int) -> Figures:
+    """Write keys, add a region under load, and check that it has everything.
+
+    Rings and gossip take about as many bytes as `FEW_KEYS`, so the ratio only has a goal for more.
+    """
+    old, has_goal, count = cluster.running, count > FEW_KEYS, bench.scaled(count)
+    write(old[0].port, "key", count)
     with Clients(old, pause_s=0.1) as clients:
         before, began = cluster.link.carried_bytes(), time.monotonic()
         new = [cluster.add(region=region) for _ in range(bench.nodes)]
         _wait_at_rest(old + new)
         crossed, seconds = cluster.link.carried_bytes() - before, time.monotonic() - began
-    yield disturbance(f"{title}, in {seconds:.0f} s", clients.calls, longest_s=math.inf)
+    yield disturbance(f"a region is added to {count:,} keys, in {seconds:.0f} s", clients.calls, longest_s=math.inf)
     lacking = wait_arrived(new[:1], clients.acknowledged, until=time.monotonic() + PATIENCE_S)
     with new[0].connect() as wire:
-        keys = range(0, bench.scaled(KEYS), 10)
+        keys = range(0, count, 20)
         lacking += sum(reply != b"v" * VALUE_BYTES for reply in wire.ask_all([("GET", f"key:{at}") for at in keys]))
     yield Figure("writes that it lacks", f"{lacking} of {len(keys) + len(clients.acknowledged)}", "none", not lacking)
-    count = old[0].ask("DBSIZE")
-    ratio = crossed / (count * (len("key:12345") + HEADER_BYTES + VALUE_BYTES))
+    ratio = crossed / sum(len(f"key:{number}") + HEADER_BYTES + VALUE_BYTES for number in range(count))
     measured = f"{crossed / 1e6:.1f} MB, {ratio:.2f} times the data"
-    yield Figure("bytes over the link", measured, f"at most {CROSSED_RATIO_MAX:g} times", ratio <= CROSSED_RATIO_MAX)
+    figure = Figure("bytes over the link", measured)
+    goal = f"at most {CROSSED_RATIO_MAX:g} times"
+    yield figure._replace(goal=goal, is_met=ratio <= CROSSED_RATIO_MAX) if has_goal else figure
 
 
 def changes(bench: Bench) -> Figures:
     home, region = bench.regions[:2]
     with bench.cluster([home]) as cluster:
         staying = list(cluster.nodes)
-        write(cluster[0].port, "key", bench.scaled(KEYS))
-        yield from _added(bench, cluster, region, title="a region is added")
+        yield from _added(bench, cluster, region, count=FEW_KEYS)
 
         with Clients(staying, pause_s=0.1) as clients:
             began = time.monotonic()
@@ -105,9 +110,9 @@ def changes(bench: Bench) -> Figures:
             _operate(staying[0], "recover", "--without", region)
             _wait_at_rest(staying)
             cluster.link.heal()
-        title = f"it is lost, and the cluster recovered, in {time.monotonic() - began:.0f} s"
+        title = f"it is lost, and recovered from, in {time.monotonic() - began:.0f} s"
         yield disturbance(title, clients.calls, longest_s=math.inf)
-        yield from _added(bench, cluster, region, title="it is added again")
+        yield from _added(bench, cluster, region, count=KEYS)
 
         with Clients(staying, pause_s=0.1) as clients:
             began = time.monotonic()
