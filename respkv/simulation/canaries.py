@@ -20,11 +20,11 @@ import msgspec
 
 from respkv.simulation.clients import Reader
 from respkv.simulation.copies import held_record, newest_record
-from respkv.simulation.history import Outcome, Request
+from respkv.simulation.history import NEVER, Outcome, Request
 from respkv.simulation.network import Machine
 from respkv.simulation.process import Process
 from respkv.simulation.promises import is_excused
-from respkv.simulation.region_promises import local_s, mark_spreading, written_regions
+from respkv.simulation.region_promises import mark_spreading, written_regions
 from respkv.simulation.world import World
 from respkv.versions.records import holds_value
 
@@ -34,6 +34,8 @@ WRITES = (b"SET %b 1", b"SET %b 1", b"INCR %b", b"SADD %b 1", b"RPUSH %b 1")
 WAIT_MS = b"700"
 BLOCK_S = b"5"
 LOOK_S = 0.2
+WAKING_S = 1.0
+"""A leader that has just started first collects the waits that are older than itself."""
 LAG_ERROR_S = 0.5
 """A node measures the lag in its turns, which are rare while it is idle."""
 
@@ -45,13 +47,16 @@ class _Canary:
     key: bytes
     writer: Reader
     write: Request
-    regions_count: int
-    """How many regions must have it at the reply."""
     incarnations: dict[Process, int]
     """Those of the processes that ran when it was sent. Stopped ones have the number that the next one will get."""
     waiter: Reader | None = None
     is_waited_for: bool = False
     """Whether WAIT has said that another region has it."""
+
+    def chosen_regions(self) -> str | None:
+        """Return for how many regions its connection has asked, if it has, and with success."""
+        first = self.writer.history.requests[0]
+        return first.words[-1].decode() if first is not self.write and first.outcome is Outcome.DONE else None
 
 
 class Canaries:
@@ -83,7 +88,7 @@ class Canaries:
         writer.send([*before, words, *after])
         incarnations = {each: each.incarnation + (each.node is None) for each in world.processes}
         write = writer.history.requests[len(before)]
-        canary = _Canary(key, writer, write, written_regions(world.scenario, regions), incarnations)
+        canary = _Canary(key, writer, write, incarnations)
         writer.on_replies = partial(self._on_replies, canary)
         self._canaries.append(canary)
         far = [each for each in running if each.region != process.region and self._is_healthy(each.region)]
@@ -99,7 +104,7 @@ class Canaries:
         for request in answered if write.outcome is Outcome.DONE else ():
             if request is write:
                 self._problems += self._check_reply(canary)
-                self._watch(canary, had_arrived=False)
+                self._watch(canary, arrived_at=NEVER)
             elif isinstance(request.reply, int):
                 self._problems += self._check_wait(canary, request.reply + 1)
         if not canary.writer.waiting:
@@ -120,8 +125,9 @@ class Canaries:
     def _check_reply(self, canary: _Canary) -> Iterator[str]:
         scenario, counts = self._world.scenario, self._count_copies(canary)
         having = {region for region, count in counts.items() if count >= scenario.within(region).least_w}
-        if canary.write.region not in having or len(having) < canary.regions_count:
-            wanted = f"W copies in {canary.regions_count} regions"
+        regions_count = written_regions(scenario, canary.chosen_regions())
+        if canary.write.region not in having or len(having) < regions_count:
+            wanted = f"W copies in {regions_count} regions"
             yield f"a write was acknowledged with {dict(counts)} instead of {wanted}: {canary.write}"
 
     def _check_wait(self, canary: _Canary, reported: int) -> Iterator[str]:
@@ -130,24 +136,21 @@ class Canaries:
         if reported > counts.total():
             yield f"WAIT reported {reported} copies, but there are {dict(counts)}: {canary.write}"
 
-    def _watch(self, canary: _Canary, *, had_arrived: bool) -> None:
+    def _watch(self, canary: _Canary, *, arrived_at: float) -> None:
         """Look at an acknowledged canary again and again, until all regions have it and nobody waits for it."""
         world, waiter = self._world, canary.waiter
         counts = self._count_copies(canary)
         lacking = sorted({process.region for process in world.present} - counts.keys())
         problems = [problem for region in lacking for problem in self._check_lag(canary, region)]
         is_awaited = waiter is not None and bool(waiter.waiting)
-        has_arrived = False
         if waiter is not None and is_awaited:
             leader = world.primaries(canary.key, region=waiter.process.region)[0]
-            has_arrived = bool(held_record(leader, canary.key))
-            if had_arrived:
+            arrived_at = min(arrived_at, world.schedule.now) if held_record(leader, canary.key) else NEVER
+            if world.schedule.now > arrived_at + WAKING_S:
                 problems.append(f"n{leader.index} has {canary.key!r}, but a client still waits: {waiter.waiting[0]}")
         self._problems += problems
         if (lacking or is_awaited) and not problems:
-            world.schedule.after(
-                LOOK_S + local_s(world.scenario), partial(self._watch, canary, had_arrived=has_arrived)
-            )
+            world.schedule.after(LOOK_S, partial(self._watch, canary, arrived_at=arrived_at))
 
     def _check_lag(self, canary: _Canary, region: str) -> Iterator[str]:
         world, write = self._world, canary.write
@@ -179,7 +182,7 @@ class Canaries:
         mark_spreading(world, [canary.write for canary in self._canaries])
         for canary in self._canaries:
             write, record = canary.write, newest_record(world, canary.key)
-            write.is_mirrored |= canary.is_waited_for or canary.writer.history.requests[0] is not write
+            write.is_mirrored |= canary.is_waited_for or canary.chosen_regions() is not None
             is_popped = canary.waiter is not None and canary.waiter.replies != [None]
             if write.outcome is Outcome.REFUSED and record:
                 yield f"a refused write is there: {write}"

@@ -22,6 +22,7 @@ from respkv.storage.hash_trees import item_hash
 from respkv.versions.records import (
     ABSENT,
     HEADER_BYTES,
+    STRING,
     context_end,
     expiry_of,
     holds_value,
@@ -74,6 +75,8 @@ def value_seen(world: World, key: bytes) -> bytes | None:
         return None
     collection = open_record(record)
     assert collection.parts_count() == 1
+    if collection.kind() == STRING:
+        return collection.string()
     part = collection.parts[collection.kind()]
     (name,) = part.cells
     return b"%d" % part.scores()[name] if isinstance(part, SortedSet) else part.get(name)
