@@ -165,11 +165,14 @@ def sync_collection(
 
 def let_take(local: LocalNode, peer: NodeId, key: bytes) -> Steps:
     """Ask a leader in another region to take what it lacks of a collection. Returns OK once its region has it."""
-    give_up_at = local.turn.now + TAKE_S
+    give_up_at, timeout_s = local.turn.now + TAKE_S, ANSWER_S
     while peer in local.live.links and local.turn.now < give_up_at:
-        answer = (yield TAKE.to([peer], key, timeout_s=TAKE_S))[peer]
-        if answer != TAKING:
-            return answer or b""
+        answer = (yield TAKE.to([peer], key, timeout_s=timeout_s))[peer]
+        if answer is None:
+            # The answer may be lost with the link back, of which this node is not told. Or the peer is still taking.
+            timeout_s *= 2
+        elif answer != TAKING:
+            return answer
         yield Pause(local.turn.now + TAKING_PAUSE_S)
     return b""
 

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import math
+
 import pytest
 
+from respkv.datatypes import sections
 from tests.simulation.scene import Scene, both_ways
 
 TWO = "eu eu eu us us us"
@@ -140,3 +143,32 @@ def test_a_write_that_enters_at_another_replica_wakes_those_who_wait_at_the_lead
     scene.ask(0, "LPUSH q a")
     scene.run(0.06)
     assert waiter.replies == [[b"q", b"a"]]
+
+
+def test_a_large_collection_is_offered_again_if_the_answer_is_lost(monkeypatch):
+    """The link back was reset. The sender's own link stayed, so it waited for ten minutes."""
+    monkeypatch.setattr(sections, "CELLS_MAX", 2)
+    scene = Scene(regions="eu us", round_trip_s=0.2, jitter_s=0.0)
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.ask(0, "SADD s a b c d e")
+    scene.run(0.5)
+    scene.mend(*scene.around("us"), breaks=True)
+    scene.wait_until(lambda: scene.node(1).store.get(b"s"), step_s=0.01)
+    scene.cut((1, 0), breaks=True)
+    scene.run(0.3)
+    scene.mend((1, 0), breaks=True)
+    scene.wait_until(lambda: not scene.world.unrest(), within_s=15.0)
+
+
+def test_regions_get_in_step_after_the_clocks_were_set_back():
+    """Nodes asked the other region all the time whether the writes up to the former time had arrived."""
+    scene = Scene(regions="eu us", directives={"max-clock-skew": "7200000"})
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.run(6.0)
+    scene.mend(*scene.around("us"), breaks=True)
+    scene.wait_until(lambda: len(scene.node(0).coordinator.table.reachable) == 2, step_s=0.01)
+    for index in (0, 1):
+        scene.skew(index, -3_600_000)
+    scene.run(5.0)
+    assert [scene.node(index).executor.keyspace.endings.is_in_step for index in (0, 1)] == [True, True]
+    assert [scene.node(index).far_writes.next_due() for index in (0, 1)] == [math.inf] * 2

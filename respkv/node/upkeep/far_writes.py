@@ -57,7 +57,11 @@ class FarWrites:
         return max(self._ask_at, self._turn.now) if is_needed else math.inf
 
     def tick(self) -> None:
-        self._ask_at = math.inf
+        self._ask_at, wall_ms = math.inf, self._turn.wall_ms
+        # The clock may have been set back.
+        self._wanted_ms = min(self._wanted_ms, wall_ms)
+        if self._returned_ms is not None:
+            self._returned_ms = min(self._returned_ms, wall_ms)
         self._local.operations.start(self._ask())
 
     def _ask(self) -> Steps:
