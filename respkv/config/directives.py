@@ -392,7 +392,7 @@ class HintedHandoff:
     to copy; deletions are remembered for as long."""
     max_hints_size = Memory("1gb")
     """How many bytes of hints this node keeps for all other nodes together. What does not fit is counted, and left to
-    anti-entropy. Raise it for larger disks or more writes."""
+    anti-entropy. Other regions get at most three quarters. Raise it for larger disks or more writes."""
     handoff_rate_min = Memory("1mb", minimum=1024, unit="bytes per second")
     """The lowest rate at which a node sends hints and other data in the background, however busy the nodes are. Raise
     it if hints are not delivered under load."""

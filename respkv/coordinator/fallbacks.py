@@ -104,7 +104,7 @@ class Fallbacks:
 
     def keep_for_far(self, leader: NodeId, pairs: list[bytes], *, since: float) -> bool:
         """Store records here with a hint for a leader in another region. Returns whether there was room for all."""
-        taken = self._hints.add(leader, pairs, since)
+        taken = self._hints.add(leader, pairs, since, is_far=True)
         self._store_hinted(leader, taken, _ignore)
         return len(taken) == len(pairs)
 

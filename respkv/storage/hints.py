@@ -21,6 +21,8 @@ _HELD = b"\xff"
 alone."""
 ROW_OVERHEAD_BYTES = 64
 """What `max-hints-size` counts for a hint, in addition to its key and record."""
+FAR_RATIO = 0.75
+"""Hints for other regions stop at this part of the limit. A sloppy quorum needs room, however long a region is away."""
 
 
 @dataclass(slots=True)
@@ -64,7 +66,9 @@ class HintBook:
         """Take no more hints for these owners, and take them again for all others."""
         self.closed = owners
 
-    def add(self, owner: NodeId, pairs: Sequence[bytes], now: float, *, replaces: bool = False) -> list[bytes]:
+    def add(
+        self, owner: NodeId, pairs: Sequence[bytes], now: float, *, replaces: bool = False, is_far: bool = False
+    ) -> list[bytes]:
         """Add hints for [key, record, ...]. Returns the pairs that were not refused.
 
         `now` may be earlier, if they were missed then. No limit applies if they replace others.
@@ -74,12 +78,13 @@ class HintBook:
             self._refuse(owner, len(pairs) >> 1)
             return []
         taken: list[bytes] = []
+        bytes_max = self._bytes_max * (FAR_RATIO if is_far else 1)
         items = iter(pairs)
         for key, record in zip(items, items, strict=True):
             cost = len(key) + len(record) + ROW_OVERHEAD_BYTES
             # An existing hint is never refused, because the owner lacks the key in any case.
             if key not in self.rows.get(owner, ()):
-                if 0 < self._bytes_max < self.bytes + cost and not replaces:
+                if 0 < bytes_max < self.bytes + cost and not replaces:
                     self.statistics.dropped["space"] += 1
                     self._refuse(owner, 1)
                     continue

@@ -8,8 +8,7 @@ from tests.simulation.scene import Scene
 
 TWO = "eu eu eu us us us"
 FAR_S = 0.4
-LOCAL_S = 0.18
-"""Less than one way. Simulated nodes read a frame that begins with gossip up to 50 ms late."""
+LOCAL_S = 0.02
 
 
 def lag(scene, index, region):
@@ -55,6 +54,19 @@ def test_a_region_without_its_quorum_does_not_borrow_one():
     assert all("NOQUORUM" in str(reply) for reply in scene.ask(0, "SET k v", "GET k", "INCR n"))
 
 
+def test_hints_for_another_region_leave_room_for_a_sloppy_quorum():
+    scene = Scene(regions="eu eu eu eu us", directives={"max-hints-size": "40000"})
+    scene.kill_region("us")
+    for index in range(4):
+        scene.ask(index, *[f"SET far{index}:{number} v" for number in range(600)])
+    key = next(f"k{number}" for number in range(100) if set(scene.replicas(f"k{number}", "eu")) == {0, 1, 2})
+    scene.process(1).kill()
+    scene.process(2).kill()
+    scene.run(1)
+    assert scene.node(3).hints.statistics.dropped["space"]
+    assert scene.ask(0, f"SET {key} {'v' * 200}") == [b"OK"]
+
+
 def test_a_hint_moves_to_the_next_far_leader():
     scene = Scene(regions=TWO)
     leader = scene.replicas("k", "us")[0]
@@ -74,7 +86,7 @@ def test_a_far_push_serves_those_who_wait_in_their_order():
     second = scene.send(4, "BRPOP q 0")
     scene.run(2)
     scene.ask(0, "LPUSH q a")
-    scene.run(0.05 + LOCAL_S)
+    scene.run(0.05)
     assert (first.replies, second.replies) == ([[b"q", b"a"]], [None])
 
 
@@ -97,7 +109,7 @@ def test_a_write_can_wait_for_another_region(asks):
     scene.run(1.5)
     for line in ("SET s v", f"INCR {key}"):
         _, seconds = scene.timed(0, line)
-        assert 0.9 * FAR_S < seconds < FAR_S + LOCAL_S
+        assert 0.9 * FAR_S < seconds < FAR_S + 2 * LOCAL_S
         assert sum(bool(scene.node(index).store.get(line.split()[1].encode())) for index in scene.indexes("us")) >= 2
     assert scene.timed(0, "GET s")[1] < LOCAL_S
     scene.cut(*scene.around("us"))
@@ -117,7 +129,7 @@ def test_wait_counts_a_far_region_once_it_has_the_write():
     replies, seconds = scene.timed(0, "SET s v", "WAIT 2 0")
     assert (replies, seconds < LOCAL_S) == ([b"OK", 2], True)
     replies, seconds = scene.timed(0, f"INCR {key}", "WAIT 3 0")
-    assert (replies, 0.9 * FAR_S < seconds < FAR_S + LOCAL_S) == ([1, 3], True)
+    assert (replies, 0.9 * FAR_S < seconds < 1.2 * FAR_S) == ([1, 3], True)
     scene.cut(*scene.around("us"))
     reader = scene.send(0, f"INCR {key}", "WAIT 3 5000", "WAIT 3 0")
     scene.run(8)
