@@ -12,8 +12,8 @@ Relayed writes and their hints keep regions equal. A comparison brings what they
 
 Rule 1: all replicas compare, because an acknowledged write may be on any W of them. Each begins with the partitions in
 which it comes first, so that a record usually crosses once.
-Rule 2: hints are delivered first: those for the far node because they are cheaper, and those for this node because it
-has to pass on what they bring.
+Rule 2: many hints are delivered first, because that is cheaper. A few do not delay it: a busy cluster may always have
+some. If they are for this node, it compares again afterwards, to pass on what they have brought.
 Rule 3: after the first two events a region may lack acknowledged writes. They count as lag until the comparison ends.
 """
 
@@ -40,6 +40,7 @@ GATHER_S: Final = 0.5
 """How long to wait after an event. Others often follow, and hints that it has caused have to become known."""
 RETRY_S: Final = 1.0
 HINTS_PATIENCE_S: Final = 30.0
+FEW_HINTS: Final = 2000
 ANSWER_S: Final = 5.0
 BACKOFF_MAX: Final = 8
 EXCHANGES_MAX: Final = 8
@@ -63,6 +64,8 @@ class _Region:
     epoch: int = 0
     """That of the ring when all partitions were last added to `left`."""
     compared_epoch: int = 0
+    awaits_hints: bool = False
+    """Whether hints for this node were outstanding while writes were owed."""
 
 
 class FarComparisons:
@@ -105,6 +108,9 @@ class FarComparisons:
             region.periodic_at = min(region.periodic_at, now + 1.1 * interval) if interval else math.inf
             if not region.left and not region.running_count and now >= region.periodic_at:
                 self._add(region, [partition for partition, rank in self._ranks.items() if not rank])
+            if region.awaits_hints and self._local.me not in self._local.live.hints_outstanding():
+                region.awaits_hints = False
+                self._want([region.name])
             if region.left and now >= region.due:
                 self._start_next(region)
 
@@ -251,7 +257,10 @@ class FarComparisons:
         local, now = self._local, self._local.turn.now
         leaders = self._by_leader(region.name, region.left)
         region.left = {partition for partitions in leaders.values() for partition in partitions}
-        hinted = local.live.hints_outstanding() if now < region.wanted_at + HINTS_PATIENCE_S else {}
+        hints = local.live.hints_outstanding()
+        region.awaits_hints |= local.me in hints and region.owed_since < math.inf
+        is_patient = now < region.wanted_at + HINTS_PATIENCE_S
+        hinted = {node for node, count in hints.items() if is_patient and count > FEW_HINTS}
         for peer, partitions in leaders.items():
             if self._obstacle(peer):
                 region.due = now + GATHER_S

@@ -49,6 +49,19 @@ def test_the_writes_of_a_node_that_dies_for_ever_reach_the_other_region(regions:
     assert held_in(scene, "us") == len(KEYS)
 
 
+def test_a_few_hints_for_a_far_leader_do_not_delay_the_writes_of_a_dead_node() -> None:
+    scene = Scene(regions=TWO, directives=ONLY_OWED)
+    scene.cut(*both_ways(3, 4), breaks=True)
+    scene.run(3.0)
+    write(scene, 4, ["other"])
+    isolate_from_us(scene, 0)
+    write(scene, 0)
+    scene.process(0).lose()
+    scene.run(10.0)
+    assert scene.process(3).me in scene.node(1).live.hints_outstanding()
+    assert scene.ask(5, f"EXISTS {' '.join(KEYS)}") == [len(KEYS)]
+
+
 def test_a_coordinator_that_restarts_at_once_leaves_no_write_behind() -> None:
     scene = Scene(regions="eu eu eu eu us", directives=ONLY_OWED)
     key = next(key for key in KEYS if 0 not in scene.replicas(key, "eu"))
