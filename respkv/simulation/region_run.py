@@ -156,6 +156,12 @@ class RegionRun:
         records = {key: copies.newest_record(world, key) for key in copies.all_keys(world)}
         due = [key for key, record in records.items() if record and plan(record, wall_ms=world.last_wall_ms()) != KEEP]
         before = count()
-        if due and world.wait(lambda: "none" * (count() == before), REAPING_S, step_s=REAPING_STEP_S):
+
+        def is_left() -> bool:
+            # A floor that the leader raises while it removes receipts shortens a context, too.
+            left = [copies.newest_record(world, key) for key in due]
+            return count() == before and any(plan(record, wall_ms=world.last_wall_ms()) != KEEP for record in left)
+
+        if due and world.wait(lambda: "none" * is_left(), REAPING_S, step_s=REAPING_STEP_S):
             return f"{REAPING_S} s after the cluster came to rest, none of {due} is reaped or settled"
         return ""

@@ -615,6 +615,24 @@ def _with_linearizable(scenario: Scenario, rng: random.Random) -> Scenario:
     return replace(scenario, linearizable=database, first_format=formats.NEWEST, selects_from_s=0.0, flushes=False)
 
 
+def _with_collectors(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Collect counters while both sides of cuts increment them. Only format 5 promises that none of it returns."""
+    if scenario.first_format < formats.REGIONS or scenario.keeps_all_siblings or scenario.forgets:
+        return scenario
+    return replace(
+        scenario.configured({"read-quorum": "one", "write-quorum": "one"}),
+        kinds=("collected",),
+        keys=1,
+        faults=("cut", *[fault for fault in scenario.faults if fault != "cut"][: rng.randint(0, 1)]),
+        fault_pause_s=1.0,
+        fault_length_ratio=2.0,
+        load_s=max(scenario.load_s, 10.0),
+        think_s=max(scenario.think_s, 0.2 * scenario.clients),
+        rules=(),
+        flushes=False,
+    )
+
+
 def _with_second_database(scenario: Scenario) -> Scenario:
     """Return a scenario that has several databases from its start."""
     databases = scenario.databases if len(scenario.databases) > 1 else (0, 1)
@@ -638,6 +656,7 @@ RARE: dict[str, tuple[float, Callable[[Scenario, random.Random], Scenario]]] = {
     "own quorums": (0.08, _with_own_quorums),
     "cache": (0.08, _with_cache),
     "linearizable": (0.05, _with_linearizable),
+    "collectors": (0.05, _with_collectors),
 }
 """Rare features: how often each occurs, and how it changes a scenario.
 

@@ -34,6 +34,7 @@ from tests.simulation import (
     test_reaper,
     test_regions,
     test_relay,
+    test_resets,
     test_returns,
     test_ring_changes,
     test_settling,
@@ -103,6 +104,10 @@ SCENES: dict[str, Callable[[], None]] = {
     "floor rises while a region is away": partial(
         far_expiry.test_a_key_that_expires_during_a_cut_keeps_what_the_other_region_wrote, 6.0
     ),
+    "flush continues old totals": partial(
+        test_resets.test_a_flush_removes_the_total_that_another_region_is_adding_to, "FLUSHALL"
+    ),
+    "receipt removed while in use": test_resets.test_a_receipt_stays_as_long_as_its_total,
     "fold is an ordinary write": partial(
         test_shortening.test_a_number_that_is_deleted_beyond_a_cut_does_not_return_by_a_fold,
         "HINCRBY {} f 10",
@@ -135,6 +140,7 @@ SCENES: dict[str, Callable[[], None]] = {
     "one context for all ranges": test_rare_orders.test_a_large_collection_is_repaired_in_several_deltas,
     "one N for all sets": rare_rings.test_fewer_replicas_do_not_mean_smaller_quorums_before_the_data_has_moved,
     "only newcomers compare": rare_rings.test_the_replica_that_remains_is_compared_anew_before_it_is_read_alone,
+    "reset leaves no receipt": partial(test_resets.test_a_job_collects_each_increment_of_two_regions_once, "string"),
     "version check shared too late": test_rare_orders.test_a_command_does_not_use_answers_that_are_older_than_itself,
     "read repair left to hints": test_rare_orders.test_what_one_quorum_has_read_is_read_by_every_other_one,
     "reaped stamp not copied": partial(

@@ -118,6 +118,15 @@ def test_receipts_go_away_when_they_are_unused(cells_max: int, monkeypatch: pyte
     assert scene.differences() == []
 
 
+def test_a_receipt_stays_as_long_as_its_total() -> None:
+    scene = Scene(regions="eu us", directives=SHORT_GRACE)
+    scene.ask(1, "INCRBY k 100")
+    scene.run(0.2)
+    assert scene.ask(0, "GETDEL k") + scene.ask(1, "INCR k") == [b"100", 101]
+    scene.run(15.0)
+    assert scene.ask(0, "GET k") + scene.ask(1, "INCR k") == [b"1", 2]
+
+
 def test_receipts_stay_during_a_cut_and_go_although_the_leader_changes() -> None:
     scene = Scene(nodes=5, directives=SHORT_GRACE)
     key = key_on_both_sides(scene)

@@ -7,17 +7,18 @@ from typing import Any
 
 from respkv.coordinator.routes import Route
 from respkv.coordinator.writes import Writes
-from respkv.datatypes import cells, parts, unions
+from respkv.datatypes import cells, folding, parts, unions
 from respkv.datatypes import collection as collection_module
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.cells import Cell, with_increment
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.consumer_groups import Group
-from respkv.datatypes.parts import Part
+from respkv.datatypes.parts import Part, Receipts
 from respkv.leader import executor
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.renewals import Renewals
 from respkv.storage.store import Store
 from respkv.versions.records import COLLECTION, VERSION_BYTES, identity, is_visible
 from tests.simulation.bug import SLOPPY, STRICT, Patch, bug
@@ -243,3 +244,21 @@ def later_hyperloglog_wins() -> list[Patch]:
 def later_piece_wins() -> list[Patch]:
     """Of the concurrent values of a piece, clients see only the latest."""
     return [(unions, "_united_bits", lambda cell: b"" if cell is None else cells.value_of(cell))]
+
+
+@bug("reset leaves no receipt", rare="collectors")
+def reset_leaves_no_receipt() -> list[Patch]:
+    """The total of another leader returns with its next increment."""
+    return [(Receipts, "write", lambda self, kind, name, total, may_continue: None)]
+
+
+@bug("receipt removed while in use", rare="collectors")
+def receipt_removed_while_in_use() -> list[Patch]:
+    """A fold removes a receipt by its age alone."""
+    return [(folding, "is_in_use", lambda name, cell, numbers: False)]
+
+
+@bug("flush continues old totals", rare="collectors")
+def flush_continues_old_totals() -> list[Patch]:
+    """A leader that learns of a flush late keeps its whole total."""
+    return [(Renewals, "_serve_renew", lambda self, request, databases: request.answer(b"\x00"))]
