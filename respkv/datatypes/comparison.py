@@ -242,6 +242,10 @@ def _deltas(  # noqa: PLR0917
 ) -> Iterator[bytes]:
     """Yield what a copy with `context` has to tell one that has `seen` less."""
     news = context.beyond(seen, writers)
+    last_found = max([entries[-1][0] for entries in found if entries], default=b"")
+    if context.floor > seen.floor and last_found > news.newest():
+        # A plain tombstone leaves nothing but its floor. What it has removed needs a delta that is as late.
+        news = context.beyond(seen, writers | {context.floor[ACTOR_AT:]})
     if not news.intervals:
         return
     newest = news.newest()

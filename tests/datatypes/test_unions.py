@@ -258,3 +258,15 @@ def test_a_number_that_setbit_has_made_meets_the_increments_of_other_leaders():
     value = int(leaders.merged())
     assert leaders.run(2, ("INCR",)) == [b":%d\r\n" % (value + 1)]
     assert int(leaders.merged()) == value + 1
+
+
+def test_a_comparison_tells_what_a_plain_tombstone_has_removed():
+    """Only the floor tells of the tombstone, and the removals need a delta to carry them."""
+    leaders = Leaders(first=("SET", "@"))
+    leaders.all[1]("SETBIT", "k", PIECE_BITS, 1)  # Its interval begins right at the floor, and leaves no gap.
+    leaders.run(0, ("GETDEL",))
+    leaders.run(1, ("SETBIT", 7, 1))
+    behind, whole = leaders.copies()[1], reduce(merge, leaders.copies())
+    deltas = repairs(behind, source=whole)
+    assert all(map(is_well_formed, deltas))
+    assert value_in(reduce(merge, deltas, behind)) == value_in(whole) == b"\1"
