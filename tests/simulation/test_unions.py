@@ -109,6 +109,21 @@ def test_a_long_bitmap_survives_restarts_and_reaches_a_replica_that_has_missed_a
     assert everywhere(scene, f"GET {key}", f"MGET {key} none") == [value, [value, None]]
 
 
+@pytest.mark.parametrize("line", ["GETBIT {} 1", "RESPKV REPAIR"], ids=["a read", "anti-entropy"])
+def test_a_replica_that_gets_no_hints_is_repaired(line):
+    scene = Scene(directives={"max-hint-window": "0", "anti-entropy-interval": "0"})
+    key = scene.key_of(primary=0)
+    fill(scene, key)
+    cut(scene)
+    scene.ask(1, f"SETBIT {key} 1 1", f"SETBIT {key} 8 0")
+    assert not is_collection(held_record(scene.process(0), key.encode()))
+    scene.mend(*CUT, breaks=True)
+    scene.wait_for_rest()
+    scene.ask(0, line.format(key))
+    scene.wait_until(lambda: not scene.differences())
+    assert open_record(held_record(scene.process(0), key.encode())).string() == b"@\x7f" + b"\xff" * (LONG_BYTES - 2)
+
+
 def test_nodes_without_a_copy_read_and_move_a_bitmap_without_its_zeros():
     scene = Scene(nodes=5)
     key, other = scene.key_of(primary=0, without=4), scene.key_of(primary=1)
