@@ -267,6 +267,20 @@ def _join(world: World) -> None:
     run(world, 4.0)
 
 
+def _add_region(world: World) -> None:
+    """Let the writes and the hints of another region enter, and wait for that region."""
+    far = world.processes[_NEWCOMER]
+    far.region = "far"
+    _join(world)
+    for index in (_NEWCOMER, 0, 1):
+        ask(world, index, f"{WRITES[4]}; MSET a 1 b 2 c 3 d 4 e 5 f 6 g 7 h 8; WAIT 3 200")
+    wide = world.network.wide_pairs(source="far")
+    world.network.cut(wide, breaks=True)
+    ask(world, _NEWCOMER, "MSET a 2 b 3 c 4 d 5 e 6 f 7 g 8 h 9")
+    world.network.mend(wide, breaks=True)
+    run(world, 4.0)
+
+
 def _stop(index: int) -> Callable[[World], None]:
     def scene(world: World) -> None:
         world.processes[index].terminate(restart_after_s=_START_S)
@@ -370,6 +384,7 @@ def frame_seeds() -> list[bytes]:
         _operate(1, "REBUILD", target=0),
         _operate(0, "REBUILD", target=1),
         _join,
+        _add_region,
     ]
     return [*(_recorded(0, scene) for scene in scenes), _recorded(_NEWCOMER, _join)]
 
