@@ -387,9 +387,9 @@ class HintedHandoff:
     max_downtime = Integer("864000", unit="seconds", is_shared=True)
     """A node that was down for longer than this is rebuilt when it returns: it sets its data aside and copies
     everything from the other replicas. Otherwise it could bring back keys that have been deleted meanwhile. Only time
-    during which more than half of the nodes were up and connected counts. A node is not rebuilt if it may hold
-    acknowledged writes that no other replica has. 0 never rebuilds. Raise it if nodes stay away for long and have much
-    to copy; deletions are remembered for as long."""
+    during which more than half of the nodes, and at least half of those in its region, were up and connected counts. A
+    node is not rebuilt if it may hold acknowledged writes that no other replica in its region has. 0 never rebuilds.
+    Raise it if nodes stay away for long and have much to copy; deletions are remembered for as long."""
     max_hints_size = Memory("1gb")
     """How many bytes of hints this node keeps for all other nodes together. What does not fit is counted, and left to
     anti-entropy. Other regions get at most three quarters. Raise it for larger disks or more writes."""
@@ -439,7 +439,8 @@ class AntiEntropy:
     anti_entropy_interval = Integer("600", unit="seconds", is_shared=True)
     """How often two replicas compare their data, besides when one of them has returned. If nothing differs this costs a
     message of a few bytes. Under load, when it meets many writes on their way, it takes a tenth of the processor time.
-    0: only when RESPKV REPAIR asks for it. Lower it to find sooner what hints and reads did not repair."""
+    0: only when RESPKV REPAIR asks for it, or when another region may lack writes for which no hint is left. Lower it
+    to find sooner what hints and reads did not repair."""
     tombstone_grace = Integer("60", minimum=1, unit="seconds", is_shared=True)
     """How long a tombstone (the record of a deletion or of an expired value) is kept at least. It is dropped when all
     replicas have it, no node holds a hint or a fallback copy of its key, and all nodes have been up for this long in

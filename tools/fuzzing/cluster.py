@@ -318,6 +318,8 @@ def _call_directly(world: World) -> None:
         "shorten-floor": encode([[key, identity(record), record[:16]]]),
         "renew": encode([0, 1]),
         "large-take": key,
+        "far-leaves": encode([[partition, 0]]),
+        "far-give": encode([key, record]),
         "resign": encode(2),
         "format": encode([node.cluster.ring.epoch, node.cluster.ring.format]),
         "mark": peer.me.encode(),
