@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.node.upkeep.caches import SLACK_BYTES_MIN
 from tests.simulation.listener import Listener
 from tests.simulation.scene import Scene
 
@@ -40,6 +41,18 @@ def test_every_key_of_a_rate_limiter_expires(window_ms: int, round_trip_s: float
         assert scene.ask(index, *(f"TTL {key}" for key in keys)) == [-2] * len(keys)
     assert not holds_keys(scene)
     assert scene.differences() == []
+
+
+def test_a_limiter_with_expire_nx_survives_a_cut_between_its_two_commands() -> None:
+    scene = Scene(regions="eu us")
+    scene.ask(0, "INCR n")
+    scene.run(0.1)
+    scene.cut(*scene.around("us"))
+    scene.ask(0, "EXPIRE n 1 NX")
+    scene.run(6)
+    assert scene.ask(1, "INCR n", "EXPIRE n 1 NX") == [2, 1]
+    scene.mend(*scene.around("us"))
+    scene.wait_until(lambda: not holds_keys(scene))
 
 
 def test_the_end_of_a_key_does_not_remove_the_expiry_of_its_next_life() -> None:
@@ -155,7 +168,7 @@ def test_a_cache_that_is_cut_off_neither_fills_up_nor_waits(limit: str) -> None:
         replies, seconds = scene.timed(1, *(f"SET k{step}-{number} {VALUE * 10}" for number in range(8)))
         assert (replies, seconds < 0.1) == ([b"OK"] * 8, True)
         scene.run(0.15)
-        assert live_bytes(scene, 1) < 400_000
+        assert live_bytes(scene, 1) < 100_000 + SLACK_BYTES_MIN + 70_000, "the limit, the slack, and the last writes"
     assert live_bytes(scene, 1) <= 100_000
 
 
