@@ -112,7 +112,8 @@ def kill_everywhere(request: Request, *, functions: bool) -> Steps:
     live, kind = request.context.live, ONE if functions else ZERO
     answers = yield KILL.to(sorted({request.context.me, *live.near()}), kind)
     if ONE not in answers.values() and (far := live.usable() & live.far_members()):
-        answers |= yield KILL.to(sorted(far), kind)
+        further = yield KILL.to(sorted(far), kind)
+        answers.update(further)
     if ONE in answers.values():
         return OK
     raise BusyScriptError(is_function=not functions) if OTHERS in answers.values() else NotBusyError
