@@ -23,7 +23,7 @@ def wanted_counts(members: Iterable[Member], replication_factor: int) -> dict[st
 
 
 def copies_problem(members: Iterable[Member], replication_factor: int) -> str:
-    """Return why these regions cannot hold their copies, or nothing. Stream IDs have no room for more leaders."""
+    """Return why these regions cannot hold their copies, or nothing. A linearizable database counts all of them."""
     counts = wanted_counts(members, replication_factor)
     if (total := sum(counts.values())) <= REPLICAS_MAX:
         return ""
