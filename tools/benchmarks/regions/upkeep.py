@@ -13,16 +13,15 @@ from respkv.config.settings import Settings
 from respkv.versions.records import HEADER_BYTES
 from tools.benchmarks.regions.bench import Bench, Figure, Figures, is_at_rest, total
 from tools.benchmarks.regions.clients import Clients, Words, disturbance, wait_arrived
-from tools.benchmarks.repair import write
 from tools.cluster.harness import ROOT, Cluster, NodeProcess, wait_until
 
 REAPING_S = 30
 """The load lasts so much longer than `tombstone-grace`."""
 REAPED_RATIO_MIN = 0.8
 """Tombstones are reaped in passes, which do not begin at the same time in two clusters."""
-FEW_KEYS = 10_000
-KEYS = 200_000
-VALUE_BYTES = 64
+FEW_KEYS = 1000
+KEYS = 20_000
+VALUE = b"v" * 1000
 CROSSED_RATIO_MAX = 1.2
 LOOK_S = 0.5
 PATIENCE_S = 10.0
@@ -72,10 +71,11 @@ def _wait_at_rest(nodes: Sequence[NodeProcess]) -> None:
 def _added(bench: Bench, cluster: Cluster, region: str, *, count: int) -> Figures:
     """Write keys, add a region under load, and check that it has everything.
 
-    Rings and gossip take about as many bytes as `FEW_KEYS`, so the ratio only has a goal for more.
+    Rings and gossip take more bytes than `FEW_KEYS`, so the ratio only has a goal for more.
     """
     old, has_goal, count = cluster.running, count > FEW_KEYS, bench.scaled(count)
-    write(old[0].port, "key", count)
+    with old[0].connect() as wire:
+        assert set(wire.ask_all([("SET", f"key:{number}", VALUE) for number in range(count)])) == {b"OK"}
     with Clients(old, pause_s=0.1) as clients:
         before, began = cluster.link.carried_bytes(), time.monotonic()
         new = [cluster.add(region=region) for _ in range(bench.nodes)]
@@ -84,10 +84,10 @@ def _added(bench: Bench, cluster: Cluster, region: str, *, count: int) -> Figure
     yield disturbance(f"a region is added to {count:,} keys, in {seconds:.0f} s", clients.calls, longest_s=math.inf)
     lacking = wait_arrived(new[:1], clients.acknowledged, until=time.monotonic() + PATIENCE_S)
     with new[0].connect() as wire:
-        keys = range(0, count, 20)
-        lacking += sum(reply != b"v" * VALUE_BYTES for reply in wire.ask_all([("GET", f"key:{at}") for at in keys]))
+        keys = range(0, count, 5)
+        lacking += sum(reply != VALUE for reply in wire.ask_all([("GET", f"key:{at}") for at in keys]))
     yield Figure("writes that it lacks", f"{lacking} of {len(keys) + len(clients.acknowledged)}", "none", not lacking)
-    ratio = crossed / sum(len(f"key:{number}") + HEADER_BYTES + VALUE_BYTES for number in range(count))
+    ratio = crossed / sum(len(f"key:{number}") + HEADER_BYTES + len(VALUE) for number in range(count))
     measured = f"{crossed / 1e6:.1f} MB, {ratio:.2f} times the data"
     figure = Figure("bytes over the link", measured)
     goal = f"at most {CROSSED_RATIO_MAX:g} times"
