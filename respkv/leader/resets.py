@@ -7,7 +7,6 @@ Rule 2: Deleting a key takes no time that grows without limit. So a large collec
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
 from respkv.datatypes import sections
 from respkv.datatypes.cells import anchors_in, entries_of, without
@@ -15,8 +14,9 @@ from respkv.datatypes.collection import Collection
 from respkv.datatypes.receipts import RECEIPTS
 from respkv.versions.records import ACTOR_AT
 
-CELLS_MAX: Final = 10_000
-"""While there may be a second leader, a deletion looks at so many elements. Otherwise at one section."""
+CELLS_MAX = 10_000
+"""While there may be a second leader, a deletion looks at so many elements. Otherwise at one section. It is not
+`Final`, because tests change it."""
 
 
 def _never() -> bool:

@@ -172,7 +172,7 @@ def let_take(local: LocalNode, peer: NodeId, key: bytes) -> Steps:
             # The answer may be lost with the link back, of which this node is not told. Or the peer is still taking.
             timeout_s *= 2
         elif answer != TAKING:
-            return answer
+            return bytes(answer)
         yield Pause(local.turn.now + TAKING_PAUSE_S)
     return b""
 
