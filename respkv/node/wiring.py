@@ -335,7 +335,7 @@ class Wiring:
         local, topology = self.local, self.topology
         self.anti_entropy = AntiEntropy(local, returns=topology.returns, is_flushing=self.flush.is_under_way, rng=rng)
         self.collection_sync_server = CollectionSyncServer(local, may_set_aside=lambda: self.rebuild.may_set_aside)
-        self.reaper = Reaper(local, crowded=self.executor.crowded)
+        self.reaper = Reaper(local, crowded=self.executor.crowded, compare_far=self.anti_entropy.far.compare_keys)
         self.shortening = Shortening(
             local,
             crowded=self.executor.crowded,

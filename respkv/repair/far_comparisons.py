@@ -8,6 +8,7 @@ Relayed writes and their hints keep regions equal. A comparison brings what they
     a far node has gone. It may have reached only this one   all replicas            the third regions
     a far node has returned                                  all replicas            its region
     this node has become a replica                           this node               all regions
+    only some regions have reaped or shortened a collection  the nodes that noticed  all regions, in its partition
     every `anti-entropy-interval`                            the first replica       all regions
 
 Rule 1: all replicas compare, because an acknowledged write may be on any W of them. Each begins with the partitions in
@@ -120,8 +121,11 @@ class FarComparisons:
             self._watch()
         return self._regions[region].owed_since if region in self._regions else math.inf
 
-    def is_idle(self) -> bool:
-        return not self._requests and not self._running and not any(each.left for each in self._regions.values())
+    def compare_keys(self, keys: Iterable[bytes]) -> None:
+        """Compare the partitions of some keys with all regions soon."""
+        if self._regions and (partitions := set(map(self._local.store.partition, keys))):
+            for region in self._regions.values():
+                self._add(region, partitions)
 
     def has_compared(self, names: Collection[str], epoch: int) -> bool:
         """Return whether all partitions were compared with some regions since the ring of this epoch is in force.

@@ -6,7 +6,9 @@ measured in calm time (see `calm`).
 
 All replicas delete only what is still exactly what the leader asked about, and log each deletion.
 
-With several regions, one node reaps a partition for all of them: its first primary in the oldest region.
+With several regions, one node reaps a partition for all of them: its first primary in the oldest region. A leader in
+another one may change a collection just before the last step reaches it. Then the regions hold the same elements with
+different contexts, which no read repairs. So both sides compare them.
 
 In a linearizable database a tombstone goes only if no replica's proposal names its key, and all have the same promise
 on their disks. Otherwise a later leader could bring an older write again. Its collections are never settled, because
@@ -39,10 +41,11 @@ from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.repair.reap_messages import KEYS_PER_BATCH, LOOK_RPC, REAP_RPC, Candidate, Look, Reap
 from respkv.repair.shortening import FORMAT as FOLD_FORMAT
 from respkv.repair.tombstones import KEEP, RAISE_FLOOR, REAP, SETTLE
+from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import RpcHandler
 from respkv.transport.steps import Pause, Rest, RpcRequest, Step, Steps, Until
 from respkv.versions.clock import milliseconds
-from respkv.versions.records import is_collection, is_reapable
+from respkv.versions.records import is_collection, is_plain, is_reapable
 from respkv.versions.vectors import settled
 
 ANSWER_S: Final = 5.0
@@ -67,6 +70,8 @@ SCAN_ROWS: Final = 500
 SCAN_PAUSE_S: Final = 0.05
 RESTS: Final = b"rests"
 """The result of a look after which the batch goes on."""
+CHANGED: Final = b"+CHANGED\r\n"
+"""With several regions, the answer of a member that has left out a collection in the last step."""
 HINTS_ARE_HELD: Final = "hints are held"
 
 
@@ -91,8 +96,10 @@ class _Batch:
 class Reaper:
     """Goes through the partitions that this node leads, again and again, and reaps in batches."""
 
-    def __init__(self, local: LocalNode, *, crowded: Crowded) -> None:
+    def __init__(self, local: LocalNode, *, crowded: Crowded, compare_far: Callable[[list[bytes]], None]) -> None:
+        """`compare_far` has some keys compared with the other regions."""
         self._local = local
+        self._compare_far = compare_far
         self._crowded = crowded
         self._look_at = 0.0
         self._calm = Calm()
@@ -424,7 +431,10 @@ class Reaper:
                 each.plan = RAISE_FLOOR
         if agreed:
             below = max(tombstones.stamp_above(records[each.key]) for each in agreed)
-            yield REAP_RPC.to(batch.members, Reap(batch.epoch, below, agreed, batch.living or []), timeout_s=ANSWER_S)
+            reap = Reap(batch.epoch, below, agreed, batch.living or [])
+            answers = yield REAP_RPC.to(batch.members, reap, timeout_s=ANSWER_S)
+            if any(answer != OK for answer in answers.values()):
+                self._compare_far([each.key for each in agreed if each.plan != REAP])
         return b""
 
     # --- the part of all members
@@ -475,10 +485,20 @@ class Reaper:
             return
 
         def carry_out() -> None:
+            changed = self._changed_collections(reap) if self._local.table.has_regions else []
             self._carry_out(reap)
-            request.answer(b"+OK\r\n")
+            self._compare_far(changed)
+            request.answer(CHANGED if changed else OK)
 
         self._local.load_queue.when_loaded([each.key for each in reap.batch], carry_out)
+
+    def _changed_collections(self, reap: Reap) -> list[bytes]:
+        records = [(each, self._local.store.get(each.key)) for each in reap.batch]
+        return [
+            each.key
+            for each, record in records
+            if record and not is_plain(record) and self._hash(each.key, record) != each.hash
+        ]
 
     def _carry_out(self, reap: Reap) -> None:
         store = self._local.store

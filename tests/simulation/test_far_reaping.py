@@ -66,23 +66,41 @@ def test_a_tombstone_stays_while_an_older_write_is_on_its_way_to_another_region(
     scene.wait_until(lambda: not holders(scene, key))
 
 
-def test_a_field_that_another_region_deletes_while_it_is_settled_does_not_return() -> None:
-    scene = Scene(regions="eu us", directives={"tombstone-grace": "10"})
-    count_in_lives(scene, "HINCRBY h f 1", lives=INTERVALS_KEPT + 1)
-    reap = Reaper._reap
+def change_during_the_last_step(scene: Scene, command: str) -> None:
+    """Let the second node run a command while the first one tells it to reap or settle."""
+    reap, reaper = Reaper._reap, scene.node(0).reaper
 
-    def delete_and_reap(self: Reaper, batch):
-        scene.send(1, "HDEL h f")
+    def change_and_reap(self: Reaper, batch):
+        scene.send(1, command)
         return reap(self, batch)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(Reaper, "_reap", delete_and_reap)
-        scene.wait_until(lambda: scene.node(0).reaper.settled_total, step_s=0.1)
+        patch.setattr(Reaper, "_reap", change_and_reap)
+        scene.wait_until(lambda: reaper.settled_total + reaper.reaped_total, step_s=0.1)
+
+
+def test_a_field_that_another_region_deletes_while_it_is_settled_does_not_return() -> None:
+    scene = Scene(regions="eu us", directives={"tombstone-grace": "10"})
+    count_in_lives(scene, "HINCRBY h f 1", lives=INTERVALS_KEPT + 1)
+    change_during_the_last_step(scene, "HDEL h f")
     scene.ask(0, "RESPKV REPAIR")
     scene.run(5.0)
     assert scene.node(1).reaper.settled_total == 0
     assert scene.ask(0, "HGET h f") + scene.ask(1, "HGET h f") == [None, None]
     assert scene.differences() == []
+
+
+@pytest.mark.parametrize(
+    "commands", [["SADD s a", "DEL s"], ["SADD s a"] * (INTERVALS_KEPT + 1)], ids=["reaped", "settled"]
+)
+def test_regions_become_equal_if_one_has_changed_a_collection_before_the_last_step(commands: list[str]) -> None:
+    scene = Scene(regions="eu us", directives={"tombstone-grace": "10", "anti-entropy-interval": "0"})
+    for number, command in enumerate(commands):
+        count_in_lives(scene, command.replace(" a", f" m{number}"), lives=1)
+    change_during_the_last_step(scene, "SADD s late")
+    scene.run(4.0)
+    assert (scene.ask(0, "SISMEMBER s late"), scene.differences()) == ([1], [])
+    assert scene.node(0).store.trees.roots == scene.node(1).store.trees.roots
 
 
 def test_numbers_are_folded_while_two_regions_increment_them() -> None:
