@@ -28,9 +28,6 @@ from respkv.storage.small_files import COMPLETE_NAME, DAMAGE_KNOWN_NAME
 EPOCH_MS: Final = 1_700_000_000_000
 MAIL_PER_TURN_MAX: Final = 512
 IDLE_TURNS_MAX: Final = 300
-LOOK_S: Final = 0.05
-"""A process reads gossip and notices its timers this often, unless something else arrives. So one turn has all of
-them."""
 SOON_S: Final = 0.01
 """Timers that are due earlier than this are on time."""
 
@@ -279,7 +276,8 @@ class Process(Machine):
 
     def _next_look(self, when: float) -> float:
         """Return when the process next looks at what can wait."""
-        return (math.floor((when + self.monotonic_offset) / LOOK_S) + 1) * LOOK_S - self.monotonic_offset
+        look_s = self._scenario.look_s
+        return (math.floor((when + self.monotonic_offset) / look_s) + 1) * look_s - self.monotonic_offset
 
     def _request_turn(self, when: float) -> None:
         when = max(when, self._busy_until, self.stopped_until)

@@ -11,8 +11,8 @@ from respkv.simulation.workload import ALONE
 from respkv.simulation.world import World
 from respkv.transport import frames
 
-ORDINARY_ERRORS = ("WRONGTYPE", "NOGROUP", "BUSYGROUP", "TOOMANYSIBLINGS")
-"""Errors that depend only on what a key holds."""
+ORDINARY_ERRORS = ("WRONGTYPE", "NOGROUP", "BUSYGROUP", "TOOMANYSIBLINGS", "OOM")
+"""Errors that depend only on what the keys hold."""
 HOPS = 10
 """No command needs more messages one after the other, including those of the batch that it waits for."""
 LOCAL_KINDS = frozenset(

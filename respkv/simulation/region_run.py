@@ -1,7 +1,7 @@
 """The course of a seed with regions: load and faults, what an operator does, and the wait until all copies are equal.
 
-If the scenario reaps, the clients pause until the first records are reaped or settled. A second load begins in that
-moment, so that it meets the reapers.
+If the scenario reaps, most keys are then removed, and the clients pause until the first tombstone is reaped. A second
+load begins in that moment, so that it meets the reapers.
 """
 
 from __future__ import annotations
@@ -9,10 +9,10 @@ from __future__ import annotations
 import random
 from collections.abc import Iterator
 
-from respkv.repair.tombstones import KEEP, plan
+from respkv.repair.tombstones import REAP, SETTLE, plan
 from respkv.simulation import copies
 from respkv.simulation.canaries import Canaries
-from respkv.simulation.clients import GIVE_UP_S, Client, Reader, unanswered
+from respkv.simulation.clients import GIVE_UP_S, Client, Connection, Reader, unanswered
 from respkv.simulation.faults import Faults
 from respkv.simulation.network import Link
 from respkv.simulation.region_promises import LOCAL_KINDS, check_local_service, mark_spreading
@@ -26,7 +26,7 @@ EQUAL_S = 30.0
 """How long anti-entropy may take once the cluster is at rest."""
 EQUAL_STEP_S = 0.5
 REAPING_S = 40.0
-REAPING_STEP_S = 0.01
+REAPING_STEP_S = 0.04
 CROWD = 3
 """The second load has so many times the clients of the first, for `SECOND_LOAD_RATIO` of its time."""
 SECOND_LOAD_RATIO = 0.2
@@ -63,7 +63,10 @@ class RegionRun:
         world.grow()
         if scenario.leaving or scenario.lost:
             world.schedule.after(self._rng.uniform(0.2, 0.8) * scenario.load_s, self._remove_region)
-        obstacle = self._load(scenario.clients, scenario.load_s) or self._rest()
+        obstacle = self._load(scenario.clients, scenario.load_s)
+        if scenario.reaps:
+            self._remove_keys()
+        obstacle = obstacle or self._rest()
         if scenario.reaps and not obstacle:
             obstacle = (
                 self._wait_for_reaping()
@@ -120,16 +123,20 @@ class RegionRun:
         if staying := [process for process, _ in world.nodes() if process not in removed]:
             reader = Reader(world, self._rng.choice(staying))
             reader.on_replies = lambda answered: reader.close()
-            command = [b"RECOVER", b"WITHOUT"] if scenario.lost else [b"LEAVE"]
-            reader.send([[b"RESPKV", *command, *(process.me.encode() for process in removed)]])
+            name = removed[0].region.encode()
+            recovery = [[b"RESPKV", b"RECOVER", b"WITHOUT", name], [b"RESPKV", b"FORGET", name]]
+            reader.send(recovery if scenario.lost else [[b"RESPKV", b"LEAVE", name]])
         world.schedule.after(OPERATOR_S, self._remove_region)
 
     def _is_region_removed(self) -> bool:
-        """Return whether some node knows that the region is to hold nothing. True if none is to be removed."""
-        world, region = self._world, self._world.scenario.leaving or self._world.scenario.lost
+        """Return whether some node knows that the region leaves, or is forgotten. True if none is to be removed."""
+        scenario = self._world.scenario
         return any(
-            not any(member.weight and member.region == region for member in node.cluster.ring.members)
-            for _, node in world.nodes()
+            not any(
+                member.region == scenario.lost or (member.region == scenario.leaving and member.weight)
+                for member in node.cluster.ring.members
+            )
+            for _, node in self._world.nodes()
         )
 
     def _unrest(self) -> str:
@@ -147,21 +154,23 @@ class RegionRun:
             return f"{EQUAL_S} s after the cluster came to rest, {left}"
         return ""
 
+    def _remove_keys(self) -> None:
+        world, rng = self._world, self._rng
+        if running := [process for process, _ in world.nodes()]:
+            Connection(world, rng.choice(running), world.history, rng).send(self._workload.removals())
+
     def _wait_for_reaping(self) -> str:
+        """Wait until the first tombstone is reaped. If there is none, until a record is settled."""
         world = self._world
-
-        def count() -> int:
-            return sum(node.reaper.reaped_total + node.reaper.settled_total for _, node in world.nodes())
-
         records = {key: copies.newest_record(world, key) for key in copies.all_keys(world)}
-        due = [key for key, record in records.items() if record and plan(record, wall_ms=world.last_wall_ms()) != KEEP]
-        before = count()
+        plans = {key: plan(record, wall_ms=world.last_wall_ms()) for key, record in records.items() if record}
+        wanted = REAP if REAP in plans.values() else SETTLE
+        due = [(each, key) for key, decided in plans.items() if decided == wanted for each in world.primaries(key)]
+        held = [copies.held_record(process, key) for process, key in due]
 
-        def is_left() -> bool:
-            # A floor that the leader raises while it removes receipts shortens a context, too.
-            left = [copies.newest_record(world, key) for key in due]
-            return count() == before and any(plan(record, wall_ms=world.last_wall_ms()) != KEEP for record in left)
+        def is_unchanged() -> bool:
+            return all(copies.held_record(*place) == record for place, record in zip(due, held, strict=True))
 
-        if due and world.wait(lambda: "none" * is_left(), REAPING_S, step_s=REAPING_STEP_S):
-            return f"{REAPING_S} s after the cluster came to rest, none of {due} is reaped or settled"
+        if due and world.wait(lambda: "none" * is_unchanged(), REAPING_S, step_s=REAPING_STEP_S):
+            return f"{REAPING_S} s after the cluster came to rest, none of {sorted(plans)} is reaped or settled"
         return ""

@@ -9,7 +9,7 @@ import random
 from dataclasses import replace
 
 from respkv.simulation.scenario import BUSY_TURN_S, HALF_AN_HOUR_MS, QUORUMS, SIBLINGS_PREFIXES, TURN_S, Scenario
-from respkv.simulation.workload import COLLECTION_KINDS, STRINGS_OF_ELEMENTS
+from respkv.simulation.workload import COLLECTION_KINDS, REMOVABLE, STRINGS_OF_ELEMENTS
 
 NAMES = ("eu", "us", "asia")
 SIZES = (
@@ -19,8 +19,10 @@ SIZES = (
 LARGE_SIZES = ((1, 4), (2, 4), (2, 2, 2), (1, 2, 3), (2, 3, 3), (3, 3, 3))
 LARGE_RATIO = 0.06
 ROUND_TRIPS_S = (0.02, 0.04, 0.08, 0.08, 0.15, 0.3, 0.5)
-PACKETS = 45
+PACKETS = 40
 """About so many packets are sent in the first load, unless faults hold the clients up."""
+DETECTION_S = 7.0
+"""Only in a load of this length are silent nodes taken for down. Shorter ones can do with less gossip."""
 KINDS = (
     "strings",
     "strings",
@@ -56,22 +58,24 @@ def draw_regions(seed: int) -> Scenario:
         directives=_directives(rng, is_deadly=not DEADLY.isdisjoint(faults)),
         skew_ms=rng.choice((0.0, 0.0, 5.0, 5.0, 100.0, 100.0, 1500.0)),
         turn_s=rng.choice((TURN_S, BUSY_TURN_S)),
+        look_s=rng.choice((0.05, 0.1, 0.2, 0.2)),
         sync_s=(0.0005, 0.005),
         echoes=rng.random() < 0.3,
         faults=faults,
         fault_pause_s=rng.choice((0.3, 0.5, 1.0)),
         fault_length_ratio=rng.choice((0.3, 0.6, 1.0)),
-        # Nodes that are silent are taken for down only in the longer ones.
-        load_s=rng.choice((1.5, 2.0, 3.0, 3.0, 7.0)),
+        load_s=rng.choice((1.5, 1.5, 2.0, 2.0, 3.0, DETECTION_S)),
         clients=len(sizes) * rng.choice((1, 2)),
         keys=rng.choice((1, 2, 3)),
         kinds=tuple(sorted(set(rng.sample(KINDS, rng.randint(1, 3))))),
         section_cells=rng.choice((2, 4, 256)),
         memtable_bytes=rng.choice((1 << 26, 1 << 26, 1 << 12)),
-        reaps=rng.random() < 0.4,
+        reaps=rng.random() < 0.45,
         groups=rng.random() < 0.1,
     )
     scenario = _with_change(_with_features(scenario, rng), rng)
+    if scenario.reaps and set(scenario.kinds).isdisjoint(REMOVABLE):
+        scenario = replace(scenario, kinds=(*scenario.kinds[1:], rng.choice(list(REMOVABLE))))
     return replace(scenario, think_s=scenario.load_s * scenario.clients / PACKETS)
 
 
@@ -99,6 +103,8 @@ def _directives(rng: random.Random, *, is_deadly: bool) -> dict[str, str]:
 
 
 def _with_features(scenario: Scenario, rng: random.Random) -> Scenario:
+    if scenario.load_s < DETECTION_S and rng.random() < 0.7:
+        scenario = scenario.configured({"gossip-interval": "500"})
     if rng.random() < 0.1:
         scenario = scenario.configured({"conflict-resolution-prefix": SIBLINGS_PREFIXES})
     if rng.random() < 0.15:
@@ -112,11 +118,12 @@ def _with_features(scenario: Scenario, rng: random.Random) -> Scenario:
 
 
 def _with_change(scenario: Scenario, rng: random.Random) -> Scenario:
-    """Let a quarter of the scenarios change the ring or lose disks. These need anti-entropy."""
+    """Let a fifth of the scenarios change the ring or lose disks. These need anti-entropy."""
     regions = scenario.regions
-    if rng.random() >= 0.25:
+    if rng.random() >= 0.2:
         return scenario
-    scenario = replace(scenario.configured({"anti-entropy-interval": "3"}), reaps=scenario.reaps and rng.random() < 0.5)
+    scenario = scenario.configured({"anti-entropy-interval": "3"}, without={"gossip-interval"})
+    scenario = replace(scenario, reaps=scenario.reaps and rng.random() < 0.5)
     first, last = regions[0], regions[-1]
     match rng.choice(("add", "add", "leave", "lose", "lose", "join", "shrink", "resize", "wipe", "empty")):
         case "add":

@@ -61,6 +61,9 @@ class Scenario:
     """Wall clocks gain or lose up to this many seconds per second."""
     turn_s: tuple[float, float] = TURN_S
     """How long a turn of a node takes. What arrives meanwhile waits for the next one."""
+    look_s: float = 0.05
+    """A process reads gossip and notices its timers this often, unless something else arrives. So one turn has all of
+    them."""
     delay_s: tuple[float, float] = (0.0001, 0.001)
     sync_s: tuple[float, float] = (0.0005, 0.01)
     read_s: tuple[float, float] = (0.0001, 0.005)

@@ -83,6 +83,13 @@ STRINGS_OF_ELEMENTS = {
     "collected": ("d", b"INCRBY %k %p", [b"GET %k", b"GETDEL %k", b"GETDEL %k"]),
 }
 """Kinds that are not in the usual mix: their family, how to add an element, and how to read or take all of them."""
+REMOVABLE = {
+    "strings": "r",
+    "expiries": "e",
+    **COLLECTION_KINDS,
+    **{kind: family for kind, (family, _, _) in STRINGS_OF_ELEMENTS.items()},
+}
+"""The kinds whose keys may be deleted and may expire, with their families."""
 POWERS_MAX = 62
 ELEMENTS_LEN = 8
 """How many elements of a key clients remember."""
@@ -167,6 +174,14 @@ class Workload:
         if count > 1 and rng.random() < TRANSACTION_RATIO and all(command[0] not in ALONE for command in commands):
             return [[b"MULTI"], *commands, [b"EXEC"]]
         return commands
+
+    def removals(self) -> list[list[bytes]]:
+        """Return commands that delete most keys of database 0 or let them expire, so that there is much to reap."""
+        rng, scenario = self._rng, self._scenario
+        families = [REMOVABLE[kind].encode() for kind in scenario.kinds if kind in REMOVABLE]
+        keys = [b"%b%d" % (family, number) for family in families for number in range(scenario.keys)]
+        patterns = (b"DEL %k", b"PEXPIRE %k 100")
+        return [self._fill(rng.choice(patterns), key) for key in keys if key == keys[0] or rng.random() < 0.7]
 
     def heard(self, request: Request) -> None:
         """Remember the context of a reply, or the entries in it. All clients share them."""
