@@ -30,7 +30,7 @@ from respkv.datatypes.cells import (
 )
 from respkv.datatypes.packed_totals import after_increment, last_interval
 from respkv.datatypes.parts import COLLECTION_FORMS, Part, first_kind
-from respkv.datatypes.receipts import RECEIPTS
+from respkv.datatypes.receipts import RECEIPTS, remainder
 from respkv.datatypes.sections import Cells
 from respkv.datatypes.unions import BASE, PACKED_BYTES_MAX, string_of
 from respkv.resp.numbers import digits, end_of_number, read_integer
@@ -108,8 +108,8 @@ def value_in(elements: bytes) -> bytes:
         return elements[end_of_number(elements, at + TOTAL_HEADER_BYTES, _BLANK) + 1 : -1]
     parts = decode(elements)[0]
     cells = parts[STRING]
-    if len(cells) == 1 and BASE in cells and RECEIPTS not in parts:
-        return value_of(cells[BASE])
+    if len(cells) == 1 and BASE in cells:
+        return value_of(remainder(STRING, BASE, cells[BASE], parts[RECEIPTS]) if RECEIPTS in parts else cells[BASE])
     part = Part(Cells(cells, is_ordered=True, is_divisible=False))
     if RECEIPTS in parts:
         part.use_receipts(STRING, Cells(parts[RECEIPTS], is_divisible=False))

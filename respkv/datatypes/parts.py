@@ -166,13 +166,12 @@ class Part:
                     self.reset = []
                 self.reset.append((name, total))
 
-    def _note_overridden(self, name: bytes, cell: Cell | None) -> None:
+    def _note_overridden(self, name: bytes, values: list[bytes], totals: list[bytes]) -> None:
         """Note that an increment removes the totals that began before the latest value."""
-        if isinstance(cell, list) and cell[0]:
-            written = stamp_at(cell[0][-1], 0)
-            for total in cell[1]:
-                if stamp_at(total, TOTAL_BEGAN_AT) <= written:
-                    self.note_reset(name, [total])
+        written = stamp_at(values[-1], 0)
+        for total in totals:
+            if stamp_at(total, TOTAL_BEGAN_AT) <= written:
+                self.note_reset(name, [total])
 
     def collapse(self, version: bytes, living: frozenset[bytes]) -> None:
         """Make a single value of each cell that has several entries, unless a living actor may add to them."""
@@ -214,7 +213,9 @@ class Part:
         cell = self.cells.get(name)
         if cell is None:
             return None
-        return cell[VERSION_BYTES:] if isinstance(cell, bytes) else value_of(self.counted(name, cell))
+        if isinstance(cell, bytes):
+            return cell[VERSION_BYTES:]
+        return value_of(cell if self.receipts is None else self.counted(name, cell))
 
     def change(self, name: bytes, cell: Cell | None) -> Cell | None:
         """Replace a cell, and note it for the next delta."""
@@ -234,7 +235,8 @@ class Part:
     def add(self, name: bytes, amount: bytes, result: bytes) -> None:
         """Add an amount to a number, which gives `result`."""
         old = self.cells.get(name)
-        self._note_overridden(name, old)
+        if isinstance(old, list) and old[0]:
+            self._note_overridden(name, old[0], old[1])
         self.change(name, with_increment(old, self.version, amount, result))
 
     def remove(self, name: bytes) -> bool:
@@ -327,9 +329,10 @@ class SortedSet(Part):
     def increase(self, name: bytes, amount: float) -> float:
         """Add to a score, and return the new one. The caller has checked that it is a number."""
         old = self.cells.get(name)
-        counted = None if old is None else self.counted(name, old)
+        counted = old if old is None or self.receipts is None else self.counted(name, old)
         score = amount + (0.0 if counted is None else score_of(counted))
-        self._note_overridden(name, old)
+        if isinstance(old, list) and old[0]:
+            self._note_overridden(name, old[0], old[1])
         values, others, header, before = next_total(old, self.version)
         if before:
             total: float = _SCORE_TOTAL.unpack(before)[0]

@@ -80,7 +80,7 @@ def applies_to(receipt: bytes, total: bytes) -> bool:
     return len(receipt) > 0 and stamp_at(total, TOTAL_BEGAN_AT) <= stamp_at(receipt, 0)
 
 
-def remainder(kind: int, name: bytes, cell: Cell, receipts: Cells) -> Cell:
+def remainder(kind: int, name: bytes, cell: Cell, receipts: Cells | dict[bytes, Cell]) -> Cell:
     """Return a cell whose totals have only what no reset has removed, to read it. That may be the cell itself."""
     if isinstance(cell, bytes):
         return cell

@@ -16,6 +16,7 @@ from respkv.datatypes.parts import List
 from respkv.versions import records
 from respkv.versions.records import COLLECTION, FOREVER, HASH, LIST, SORTED_SET, STREAM, STRING, context_end
 from tests.support.histories import contents
+from tests.support.leaders import Peer, exchange
 
 ACTORS = [b"actor--1", b"actor--2"]
 
@@ -233,3 +234,16 @@ def test_what_passes_as_an_increment_is_well_formed() -> None:
                 assert validity._is_collection(changed), place
         assert not is_increment(delta[:place])
     assert passed_count
+
+
+@pytest.mark.parametrize("count", [2, 3])
+def test_leaders_increment_a_shared_counter_without_opening_it(count: int) -> None:
+    peers = [Peer(number) for number in range(count)]
+    for peer in peers:
+        peer.do("INCR k")
+        exchange(*peers)
+    for number, peer in enumerate(peers, start=count + 1):
+        assert peer("INCR", "k") == b":%d\r\n" % number
+        assert not peer.db.collections
+        peer.do()
+        exchange(*peers)
