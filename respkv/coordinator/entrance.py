@@ -87,6 +87,12 @@ class Entrance:
         if reason := self._refusal(peer, pairs, partitions, is_hinted=is_hinted):
             replica.refuse(peer, sequence, reason)
             return
+        if not is_hinted and (outliving := self._outliving(pairs, partitions)):
+            replica.refuse(peer, sequence, NEEDS_WHOLE)
+            self.spread(
+                [word for pair in zip(keys, pairs[1::2], strict=True) if pair[0] not in outliving for word in pair]
+            )
+            return
         if peer not in self._coordinator.table.near:
             self._tell_leaders(partitions, pairs)
         self.on_entering(pairs)
@@ -119,17 +125,17 @@ class Entrance:
             return replica.refusal(peer, pairs[::2])
         if not is_hinted and replica.late(pairs):
             return TOO_OLD
-        if not is_hinted and self._outlives_expiry(pairs, partitions):
-            return NEEDS_WHOLE
         return replica.refusal_to_store(pairs) if replica.writes_disabled else ""
 
-    def _outlives_expiry(self, pairs: list[bytes], partitions: list[int]) -> bool:
+    def _outliving(self, pairs: list[bytes], partitions: list[int]) -> set[bytes]:
+        """Return the keys to which rule 3 applies."""
         store = self._store
+        found: set[bytes] = set()
         for index, partition in enumerate(partitions):
-            record = pairs[2 * index + 1]
-            if is_collection(record) and outlives(record, store.held(partition, pairs[2 * index])):
-                return True
-        return False
+            key, record = pairs[2 * index], pairs[2 * index + 1]
+            if is_collection(record) and outlives(record, store.held(partition, key)):
+                found.add(key)
+        return found
 
     def spread(self, pairs: list[bytes]) -> None:
         """Take in [key, record, ...] that a far node has sent in another way. This node holds the keys, in memory."""

@@ -172,3 +172,12 @@ def test_regions_get_in_step_after_the_clocks_were_set_back():
     scene.run(5.0)
     assert [scene.node(index).executor.keyspace.endings.is_in_step for index in (0, 1)] == [True, True]
     assert [scene.node(index).far_writes.next_due() for index in (0, 1)] == [math.inf] * 2
+
+
+def test_other_keys_do_not_wait_for_one_that_has_outlived_its_expiry():
+    scene = Scene(regions="eu us", round_trip_s=0.4, jitter_s=0.0)
+    scene.ask(0, "SADD k old", "PEXPIRE k 10")
+    scene.run(0.05)
+    scene.ask(1, "SADD k new", "SADD other new")
+    scene.run(0.22)
+    assert scene.ask(0, "SCARD other") == [1]
