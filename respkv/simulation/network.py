@@ -30,6 +30,7 @@ SYN_AGAIN_S: Final = (0.3, 1.2)
 """How long it takes until a dial is repeated that met a cut or a stopped process."""
 RESEND_S: Final = (0.05, 1.5)
 """How long it takes until TCP notices that a cut has ended."""
+TIMEOUT_S: Final = 8.0
 SLOW_MAX_S: Final = 1.5
 ECHO_LEN: Final = 6
 ECHOED_KINDS: Final = frozenset(
@@ -316,6 +317,11 @@ class Network:
 
     def _links_to(self, machine: Machine) -> list[Link]:
         return [source.links[machine.me] for source in self.machines if machine.me in source.links]
+
+    def machine_is_lost(self, machine: Machine) -> None:
+        """Let the connections to a machine time out that never gets its power back."""
+        for link in self._links_to(machine):
+            self._schedule.after(TIMEOUT_S, self.close, link, "mute")
 
     def machine_is_back(self, machine: Machine) -> None:
         """Reset old connections to a machine that has its power back."""

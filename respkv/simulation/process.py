@@ -206,7 +206,9 @@ class Process(Machine):
     def lose(self) -> None:
         if self.node is not None:
             self.kill(power_lost=True)
-        self.lost_at = min(self.lost_at, self._schedule.now)
+        if not self.is_lost:
+            self.lost_at = self._schedule.now
+            self._network.machine_is_lost(self)
 
     @property
     def is_lost(self) -> bool:

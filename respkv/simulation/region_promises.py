@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from respkv.config.quorums import resolve_quorum
-from respkv.simulation.history import NEVER, Request
+from respkv.simulation.history import EXPIRING, NEVER, Request
 from respkv.simulation.scenario import Scenario
 from respkv.simulation.workload import ALONE
 from respkv.simulation.world import World
@@ -46,8 +46,11 @@ def mark_spreading(world: World, requests: Iterable[Request]) -> None:
     scenario = world.scenario
     regions_count = written_regions(scenario)
     keeps_copies = not (scenario.moves or scenario.factors or scenario.loses_power or world.wipes())
+    # A write that has missed an expiry is refused, and arrives later.
+    expiring = {request.words[1] for request in world.history.requests if request.words[0] in EXPIRING}
     for request in requests:
-        arrived_at = NEVER if scenario.faults else request.replied + passage_s(scenario)
+        is_delayed = scenario.faults or not expiring.isdisjoint(request.words[1:2])
+        arrived_at = NEVER if is_delayed else request.replied + passage_s(scenario)
         if keeps_copies:
             request.spread_at = request.replied if regions_count == len(set(scenario.regions)) else arrived_at
         elif scenario.newcomers and arrived_at < _first_start(world, scenario.newcomers):

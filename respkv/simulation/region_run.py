@@ -14,6 +14,7 @@ from respkv.simulation import copies
 from respkv.simulation.canaries import Canaries
 from respkv.simulation.clients import GIVE_UP_S, Client, Connection, Reader, unanswered
 from respkv.simulation.faults import Faults
+from respkv.simulation.linearizable_load import LinearizableLoad
 from respkv.simulation.network import Link
 from respkv.simulation.region_promises import LOCAL_KINDS, check_local_service, mark_spreading
 from respkv.simulation.workload import Workload
@@ -36,8 +37,9 @@ OPERATOR_S = 0.5
 class RegionRun:
     """Plays a scenario with regions. The methods that check yield violations."""
 
-    def __init__(self, world: World) -> None:
+    def __init__(self, world: World, linearizable: LinearizableLoad | None) -> None:
         self._world = world
+        self._linearizable = linearizable
         self._rng = random.Random(f"region run {world.scenario.seed}")
         self._workload = Workload(self._fork(), world.scenario)
         self._canaries = Canaries(world, self._fork())
@@ -47,7 +49,7 @@ class RegionRun:
         for kind, _, body in frames.messages(frame):
             if kind == frames.RELAY:
                 self._canaries.on_relayed(link.source, body)
-            elif kind in LOCAL_KINDS:
+            elif kind in LOCAL_KINDS and self._linearizable is None:
                 ends = f"n{link.source.index} asks n{link.target.index}"
                 self._world.trace.problems.append(f"{ends}, in another region, for a quorum: {kind} {body[:60]!r}")
 
@@ -101,6 +103,8 @@ class RegionRun:
         faults = Faults(world, self._fork())
         for client in clients:
             client.start()
+        if self._linearizable:
+            self._linearizable.start()
         faults.start()
         self._canaries.start(seconds)
         world.schedule.run_until(world.schedule.now + seconds)
@@ -109,6 +113,10 @@ class RegionRun:
         world.schedule.run_until(world.schedule.now + seconds / 5)
         for client in clients:
             client.stop()
+        if self._linearizable:
+            # A handshake that began on a jammed wide link lasts for seconds after the healing.
+            world.wait(lambda: "" if world.is_connected() else "connecting", START_S)
+            world.trace.problems += self._linearizable.finish()
         world.trace.note("the load ends")
         return world.wait(lambda: next(iter(unanswered(clients) + self._canaries.unanswered()), ""), GIVE_UP_S)
 

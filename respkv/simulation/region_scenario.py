@@ -73,14 +73,17 @@ def draw_regions(seed: int) -> Scenario:
         reaps=rng.random() < 0.45,
         groups=rng.random() < 0.1,
     )
-    scenario = _with_change(_with_features(scenario, rng), rng)
+    scenario = _with_linearizable(_with_change(_with_features(scenario, rng), rng), rng)
+    if scenario.reaps:
+        # A replica that was written between two steps of the reaper keeps what the others delete.
+        scenario = scenario.configured({"anti-entropy-interval": "3"})
     if scenario.reaps and set(scenario.kinds).isdisjoint(REMOVABLE):
         scenario = replace(scenario, kinds=(*scenario.kinds[1:], rng.choice(list(REMOVABLE))))
     return replace(scenario, think_s=scenario.load_s * scenario.clients / PACKETS)
 
 
 def _directives(rng: random.Random, *, is_deadly: bool) -> dict[str, str]:
-    """Unless processes die, hints alone have to make all copies equal in half of the scenarios."""
+    """Unless processes die or tombstones are reaped, hints alone have to make copies equal in half of the seeds."""
     read, write = rng.choice((*QUORUMS, *QUORUMS[:3]))
     directives = {
         "replication-factor": str(rng.choice((1, 2, 2, 3, 3, 3))),
@@ -115,6 +118,15 @@ def _with_features(scenario: Scenario, rng: random.Random) -> Scenario:
         skewed = scenario.configured({"max-clock-skew": str(4 * HALF_AN_HOUR_MS)})
         scenario = replace(skewed, skew_ms=HALF_AN_HOUR_MS, reaps=False)
     return scenario
+
+
+def _with_linearizable(scenario: Scenario, rng: random.Random) -> Scenario:
+    """Add a linearizable database to a few scenarios, in which its majority is near enough and keeps its data."""
+    is_safe = not scenario.lost and {"wipe", "empty"}.isdisjoint(scenario.faults) and scenario.skew_ms <= 100
+    if rng.random() >= 0.06 or not is_safe or scenario.round_trip_s > 0.1:
+        return scenario
+    database = min({1, 2} - set(scenario.databases))
+    return replace(scenario, linearizable=database, flushes=False, reaps=False)
 
 
 def _with_change(scenario: Scenario, rng: random.Random) -> Scenario:

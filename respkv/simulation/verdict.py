@@ -82,7 +82,7 @@ def play(scenario: Scenario, *, keep_trace: bool = False) -> Verdict:
     load = None if scenario.linearizable is None else LinearizableLoad(world, scenario.linearizable)
     try:
         if scenario.regions:
-            found = _play_regions(world)
+            found = _play_regions(world, load)
         else:
             found = _play(world, load) if scenario.clients or load is None else list(_play_alone(world, load))
         found += load.check_history() if load else ()
@@ -112,8 +112,8 @@ def _with_database_names(text: str, scenario: Scenario) -> str:
     return text
 
 
-def _play_regions(world: World) -> list[str]:
-    run = RegionRun(world)
+def _play_regions(world: World, load: LinearizableLoad | None) -> list[str]:
+    run = RegionRun(world, load)
     if obstacle := run.play():
         return [obstacle]
     return [*run.check(), *(violation for check in CHECKS for violation in check(world))]

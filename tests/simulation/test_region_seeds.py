@@ -1,0 +1,35 @@
+"""Seeds of `tools/simulate.py --regions`."""
+
+import pytest
+
+from respkv.simulation.region_scenario import draw_regions
+from respkv.simulation.verdict import play
+
+FEATURES = {
+    "a region is added": lambda scenario: scenario.regions.count(scenario.regions[-1]) == scenario.newcomers,
+    "a region leaves": lambda scenario: scenario.leaving,
+    "a region is lost": lambda scenario: scenario.lost,
+    "a region is spared": lambda scenario: scenario.spared and scenario.faults,
+    "writes wait for regions": lambda scenario: "write-regions" in scenario.directives,
+    "a database is linearizable": lambda scenario: scenario.linearizable,
+}
+
+
+def played(seed):
+    verdict = play(draw_regions(seed))
+    assert verdict.violations == [], f"python tools/simulate.py --regions --seed {seed} -v"
+    return verdict
+
+
+@pytest.mark.parametrize("feature", FEATURES)
+def test_the_first_seed_in_which(feature):
+    played(next(seed for seed in range(1, 1000) if FEATURES[feature](draw_regions(seed))))
+
+
+@pytest.mark.slow
+def test_seeds_pass_and_reap_tombstones():
+    assert sum(played(seed).reaped > 0 for seed in range(101, 121)) >= 3
+
+
+def test_a_seed_plays_the_same_events_each_time():
+    assert played(4).digest == played(4).digest
