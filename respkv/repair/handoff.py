@@ -42,6 +42,8 @@ BATCH_BYTES_MAX = 256 * 1024
 ANSWER_S = 2.0
 """The timeout of a batch, in addition to the time that a long record takes (`transfer_s`)."""
 REST_AFTER_FAILURE_S = 1.0
+WAY_BACK_S = 1.0
+"""After a cut, the link from a far node can open so much later than the link to it. Until then its answers are lost."""
 UNANSWERED_MAX = 16
 """How many batches are remembered for late acknowledgements."""
 REST_BEFORE_UNSENDABLE_S = 30.0
@@ -314,6 +316,16 @@ class Handoff:
         flow = self._flows.get(peer)
         if flow is not None and flow.sent.pop(sequence, None) is not None and sequence == flow.awaited:
             self._pause(flow)
+
+    def on_peer_opened(self, peer: NodeId) -> None:
+        """Begin anew with a far node, once it can answer. Hints for the absent nodes of its region wait, too."""
+        far = self._far_members
+        for owner in self._hints.rows if peer in far else ():
+            if owner == peer or (far.get(owner) == far[peer] and owner not in self.usable):
+                flow = self._flow(owner)
+                if flow.awaited is None and flow.wake_at < math.inf:
+                    flow.backoff.reset()
+                    flow.wake_at = self._turn.now + WAY_BACK_S
 
     def on_peer_closed(self, peer: NodeId) -> None:
         """Forget what was sent over a link that broke."""

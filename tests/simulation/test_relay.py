@@ -153,3 +153,16 @@ def test_a_new_region_refuses_clients_until_it_has_its_copy():
     assert all("NOQUORUM" in reply for reply in seen - {"[b'v']"}), seen
     scene.wait_for_rest()
     assert (scene.ask(4, "GET n"), scene.differences()) == ([b"200"], [])
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_hints_cross_soon_after_a_long_cut(seed):
+    """The first batch went to a node that had no link back yet, and all hints of its region waited for the timeout."""
+    scene = Scene(regions=TWO, seed=seed)
+    scene.cut(*scene.around("us"))
+    for second in range(20):
+        for index in range(6):
+            scene.ask(index, *[f"SET k{second}:{index}:{number} v" for number in range(5)])
+        scene.run(1.0)
+    scene.mend(*scene.around("us"))
+    scene.wait_until(lambda: not any(scene.node(index).hints.rows for index in range(6)), within_s=3.5, step_s=0.1)

@@ -97,6 +97,7 @@ class Topology:
 
     def link_opened(self, peer: NodeId) -> None:
         self._membership.link_opened(peer, self._turn.now)
+        self._handoff.on_peer_opened(peer)
         self._is_recompute_due = True
 
     def link_closed(self, peer: NodeId, *, refused: bool) -> None:
