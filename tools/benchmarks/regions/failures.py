@@ -41,10 +41,14 @@ def _wait_in_step(node: NodeProcess, calls: Sequence[Call], *, until: float) -> 
         time.sleep(LOOK_S)
 
 
-def _wait_linked(cluster: Cluster, *, until: float) -> None:
+def _seconds_until(cluster: Cluster, field: str, value: int, *, since: float) -> str:
+    """Wait until a field of INFO has a value on all nodes, and return how long that took."""
     for node in cluster.nodes:
-        while node.info("respkv")["respkv_nodes_up"] != str(len(cluster.nodes)) and time.monotonic() < until:
+        while node.info("respkv", "hints")[f"respkv_{field}"] != str(value):
+            if time.monotonic() > since + PATIENCE_S:
+                return f"over {PATIENCE_S:g} s"
             time.sleep(LOOK_S)
+    return f"{time.monotonic() - since:.1f} s"
 
 
 def cut(bench: Bench) -> Figures:
@@ -57,15 +61,16 @@ def cut(bench: Bench) -> Figures:
             time.sleep(cut_s)
             cluster.link.heal()
             healed, written = time.monotonic(), clients.acknowledged
-            _wait_linked(cluster, until=healed + PATIENCE_S)
-            linked_s = time.monotonic() - healed
+            linked = _seconds_until(cluster, "nodes_up", len(cluster.nodes), since=healed)
+            delivered = _seconds_until(cluster, "hints_held", 0, since=healed)
             lacking = wait_arrived(readers, written, until=healed + PATIENCE_S)
             # Sets go on changing.
             strings = [call for call in written if call.words[0] != "SADD"]
             lacking = lacking or _wait_in_step(cluster[0], strings, until=healed + PATIENCE_S)
             equal = _arrival("after it, all regions are equal", lacking=lacking, count=len(written), since=healed)
         yield disturbance(f"a cut of {cut_s:g} s, clients of all regions", clients.calls)
-        yield Figure("after it, all nodes see each other", f"{linked_s:.1f} s")
+        yield Figure("after it, all nodes see each other", linked)
+        yield Figure("after it, all hints are delivered", delivered)
         yield equal
 
 
