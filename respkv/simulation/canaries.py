@@ -5,7 +5,8 @@ Rule 1: at a reply, W nodes of the own region have the write, and so have W node
 Rule 2: while a region lacks an acknowledged write, the lag to it is at least the age of that write.
 Rule 3: a client that waits for a list in a healthy region gets its element as soon as that region has it.
 Rule 4: only the region in which a write was made sends it to the others.
-Rule 5: in the end every acknowledged write is there, unless all nodes that had to have it were lost.
+Rule 5: a new node answers no read before its region has the key.
+Rule 6: in the end every acknowledged write is there, unless all nodes that had to have it were lost.
 """
 
 from __future__ import annotations
@@ -24,13 +25,14 @@ from respkv.simulation.history import NEVER, Outcome, Request
 from respkv.simulation.network import Machine
 from respkv.simulation.process import Process
 from respkv.simulation.promises import is_excused
-from respkv.simulation.region_promises import mark_spreading, written_regions
+from respkv.simulation.region_promises import mark_spreading, passage_s, written_regions
 from respkv.simulation.world import World
 from respkv.versions.records import holds_value
 
 COUNT = 5
 """Canaries in each load."""
 WRITES = (b"SET %b 1", b"SET %b 1", b"INCR %b", b"SADD %b 1", b"RPUSH %b 1")
+FIRST_KEY = b"wfirst"
 WAIT_MS = b"700"
 BLOCK_S = b"5"
 LOOK_S = 0.2
@@ -72,6 +74,26 @@ class Canaries:
         if not self._world.scenario.flushes:
             for _ in range(COUNT):
                 self._world.schedule.after(self._rng.uniform(0.0, seconds), self._write)
+
+    def precede_newcomers(self) -> None:
+        """Write a key while all is well, and read it through the last node until that has joined and returns it."""
+        world = self._world
+        if Reader(world, world.processes[0]).ask([b"SET", FIRST_KEY, b"1"]) == [b"OK"]:
+            world.schedule.run_until(world.schedule.now + passage_s(world.scenario))
+            self._read_first(None)
+
+    def _read_first(self, reader: Reader | None) -> None:
+        world, newcomer = self._world, self._world.processes[-1]
+        last = None if reader is None else reader.history.requests[-1]
+        if last is not None and last.outcome is Outcome.DONE:
+            if last.reply is None:
+                self._problems.append(f"a new node does not find a key that is older than itself: {last}")
+            return
+        if newcomer.node is not None and (reader is None or not reader.is_alive):
+            reader = Reader(world, newcomer)
+        if reader is not None and reader.is_alive and not reader.waiting:
+            reader.send([[b"GET", FIRST_KEY]])
+        world.schedule.after(LOOK_S, self._read_first, reader)
 
     def _write(self) -> None:
         world, rng = self._world, self._rng

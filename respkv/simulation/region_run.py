@@ -62,6 +62,8 @@ class RegionRun:
         world.start()
         if obstacle := world.wait(self._why_not_started, START_S):
             return f"{START_S} s after the start, {obstacle}"
+        if scenario.newcomers and not scenario.flushes and not scenario.loses_power:
+            self._canaries.precede_newcomers()
         world.grow()
         if scenario.leaving or scenario.lost:
             world.schedule.after(self._rng.uniform(0.2, 0.8) * scenario.load_s, self._remove_region)
