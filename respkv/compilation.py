@@ -32,8 +32,8 @@ _HOT_BY_PACKAGE: Final = {
     "versions": "clock policy records",
     "resp": "numbers budget replies pipeline writer reader",
     "transport": "codec bounds frames packets steps rpc_methods turn",
-    "datatypes": "causal_context cells sections receipts ranking names parts unions collection folding packed "
-    "packed_totals validity",
+    "datatypes": "causal_context cells sections receipts ranking names parts lists sorted_sets streams "
+    "receipt_part kinds unions collection folding packed packed_totals validity",
     "scripting": "machine",
     "storage": "log_format log timetables key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes store load_queue tables",

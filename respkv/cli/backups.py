@@ -26,9 +26,9 @@ from respkv.cli.redis_target import RAISE_LIMITS, Writer
 from respkv.cli.tally import Tally, show_keys
 from respkv.cli.units import show_bytes
 from respkv.config.settings import Settings
-from respkv.datatypes.parts import pack_score
 from respkv.datatypes.rdb import files
 from respkv.datatypes.rdb.values import dumped_elements, restored, why_refused
+from respkv.datatypes.sorted_sets import pack_score
 from respkv.errors import ClientError, MalformedDumpError
 from respkv.storage.files import replace_file
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING

@@ -7,7 +7,12 @@
 `names`            random names of one type, and scans through all of them
 `ranking`          the members of a sorted set in their order
 `entry_ids`        the IDs of the entries of a stream
-`parts`            the elements of one type, with their order
+`parts`            the elements of one type, and the delta of their changes
+`lists`            the part of a list, and the places of its elements
+`sorted_sets`      the part of a sorted set, and its scores
+`streams`          the part of a stream
+`receipt_part`     the hidden part that holds receipts
+`kinds`            which part each type has, and which type clients see
 `consumer_groups`  the consumer groups of a stream
 `unions`           the cells of bitmaps and HyperLogLogs, whose concurrent values are united
 `collection`       one copy of a key: changes, deltas, merging, and its bytes

@@ -30,19 +30,12 @@ from respkv.datatypes.cells import (
     versions_in,
     without,
 )
-from respkv.datatypes.parts import (
-    COLLECTION_FORMS,
-    ORDER,
-    Changes,
-    Part,
-    Receipts,
-    SortedSet,
-    delta_of,
-    first_kind,
-    new_part,
-)
+from respkv.datatypes.kinds import COLLECTION_FORMS, ORDER, first_kind, new_part
+from respkv.datatypes.parts import Changes, Part, delta_of
+from respkv.datatypes.receipt_part import Receipts
 from respkv.datatypes.receipts import COUNTING, RECEIPTS, has_other_totals
 from respkv.datatypes.sections import Cells
+from respkv.datatypes.sorted_sets import SortedSet
 from respkv.datatypes.unions import BASE, is_union, string_of
 from respkv.versions import vectors
 from respkv.versions.records import (

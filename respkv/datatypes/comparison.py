@@ -21,7 +21,7 @@ from xxhash import xxh64_digest
 from respkv.datatypes.causal_context import STAMP_MAX, CausalContext
 from respkv.datatypes.cells import Cell, entries_of, is_sum, joined, replaced_by
 from respkv.datatypes.collection import Collection, identity_of
-from respkv.datatypes.parts import first_kind
+from respkv.datatypes.kinds import first_kind
 from respkv.datatypes.sections import Section, bytes_in, hash_of
 from respkv.versions.records import ACTOR_AT, NO_EXPIRY, ORDERED, STAMP_BYTES, STRING, VERSION_BYTES
 

@@ -28,7 +28,8 @@ from typing import Final, NamedTuple
 from respkv.datatypes.causal_context import CausalContext, unpack_context
 from respkv.datatypes.cells import entries_of, versions_in
 from respkv.datatypes.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID
-from respkv.datatypes.parts import GROUP, SEEN_AT, STATE, Part, Stream
+from respkv.datatypes.parts import Part
+from respkv.datatypes.streams import GROUP, SEEN_AT, STATE, Stream
 from respkv.versions.records import ACTOR_AT, INTERVAL_BYTES, VERSION_BYTES
 
 CONSUMER, PENDING, LATE = b"c", b"p", b"l"

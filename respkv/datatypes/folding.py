@@ -45,8 +45,9 @@ from respkv.datatypes.cells import (
     versions_in,
 )
 from respkv.datatypes.collection import Collection
-from respkv.datatypes.parts import new_part, score_of
+from respkv.datatypes.kinds import new_part
 from respkv.datatypes.receipts import COUNTING, RECEIPTS, is_in_use, name_of
+from respkv.datatypes.sorted_sets import score_of
 from respkv.versions.records import (
     ACTOR_AT,
     NEVER,

@@ -28,8 +28,9 @@ from respkv.datatypes.cells import (
     versions_in,
     without,
 )
+from respkv.datatypes.kinds import COLLECTION_FORMS, first_kind
 from respkv.datatypes.packed_totals import after_increment, last_interval
-from respkv.datatypes.parts import COLLECTION_FORMS, Part, first_kind
+from respkv.datatypes.parts import Part
 from respkv.datatypes.receipts import RECEIPTS, remainder
 from respkv.datatypes.sections import Cells
 from respkv.datatypes.unions import BASE, PACKED_BYTES_MAX, string_of

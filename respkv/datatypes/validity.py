@@ -21,10 +21,11 @@ from respkv.datatypes.cells import (
     replaced_by,
 )
 from respkv.datatypes.consumer_groups import is_of_group
+from respkv.datatypes.kinds import KINDS, first_kind
 from respkv.datatypes.packed import is_counter
 from respkv.datatypes.packed_totals import is_increment
-from respkv.datatypes.parts import KINDS, STATE, STATE_BYTES, first_kind
 from respkv.datatypes.receipts import AMOUNT_AT, NAME_AT, RECEIPTS
+from respkv.datatypes.streams import STATE, STATE_BYTES
 from respkv.datatypes.unions import are_of_string
 from respkv.resp.replies import are_replies, blobs_in
 from respkv.resp.writer import bulks

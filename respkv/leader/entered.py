@@ -7,7 +7,7 @@ from typing import Final
 
 from respkv.datatypes.cells import take_body
 from respkv.datatypes.entry_ids import FIRST_ID
-from respkv.datatypes.parts import GROUP
+from respkv.datatypes.streams import GROUP
 from respkv.errors import ClientError
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job

@@ -18,9 +18,11 @@ from respkv.coordinator.actor import LocalActor
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.consumer_groups import keep_late_entries
+from respkv.datatypes.lists import List
 from respkv.datatypes.packed import delta_of_expiry, expiring, incremented, value_in
 from respkv.datatypes.packed_totals import incremented_among_others
-from respkv.datatypes.parts import List, Part, SortedSet
+from respkv.datatypes.parts import Part
+from respkv.datatypes.sorted_sets import SortedSet
 from respkv.datatypes.unions import PIECE_BYTES, StringView, copy_union, is_union, set_bit, set_registers, view_of
 from respkv.errors import ClientError, WrongTypeError
 from respkv.leader.endings import Endings

@@ -34,7 +34,7 @@ from respkv.coordinator.replica import KEEP_RECORDS, check_pairs, check_records
 from respkv.coordinator.rpc import ask_one
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.comparison import Comparison, Snapshot
-from respkv.datatypes.parts import KINDS
+from respkv.datatypes.kinds import KINDS
 from respkv.datatypes.sections import bytes_in
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId

@@ -12,7 +12,7 @@ from respkv import formats
 from respkv.databases import database_of, is_linearizable, shown
 from respkv.datatypes.cells import take_body
 from respkv.datatypes.collection import merge, open_record
-from respkv.datatypes.parts import SortedSet
+from respkv.datatypes.sorted_sets import SortedSet
 from respkv.node.node import Node
 from respkv.repair.tombstones import KEEP, SETTLE, plan
 from respkv.simulation.clients import Reader

@@ -17,7 +17,8 @@ from typing import Final
 from respkv.datatypes import hyperloglog
 from respkv.datatypes.collection import open_record
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID
-from respkv.datatypes.parts import List, Stream
+from respkv.datatypes.lists import List
+from respkv.datatypes.streams import Stream
 from respkv.resp.replies import blobs_in
 from respkv.simulation.copies import newest_record, value_seen
 from respkv.simulation.history import END, EXPIRING, NEVER, History, Outcome, Request, family_of

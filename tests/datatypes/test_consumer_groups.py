@@ -13,7 +13,7 @@ from respkv.datatypes.cells import versions_in
 from respkv.datatypes.collection import merge, open_record
 from respkv.datatypes.consumer_groups import Group
 from respkv.datatypes.entry_ids import NO_ID, new_id
-from respkv.datatypes.parts import GROUP, Stream
+from respkv.datatypes.streams import GROUP, Stream
 from respkv.datatypes.validity import is_well_formed
 from respkv.resp.writer import bulks
 from respkv.versions.records import STREAM, pack_stamp

@@ -14,7 +14,8 @@ import pytest
 from respkv.datatypes import sections
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
-from respkv.datatypes.parts import List, SortedSet
+from respkv.datatypes.lists import List
+from respkv.datatypes.sorted_sets import SortedSet
 from respkv.versions import records
 from respkv.versions.records import HASH, SET, STRING
 from tests.support.histories import History, contents

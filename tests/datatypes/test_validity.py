@@ -14,8 +14,10 @@ from respkv.datatypes.cells import read_body, take_body
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.consumer_groups import groups_of
 from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID
+from respkv.datatypes.lists import List, between
 from respkv.datatypes.packed import incremented, is_counter
-from respkv.datatypes.parts import List, SortedSet, Stream, between
+from respkv.datatypes.sorted_sets import SortedSet
+from respkv.datatypes.streams import Stream
 from respkv.datatypes.validity import is_answer, is_well_formed
 from respkv.versions.records import SET, identity, pack_stamp
 from tests.support.histories import History

@@ -12,7 +12,7 @@ from respkv.datatypes.causal_context import CausalContext, context_of
 from respkv.datatypes.collection import Collection, merge, open_record, without_flushed
 from respkv.datatypes.comparison import Comparison, Snapshot
 from respkv.datatypes.folding import Survey, floor_for, fold
-from respkv.datatypes.parts import SortedSet
+from respkv.datatypes.sorted_sets import SortedSet
 from respkv.datatypes.validity import is_well_formed
 from respkv.versions import records
 from respkv.versions.records import HASH, SORTED_SET, STRING, stamped

@@ -16,7 +16,7 @@ from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.datatypes import sections
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
-from respkv.datatypes.parts import List
+from respkv.datatypes.lists import List
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.repair.collection_sync import BEGIN, KEPT_S, CollectionSyncServer, sync_collection
 from respkv.repair.local_node import LocalNode

@@ -13,7 +13,7 @@ from typing import Final
 from respkv.commands.shared.elements import elements_of, list_of, sorted_set_of
 from respkv.commands.shared.options import options_in
 from respkv.databases import is_together, prefix_of, stored
-from respkv.datatypes.parts import List
+from respkv.datatypes.lists import List
 from respkv.engine.context import Request
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.cross_partition import run_across

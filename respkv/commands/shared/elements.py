@@ -8,8 +8,11 @@ from __future__ import annotations
 from typing import Final, cast
 
 from respkv.commands.shared.options import parse_mode
+from respkv.datatypes.kinds import new_part
+from respkv.datatypes.lists import List
 from respkv.datatypes.names import sample
-from respkv.datatypes.parts import List, Part, SortedSet, new_part
+from respkv.datatypes.parts import Part
+from respkv.datatypes.sorted_sets import SortedSet
 from respkv.errors import ClientError
 from respkv.leader.keyspace import Keyspace
 from respkv.resp.numbers import INTEGER_MAX, parse_signed

@@ -10,7 +10,8 @@ from respkv.commands.shared.elements import random_name, random_names, remove_na
 from respkv.commands.shared.options import leading_flags, parse_mode
 from respkv.commands.shared.scan_options import SCAN_OPTIONS, scan_names, scan_reply
 from respkv.databases import shown
-from respkv.datatypes.parts import Part, score_of
+from respkv.datatypes.parts import Part
+from respkv.datatypes.sorted_sets import score_of
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.plans.blocking import parse_pop, parse_timeout, pop_across
 from respkv.engine.spec import BOTH, EITHER, WRITE

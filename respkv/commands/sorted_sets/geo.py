@@ -8,7 +8,7 @@ from respkv.commands.shared.elements import sorted_set_of
 from respkv.commands.shared.options import leading_flags
 from respkv.commands.sorted_sets.basic import named_scores, zadd
 from respkv.datatypes.geohash import Place, decode, distance, encode, geohash, is_valid
-from respkv.datatypes.parts import SortedSet
+from respkv.datatypes.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import WRITE
 from respkv.errors import ClientError, SyntaxProblemError

@@ -8,7 +8,7 @@ from typing import Final
 from respkv.commands.shared.elements import index_range, remove, sorted_set_of
 from respkv.commands.shared.options import options_in
 from respkv.commands.sorted_sets.basic import Scored, scored, store
-from respkv.datatypes.parts import SortedSet
+from respkv.datatypes.sorted_sets import SortedSet
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import READ, WRITE
 from respkv.errors import ClientError, SyntaxProblemError

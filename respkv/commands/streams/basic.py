@@ -18,8 +18,8 @@ from respkv.datatypes.entry_ids import (
     pack_id,
     unpack_id,
 )
-from respkv.datatypes.parts import Stream, StreamState
 from respkv.datatypes.rdb.streams import NODE_ENTRIES
+from respkv.datatypes.streams import Stream, StreamState
 from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import EITHER, WRITE
 from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError

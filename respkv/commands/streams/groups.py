@@ -20,7 +20,7 @@ from respkv.commands.streams.reads import find_group, note_consumer
 from respkv.databases import shown
 from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending
 from respkv.datatypes.entry_ids import NO_ID, format_id
-from respkv.datatypes.parts import Stream
+from respkv.datatypes.streams import Stream
 from respkv.engine.declare import container, key_command, write_command
 from respkv.engine.spec import WRITE
 from respkv.engine.table import wrong_subcommand

@@ -24,10 +24,10 @@ from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.cells import NO_VERSION
 from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending, groups_of
 from respkv.datatypes.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID, pack_id, unpack_id
-from respkv.datatypes.parts import Stream, StreamState
 from respkv.datatypes.rdb.encoding import Reader, length, string
 from respkv.datatypes.rdb.listpacks import listpack, listpack_elements
 from respkv.datatypes.sections import Cells
+from respkv.datatypes.streams import Stream, StreamState
 from respkv.errors import MalformedDumpError
 from respkv.resp.budget import Budget
 from respkv.resp.numbers import INTEGER_MAX

@@ -15,17 +15,20 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from respkv.datatypes.causal_context import CausalContext
-from respkv.datatypes.parts import List, Part, Stream, pack_score
+from respkv.datatypes.lists import List
+from respkv.datatypes.parts import Part
 from respkv.datatypes.rdb.encoding import Reader, length, opened, sealed, string
 from respkv.datatypes.rdb.layouts import MODULE_VALUE, module_name, remembers_producers
 from respkv.datatypes.rdb.listpacks import intset_elements, listpack_elements, ziplist_elements, zipmap_elements
 from respkv.datatypes.rdb.streams import packed_stream, read_stream
+from respkv.datatypes.sorted_sets import pack_score
+from respkv.datatypes.streams import Stream
 from respkv.errors import MalformedDumpError
 from respkv.resp.budget import Budget
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, STRING
 
 Elements = list[bytes] | dict[bytes, bytes] | Stream
-"""The elements of a list, or the names and values of other collections, as `datatypes.parts` describes them. A string
+"""The elements of a list, or the names and values of other collections, as `datatypes.kinds` describes them. A string
 is a list of one element."""
 
 _TYPES: Final = {STRING: b"\x00", LIST: b"\x01", SET: b"\x02", HASH: b"\x04", SORTED_SET: b"\x05", STREAM: b"\x13"}

@@ -13,7 +13,8 @@ from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.cells import Cell, with_increment
 from respkv.datatypes.collection import Collection
 from respkv.datatypes.consumer_groups import Group
-from respkv.datatypes.parts import Part, Receipts
+from respkv.datatypes.parts import Part
+from respkv.datatypes.receipt_part import Receipts
 from respkv.leader import executor
 from respkv.leader.executor import Executor
 from respkv.leader.jobs import Job
