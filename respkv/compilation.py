@@ -38,8 +38,8 @@ _HOT_BY_PACKAGE: Final = {
     "storage": "log_format log timetables key_counts freeze hash_trees section_rows garbage open_collections "
     "tree_changes store load_queue tables",
     "cluster": "clocks detector liveness reconcile gossip live_nodes members",
-    "coordinator": "routes tallies batches request_stats rpc comparisons deadlines fallbacks replica reads writes "
-    "actor operations read_repairs coordinator relay entrance",
+    "coordinator": "routes route_table tallies batches request_stats rpc comparisons deadlines fallbacks replica "
+    "reads writes actor operations read_repairs coordinator relay entrance",
     "consensus": "ballots proposer acceptor rounds",
     "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from respkv.cluster.gossip import Membership
 from respkv.cluster.published import reached_by
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 
 

@@ -13,7 +13,8 @@
 `actor`          has this node's actor, and makes the new records of keys that keep siblings.
 `restamping`     judges records that lost to a newer version on a replica, and have to be sent again.
 `comparisons`    reads answers that only have what this node lacks.
-`routes`         follow from the ring and from what this node believes about the others.
+`routes`         say which nodes a request goes to, given what this node believes about the others.
+`route_table`    has the route and the leaders of each partition of the ring.
 `replica`        is the other side: it carries out what other coordinators ask, and takes records of other replicas.
 `old_copies`     judges the copies of a node that was removed from the ring.
 `operations`     run commands of several rounds: generators that yield reads and writes.

@@ -16,7 +16,7 @@ from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.read_repairs import ReadRepairs
 from respkv.coordinator.reads import Reads
 from respkv.coordinator.request_stats import NEVER_SLOW, RequestStats
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.writes import Writes
 from respkv.ids import NodeId
 from respkv.storage.hints import HintBook

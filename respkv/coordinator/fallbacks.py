@@ -13,7 +13,8 @@ import msgspec
 
 from respkv.coordinator.batches import FallbackSet, Share, WriteBatch
 from respkv.coordinator.deadlines import Deadlines
-from respkv.coordinator.routes import Route, RouteTable
+from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.routes import Route
 from respkv.ids import NodeId
 from respkv.storage.hints import HintBook
 from respkv.storage.log_format import LOG_HINTS, LOG_KEYS_DROPPED

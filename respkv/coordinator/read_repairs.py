@@ -22,7 +22,7 @@ from respkv.coordinator.batches import NOBODY, ReadBatch, Repair, fail_reader
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import TakeIn
 from respkv.coordinator.request_stats import RequestStats
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.datatypes.collection import merge
 from respkv.errors import QuorumTimeoutError
 from respkv.ids import NodeId

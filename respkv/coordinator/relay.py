@@ -16,7 +16,7 @@ import msgspec
 from respkv.coordinator.batches import WriteBatch
 from respkv.coordinator.deadlines import Deadlines
 from respkv.coordinator.fallbacks import Fallbacks
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.errors import NoQuorumError
 from respkv.ids import NodeId
 from respkv.storage.hints import HintBook

@@ -17,7 +17,7 @@ import msgspec
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.old_copies import may_be_reaped
 from respkv.coordinator.request_stats import CoordinatorStatistics
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.datatypes.validity import is_answer, is_well_formed
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId

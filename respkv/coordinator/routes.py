@@ -1,7 +1,4 @@
-"""Where the reads and writes of each partition go. Pure.
-
-Routes are computed when the ring, the quorum or the view of the members changes, never for a request. Partitions whose
-replicas and quorums are the same share a route, and so a batch in each turn.
+"""Where the reads and writes of some partitions go, given what this node believes about the others. Pure.
 
 A route has only nodes of the own region, unless its database is linearizable. Other regions get the writes from
 `relay`.
@@ -9,21 +6,16 @@ A route has only nodes of the own region, unless its database is linearizable. O
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from respkv.config.quorums import Quorums, joint_quorums, resolve_quorum
-from respkv.datatypes.entry_ids import REPLICAS_MAX, first_range
+from respkv.config.quorums import Quorums, joint_quorums
 from respkv.ids import NodeId
-from respkv.placement.ring import NOWHERE, Placement, Ring
+from respkv.placement.ring import Placement
 
 if TYPE_CHECKING:
     from respkv.coordinator.batches import ReadBatch, WriteBatch
-
-
-QuorumRule = Callable[[int, int | None], Quorums]
-"""Returns the configured quorums among a number of replicas: those of a database, or for None those of the cluster."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,217 +215,3 @@ class Route:
         self.turn_peer = 0
         self.reading: ReadBatch | None = None
         self.read_batches: dict[Quorums, ReadBatch] = {}
-
-
-def _able_to_lead(replicas: tuple[NodeId, ...], view: View) -> list[NodeId]:
-    """Return the live replicas that are fittest to lead, in their order."""
-    usable = [node for node in replicas if node in view.usable]
-    counting = [node for node in usable if node not in view.rebuilding]
-    return [node for node in counting if node not in view.refusing] or counting or usable
-
-
-def _far_leaders(ring: Ring, view: View) -> list[tuple[NodeId, ...]]:
-    """Return for each partition the node at which writes enter each other region. It may be away, like all there."""
-    found: list[tuple[NodeId, ...]] = [()] * len(ring.sets)
-    for region in [name for name in ring.regions if ring.has_regions and name != view.region]:
-        leaders: dict[int, tuple[NodeId, ...]] = {}
-        for number, placement in enumerate(ring.regional(region).placements_of_sets):
-            leader = leaders.get(id(placement))
-            if leader is None:
-                replicas = placement.counting or placement.stored
-                leader = leaders[id(placement)] = tuple(_able_to_lead(replicas, view) or replicas)[:1]
-            found[number] += leader
-    for database in ring.linearizable:
-        found[ring.layout.set_number(ring.layout.first(database))] = ()
-    nowhere: tuple[NodeId, ...] = ()
-    return ring.by_partition(found, missing=nowhere)
-
-
-def _places(ring: Ring, me: NodeId, *, first: int) -> list[int]:
-    places = [each.stored.index(me) % REPLICAS_MAX if me in each.stored else 0 for each in ring.placements_of_sets]
-    return ring.by_partition([first + place for place in places], missing=first)
-
-
-class PartitionRoute:
-    """What a table knows about a partition."""
-
-    __slots__ = ("holds", "leader", "nodes", "route", "sharing")
-
-    def __init__(
-        self,
-        placement: Placement,
-        preference: tuple[NodeId, ...],
-        *,
-        view: View,
-        quorums: tuple[Quorums, ...],
-        shared: dict[object, Route],
-    ) -> None:
-        """Compute the route of the partition, unless one in `shared` is equal."""
-        stored = placement.stored
-        down = sum(node not in view.usable for node in stored)
-        able = [
-            node for node in preference if node not in stored and node in view.usable and node not in view.rebuilding
-        ]
-        # The route uses one fallback for each owner that is away, so only these have to be equal.
-        self.sharing: object = (
-            frozenset(placement.counting),
-            frozenset(stored),
-            placement.sizes,
-            quorums,
-            tuple(able[:down]),
-            view.is_linearizable,
-        )
-        """What partitions with the same route have in common."""
-        route = shared.get(self.sharing)
-        if route is None:
-            route = shared[self.sharing] = Route(placement, view=view, fallbacks=able, quorums=quorums)
-        self.route = route
-        self.nodes = stored + preference
-        """The nodes on which this depends."""
-        further = [node for node in preference if node in view.usable]
-        self.leader = (_able_to_lead(placement.counting, view) or further or [view.me])[0]
-        self.holds = view.me in stored
-
-
-class RouteTable:
-    """The routes of all partitions."""
-
-    def __init__(
-        self,
-        whole: Ring,
-        *,
-        view: View,
-        quorums: QuorumRule,
-        write_regions: str = "1",
-        former: RouteTable | None = None,
-    ) -> None:
-        """Of the former table, this one keeps what is still right."""
-        self.whole, self.region = whole, view.region or whole.regions[0]
-        ring = whole.regional(self.region)
-        self.ring = ring
-        """The ring as this region uses it."""
-        self._view = view
-        self._see_regions(write_regions)
-        self._rule = quorums
-        self._replica_count = ring.replica_count
-        self.cluster_quorums = quorums(self._replica_count, None)._replace(regions=self._write_regions)
-        """Those of databases that have none of their own. They are for reports; decisions use `quorums`."""
-        self.suspects = view.suspects
-        self.sloppy = view.sloppy
-        self.usable = view.usable - view.rebuilding
-        """Nodes whose acknowledgements and answers count, in any region."""
-        self._placements = ring.placements
-        placements = [*ring.placements_of_sets, NOWHERE]
-        preferences = self._preferences(placements)
-        self._partition_routes: dict[object, PartitionRoute] = {}
-        kept = self._keep(former) if former is not None else {}
-        shared = {partition_route.sharing: partition_route.route for partition_route in kept.values()}
-        by_object: dict[object, PartitionRoute] = {}
-        found: list[PartitionRoute] = []
-        spread_count = ring.size
-        strict = replace(view, sloppy=False, hint_holders={}, forgotten=frozenset(), is_linearizable=True)
-        for number, (preference, placement) in enumerate(zip(preferences, placements, strict=True)):
-            # All spread partitions have the quorums of the first one.
-            first = ring.layout.partitions_of_set(number).start if spread_count <= number < len(ring.sets) else 0
-            # Partitions with the same replicas have the same placement object, and comparing objects is faster.
-            key: object = (id(placement), preference, first)
-            partition_route = by_object.get(key)
-            if partition_route is None:
-                needed = tuple([self.quorums(first, replicas=size) for size in placement.sizes])
-                seen = strict if first and ring.layout.database(first) in ring.linearizable else view
-                value: object = (placement, preference, needed, seen is strict)
-                partition_route = kept.get(value) or PartitionRoute(
-                    placement, preference, view=seen, quorums=needed, shared=shared
-                )
-                by_object[key] = self._partition_routes[value] = partition_route
-            found.append(partition_route)
-        nowhere = found.pop()
-        self.placed_routes = list(dict.fromkeys([each.route for each in found]))
-        """The different routes of the partitions that have a replica set."""
-        self.routes: list[Route] = ring.by_partition([each.route for each in found], missing=nowhere.route)
-        self.first_live: list[NodeId] = ring.by_partition([each.leader for each in found], missing=nowhere.leader)
-        """The first live primary of each partition. It leads commands that read before they write, and clients see it
-        as the master."""
-        self.places = _places(ring, view.me, first=first_range(self.region, whole.regions) if whole.has_regions else 0)
-        """For each partition the range of the stream IDs that this node makes (see `datatypes.entry_ids`)."""
-        self.holds: list[bool] = ring.by_partition([each.holds for each in found], missing=False)
-        """For each partition whether this node is one of its primaries."""
-
-    def _see_regions(self, write_regions: str) -> None:
-        whole, view = self.whole, self._view
-        self.has_regions = whole.has_regions
-        self.reachable = view.usable
-        """Nodes that take requests, in any region."""
-        self.near = whole.members_in(self.region)
-        """The members in the region of this node."""
-        self.far_members = {member.node: member.region for member in whole.members if member.node not in self.near}
-        """The region of each other member."""
-        self.far_leaders = _far_leaders(whole, view)
-        self.far_regions = frozenset(whole.complete_regions) - {self.region}
-        """The other regions that have a copy of every partition."""
-        live = {whole.region_of(node) for node in whole.holders & view.usable}
-        self.away_regions = frozenset({self.far_members[node] for node in whole.holders - self.near} - live)
-        """The other regions with copies, of which this node reaches none."""
-        older = whole.regions[: whole.regions.index(self.region)]
-        self.is_first_region = (self.far_regions - self.away_regions).isdisjoint(older)
-        """Whether no older region that has all its data is live."""
-        count = 1 + len(self.far_regions)
-        self._write_regions = min(resolve_quorum(write_regions, count), count)
-
-    def _preferences(self, placements: list[Placement]) -> list[tuple[NodeId, ...]]:
-        """Return the preference list of each replica set that needs fallbacks, because a replica is away.
-
-        These lists take a while to work out, and only matter if there is a choice.
-        """
-        ring, usable = self.ring, self._view.usable
-        preferences: list[tuple[NodeId, ...]] = [()] * len(placements)
-        if not usable.issuperset(ring.holders):
-            spares = usable.intersection([member.node for member in ring.members if member.weight])
-            for number, placement in enumerate(placements):
-                if not usable.issuperset(placement.stored):
-                    others = spares.difference(placement.counting)
-                    partition = ring.layout.partitions_of_set(number).start
-                    preferences[number] = ring.preference_list(partition) if len(others) > 1 else tuple(others)
-        return preferences
-
-    def _keep(self, former: RouteTable) -> dict[object, PartitionRoute]:
-        """Return what the former table has computed for partitions whose nodes have not changed."""
-        view, before = self._view, former._view
-        if former._rule is not self._rule or (view.me, view.sloppy, view.region) != (
-            before.me,
-            before.sloppy,
-            before.region,
-        ):
-            return {}
-        changed = view.changes_since(before)
-        return {
-            key: partition_route
-            for key, partition_route in former._partition_routes.items()
-            if changed.isdisjoint(partition_route.nodes)
-        }
-
-    def quorums(self, partition: int, *, replicas: int | None = None) -> Quorums:
-        """Return the quorums of a partition among some replicas, by default among as many as the ring has.
-
-        Routes, moves, rebuilds and connections all get their quorums here.
-        """
-        database = self.ring.layout.database(partition)
-        is_linearizable = partition >= self.ring.size and database in self.ring.linearizable
-        count = (self.whole if is_linearizable else self.ring).replica_count if replicas is None else replicas
-        if count and is_linearizable:
-            majority = count // 2 + 1
-            return Quorums(count, majority, majority, majority, majority)
-        quorums = self._rule(count, database)
-        return quorums._replace(regions=self._write_regions) if self._write_regions > 1 else quorums
-
-    def quorums_behind(self, prefix: bytes) -> Quorums:
-        """Return the quorums of the database with this prefix."""
-        return self.quorums(self.ring.layout.partitions_behind(prefix).start)
-
-    def primaries(self, partition: int) -> Sequence[NodeId]:
-        """Return the nodes that have all the data of a partition."""
-        return self._placements[partition].present
-
-    def stored(self, partition: int) -> Sequence[NodeId]:
-        """Return the nodes that are written to."""
-        return self._placements[partition].stored

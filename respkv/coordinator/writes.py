@@ -22,7 +22,8 @@ from respkv.coordinator.fallbacks import Fallbacks, TakeIn
 from respkv.coordinator.relay import Relay
 from respkv.coordinator.request_stats import RequestStats
 from respkv.coordinator.restamping import Restamping
-from respkv.coordinator.routes import Route, RouteTable
+from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NOTHING, refusal
 from respkv.errors import ClockSkewError, ConsistencyChangedError, OverloadedError, PeerProtocolError
 from respkv.ids import NodeId

@@ -20,7 +20,7 @@ import msgspec
 from respkv.cluster.live_nodes import LiveNodes
 from respkv.config.quorums import Quorums
 from respkv.coordinator.operations import Operations
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import TIMED_OUT, is_error
 from respkv.engine.client import Client
 from respkv.engine.spec import Command

@@ -31,7 +31,8 @@ from respkv.coordinator.batches import LONG_VALUE_BYTES
 from respkv.coordinator.comparisons import Inequality
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
-from respkv.coordinator.routes import Route, RouteTable
+from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.routes import Route
 from respkv.coordinator.tallies import NO_REPLICA
 from respkv.databases import is_linearizable, linearizable_prefix, prefix_for
 from respkv.datatypes.folding import Crowded

@@ -14,7 +14,7 @@ from typing import Final
 
 from respkv.config.directive import USUAL_EVENTS
 from respkv.config.settings import Settings
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.databases import database_of, is_linearizable, shown
 from respkv.leader.events import CALLED, Event
 from respkv.leader.keyspace import Keyspace, Run

@@ -22,7 +22,8 @@ from typing import Final
 from respkv.cluster import published
 from respkv.cluster.detector import SLACK_MAX_S
 from respkv.cluster.gossip import Membership
-from respkv.coordinator.routes import RouteTable, View
+from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.routes import View
 from respkv.ids import NodeId
 from respkv.leader.blocked import COLLECT_S, BlockedCommands
 

@@ -24,7 +24,7 @@ from typing import Any, Final
 import msgspec
 
 from respkv.cluster import published
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 from respkv.placement.ring import BOTH
 from respkv.repair.background import PeerBackoffs

@@ -29,7 +29,7 @@ from functools import partial
 from typing import Final
 
 from respkv.cluster import published
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 from respkv.repair.background import PeerBackoffs
 from respkv.repair.exchange import ExchangeStats

@@ -22,7 +22,7 @@ from itertools import islice
 import msgspec
 
 from respkv.coordinator.comparisons import travels_in_pieces
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 from respkv.repair.background import PeerBackoffs
 from respkv.repair.local_node import delete_copies, is_sendable

@@ -27,7 +27,7 @@ from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 from respkv.repair.background import FAR_FACTOR, Background
 from respkv.repair.differences import pack_hashes

@@ -22,7 +22,7 @@ from xxhash import xxh64_intdigest
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.replica import check_pairs
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.repair.background import FAR_FACTOR, PIECE_BYTES, ROW_COST_BYTES, PeerBackoffs

@@ -30,7 +30,7 @@ import msgspec
 
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_records
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.rpc import is_error
 from respkv.datatypes.causal_context import FOLDER, context_of
 from respkv.datatypes.cells import replaced_by

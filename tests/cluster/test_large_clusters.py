@@ -15,7 +15,8 @@ from respkv.cluster.state import ClusterState
 from respkv.config.quorums import Quorums
 from respkv.config.settings import Settings
 from respkv.config.shared_config import founding_config
-from respkv.coordinator.routes import RouteTable, View
+from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.routes import View
 from respkv.placement.ring import Member, Ring
 from respkv.transport import frames
 from respkv.transport.turn import Turn

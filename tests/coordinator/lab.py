@@ -39,7 +39,8 @@ from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import ReplyQueue
 from respkv.coordinator.coordinator import Coordinator
 from respkv.coordinator.replica import Replica
-from respkv.coordinator.routes import RouteTable, View
+from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.routes import View
 from respkv.errors import ClientError
 from respkv.ids import NO_CLUSTER
 from respkv.leader.executor import Executor

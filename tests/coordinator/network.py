@@ -9,7 +9,8 @@ import msgspec
 
 from respkv.config.quorums import Quorums
 from respkv.coordinator.batches import ReplyQueue
-from respkv.coordinator.routes import RouteTable, View
+from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.routes import View
 from respkv.errors import ClientError
 from respkv.repair.handoff import Handoff
 from respkv.transport import frames

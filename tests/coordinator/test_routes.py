@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from respkv.config.quorums import Quorums
-from respkv.coordinator.routes import Route, RouteTable, View
+from respkv.coordinator.route_table import RouteTable
+from respkv.coordinator.routes import Route, View
 from respkv.ids import NodeId
 from respkv.placement.ring import Member, first_ring
 from tests.support.addresses import node_id_at

@@ -20,7 +20,7 @@ from respkv.config.checks import quorum_problems
 from respkv.config.directive import QUORUM_WORDS
 from respkv.config.quorums import Quorums, resolve_quorum
 from respkv.coordinator.batches import ReadBatch, WriteBatch
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.databases import database_of, is_linearizable, is_together, shown
 from respkv.datatypes.causal_context import CausalContext, context_of
 from respkv.datatypes.collection import merge

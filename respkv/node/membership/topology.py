@@ -20,7 +20,8 @@ from respkv.cluster.state import ClusterState
 from respkv.config.shared_config import effective_sloppy, marked_nodes, quorums_among
 from respkv.coordinator.operations import Operations
 from respkv.coordinator.replica import Replica
-from respkv.coordinator.routes import QuorumRule, RouteTable, View
+from respkv.coordinator.route_table import QuorumRule, RouteTable
+from respkv.coordinator.routes import View
 from respkv.ids import NodeId
 from respkv.leader.executor import Executor
 from respkv.leader.takeovers import Takeovers

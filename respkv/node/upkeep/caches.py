@@ -20,7 +20,7 @@ from typing import Final
 
 from respkv import formats
 from respkv.config.eviction import EVICTION_POLICIES, NO_EVICTION
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.databases import DATABASES
 from respkv.errors import PeerProtocolError
 from respkv.ids import NodeId

@@ -10,7 +10,7 @@ import msgspec
 from respkv.commands.server import basic
 from respkv.coordinator.batches import WriteBatch
 from respkv.coordinator.relay import Relay
-from respkv.coordinator.routes import RouteTable
+from respkv.coordinator.route_table import RouteTable
 from respkv.coordinator.writes import Writes
 from respkv.leader import entered
 from respkv.placement.ring import Ring

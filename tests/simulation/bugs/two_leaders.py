@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from respkv.coordinator import routes
+from respkv.coordinator import route_table
 from respkv.datatypes.collection import Collection
 from respkv.leader.endings import Endings
 from respkv.leader.notifications import Notifications
@@ -37,4 +37,4 @@ def two_regions_publish_expired() -> list[Patch]:
 @bug("two regions use the same stream IDs")
 def two_regions_use_the_same_stream_ids() -> list[Patch]:
     """The ID of an entry depends only on the place of its leader in the region."""
-    return [(routes, "first_range", lambda region, regions: 0)]
+    return [(route_table, "first_range", lambda region, regions: 0)]
