@@ -30,7 +30,8 @@ if "--planted" not in sys.argv:
 
 from respkv.simulation.linearizable_scenario import draw_linearizable
 from respkv.simulation.region_scenario import draw_regions
-from respkv.simulation.scenario import RARE, Scenario, draw
+from respkv.simulation.scenario import Scenario
+from respkv.simulation.seeds import RARE, draw
 from respkv.simulation.verdict import Verdict, play
 
 if "--planted" in sys.argv:

@@ -7,7 +7,8 @@ A seed decides everything, so each failure can be repeated.
 `disk`        the log, tables and files of a node, and what is left of them after a crash
 `process`     a machine that runs a node: it delivers what arrives, runs turns, and starts, stops and dies
 `world`       the cluster: processes, network and clocks
-`scenario`    what a seed means: the size and settings of the cluster, the faults and the load
+`scenario`    the size and settings of the cluster, the faults and the load, and which promises hold with them
+`seeds`       what a seed means: how its scenario is drawn
 `faults`      what goes wrong, and how it is healed
 `forgetting`  a node is forgotten, the names of its keys are used again, and it returns
 `workload`    the commands that clients send

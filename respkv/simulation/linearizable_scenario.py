@@ -5,7 +5,8 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
-from respkv.simulation.scenario import BUSY_TURN_S, FAULTS, HALF_AN_HOUR_MS, TURN_S, Scenario, draw
+from respkv.simulation.scenario import BUSY_TURN_S, TURN_S, Scenario
+from respkv.simulation.seeds import FAULTS, HALF_AN_HOUR_MS, draw
 
 ORDINARY_RATIO = 0.01
 """So many seeds are ordinary ones, with all their workloads beside the linearizable database."""

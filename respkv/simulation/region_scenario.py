@@ -8,7 +8,8 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
-from respkv.simulation.scenario import BUSY_TURN_S, HALF_AN_HOUR_MS, QUORUMS, SIBLINGS_PREFIXES, TURN_S, Scenario
+from respkv.simulation.scenario import BUSY_TURN_S, SIBLINGS_PREFIXES, TURN_S, Scenario
+from respkv.simulation.seeds import HALF_AN_HOUR_MS, QUORUMS
 from respkv.simulation.workload import COLLECTION_KINDS, REMOVABLE, STRINGS_OF_ELEMENTS
 
 NAMES = ("eu", "us", "asia")

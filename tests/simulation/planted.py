@@ -15,7 +15,8 @@ from inspect import getattr_static, getmodule
 
 from respkv.config.database_directives import OF_DATABASES
 from respkv.placement.decoding import decode_ring
-from respkv.simulation.scenario import RARE, Scenario
+from respkv.simulation.scenario import Scenario
+from respkv.simulation.seeds import RARE
 from respkv.simulation.verdict import Verdict, play
 from tests.cluster import test_ring_paxos
 from tests.node import test_joining, test_rings

@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from respkv.simulation.scenario import draw
+from respkv.simulation.seeds import draw
 from respkv.simulation.verdict import play
 
 ROOT = Path(__file__).parent.parent.parent
 SEEDS = {12: (), 55: ("outages",)}
 """Seeds, and the rare features that they are played with."""
 PROGRAM = """
-from respkv.simulation.scenario import draw
+from respkv.simulation.seeds import draw
 from respkv.simulation.verdict import play
 print(*(play(draw(seed, forced=forced)).digest for seed, forced in {seeds}.items()))
 """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.simulation.scenario import draw
+from respkv.simulation.seeds import draw
 from tests.simulation.bug import BUGS
 from tests.simulation.planted import SCENES, adapt, expose, fails_its_scene
 

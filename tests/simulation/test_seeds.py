@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from respkv.simulation.scenario import RARE, draw
+from respkv.simulation.seeds import RARE, draw
 from respkv.simulation.verdict import play
 
 SEEDS_WITH = [(name, 11 + place) for place, name in enumerate(RARE)]
