@@ -43,8 +43,8 @@ _HOT_BY_PACKAGE: Final = {
     "consensus": "ballots proposer acceptor rounds",
     "repair": "checkpoints rows rebuild handoff calm tombstones reaper",
     "pubsub": "subscriptions messages tracking",
-    "leader": "script_cache events limits undo keyspace jobs batching executor notifications takeovers "
-    "internal_names asking linearizable resets room usage entered endings",
+    "leader": "script_cache events limits undo key_changes keyspace jobs batching executor notifications "
+    "takeovers internal_names asking linearizable resets room usage entered endings",
     "engine": "spec client context forwarding catching_up",
     "engine.plans": "script_thread script",
     "commands": "hashes lists sets",

@@ -1,7 +1,7 @@
 """The keys that this node leads, as commands read and change them. Pure.
 
 A command is a plain function of a `Keyspace` and the words of the request. It finds everything in memory, and nothing
-else happens while it runs. `executor` calls it, and sends what it has changed to the other replicas.
+else happens while it runs. `executor` calls it, and sends what `key_changes` has collected to the replicas.
 
 Rule 1: A command raises its errors before it changes anything.
 Rule 2: A key that has expired does not exist. Its elements are removed before the next write, never by reading.
@@ -11,7 +11,7 @@ Rule 3: A collection without elements does not exist either, and has lost its ex
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Sequence
 from typing import cast
 
 from respkv.coordinator.actor import LocalActor
@@ -25,14 +25,10 @@ from respkv.datatypes.parts import Part
 from respkv.datatypes.sorted_sets import SortedSet
 from respkv.datatypes.unions import PIECE_BYTES, StringView, copy_union, is_union, set_bit, set_registers, view_of
 from respkv.errors import ClientError, WrongTypeError
-from respkv.leader.endings import Endings
-from respkv.leader.events import Event, Observer
+from respkv.leader.key_changes import KeyChanges
 from respkv.leader.limits import Limits
-from respkv.leader.resets import Resets
 from respkv.leader.room import Room
 from respkv.leader.script_cache import Scripts
-from respkv.leader.undo import Undo
-from respkv.pubsub.messages import Message
 from respkv.resp.numbers import INTEGER_MIN, parse_integer
 from respkv.resp.writer import null
 from respkv.storage.key_counts import ENTRY_OVERHEAD_BYTES
@@ -48,32 +44,19 @@ from respkv.versions.records import (
     FORM_AT,
     HEADER_BYTES,
     LIST,
-    NEVER,
     SIBLINGS,
     SORTED_SET,
     STRING,
-    TIME_IN_EXPIRY_AT,
     TYPE_AT,
     VALUE,
     VALUE_EXPIRING,
-    stamped,
 )
 
 Run = Callable[["Keyspace", list[bytes]], bytes]
 """Runs a command, which it gets as words, and returns the reply."""
 
 
-class UnionWrites:
-    """The writes to the cells of bitmaps and HyperLogLogs (see `datatypes.unions`)."""
-
-    def __init__(self) -> None:
-        self.want_format: Callable[[], bool]
-        """Returns whether such cells may be written."""
-        self.unsent_bytes = 0
-        """About how much was written since the last `Keyspace.take`. A short command writes a whole cell."""
-
-
-class Keyspace:
+class Keyspace(KeyChanges):
     """The keys.
 
     The owner sets `scripts` and `unions.want_format`. The caller of a command calls `begin` before it, and `end` after
@@ -90,9 +73,8 @@ class Keyspace:
         statistics: CoordinatorStatistics,
         rng: random.Random,
     ) -> None:
-        self._store, self._clock, self._turn, self._statistics, self.rng = store, clock, turn, statistics, rng
-        self._local_actor, self.limits, self.resets, self.unions = local_actor, Limits(), Resets(), UnionWrites()
-        self.endings = Endings(self.resets)
+        super().__init__(store=store, clock=clock, turn=turn, local_actor=local_actor)
+        self._statistics, self.rng, self.limits = statistics, rng, Limits()
         self.scripts: Scripts
         self.asked: list[bytes] | None = None
         """The keys that the other replicas were asked about. They are in memory. None if no replica has to be asked."""
@@ -105,45 +87,18 @@ class Keyspace:
         self.resp, self.has_replaced = 2, False
         self.seen: bytes | None = None
         """What the client has read of a key that keeps siblings. Its SET replaces only that."""
-        self.pairs: list[bytes] = []
-        """[key, record, ...] that the other replicas need."""
-        self.collections: dict[bytes, Collection] = {}
-        """Collections with changes that the other replicas need."""
-        self._changed: list[tuple[int, bytes, Collection]] = []
-        """(partition, key, collection): those that the current command has changed."""
-        self._key = b""
-        self._part: Part | None = None
-        """One more collection that it has changed, under `_key`. Its stored record stays valid unless it is empty."""
-        self._outdated: dict[bytes, None] = {}
-        """Keys in `collections` whose records in the store lack the latest changes. Commands see no difference."""
-        self._taken = 0
-        """The latest stamp at the last `take`. Records with later ones were written since."""
         self.reserved: dict[bytes, dict[bytes, tuple[float, bytes | None]]] = {}
         """Keys that only some commands may use (see `blocked`). For each token: until when, and the moved element."""
         self.busy: dict[bytes, bool] = {}
         """Reserved keys on which commands get -BUSY, because a script, or a function (true), has used them for long."""
-        self.located, self.located_in = b"", 0
-        """The key that was looked up last, and its partition. A command asks for the same one several times."""
         self.is_followed = False
         """Whether commands wait, or keys are reserved, so that `blocked` has to follow each command."""
         self.places: Sequence[int] = ()
         """For each partition the place of this node among its replicas."""
         self.missing: set[bytes] | None = None
         """On copies (see `engine.plans.scratch`): the keys that a command has looked for in vain."""
-        self.rehearsal: Undo | None = None
-        """Set while commands of a linearizable database run. It is told of each key before that changes."""
-        self.known: Container[bytes] = ()
-        """During a rehearsal: keys that need no version check."""
-        self.observer: Observer | None = None
-        """Set while keyspace notifications are on."""
         self.room: Room | None = None
         """Set while a database has a limit."""
-        self.events: list[Event | Message] = []
-        """What the observer has found and scripts have published. The caller of a command takes it from here."""
-
-    @property
-    def now_ms(self) -> int:
-        return self._turn.wall_ms
 
     @property
     def nil(self) -> bytes:
@@ -168,23 +123,6 @@ class Keyspace:
     def call(self, run: Run, words: list[bytes], names: list[bytes]) -> bytes:
         """Run a command, and let the observer watch, if there is one. `names` are the command's keys."""
         return run(self, words) if self.observer is None else self.observer.watch(run, self, words, names)
-
-    def changed_since(self, pairs_count: int) -> set[bytes]:
-        """Return the keys that the current command has changed. `pairs_count` is the length of `pairs` before it."""
-        return {
-            *self.pairs[pairs_count::2],
-            *(key for _, key, _ in self._changed),
-            *([] if self._part is None else [self._key]),
-        }
-
-    def new_undo(self) -> Undo:
-        """Return what can undo later changes until the next `take`.
-
-        It has to be told of each key before it is changed.
-        """
-        return Undo(
-            self._store, pairs=self.pairs, events=self.events, collections=self.collections, outdated=self._outdated
-        )
 
     # --- keys of any type
 
@@ -277,10 +215,6 @@ class Keyspace:
         else:
             self._write(key, records.tombstone(stamp=self._clock.next(), actor=self._local_actor.actor))
         return True
-
-    def _keep(self, partition: int, key: bytes) -> None:
-        if self.rehearsal is not None:
-            self.rehearsal.keep(partition, key)
 
     def _clear(self, key: bytes, record: bytes, *, keeps_expiry: bool = False) -> None:
         """With `keeps_expiry`, what another leader adds meanwhile still expires."""
@@ -506,21 +440,6 @@ class Keyspace:
             self.has_replaced = True
         self._write(key, record)
 
-    def _write(self, key: bytes, record: bytes) -> None:
-        partition = self.partition(key)
-        self._keep(partition, key)
-        self._store.merge(partition, key, record)
-        pairs = self.pairs
-        if (
-            pairs
-            and pairs[-2] == key
-            and self.observer is None
-            and records.is_plain(record)
-            and records.is_plain(pairs[-1])
-        ):
-            del pairs[-2:]  # It is newer. A pipeline of SETBIT would send a long string again and again.
-        pairs += (key, record)
-
     def resolve(self, key: bytes, value: bytes, seen: bytes) -> None:
         """Replace those siblings of a string that a context covers."""
         if self.rehearsal is not None:
@@ -557,16 +476,6 @@ class Keyspace:
             self.set_string(key, value, self.expire_at_ms(key))
 
     # --- collections
-
-    def _locate(self, key: bytes) -> tuple[int, bytes]:
-        """Return the partition of a key, and what the store holds."""
-        partition = self.partition(key)
-        return partition, self._store.held(partition, key)
-
-    def partition(self, key: bytes) -> int:
-        if key != self.located:
-            self.located, self.located_in = key, self._store.partition(key)
-        return self.located_in
 
     def _has(self, record: bytes, kind: int) -> bool:
         """Return whether clients see the record of a collection.
@@ -633,104 +542,3 @@ class Keyspace:
 
     def overwrite_sorted_set(self, key: bytes) -> SortedSet:
         return cast("SortedSet", self.overwrite(key, SORTED_SET))
-
-    def _write_again(self, key: bytes, kind: int) -> Part | None:
-        """Return the elements of a collection that was changed since the last `take`, if nothing has to be checked."""
-        collection = self.collections.get(key)
-        if collection is None or self._part is not None:
-            return None
-        stamp = self._clock.next()
-        part = collection.again(kind, self._local_actor.actor, stamp=stamp)
-        if part is not None:
-            self._key, self._part = key, part
-            self._outdated[key] = None
-        return part
-
-    def _write_part(self, partition: int, key: bytes, record: bytes, *, kind: int, is_new: bool) -> Part:
-        """Return the elements of a key to change them. If it is new, remove first what was there."""
-        self._keep(partition, key)
-        collection = self._store.open(partition, key)
-        # The clock is already past the stamps of a key that was changed since the last `take`.
-        version = self._version(partition, ABSENT if key in self.collections else record)
-        if is_new and (collection.parts_count() or collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER):
-            # An expired value may be gone already, but not its expiry.
-            if self.rehearsal is not None or not self.endings.end_before_write(collection, version, now_ms=self.now_ms):
-                self.resets.clear(collection, version)
-            version = self._version(partition, record)
-        part = collection.part(kind, version)
-        self._changed.append((partition, key, collection))
-        return part
-
-    def _version(self, partition: int, record: bytes) -> bytes:
-        """Return the version of a change, which is later than everything that this node has seen of the key."""
-        if self._store.needs_new_actor(partition):
-            self._local_actor.renew_actor()
-        clock = self._clock
-        if record and (record[FORM_AT] != COLLECTION or records.stamp_of(record) > self._taken):
-            clock.last = max(clock.last, records.newest_stamp_of(record))
-        clock.last += 1
-        return stamped(clock.last, self._local_actor.actor)
-
-    def end(self) -> None:
-        """End a command: update those records in the store that the next command needs."""
-        part = self._part
-        if part is not None:
-            self._part = None
-            if not part.cells or part.reset is not None:
-                self._changed.append((self.partition(self._key), self._key, self.collections[self._key]))
-        if self._changed:
-            self._end_changes()
-
-    def _end_changes(self) -> None:
-        for partition, key, collection in self._changed:
-            self.resets.end_command(collection)
-            kind = collection.kind()
-            if not kind and collection.expiry[TIME_IN_EXPIRY_AT:] not in NEVER:
-                collection.set_expiry(self._version(partition, ABSENT), FOREVER)
-            record = self._store.held(partition, key)
-            if records.is_collection_of(record, kind) and records.has_collection_expiry(record, collection.expiry):
-                self._outdated[key] = None
-            else:
-                self._store.update(partition, key, collection)
-            self.collections[key] = collection
-        self._changed.clear()
-
-    def take(self) -> list[bytes]:
-        """Return [key, record, ...] for everything that was changed since the last call."""
-        pairs, self.pairs = self.pairs, []
-        self._taken = self._clock.last
-        self.unions.unsent_bytes = 0
-        if self.collections:
-            store = self._store
-            for key, collection in self.collections.items():
-                for delta in collection.take_deltas():
-                    pairs += (key, delta)
-            for key in self._outdated:
-                partition = store.partition(key)
-                # A plain record has replaced the collection if the key was overwritten.
-                if records.is_collection(store.held(partition, key)):
-                    store.update(partition, key, self.collections[key])
-            self._outdated.clear()
-            for key in self.collections:
-                store.elements.close(key, store.add_packed)
-            self.collections.clear()
-        return pairs
-
-    # --- linearizable databases
-
-    def begin_rehearsal(self, known: Container[bytes]) -> None:
-        """Let the next commands change nothing for good. Call `take` before."""
-        self.known = known
-        self.rehearsal = Undo(self._store, pairs=[], events=[], collections=self.collections, outdated=self._outdated)
-
-    def end_rehearsal(self) -> list[bytes]:
-        """Return [key, record, ...] for everything that was changed since `begin_rehearsal`, and undo it."""
-        undo, self.rehearsal, self.known = self.rehearsal, None, ()
-        assert undo is not None
-        pairs, self.pairs = self.pairs, []
-        self._taken = self._clock.last
-        for key, collection in self.collections.items():
-            for delta in collection.peek_deltas():
-                pairs += (key, delta)
-        undo.run()
-        return pairs
