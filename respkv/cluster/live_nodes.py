@@ -74,6 +74,27 @@ class LiveNodes:
             f"Start them. If they are lost for ever, with all that only they had: respkv recover --without {names}"
         )
 
+    def with_other_ring(self) -> list[NodeId]:
+        """Return the live nodes that use another ring of the same epoch: each side of a cut has recovered alone."""
+        cluster, value = self._cluster, self._membership.application_value
+        own = value(cluster.me, published.RING_HASH)
+        return [
+            node
+            for node in sorted(self.usable())
+            if value(node, published.RING_EPOCH) == cluster.ring.epoch
+            and value(node, published.RING_HASH) not in {own, None}
+        ]
+
+    def why_split(self) -> str:
+        """Return that the cluster is split in two and what an operator can do, or nothing."""
+        if not self._cluster.is_founded or not (others := self.with_other_ring()):
+            return ""
+        return (
+            f"the cluster is split: {', '.join(node[:8] for node in others)} use another ring, because both sides of a "
+            "cut were recovered without the other. Their writes do not reach each other. On the side that is to go on, "
+            "send RESPKV REBALANCE; the other one then refuses clients and hands over its data"
+        )
+
     def lacks_data(self, node: NodeId) -> bool:
         """Return whether another node is being rebuilt, or must be rebuilt and may not know it yet."""
         return bool(self._membership.application_value(node, published.REBUILDING)) or bool(

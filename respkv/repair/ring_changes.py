@@ -92,6 +92,8 @@ class RingChanges:
         if not local.cluster.is_founded:
             return
         if local.cluster.decides_changes():
+            if problem := local.live.why_split():
+                self._tell("warning", problem)
             steps = self._next(ring)
         else:
             self._look_at = now + TURN_TO_DECIDE_S

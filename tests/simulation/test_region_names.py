@@ -57,3 +57,19 @@ def test_more_than_sixteen_copies_are_refused():
     scene = Scene(regions="a " * 9 + "b " * 9, ring_size=32)
     assert "would hold 18 copies" in str(scene.ask(0, "CONFIG SET replication-factor 9"))
     assert scene.ask(0, "CONFIG SET replication-factor 8") == [b"OK"]
+
+
+def test_two_regions_that_have_removed_each_other_say_so_and_can_be_united():
+    scene = Scene(regions="eu eu us us")
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.run(15)
+    for index, other in ((0, "us"), (2, "eu")):
+        assert scene.ask(index, f"RESPKV RECOVER WITHOUT {other}", f"SADD k {index}") == [b"OK", 1]
+    scene.run(15)
+    scene.mend(*scene.around("us"), breaks=True)
+    scene.run(10)
+    assert all(b"the cluster is split" in scene.ask(index, "RESPKV STATUS")[0] for index in range(4))
+    assert any("the cluster is split" in line for _, line in scene.world.trace.lines)
+    assert scene.ask(0, "RESPKV REBALANCE") == [b"OK"]
+    scene.wait_until(lambda: scene.ask(0, "SCARD k") == [2])
+    assert not any(node.live.why_split() for _, node in scene.world.nodes())

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from respkv.cluster.gossip import Membership
-from respkv.cluster.published import BEHIND, DONE, MOVES, RING_EPOCH
-from respkv.commands.cluster.members import members_by_id, state_name, yes_or_no
+from respkv.cluster.published import BEHIND, DONE, MOVES, RING_HASH
+from respkv.commands.cluster.members import yes_or_no
 from respkv.config.legacy import IGNORED
 from respkv.coordinator.batches import ReadBatch, WriteBatch
 from respkv.engine.context import Context
@@ -20,9 +20,6 @@ from respkv.placement.planning import wanted_counts
 from respkv.placement.ring import BOTH, Ring
 from respkv.repair.moving import progress_of
 from respkv.versions.records import newest_stamp_of
-
-RING_HASH = "ring_hash"
-"""The key under which a node publishes the hash of its ring."""
 
 
 def note_ignored(context: Context, given: Iterable[str]) -> None:
@@ -59,12 +56,7 @@ def info_fields(context: Context, section: str) -> dict[str, Any]:
         behind = str(context.membership.application_value(context.me, BEHIND) or "")
         return {"pairs_marked": len(behind.split(",")) if behind else 0}
     if section == "ring":
-        ring = context.cluster.ring
-        own = ring_hash(ring)
-        # Two rings can have the same epoch if RESPKV RECOVER ran on both sides of a cut.
-        others = [member.application for member in members_by_id(context).values() if state_name(member) != "down"]
-        conflicts = sum(each.get(RING_EPOCH) == ring.epoch and each.get(RING_HASH, own) != own for each in others)
-        return {"ring_hash": own, "ring_conflicts": conflicts}
+        return {"ring_hash": ring_hash(context.cluster.ring), "ring_conflicts": len(context.live.with_other_ring())}
     return {}
 
 
