@@ -3,7 +3,8 @@
 Rule 1: they enter at the leader of their key, so that it is never behind its replicas. It writes them to these with the
 same versions, and acknowledges when W have them.
 Rule 2: they are never sent on to a third region. Each region gets a write from the node that coordinated it.
-Rule 3: a delta that would take the place of an expired copy is refused. Its hint then brings the whole key.
+Rule 3: a delta is refused if it would take the place of an expired copy, or adds to a value that was dropped here when
+it expired. Its hint then brings the whole key.
 Rule 4: a node that cannot reach the leader sends to the next replica. That one tells the leader, where commands wait.
 """
 
@@ -20,7 +21,7 @@ from respkv.datatypes.packed import outlives
 from respkv.errors import ClientError
 from respkv.ids import NodeId
 from respkv.transport import frames
-from respkv.versions.records import is_collection
+from respkv.versions.records import VERSION_BYTES, floor_of, has_dropped_value, is_collection
 
 TOO_OLD: Final = "a record may be older than a forgotten tombstone"
 NEEDS_WHOLE: Final = "a key has expired here, so all of it is needed"
@@ -133,8 +134,10 @@ class Entrance:
         found: set[bytes] = set()
         for index, partition in enumerate(partitions):
             key, record = pairs[2 * index], pairs[2 * index + 1]
-            if is_collection(record) and outlives(record, store.held(partition, key)):
-                found.add(key)
+            if is_collection(record):
+                held = store.held(partition, key)
+                if outlives(record, held) or (has_dropped_value(held) and floor_of(record) < held[:VERSION_BYTES]):
+                    found.add(key)
         return found
 
     def spread(self, pairs: list[bytes]) -> None:

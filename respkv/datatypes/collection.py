@@ -7,6 +7,8 @@ elements, and hash trees compare only what was seen.
 Rule 3: Only the leader of a key changes it. What it has changed since the last `take_deltas` becomes one delta: a
 collection with the changed elements only, which any copy can merge.
 Rule 4: A collection hides its elements once it has expired. Only the leader removes them, before its next write.
+Rule 5: Each replica drops the value of a plain string when it expires. That is no removal: a counter that was made of
+the string may have got a later expiry. So a merge forgets that this copy has seen the value, and can bring it back.
 
 Its bytes are a record of the form COLLECTION (see `versions.records`). The part before the elements is its identity.
 """
@@ -334,6 +336,11 @@ class Collection:
     def merge(self, other: Collection) -> None:
         """Take in what another copy, or a delta, knows. Changes nothing in `other`."""
         self._end_change()
+        if not other.parts and other._has_dropped_value_before(self):
+            expiry, other = other.expiry, Collection(CausalContext(_version_before(other.context.floor)))
+            other.expiry = expiry
+        elif not self.parts and self._has_dropped_value_before(other):
+            self.context = CausalContext(_version_before(self.context.floor))
         if self.expiry != other.expiry:
             if other.had_expired_before(self):
                 return
@@ -416,6 +423,14 @@ class Collection:
         # If clocks differ, even the stamp of the expiry may be later than its time.
         end = max(self.expire_at_ms() << 16, int.from_bytes(self.expiry[STAMP_IN_EXPIRY_AT:TIME_IN_EXPIRY_AT], "big"))
         return int.from_bytes(other.context.newest()[:STAMP_BYTES], "big") > end
+
+    def _has_dropped_value_before(self, other: Collection) -> bool:
+        """Return whether this copy, which has no elements, is an expired string, and the other one has later writes."""
+        return (
+            not self.context.intervals
+            and self.expiry[TIME_IN_EXPIRY_AT:] not in NEVER
+            and other.context.newest() > self.context.floor
+        )
 
     def _drop_old_expiry(self) -> None:
         if self.expiry[:VERSION_BYTES] < self.context.floor:
@@ -585,6 +600,10 @@ class Collection:
     def _only_base(self) -> Cell | None:
         """Return the base of a string (see `unions`), unless the key has other cells."""
         return self.parts[STRING].cells.get(BASE) if list(self.parts) == [STRING] and self.count() == 1 else None
+
+
+def _version_before(version: bytes) -> bytes:
+    return max(int.from_bytes(version, "big") - 1, 0).to_bytes(VERSION_BYTES, "big")
 
 
 def identity_of(context: CausalContext, expiry: bytes, kind: int) -> bytes:

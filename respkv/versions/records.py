@@ -216,6 +216,11 @@ def without_expired_value(record: bytes, now_ms: int) -> bytes:
     return record
 
 
+def has_dropped_value(record: bytes) -> bool:
+    """Whether this is what `without_expired_value` or `evicted` leaves of a plain string."""
+    return len(record) == EXPIRED_BYTES and record[FORM_AT] == VALUE_EXPIRING
+
+
 # --- siblings
 
 

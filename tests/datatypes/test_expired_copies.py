@@ -7,6 +7,8 @@ its log after it has lost power.
 from __future__ import annotations
 
 import random
+from functools import reduce
+from itertools import permutations
 
 import pytest
 
@@ -17,6 +19,7 @@ from respkv.versions.records import (
     FOREVER,
     NEVER,
     SET,
+    STRING,
     context_end,
     expiry_of,
     identity,
@@ -25,6 +28,7 @@ from respkv.versions.records import (
     pack_stamp,
     string,
     tombstone,
+    without_expired_value,
 )
 
 ACTORS = [b"actor--1", b"actor--2", b"actor--3"]
@@ -94,6 +98,23 @@ def test_packed_elements_that_have_expired_are_not_merged_with_a_later_delta() -
     end = context_end(replica)
     assert merged(replica[:end], replica[end:], delta) is None
     assert members(merge(replica, delta)) == {b"5000"}
+
+
+def test_a_copy_that_has_dropped_an_expired_number_gets_it_back_with_a_later_expiry() -> None:
+    written = string(b"100", stamp=1000 << 16, actor=ACTORS[1], expire_at_ms=2000)
+    dropped = without_expired_value(written, 2000)
+    leader = open_record(written)
+    leader.part(STRING, version(1100)).add(b"", b"1", b"101")
+    deltas = leader.take_deltas()
+    leader.set_expiry(version(1200), FOREVER)
+    deltas += leader.take_deltas()
+    whole = leader.pack()
+    for order in permutations([dropped, dropped, *deltas, whole]):
+        assert reduce(merge, order) == whole
+    # Until then it must not look equal, and nothing older must return.
+    partial = reduce(merge, deltas, dropped)
+    assert identity(partial) != identity(whole)
+    assert merge(partial, string(b"7", stamp=1000 << 16, actor=ACTORS[0])) == partial
 
 
 class Cut:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from respkv.node.upkeep.caches import SLACK_BYTES_MIN
+from respkv.versions.records import holds_value
 from tests.simulation.listener import Listener
 from tests.simulation.scene import Scene
 
@@ -182,3 +183,19 @@ def test_a_counter_that_is_incremented_elsewhere_while_it_is_evicted_keeps_its_e
     assert scene.ask(1, "INCR n") == [2]
     scene.run(1)
     assert scene.ask(0, "TTL n") == scene.ask(1, "TTL n") == [98]
+
+
+@pytest.mark.parametrize("breaks", [False, True])
+@pytest.mark.parametrize("longer", ["PERSIST k", "EXPIRE k 1000"])
+def test_a_counter_keeps_the_number_that_another_region_has_dropped_at_its_former_expiry(longer, breaks):
+    """Without `breaks` the deltas arrive late. Otherwise hints bring the whole key."""
+    scene = Scene(regions="eu eu eu us us us")
+    scene.ask(0, "SET k 100 PX 400")
+    scene.run(0.2)
+    scene.cut(*scene.around("us"), breaks=breaks)
+    assert scene.ask(0, "INCR k") + scene.ask(0, longer) == [101, 1]
+    scene.wait_until(lambda: not any(holds_value(scene.node(index).store.get(b"k")) for index in (3, 4, 5)), step_s=0.1)
+    scene.mend(*scene.around("us"), breaks=breaks)
+    scene.wait_for_rest()
+    assert [scene.ask(index, "GET k") for index in (0, 3)] == [[b"101"]] * 2
+    assert scene.differences() == []
