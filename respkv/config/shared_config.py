@@ -4,8 +4,8 @@ Rule 1: Configs are totally ordered, and merging takes the greater one. Nodes th
 the same one.
 Rule 2: The flush floors, the marks for rebuilding, the libraries and the users are merged, whichever config wins.
 Rule 3: Until all nodes have confirmed a new quorum, the stricter of the old and the new one is in force.
-Rule 4: A directive of a database is left out while it is unset. It is only set in a format that has databases.
-`write-regions` is left out while it is 1, so that nodes of earlier releases make the same config of the same file.
+Rule 4: Earlier releases refuse a config with a directive that they lack. So those of databases are left out while they
+are unset, and `write-regions` while it is 1. They get other values only in a format that has them.
 """
 
 from __future__ import annotations
@@ -39,6 +39,8 @@ with the ring."""
 
 _STAMP_MAX = 2**64 - 1
 _DEFAULTS = {directive.name: Settings().show(directive.name) for directive in SHARED}
+_LATER = {**dict.fromkeys(OF_DATABASES, (formats.DATABASES, "")), "write-regions": (formats.REGIONS, "1")}
+"""The directives of rule 4, each with its format and with the text for which it is left out."""
 
 
 class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
@@ -87,13 +89,17 @@ def founding_config(settings: Settings, users: Mapping[str, bytes]) -> SharedCon
 
 
 def _without_unset(settings: Mapping[str, str]) -> dict[str, str]:
-    unset = {**dict.fromkeys(OF_DATABASES, ""), "write-regions": "1"}
-    return {name: text for name, text in settings.items() if unset.get(name) != text}
+    return {name: text for name, text in settings.items() if name not in _LATER or text != _LATER[name][1]}
+
+
+def formats_needed(settings: Mapping[str, str]) -> dict[str, int]:
+    """Return those of some shared directives that not every format has, each with the first one that does."""
+    return {name: _LATER[name][0] for name in _without_unset(settings) if name in _LATER}
 
 
 def for_format(config: SharedConfig, number: int) -> tuple[SharedConfig, str]:
     """Return a config from a file without the directives that a format lacks, and a warning if there are any."""
-    early = sorted(config.settings.keys() & OF_DATABASES.keys()) if number < formats.DATABASES else []
+    early = sorted(name for name, needed in formats_needed(config.settings).items() if number < needed)
     if not early:
         return config, ""
     settings = {name: text for name, text in config.settings.items() if name not in early}

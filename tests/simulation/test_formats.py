@@ -209,3 +209,23 @@ def test_flushall_that_waits_for_its_node_to_join_removes_all_databases() -> Non
     assert client.replies == [b"OK"]
     scene.wait_for_rest()
     assert scene.ask(0, "GET key") == [None]
+
+
+def test_write_regions_stays_out_of_the_shared_config_of_earlier_formats():
+    """Nodes of earlier releases refuse a config with a directive that they do not know."""
+    scene = Scene(first_format=4, directives={"write-regions": "all"})
+    restart(scene, 1, newest_format=4)
+    scene.wait_for_rest()
+    assert scene.ask(0, "CONFIG SET write-regions 1") == [b"OK"]
+    assert "write-regions needs format 5" in str(scene.ask(0, "CONFIG SET write-regions 2"))
+    assert not any("write-regions" in node.cluster.config.settings for _, node in scene.world.nodes())
+    restart(scene, 1, newest_format=formats.REGIONS)
+    scene.wait_for_rest()
+    scene.wait_until(lambda: scene.ask(0, "CONFIG SET write-regions 2") == [b"OK"])
+    assert scene.ask(2, "CONFIG GET write-regions") == [[b"write-regions", b"2"]]
+    scene.wait_until(lambda: in_use(scene) == [formats.REGIONS] * 3)
+
+
+def test_write_regions_in_the_file_is_ignored_in_earlier_formats():
+    scene = Scene(first_format=4, directives={"write-regions": "all"})
+    assert scene.ask(0, "CONFIG GET write-regions") == [[b"write-regions", b"1"]]

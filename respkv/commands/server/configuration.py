@@ -6,14 +6,14 @@ from collections.abc import Iterable
 from dataclasses import fields
 from typing import Any
 
-from respkv import formats
 from respkv.commands.legacy.fields import note_ignored
 from respkv.config import changes
 from respkv.config.changes import Staged
 from respkv.config.conf_file import rewrite
-from respkv.config.database_directives import LINEARIZABLE, OF_DATABASES, Databases
+from respkv.config.database_directives import LINEARIZABLE, Databases
 from respkv.config.directives import BY_NAME, lookup
 from respkv.config.redis_directives import WITHOUT_EFFECT, WITHOUT_MEANING
+from respkv.config.shared_config import formats_needed
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.engine.context import Context, Request
 from respkv.engine.declare import command, container
@@ -64,9 +64,10 @@ def config_set(request: Request) -> Steps:
         raise SyntaxProblemError
     pairs = list(zip(words[::2], words[1::2], strict=True))
     staged = changes.stage(context.settings, pairs, members=len(context.cluster.ring.members))
-    of_database = next((name for name, text in staged.cluster.items() if text and name in OF_DATABASES), "")
-    if of_database and context.upgrades.in_use < formats.DATABASES:
-        yield from context.upgrades.require(formats.DATABASES, of_database)
+    needed = formats_needed(staged.cluster)
+    if context.upgrades.in_use < max(needed.values(), default=0):
+        newest = max(needed, key=needed.__getitem__)
+        yield from context.upgrades.require(needed[newest], newest)
         # Other changes may have come meanwhile.
         staged = changes.stage(context.settings, pairs, members=len(context.cluster.ring.members))
     factor = staged.cluster.get("replication-factor")
