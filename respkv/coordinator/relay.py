@@ -28,6 +28,8 @@ from respkv.transport.turn import Turn
 TIMEOUTS: Final = 3
 """How long a far leader may take, in units of `request-timeout`. A hint sends the write a second time, and no client
 waits that long, so there is no hurry."""
+HINTED_PER_TURN: Final = 1000
+"""About how many records become hints in one turn. After a silent cut, the writes of some seconds are on their way."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -149,16 +151,22 @@ class Relay:
             self._keep(peer, sent.items, since=sent.sent_at)
 
     def on_peer_closed(self, peer: NodeId) -> None:
-        for sequence in list(self.in_flight.get(peer, ())):
-            self.on_refused(peer, sequence)
+        for sent in self.in_flight.get(peer, {}).values():
+            sent.due = self._turn.now
 
     def next_due(self) -> float:
         return min([_first(writes).due for writes in self.in_flight.values()], default=math.inf)
 
     def expire(self) -> None:
+        left = HINTED_PER_TURN
         for leader, writes in list(self.in_flight.items()):
-            while writes and _first(writes).due <= self._turn.now:
+            while writes and left > 0 and _first(writes).due <= self._turn.now:
+                left -= len(_first(writes).items) >> 1
                 self.on_refused(leader, next(iter(writes)))
+
+    def release(self) -> None:
+        """Forget the writes on their way, because this node was removed from the ring. They must not become hints."""
+        self.in_flight.clear()
 
     def _keep(self, leader: NodeId, pairs: list[bytes], *, since: float) -> None:
         if not self._fallbacks.keep_for_far(leader, pairs, since=since):

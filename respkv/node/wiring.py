@@ -197,7 +197,7 @@ class Wiring:
             save=self._save,
             live_peers=lambda: sorted(self.membership.up()),
             on_change=self._apply_changes,
-            on_removed=lambda: self.handoff.release(),  # noqa: PLW0108 - it is built later
+            on_removed=self._on_removed,
             start_again=self._start_again,
             directory_format=directory_format,
         )
@@ -665,6 +665,10 @@ class Wiring:
     def _on_entered(self, keys: list[bytes]) -> None:
         self.expiry.after_entering()
         self.waking.wake(keys)
+
+    def _on_removed(self) -> None:
+        self.handoff.release()
+        self.coordinator.relay.release()
 
     def _start_again(self) -> None:
         self.stopping.abandon(turns.START_AGAIN)

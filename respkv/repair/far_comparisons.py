@@ -145,6 +145,9 @@ class FarComparisons:
         local, table = self._local, self._local.table
         if self._table is None or table.whole is not self._table.whole:
             self._follow_ring(table)
+            # The last writes of a node that is forgotten while it runs are refused on their way.
+            if self._table is not None and (self._table.near & self._table.reachable) - table.whole.places.keys():
+                self._want(self._regions.keys(), owed_since=local.turn.now)
         self._table = table
         usable, former = local.live.usable(), self._presences
         self._presences = {

@@ -169,3 +169,18 @@ def test_regions_are_compared_once_in_each_interval_and_cheaply() -> None:
     before = sum(node.anti_entropy.figures.exchange_bytes for _, node in scene.world.nodes())
     scene.run(20.0)
     assert sum(node.anti_entropy.figures.exchange_bytes for _, node in scene.world.nodes()) - before < 10_000
+
+
+def test_the_last_writes_of_a_node_that_is_forgotten_while_it_runs_reach_the_other_region():
+    """The other region refuses them once it knows the new ring."""
+    scene = Scene(regions="eu eu eu eu us", directives={"anti-entropy-interval": "0"})
+    node = scene.process(3).me
+    assert scene.ask(0, f"RESPKV LEAVE {node}") == [b"OK"]
+    scene.wait_until(lambda: node not in scene.node(0).cluster.ring.holders)
+    scene.wait_for_rest()
+    scene.run(3.0)
+    scene.cut((3, 4))
+    assert scene.ask(3, "SET k v") + scene.ask(0, f"RESPKV FORGET {node}") == [b"OK", b"OK"]
+    scene.run(0.3)
+    scene.mend((3, 4))
+    scene.wait_until(lambda: scene.ask(4, "GET k") == [b"v"], within_s=10.0)

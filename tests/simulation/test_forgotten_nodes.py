@@ -147,3 +147,36 @@ def test_a_lost_node_that_is_still_a_member_hands_over_old_elements() -> None:
     scene.process(OLD).start()
     scene.wait_for_rest()
     assert scene.ask(0, f"SCARD {key}") == [2]
+
+
+@pytest.mark.parametrize("how", ["restarts", "is cut off", "is cut off and writes"])
+@pytest.mark.parametrize("regions", ["eu eu eu us", "eu eu eu us us us"])
+def test_a_forgotten_region_brings_nothing_back(regions: str, how: str) -> None:
+    """Its hints, and its writes on the way, are whole copies of their keys."""
+    scene = Scene(regions=regions, directives=QUICK_REAPING)
+    far, counters = scene.indexes("us")[0], [f"counter{number}" for number in range(6)]
+    increments = [f"INCR {key}" for key in counters]
+    scene.ask(far, "SADD reused old", "SADD gone old", "SET lock old", *(f"INCRBY {key} 1000000" for key in counters))
+    scene.wait_for_rest()
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.ask(far, "SADD reused late", "SADD gone late", *increments)
+    scene.run(6.0)
+    if how == "restarts":
+        scene.kill_region("us")
+    assert scene.ask(0, "RESPKV RECOVER WITHOUT us") == [b"OK"]
+    scene.wait_until(lambda: scene.ask(0, "RESPKV FORGET us") == [b"OK"], within_s=200.0)
+    delete_and_reap(scene, ["reused", "gone", "lock", *counters])
+    scene.ask(0, "SADD reused new")
+    scene.mend(*scene.around("us"), breaks=True)
+    if how == "restarts":
+        scene.start_region("us")
+    while how == "is cut off and writes" and not scene.node(far).cluster.has_old_copies:
+        scene.ask(far, "EXPIRE lock 3600", *increments)
+        scene.run(0.005)
+    scene.wait_until(lambda: len(scene.node(0).cluster.ring.voters) == len(regions.split()), within_s=200.0)
+    scene.wait_for_rest()
+    assert scene.differences() + scene.strays() == []
+    for index in (0, far):
+        assert scene.ask(index, "SISMEMBER reused old", "SISMEMBER reused new", "SISMEMBER gone old") == [0, 1, 0]
+        assert scene.ask(index, "GET lock") == [None]
+        assert max(int(count or 0) for count in scene.ask(index, *(f"GET {key}" for key in counters))) < 1000000

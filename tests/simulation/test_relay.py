@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from collections import Counter
+
 import pytest
 
+from respkv.coordinator.relay import Relay
 from tests.simulation.scene import Scene
 
 TWO = "eu eu eu us us us"
@@ -166,3 +169,22 @@ def test_hints_cross_soon_after_a_long_cut(seed):
         scene.run(1.0)
     scene.mend(*scene.around("us"))
     scene.wait_until(lambda: not any(scene.node(index).hints.rows for index in range(6)), within_s=3.5, step_s=0.1)
+
+
+def test_the_writes_on_a_broken_link_become_hints_over_several_turns(monkeypatch):
+    """Those of some seconds may be on their way, and clients must not wait for all of them."""
+    scene = Scene(regions="eu us")
+    node, count = scene.node(0), 6000
+    turns, keep = Counter(), Relay._keep
+
+    def counting(self, leader, pairs, *, since):
+        turns[node.coordinator.turn.number] += len(pairs) // 2
+        keep(self, leader, pairs, since=since)
+
+    monkeypatch.setattr(Relay, "_keep", counting)
+    scene.cut(*scene.around("us"))
+    for start in range(0, count, 200):
+        scene.ask(0, "MSET " + " ".join(f"k{number} v" for number in range(start, start + 200)))
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.wait_until(lambda: node.hints.count() == count, within_s=10)
+    assert max(turns.values()) <= count // 4

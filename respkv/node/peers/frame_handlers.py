@@ -38,7 +38,8 @@ FIRST_LINK_S: Final = 5.0
 those answers."""
 OLD_S: Final = 1.0
 """After a silence of this length, the caller may have given up on the requests that arrive."""
-_HINTED: Final = frozenset((frames.REPAIR, frames.RELAY_HINTED))
+_NEEDS_MEMBER: Final = frozenset((frames.REPAIR, frames.RELAY, frames.RELAY_HINTED))
+"""These are taken from a node with an older ring, unless it was removed since."""
 _NEEDS_EPOCH: Final = frozenset(
     (frames.WRITE, frames.FALLBACK_WRITE, frames.READ, frames.FALLBACK_READ, frames.COMPARE, frames.FALLBACK_COMPARE)
 )
@@ -120,7 +121,7 @@ class FrameHandlers:
             cluster.on_other_epoch(peer, epoch)
         handlers = self._handlers
         for kind, sequence, body in frames.messages(frame):
-            if epoch < present and kind in _HINTED and not cluster.is_member_since(peer, epoch):
+            if epoch < present and kind in _NEEDS_MEMBER and not cluster.is_member_since(peer, epoch):
                 # It may have values whose tombstones were deleted everywhere after it had been removed.
                 turn.post(peer, frames.REFUSED, sequence, b"this node was removed from the ring")
                 continue
