@@ -14,11 +14,12 @@ from respkv.simulation.workload import COLLECTION_KINDS, REMOVABLE, STRINGS_OF_E
 
 NAMES = ("eu", "us", "asia")
 SIZES = (
-    *((1, 1), (1, 2), (1, 3), (1, 3), (2, 2), (2, 2), (2, 3), (2, 3), (3, 3)),
-    *((1, 1, 1), (1, 1, 1), (1, 1, 2), (1, 1, 3), (1, 2, 2)),
+    *((1, 1), (1, 1), (1, 2), (1, 2), (1, 2), (1, 3), (1, 3), (1, 3), (2, 2), (2, 2), (2, 3)),
+    *((1, 1, 1), (1, 1, 1), (1, 1, 1), (1, 1, 2)),
 )
-LARGE_SIZES = ((1, 4), (2, 4), (2, 2, 2), (1, 2, 3), (2, 3, 3), (3, 3, 3))
-LARGE_RATIO = 0.06
+LARGE_SIZES = ((3, 3), (3, 3), (1, 4), (2, 4), (1, 1, 3), (1, 1, 3), (1, 2, 2), (2, 2, 2), (1, 2, 3), (3, 3, 3))
+LARGE_RATIO = 0.08
+"""Each further node makes a seed a third more expensive."""
 ROUND_TRIPS_S = (0.02, 0.04, 0.08, 0.08, 0.15, 0.3, 0.5)
 PACKETS = 40
 """About so many packets are sent in the first load, unless faults hold the clients up."""
