@@ -31,6 +31,8 @@ waits that long, so there is no hurry."""
 HINTED_PER_TURN: Final = 1000
 """About how many records become hints in one turn. After a silent cut, the writes of some seconds are on their way."""
 
+UNHINTED_S: Final = 5.0
+"""By then, the replicas in this region have learnt by gossip that hints were dropped, and owe a comparison."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 
 
@@ -77,8 +79,8 @@ class Relay:
         self.table: RouteTable
         self.in_flight: dict[NodeId, dict[int, FarWrite]] = {}
         """For each far leader that has any: its writes by sequence, the oldest first."""
-        self._unhinted_at: dict[NodeId, float] = {}
-        """When a write was sent for which there was no room among the hints."""
+        self._unhinted: dict[str, tuple[float, float]] = {}
+        """By region: when the first write was sent that got no hint, and until when that counts at least."""
         self.owed_since: Callable[[str], float] = _owes_nothing
         """Returns since when a region may lack writes that only a comparison can bring there, or `math.inf`."""
 
@@ -170,7 +172,9 @@ class Relay:
 
     def _keep(self, leader: NodeId, pairs: list[bytes], *, since: float) -> None:
         if not self._fallbacks.keep_for_far(leader, pairs, since=since):
-            self._unhinted_at[leader] = since
+            region = self.table.far_members.get(leader, "")
+            first, _ = self._unhinted.get(region, (since, 0.0))
+            self._unhinted[region] = min(first, since), self._turn.now + UNHINTED_S
 
     # --- What the log must keep.
 
@@ -207,12 +211,14 @@ class Relay:
         """Return for each other region since when it lacks writes that are not on the way, or `math.inf`."""
         far_members, hints, now = self.table.far_members, self._hints, self._turn.now
         found = {region: self.owed_since(region) for region in dict.fromkeys(far_members.values())}
-        # Anti-entropy takes over what had no room, and then `owed_since` knows of it.
-        self._unhinted_at = {owner: at for owner, at in self._unhinted_at.items() if hints.has_missed(owner)}
-        hinted = [(owner, now - hints.oldest_s(owner, now)) for owner in hints.rows]
-        for owner, since in [*hinted, *self._unhinted_at.items()]:
+        for region, (since, until) in list(self._unhinted.items()):
+            if region in found and (now < until or found[region] < math.inf):
+                found[region] = min(found[region], since)
+            else:
+                del self._unhinted[region]
+        for owner in hints.rows:
             if owner in far_members:
-                found[far_members[owner]] = min(found[far_members[owner]], since)
+                found[far_members[owner]] = min(found[far_members[owner]], now - hints.oldest_s(owner, now))
         return found
 
 

@@ -100,10 +100,6 @@ class HintBook:
         self._refused.add(owner)
         self.refused_counts[owner] += count
 
-    def has_missed(self, owner: NodeId) -> bool:
-        """Return whether a hint for an owner was refused since `take_missed`."""
-        return owner in self._refused
-
     def take_missed(self) -> set[NodeId]:
         """Return the owners that may have missed a write without getting a hint since the last call."""
         missed, self._refused = self._refused.union(self.closed), set()

@@ -188,3 +188,27 @@ def test_the_writes_on_a_broken_link_become_hints_over_several_turns(monkeypatch
     scene.cut(*scene.around("us"), breaks=True)
     scene.wait_until(lambda: node.hints.count() == count, within_s=10)
     assert max(turns.values()) <= count // 4
+
+
+def test_the_lag_has_the_age_of_writes_for_which_there_was_no_hint():
+    scene = Scene(regions="eu us", directives={"max-hints-size": "1"})
+    scene.cut(*scene.around("us"), breaks=True)
+    for number in range(8):
+        scene.ask(0, f"SET k{number} v")
+        scene.run(1)
+    assert lag(scene, 0, "us") == pytest.approx(8, abs=0.3)
+    scene.mend(*scene.around("us"), breaks=True)
+    scene.wait_until(lambda: lag(scene, 0, "us") == 0, within_s=15)
+    assert scene.ask(1, "GET k0") == [b"v"]
+
+
+def test_wait_does_not_count_a_fallback_beside_its_owner():
+    scene = Scene(regions="eu eu eu eu us", directives={"write-quorum": "all"})
+    key = next(f"k{number}" for number in range(100) if set(scene.replicas(f"k{number}", "eu")) == {0, 1, 2})
+    scene.cut(*scene.around("us"))
+    scene.cut((2, 0))
+    assert scene.ask(0, f"SET {key} v") == [b"OK"]
+    scene.mend((2, 0))
+    batch = next(iter(scene.node(0).coordinator.writes._in_flight.values()))
+    scene.node(0).coordinator.writes.on_ack(scene.process(2).me, [batch.sequence])
+    assert scene.ask(0, "WAIT 3 100") == [2]

@@ -117,7 +117,8 @@ def _count_copies(request: Request, last: Any) -> int:
     """Return how many replicas besides the first one are known to have the connection's last write."""
     batches = last if isinstance(last, list) else [last]
     if all(isinstance(batch, WriteBatch) for batch in batches):
-        return int(max(min(batch.tally.acks for batch in batches) - 1, 0))
+        # A fallback and its owner may both have acknowledged, but only one of them keeps the write.
+        return int(max(min(_quorums_of_last(request).n, *(batch.tally.acks for batch in batches)) - 1, 0))
     # Another node has coordinated the write. WAIT begins after all earlier replies, so W replicas have it.
     return (request.quorum or _quorums_of_last(request)).w - 1
 
