@@ -122,7 +122,7 @@ class RegionRun:
         world.trace.note("the load ends")
         return world.wait(lambda: next(iter(unanswered(clients) + self._canaries.unanswered()), ""), GIVE_UP_S)
 
-    def _remove_region(self) -> None:
+    def _remove_region(self, former: Reader | None = None) -> None:
         """Lose the region if it is to be lost, and repeat the operator's command until the ring has followed it."""
         world, scenario = self._world, self._world.scenario
         removed = world.processes_in(scenario.leaving or scenario.lost)
@@ -130,13 +130,17 @@ class RegionRun:
             process.lose()
         if self._is_region_removed():
             return
-        if staying := [process for process, _ in world.nodes() if process not in removed]:
+        reader = former
+        # Proposals outbid each other for ever if a new one begins in each round trip.
+        is_waiting = former is not None and former.is_alive and former.waiting
+        if not is_waiting and (staying := [process for process, _ in world.nodes() if process not in removed]):
+            if former is not None:
+                former.close()
             reader = Reader(world, self._rng.choice(staying))
-            reader.on_replies = lambda answered: reader.close()
             name = removed[0].region.encode()
             recovery = [[b"RESPKV", b"RECOVER", b"WITHOUT", name], [b"RESPKV", b"FORGET", name]]
             reader.send(recovery if scenario.lost else [[b"RESPKV", b"LEAVE", name]])
-        world.schedule.after(OPERATOR_S, self._remove_region)
+        world.schedule.after(OPERATOR_S, self._remove_region, reader)
 
     def _is_region_removed(self) -> bool:
         """Return whether some node knows that the region leaves, or is forgotten. True if none is to be removed."""
