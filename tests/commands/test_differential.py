@@ -95,7 +95,9 @@ floats = (
 values = st.sampled_from(VALUES + NUMBERS + ODD_NUMBERS + FLOATS) | st.binary(max_size=12) | integers
 delays = st.sampled_from(DELAYS + ODD_NUMBERS)
 # In milliseconds the longest delay is valid, and the replies would depend on the clock of each server.
-short_delays = delays.filter(lambda text: text != b"9223372036854775")
+short_delays = delays.filter(lambda text: text != b"9223372036854775").map(
+    lambda text: text + b"000" if text in {b"100", b"3000"} else text
+)
 dates = st.sampled_from(DATES + ODD_NUMBERS)
 words = st.sampled_from(WORDS)
 conditions = st.lists(st.sampled_from([b"NX", b"xx", b"Gt", b"LT", b"oops"]), max_size=2)

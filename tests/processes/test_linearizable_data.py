@@ -43,7 +43,7 @@ def test_import_backup_save_and_restore(tmp_path):
 def test_restore_does_not_make_a_linearizable_database_available_unasked(tmp_path, capsys):
     with running_cluster(tmp_path / "cluster", count=1, directives=PATIENT) as cluster:
         node, port, backup = cluster[0], cluster[0].port, tmp_path / "backup.rdb"
-        wait_until("the cluster is founded", lambda: node.ring().epoch)
+        wait_until("the cluster is founded", lambda: node.status()["cluster"]["epoch"])
         assert node.ask("CONFIG", "SET", "db2-consistency", "linearizable") == b"OK"
         with node.client(db=2) as client:
             client.set("lock", "mine")
@@ -63,7 +63,7 @@ def test_the_consistency_survives_a_restart_whatever_the_file_says(tmp_path):
     path.write_text("db3-consistency linearizable\nrequest-timeout 20000\n")
     with running_cluster(tmp_path / "cluster", count=1) as cluster:
         node = cluster[0]
-        wait_until("the cluster is founded", lambda: node.ring().epoch)
+        wait_until("the cluster is founded", lambda: node.status()["cluster"]["epoch"])
         node.arguments.insert(0, str(path))
         cluster.kill_all()
         cluster.start()
