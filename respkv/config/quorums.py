@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
 from functools import reduce
 from typing import NamedTuple
 
 from respkv.config.database_directives import Databases
 from respkv.config.settings import Settings
+from respkv.ids import NodeId
 
 
 class Quorums(NamedTuple):
@@ -72,6 +74,15 @@ def joint_quorums(parts: Sequence[Quorums], *, n: int, answering: int) -> Quorum
         pw=max([_among(n, needed=part.pw, replicas=part.n) for part in parts]),
         regions=max([part.regions for part in parts]),
     )
+
+
+def joint_majority(sets: Sequence[AbstractSet[NodeId]], *, answering: AbstractSet[NodeId]) -> Quorums:
+    """Return how many of the `answering` nodes are sure to include a majority of each of some replica sets.
+
+    They are enough whenever they have these majorities. The answer of any other node must not be counted.
+    """
+    needed = max([len(answering - replicas) + len(replicas) // 2 + 1 for replicas in sets])
+    return Quorums(len({node for replicas in sets for node in replicas}), needed, needed, needed, needed)
 
 
 def _among(n: int, *, needed: int, replicas: int) -> int:

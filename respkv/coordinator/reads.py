@@ -344,6 +344,9 @@ class Reads:
     def _candidates(self, batch: ReadBatch) -> tuple[NodeId, ...]:
         """Return the nodes that can be asked, best first. Routes may have changed since the batch was sent."""
         route = self.routes[self._layout.partition(batch.keys[0])]
+        if batch.route.spare and batch.route.is_linearizable:
+            # Its quorum is a majority of both replica sets only among the nodes that were live when it began.
+            return tuple([node for node in route.read_peers if node in batch.route.counting])
         return (batch.asks_all and route.consulted) or route.read_peers
 
     def speculate(self, batch: ReadBatch) -> None:

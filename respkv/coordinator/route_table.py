@@ -76,6 +76,7 @@ class PartitionRoute:
             quorums,
             tuple(able[:down]),
             view.is_linearizable,
+            (frozenset(placement.present), frozenset(placement.dropped)) if view.is_linearizable else None,
         )
         """What partitions with the same route have in common."""
         route = shared.get(self.sharing)

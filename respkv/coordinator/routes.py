@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from respkv.config.quorums import Quorums, joint_quorums
+from respkv.config.quorums import Quorums, joint_majority, joint_quorums
 from respkv.ids import NodeId
 from respkv.placement.ring import Placement
 
@@ -134,6 +134,9 @@ class Route:
         """Nodes whose acknowledgements count."""
         self._answering_count = len(self.counting) if view.sloppy else len(core)
         self.quorum = joint_quorums(quorums, n=len(core), answering=self._answering_count)
+        if view.is_linearizable and self.spare:
+            sets = frozenset(placement.present), core.difference(placement.dropped)
+            self.quorum = joint_majority(sets, answering=self.counting)
         self.near_quorum = self.quorum._replace(regions=1)
         """The quorum for what has entered from another region."""
         self.region = view.region

@@ -81,6 +81,8 @@ class Placement(NamedTuple):
     """The nodes that writes are sent to."""
     sizes: tuple[int, ...]
     """The sizes of the replica sets of which a quorum is needed."""
+    dropped: tuple[NodeId, ...] = ()
+    """While both sets count: the present replicas that the next set lacks."""
 
 
 NOWHERE = Placement((), (), (), (0,))
@@ -283,7 +285,8 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         moving = {}
         for present, following in self.transfers:
             added = tuple([node for node in following if node not in present])
-            moving[present, following] = place(present, added, len(following))
+            dropped = tuple([node for node in present if node not in following]) if self.stage == BOTH else ()
+            moving[present, following] = place(present, added, len(following), dropped)
         found = [steady[replicas] for replicas in self.sets]
         for partition, following in self.moves:
             found[partition] = moving[self.sets[partition], following]
@@ -297,7 +300,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
             groups[id(placement)] += self.layout.partitions_of_set(number)
         return [(self.placements[partitions[0]], partitions) for partitions in groups.values()]
 
-    def _place(self, replicas: ReplicaSet, added: ReplicaSet, next_size: int) -> Placement:
+    def _place(self, replicas: ReplicaSet, added: ReplicaSet, next_size: int, dropped: ReplicaSet = ()) -> Placement:
         """Return the placement of partitions that get more replicas, before `next_size` of all are left.
 
         A `next_size` of 0 means that they do not move.
@@ -309,7 +312,7 @@ class Ring(msgspec.Struct, frozen=True, dict=True):
         # A region that gets its first copy has no quorum until the change is over.
         if self.stage == COPY or not present:
             return Placement(present, present, stored, (len(present),))
-        return Placement(present, stored, stored, (len(present), next_size))
+        return Placement(present, stored, stored, (len(present), next_size), self.names(dropped))
 
     def preference_list(self, partition: int) -> tuple[NodeId, ...]:
         """Return the replicas of a partition, and then their fallbacks (Dynamo section 4.3).

@@ -80,12 +80,12 @@ def test_a_partition_moves_in_stages() -> None:
     members = [Member(node) for node in (a, b, c, d)]
     steady = Ring(1, bytes(16), tuple(members), ((0, 1, 2),) * 16)
     moving = steady.moving_to([(0, 1, 3)] + [(0, 1, 2)] * 15)
-    assert moving.placements[1] == steady.placements[1] == ((a, b, c), (a, b, c), (a, b, c), (3,))
-    assert moving.placements[0] == ((a, b, c), (a, b, c), (a, b, c, d), (3,))
+    assert moving.placements[1] == steady.placements[1] == ((a, b, c), (a, b, c), (a, b, c), (3,), ())
+    assert moving.placements[0] == ((a, b, c), (a, b, c), (a, b, c, d), (3,), ())
     both = moving.at_stage(2)
-    assert both.placements[0] == ((a, b, c), (a, b, c, d), (a, b, c, d), (3, 3))
+    assert both.placements[0] == ((a, b, c), (a, b, c, d), (a, b, c, d), (3, 3), (c,))
     done = both.at_stage(3)
-    assert done.placements[0] == ((a, b, d), (a, b, d), (a, b, d), (3,))
+    assert done.placements[0] == ((a, b, d), (a, b, d), (a, b, d), (3,), ())
     assert [ring.epoch for ring in (moving, both, done)] == [2, 3, 4]
     # The new node votes once it holds something for good.
     assert [d in ring.voters for ring in (moving, both, done)] == [False, False, True]

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from respkv.coordinator.batches import ReadBatch
+from respkv.databases import linearizable_prefix
+from respkv.placement.ring import BOTH
 from respkv.simulation.linearizable_load import LinearizableLoad
 from tests.simulation.listener import Listener
 from tests.simulation.scene import Scene
@@ -14,10 +17,10 @@ PATIENT = {"request-timeout": "3000"}
 """Six round trips of 500 ms, as the manual advises."""
 
 
-def three_regions(regions: str, *, round_trip_s: float = 0.08, seed: int = 1) -> Scene:
+def three_regions(regions: str, *, round_trip_s: float = 0.08, seed: int = 1, think_s: float = 0.1) -> Scene:
     directives = PATIENT if round_trip_s > 0.15 else {}
     # The faults are made by hand. Naming one tells the checks that errors are to be expected.
-    load = {"linearizable": 2, "think_s": 0.1, "faults": ("isolate",)}
+    load = {"linearizable": 2, "think_s": think_s, "faults": ("isolate",)}
     scene = Scene(regions=regions, round_trip_s=round_trip_s, directives=directives, seed=seed, **load)
     scene.wait_until(lambda: isinstance(call(scene, 0, "EXISTS ready"), int))
     return scene
@@ -90,6 +93,58 @@ def test_all_regions_go_on_while_one_link_of_the_leader_is_cut(regions: str) -> 
     scene.mend(*pairs)
     scene.run(3)
     assert [*load.finish(), *load.check_history(), *scene.world.trace.problems] == []
+
+
+def go_on_without(scene: Scene, dead: list[int], *changes: str) -> None:
+    """Change the ring while nodes are dead. The database answers all the time, and the change ends."""
+    load = LinearizableLoad(scene.world, 2)
+    load.start()
+    scene.run(1)
+    for index in dead:
+        scene.process(index).kill()
+    client = min(set(range(len(scene.world.processes))) - set(dead))
+    scene.run(10)
+    assert scene.ask(client, *changes) == [b"OK"] * len(changes)
+    cluster = scene.node(client).cluster
+    scene.wait_until(lambda: cluster.ring.stage == BOTH, step_s=0.1)
+    scene.run(1)
+    assert [call(scene, client, "INCR n") for _ in range(3)] == [1, 2, 3]
+    assert cluster.ring.stage == BOTH or not cluster.ring.has_regions, "a dead region is awaited for a minute"
+    scene.wait_until(lambda: not cluster.ring.stage, within_s=90)
+    assert cluster.ring.holders.isdisjoint(scene.process(index).me for index in dead)
+    assert call(scene, client, "INCR n") == 4
+    assert [*load.finish(), *load.check_history(), *scene.world.trace.problems] == []
+
+
+@pytest.mark.parametrize(("regions", "lost"), [(SMALL, "ap"), (SMALL, "us"), (LARGE, "us")])
+def test_a_dead_region_leaves_while_the_others_go_on(regions: str, lost: str) -> None:
+    scene = three_regions(regions, think_s=1.0)
+    go_on_without(scene, scene.indexes(lost), f"RESPKV LEAVE {lost}")
+
+
+def test_a_dead_node_leaves_two_replicas_behind_in_a_single_region() -> None:
+    scene = three_regions("eu eu eu", think_s=1.0)
+    go_on_without(scene, [2], f"RESPKV LEAVE {scene.process(2).me}")
+
+
+def test_a_replica_that_returns_during_a_read_does_not_stand_in_for_a_next_one() -> None:
+    """It is to leave. The read began without it, and so counts on any two answers being those of the next replicas."""
+    scene = three_regions(SMALL)
+    assert call(scene, 0, "SET k v") == b"OK"
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.run(10)
+    assert scene.ask(0, "RESPKV LEAVE us") == [b"OK"]
+    node = scene.node(0)
+    scene.wait_until(lambda: node.cluster.ring.stage == BOTH, step_s=0.1)
+    scene.run(1)
+    reads, key = node.coordinator.reads, linearizable_prefix(2) + b"k"
+    route = reads.routes[node.store.partition(key)]
+    batch = ReadBatch(route, route.quorum, local=True)
+    batch.keys.append(key)
+    scene.mend(*scene.around("us"), breaks=True)
+    scene.wait_until(lambda: len(reads.routes[node.store.partition(key)].counting) == 3, step_s=0.01)
+    assert (route.quorum.r, reads.routes[node.store.partition(key)].quorum.r) == (2, 3)
+    assert reads._candidates(batch) == (scene.process(1).me,)
 
 
 def test_a_lock_has_one_holder_in_the_world_and_expires_while_a_region_is_away() -> None:

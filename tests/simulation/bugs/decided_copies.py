@@ -97,11 +97,12 @@ def rebuilt_from_a_majority() -> list[Patch]:
 @bug("majority of the present replicas")
 def majority_of_the_present_replicas() -> list[Patch]:
     """While both replica sets count, a quorum is as small as before the move."""
+    joint = routes.joint_majority
 
-    def present(parts: Sequence[Quorums], *, n: int, answering: int) -> Quorums:
-        return parts[0]._replace(n=n)
+    def present(sets: Sequence[frozenset[str]], *, answering: frozenset[str]) -> Quorums:
+        return joint(sets[:1], answering=sets[0])._replace(n=len(sets[0] | sets[1]))
 
-    return [(routes, "joint_quorums", present)]
+    return [(routes, "joint_majority", present)]
 
 
 @bug("hidden records not moved")
