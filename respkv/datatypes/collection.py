@@ -424,6 +424,10 @@ class Collection:
         end = max(self.expire_at_ms() << 16, int.from_bytes(self.expiry[STAMP_IN_EXPIRY_AT:TIME_IN_EXPIRY_AT], "big"))
         return int.from_bytes(other.context.newest()[:STAMP_BYTES], "big") > end
 
+    def has_forgotten(self, seen: CausalContext) -> bool:
+        """Return whether it has given way since it had seen this. The dropped value of a string (rule 5) is exempt."""
+        return not (seen if seen.intervals else CausalContext(_version_before(seen.floor))).is_within(self.context)
+
     def _has_dropped_value_before(self, other: Collection) -> bool:
         """Return whether this copy, which has no elements, is an expired string, and the other one has later writes."""
         return (

@@ -135,8 +135,8 @@ class Comparison:
         """`theirs` needs no elements."""
         self._mine = mine
         self._theirs = theirs
-        self._incoming = [_removals(theirs.removed_early(), mine, mine.kinds())]
-        self._outgoing = [_removals(mine.gone, theirs, their_kinds)]
+        self._incoming = [_removals(theirs.removed_early(), mine, mine.kinds(), expiry=theirs.expiry)]
+        self._outgoing = [_removals(mine.gone, theirs, their_kinds, expiry=mine.expiry)]
         self._writers: set[bytes] = set()
         """The actors of all entries that either side lacks."""
 
@@ -192,14 +192,16 @@ def _placed(kind: int, cells: dict[bytes, Cell]) -> Iterator[tuple[bytes, bytes,
     return zip(cells if kind in ORDERED else map(xxh64_digest, cells), cells, cells.values(), strict=True)
 
 
-def _removals(gone: list[tuple[int, bytes, bytes]], reader: Snapshot | Collection, kinds: list[int]) -> list[Entry]:
+def _removals(
+    gone: list[tuple[int, bytes, bytes]], reader: Snapshot | Collection, kinds: list[int], *, expiry: bytes
+) -> list[Entry]:
     """Return what the first delta for `reader` removes.
 
-    `gone` are the removals that the other copy remembers, and `kinds` the types that `reader` holds.
+    `gone` are the removals that the other copy remembers, and `expiry` is its own. `reader` holds the types `kinds`.
     """
-    if not kinds and not reader.context.intervals and reader.expiry != NO_EXPIRY:
+    if not kinds and not reader.context.intervals and NO_EXPIRY != reader.expiry <= expiry:
         # This was a string, whose value was dropped when it expired. The log still has it, and would bring it back with
-        # a later expiry.
+        # a later expiry. Without one, the string gives way as a whole, and its removal would be remembered for ever.
         gone = [*gone, (STRING, b"", reader.context.floor)]
     return sorted([(version, kind, name, REMOVED, b"") for kind, name, version in gone])
 

@@ -18,6 +18,9 @@ A fallback would have to read the owner's whole collection only to compare it wi
 has written is one delta, which may be too long for a frame, while a node that takes reads it range by range.
 
 A leader in another region always takes, because it has to pass the collection on to the replicas there.
+
+Rule: The deltas leave out what their reader had seen. But a merge can make it forget that, because an expired copy
+gives way to later writes. Then it does not adopt the floor, and the copies are compared again.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ import msgspec
 
 from respkv.coordinator.replica import KEEP_RECORDS, check_pairs, check_records
 from respkv.coordinator.rpc import ask_one
+from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.comparison import Comparison, Snapshot
 from respkv.datatypes.kinds import KINDS
@@ -62,6 +66,8 @@ TAKE_S: Final = 600.0
 """How long a node may take for one collection. If it dies, the broken link ends the RPC earlier."""
 TAKING: Final = b"-BUSY this node takes this collection from another one\r\n"
 TAKING_PAUSE_S: Final = 0.5
+ATTEMPTS: Final = 3
+REPLACED: Final = "the copy was replaced while it was compared"
 _encode: Final = msgspec.msgpack.Encoder().encode
 _NOTHING: Final = _encode(({}, []))
 
@@ -118,7 +124,31 @@ def sync_collection(
     unless it `may_lack_data`. Raises RpcFailedError if this node could not even take everything by the time
     `until`. It takes nothing before it has compared all.
     """
-    ask = _Peer(local, peer, until).ask
+    source = _Peer(local, peer, until)
+    for _ in range(ATTEMPTS):
+        mine, other, comparison = yield from _take_deltas(source, key, may_lack_data=may_lack_data)
+        if (yield from local.when_loaded([key], partial(_raise_floor, local, key, other, compared=mine.context))):
+            break
+    else:
+        raise RpcFailedError(REPLACED)
+    if gives:
+        try:
+            for delta in comparison.outgoing():
+                yield from source.ask(KEEP_RECORDS, [key, delta])
+            # The peer may drop some deltas of a node that does not count (`coordinator.old_copies`). Then it must not
+            # adopt this floor.
+            if not local.replica.rebuilding:
+                yield from source.ask(END, (key, mine.identity))
+        except RpcFailedError:
+            return False
+    return gives
+
+
+def _take_deltas(
+    source: _Peer, key: bytes, *, may_lack_data: bool
+) -> Generator[Any, Any, tuple[Snapshot, Collection, Comparison]]:
+    """Compare the copies, and merge what this node lacks. Returns both as they were, the peer's without elements."""
+    local, peer, ask = source.local, source.node, source.ask
     theirs = yield from ask(BEGIN, (key, may_lack_data))
     _check_identity(theirs.identity, wall_ms=local.turn.wall_ms)
     other = open_record(theirs.identity + _encode(({}, theirs.gone)))
@@ -149,18 +179,7 @@ def sync_collection(
         if not (yield from local.when_loaded([key], partial(local.replica.take_held, [key, delta]))):
             break
         yield Rest(local.turn.now)
-    yield from local.when_loaded([key], partial(_raise_floor, local, key, other))
-    if gives:
-        try:
-            for delta in comparison.outgoing():
-                yield from ask(KEEP_RECORDS, [key, delta])
-            # The peer may drop some deltas of a node that does not count (`coordinator.old_copies`). Then it must not
-            # adopt this floor.
-            if not local.replica.rebuilding:
-                yield from ask(END, (key, mine.identity))
-        except RpcFailedError:
-            return False
-    return gives
+    return mine, other, comparison
 
 
 def let_take(local: LocalNode, peer: NodeId, key: bytes) -> Steps:
@@ -224,28 +243,30 @@ def _snapshot(local: LocalNode, key: bytes) -> Snapshot:
     return Snapshot(local.store.open(local.store.partition(key), key))
 
 
-def _raise_floor(local: LocalNode, key: bytes, other: Collection) -> None:
-    """Adopt the floor of a copy whose elements this node has.
+def _raise_floor(local: LocalNode, key: bytes, other: Collection, *, compared: CausalContext) -> bool:
+    """Adopt the floor of a copy whose elements this node has. Returns False if it has forgotten some of `compared`.
 
     It need not be logged: without it, the copies are compared again.
     """
     store, partition = local.store, local.store.partition(key)
     if not local.replica.holds[partition]:
-        return
+        return True
     collection = store.open(partition, key)
+    if collection.has_forgotten(compared):
+        return False
+    if other.had_expired_before(collection):
+        # Its deltas were ignored.
+        return True
     floor = other.context.floor
     # Settling gives the expiry the version of the floor. No delta can tell that version, and a lower one would be
     # dropped.
-    lacks_expiry = (
-        other.expiry[:VERSION_BYTES] == floor
-        and other.expiry > collection.expiry
-        and not other.had_expired_before(collection)
-    )
+    lacks_expiry = other.expiry[:VERSION_BYTES] == floor and other.expiry > collection.expiry
     if lacks_expiry or collection.context.floor < floor:
         if lacks_expiry:
             collection.expiry = other.expiry
         collection.raise_floor(floor)
         store.update(partition, key, collection)
+    return True
 
 
 class CollectionSyncs:
@@ -437,9 +458,12 @@ class CollectionSyncServer:
         if (request.source, key) not in self._snapshots:
             request.answer(b"-ERR it has forgotten what was compared\r\n")
             return
+        compared = self._snapshots[request.source, key][0].context
         if (request.source, key) not in self._shared:
             del self._snapshots[request.source, key]
-        self._local.load_queue.when_loaded(
-            [key], partial(_raise_floor, self._local, key, open_record(identity + _NOTHING))
-        )
-        request.answer(OK)
+
+        def answer() -> None:
+            is_equal = _raise_floor(self._local, key, open_record(identity + _NOTHING), compared=compared)
+            request.answer(OK if is_equal else b"-ERR %b\r\n" % REPLACED.encode())
+
+        self._local.load_queue.when_loaded([key], answer)

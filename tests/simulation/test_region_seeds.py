@@ -33,3 +33,8 @@ def test_seeds_pass_and_reap_tombstones():
 
 def test_a_seed_plays_the_same_events_each_time():
     assert played(4).digest == played(4).digest
+
+
+@pytest.mark.parametrize("seed", [511298, 511586, 511794, 512017, 512026, 512065])
+def test_an_expired_copy_gives_way_while_it_is_compared_in_pieces(seed):
+    played(seed)

@@ -199,3 +199,19 @@ def test_a_counter_keeps_the_number_that_another_region_has_dropped_at_its_forme
     scene.wait_for_rest()
     assert [scene.ask(index, "GET k") for index in (0, 3)] == [[b"101"]] * 2
     assert scene.differences() == []
+
+
+def test_a_large_set_that_has_expired_in_one_region_gets_all_elements_of_the_other():
+    """Both had the first elements, so a comparison leaves them out. But the expired copy gives way as a whole."""
+    scene = Scene(regions="eu us", directives={"anti-entropy-interval": "0"})
+    scene.ask(0, f"SADD k {' '.join(f'e{number}' for number in range(600))}")
+    scene.run(1)
+    scene.cut(*scene.around("us"), breaks=True)
+    scene.run(3)
+    assert scene.ask(1, "PEXPIRE k 100") == [1]
+    scene.run(1)
+    assert scene.ask(0, "SADD k late") == [1]
+    scene.mend(*scene.around("us"), breaks=True)
+    scene.wait_for_rest()
+    assert scene.ask(0, "SCARD k") == scene.ask(1, "SCARD k") == [601]
+    assert scene.differences() == []
