@@ -13,7 +13,16 @@ from rich.text import Text
 
 from respkv import formats
 from respkv.cli.connection import Address, connect, explained, report_of
-from respkv.cli.output import EXIT_OK, EXIT_PROBLEM, JsonOption, RefusedError, new_table, print_json, print_parts
+from respkv.cli.output import (
+    EXIT_OK,
+    EXIT_PROBLEM,
+    JsonOption,
+    RefusedError,
+    addressed_parts,
+    new_table,
+    print_json,
+    print_parts,
+)
 from respkv.cli.units import show_bytes, show_duration
 from respkv.commands.cluster.reports import Replica, Status, Whereabouts
 from respkv.config.quoting import printable
@@ -44,7 +53,7 @@ def show_key(
         parts = [headline(whereabouts), table(whereabouts), *absence(whereabouts), *gaps(whereabouts)]
         if any(len(replica.vector) > 1 for replica in whereabouts.replicas):
             parts.append(vectors(whereabouts))
-        print_parts(*parts)
+        print_parts(*addressed_parts(parts, address))
     return exit_code(whereabouts)
 
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import shlex
 import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -22,6 +24,7 @@ from rich.progress import BarColumn, Progress, TextColumn, TimeElapsedColumn
 from rich.table import Table
 from rich.text import Text
 
+from respkv.cli.connection import LOOPBACK, Address
 from respkv.config.quoting import printable, printable_lines
 from respkv.errors import RespkvError
 
@@ -32,6 +35,8 @@ EXIT_PROBLEM = 1
 """Something was refused, was not done completely, or is not as it should be. The help of each command says what this
 means."""
 EXIT_UNREACHABLE = 2
+_SUGGESTED = re.compile(r"(?<![^\s`])respkv (status|repair|leave|cancel|recover|forget|join)\b")
+_TLS_FLAGS = {"ssl_ca_certs": "--cacert", "ssl_certfile": "--cert", "ssl_keyfile": "--key"}
 
 JsonOption = Annotated[bool, typer.Option("--json", help="Print the node's reply as JSON.")]
 
@@ -44,6 +49,25 @@ def own_command() -> str:
     """Return how the user called respkv, so that the shown commands can be copied."""
     installed = Path(sys.argv[0]).name == "respkv"
     return os.environ.get("RESPKV_COMMAND") or ("respkv" if installed else f"{sys.executable} -m respkv")
+
+
+def addressed(text: str, address: Address) -> str:
+    """Make the commands that a text suggests, such as `respkv leave`, go to this node when they are pasted.
+
+    The password is never shown.
+    """
+    is_usual_host = address.host == LOOPBACK and "RESPKV_HOST" not in os.environ
+    words = [*([] if is_usual_host else ["-h", address.host]), "-p", str(address.port)]
+    if "ssl_check_hostname" in address.options:
+        words += ["--tls", *(word for name, path in address.tls_files.items() for word in (_TLS_FLAGS[name], path))]
+    return _SUGGESTED.sub(lambda found: f"{own_command()} {found[1]} {shlex.join(words)}", text)
+
+
+def addressed_parts(parts: Iterable[RenderableType], address: Address) -> list[RenderableType]:
+    """Do the same for the sentences among some parts."""
+    return [
+        Text(addressed(each.plain, address), style=each.style) if isinstance(each, Text) else each for each in parts
+    ]
 
 
 def say(text: str) -> None:

@@ -16,8 +16,8 @@ import typer
 from rich.console import RenderableType
 from rich.text import Text
 
-from respkv.cli.connection import LOOPBACK, Address, connect, explained, refusal_of, report_of
-from respkv.cli.output import EXIT_OK, RefusedError, new_table, own_command, print_parts, say, warning
+from respkv.cli.connection import Address, connect, explained, refusal_of, report_of
+from respkv.cli.output import EXIT_OK, RefusedError, addressed, addressed_parts, new_table, print_parts, say, warning
 from respkv.cli.status import progress
 from respkv.cli.units import show_bytes, show_databases, show_share
 from respkv.commands.cluster.reports import Node, Plan, Status
@@ -59,16 +59,17 @@ def run_change(
     with explained(address), connect(address) as client:
         try:
             proposal = propose(client=client)
-            print_parts(*proposal.shown)
+            print_parts(*addressed_parts(proposal.shown, address))
             if only_plan or not proposal.command:
                 return EXIT_OK
             if not is_sure and not is_confirmed(proposal.question):
                 raise RefusedError("nothing was changed")
             client.execute_command("RESPKV", *proposal.command)
         except redis.ResponseError as error:
-            raise RefusedError(refusal_of(error)) from None
-    host = "" if address.host == LOOPBACK else f" -h {address.host}"
-    say(proposal.done.format(status=f"{own_command()} status{host} -p {address.port}"))
+            raise RefusedError(addressed(refusal_of(error), address)) from None
+        except RefusedError as error:
+            raise RefusedError(addressed(str(error), address)) from None
+    say(addressed(proposal.done, address))
     return EXIT_OK
 
 
@@ -101,7 +102,7 @@ def leave(client: Any, nodes: Annotated[list[str], typer.Argument(metavar="NODE.
                 style="yellow",
             )
         )
-    done = "Data moves now. Stop a node only when it is shown as `left`: {status}" + forgetting(chosen)
+    done = "Data moves now. Stop a node only when it is shown as `left`: respkv status" + forgetting(chosen)
     return Proposal(shown, f"Let {chosen.shown} leave?", ["LEAVE", *chosen.words, "EPOCH", str(plan.epoch)], done)
 
 
@@ -147,7 +148,7 @@ def rebalance(client: Any) -> Proposal:
         plan_table(plan),
         "Move this data?",
         ["REBALANCE", "EPOCH", str(plan.epoch)],
-        "Data moves now. To watch it: {status}",
+        "Data moves now. To watch it: respkv status",
     )
 
 
@@ -215,7 +216,7 @@ def recover(
     if linearizable := [database.number for database in status.databases if database.is_linearizable]:
         risk = "Acknowledged writes may be lost: a lock may get a second holder, and a fencing token may be given twice"
         parts.append(warning(f"this ends the promise of linearizable {show_databases(linearizable)}. {risk}"))
-    done = "The cluster goes on without them, and new nodes can join: {status}" + forgetting(lost)
+    done = "The cluster goes on without them, and new nodes can join: respkv status" + forgetting(lost)
     question = "Are they lost for ever, and not just out of reach?"
     return Proposal(parts, question, command, done)
 
@@ -230,7 +231,7 @@ def found(client: Any) -> Proposal:
     if status.cluster.epoch:
         raise RefusedError("this node belongs to a cluster already")
     shown = Text(status.cluster.problem or "This node belongs to no cluster.")
-    done = "The cluster has one node. Empty nodes that know its address join it: {status}"
+    done = "The cluster has one node. Empty nodes that know its address join it: respkv status"
     return Proposal([shown], "Begin a new, empty cluster with this node?", ["FOUND"], done)
 
 
@@ -249,7 +250,7 @@ def join(
     nodes = status_of(client).nodes
     if len(nodes) > 1:
         raise RefusedError("this node belongs to a cluster already. Use --port to name the node that joins")
-    done = "It asks to join until it is added. Then data moves to it: {status}"
+    done = "It asks to join until it is added. Then data moves to it: respkv status"
     command = ["JOIN", address.host, str(address.port), str(address.cluster_port)]
     return Proposal(
         [Text(f"{nodes[0].name} belongs to no cluster with other nodes.")],
@@ -314,8 +315,7 @@ def choose(nodes: Sequence[Node], names: Sequence[str]) -> Chosen:
 def forgetting(chosen: Chosen) -> str:
     """Return what to do about regions that are gone. While they are members, the others keep their tombstones."""
     return "".join(
-        f"\nOnce the nodes of {name} are stopped for good, remove them: {own_command()} forget {name}"
-        for name in chosen.regions
+        f"\nOnce the nodes of {name} are stopped for good, remove them: respkv forget {name}" for name in chosen.regions
     )
 
 

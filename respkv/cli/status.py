@@ -14,8 +14,8 @@ from respkv.cli.output import (
     EXIT_OK,
     EXIT_PROBLEM,
     JsonOption,
+    addressed_parts,
     new_table,
-    own_command,
     print_json,
     print_parts,
     warning,
@@ -42,7 +42,7 @@ def show_status(address: Address, *, as_json: JsonOption = False) -> int:
         print_json(status)
     else:
         tables = table(status), *regions(status), *databases(status)
-        print_parts(headline(status), *tables, *warnings(status), *release_notes(status))
+        print_parts(headline(status), *tables, *addressed_parts(warnings(status), address), *release_notes(status))
     return exit_code(status)
 
 
@@ -153,14 +153,23 @@ def database_warnings(described: Sequence[Database]) -> list[Text]:
     return [warning(line) for line in lines]
 
 
+def remedy(status: Status, region: Region) -> str:
+    """Say how to remove a region that is away. Only `leave` keeps the promise of linearizable databases."""
+    holding = [node for node in status.nodes if not node.has_left and node.standing != "joining"]
+    if 2 * sum(node.state != "down" for node in holding) <= len(holding):
+        return f"If it is lost for ever: respkv recover --without {region.name}"
+    if all(node.standing == "leaving" for node in holding if node.region == region.name):
+        return "It was told to leave, which goes on without it once it has been away for a minute"
+    return f"If it is lost for ever: respkv leave {region.name}"
+
+
 def down_warning(status: Status, region: Region, down: Sequence[Node]) -> Text:
     """Say what becomes of the writes for the nodes of a region that are down."""
     hints = show_count(sum(node.hints_held_for or 0 for node in down))
     if region.is_away:
         return warning(
             f"region {region.name} is away, and the writes for it wait here ({hints} hints). Meanwhile no "
-            "partition moves and no tombstone is reaped. "
-            f"If it is lost for ever: {own_command()} recover --without {region.name}"
+            "partition moves and no tombstone is reaped. " + remedy(status, region)
         )
     if status.cluster.sloppy != "yes":
         instead = "reach fewer replicas or are refused"
@@ -201,7 +210,7 @@ def warnings(status: Status) -> list[Text]:
         if node.behind and node.state != "down" and not node.rebuilding and not node.has_left
     ]
     if behind:
-        advice = f"reads with R=1 may miss these until hints or `{own_command()} repair` bring them"
+        advice = "reads with R=1 may miss these until hints or `respkv repair` bring them"
         lines.append(warning(f"behind the other replicas after missing writes: {', '.join(behind)}; {advice}"))
     marked = [node.name for node in status.nodes if node.must_rebuild and not node.rebuilding]
     if marked:
@@ -227,7 +236,7 @@ def warnings(status: Status) -> list[Text]:
     elif status.cluster.waits and down and not status.cluster.problem and not is_region_away:
         names = " ".join(node.name for node in down)
         waiting = f" ({who})" if (who := subject(status)) else ""
-        text = f"no data moves while nodes are down{waiting}. If they do not come back: {own_command()} leave {names}"
+        text = f"no data moves while nodes are down{waiting}. If they do not come back: respkv leave {names}"
         lines.append(warning(text))
     return lines
 
@@ -265,9 +274,9 @@ def waiting_for(down: Sequence[Node]) -> str:
     """Say what to do about nodes that are down and were to get data."""
     names = [node.name for node in down]
     # A node that holds data cannot leave while partitions move.
-    first = "" if all(node.standing == "joining" for node in down) else f"{own_command()} cancel, and then "
+    first = "" if all(node.standing == "joining" for node in down) else "respkv cancel, and then "
     text = f"this waits for {', '.join(names)}, which {'is' if len(names) == 1 else 'are'} down"
-    return f"{text}. If they do not come back: {first}{own_command()} leave {' '.join(names)}"
+    return f"{text}. If they do not come back: {first}respkv leave {' '.join(names)}"
 
 
 def progress(change: Change) -> str:

@@ -6,7 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from respkv.cli.output import RefusedError, print_parts
+from respkv.cli.connection import Address
+from respkv.cli.output import RefusedError, addressed, print_parts
 from respkv.cli.ring_changes import forget, leave, recover
 from tests.simulation.scene import Scene
 
@@ -41,3 +42,24 @@ def test_a_lost_region_is_given_up_and_forgotten(capsys: pytest.CaptureFixture[s
     assert client.execute_command("RESPKV", *proposal.command) == b"OK"
     assert client.execute_command("RESPKV", *forget(client, "us").command) == b"OK"
     assert scene.node(0).cluster.ring.regions == ("eu",)
+
+
+@pytest.mark.parametrize(
+    ("address", "options"),
+    [
+        (Address("127.0.0.1", 7801, "secret"), "-p 7801"),
+        (Address("10.0.0.3", 6379), "-h 10.0.0.3 -p 6379"),
+        (
+            Address("127.0.0.1", 1, options={"ssl_check_hostname": False}, tls_files={"ssl_ca_certs": "my ca"}),
+            "-p 1 --tls --cacert 'my ca'",
+        ),
+    ],
+)
+def test_suggested_commands_go_to_the_same_node(
+    address: Address, options: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("RESPKV_COMMAND", "tools/respkv")
+    monkeypatch.delenv("RESPKV_HOST", raising=False)
+    assert addressed("respkv 0.1.0: `respkv cancel`, and then respkv recover --without us", address) == (
+        f"respkv 0.1.0: `tools/respkv cancel {options}`, and then tools/respkv recover {options} --without us"
+    )

@@ -110,3 +110,13 @@ def test_a_new_region_is_shown_as_changing_until_it_has_all_its_copies():
         scene.run(0.1)
         status = status_of(scene, 0)
     assert (seen, status.regions[1].copies) == ({0, 1}, 2)
+
+
+def test_a_region_whose_loss_leaves_a_majority_is_told_to_leave():
+    scene = Scene(regions="ap eu us")
+    scene.kill_region("us")
+    scene.run(10)
+    assert shown.warnings(status_of(scene, 0))[0].plain.endswith("respkv leave us")
+    assert scene.ask(0, "RESPKV LEAVE us") == [b"OK"]
+    scene.run(5)
+    assert "It was told to leave" in shown.warnings(status_of(scene, 0))[0].plain

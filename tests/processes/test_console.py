@@ -148,7 +148,7 @@ def test_the_page_shows_regions_and_their_lag_and_cuts_and_heals_their_link(tmp_
         up.read_until("Cut off from all other regions: us.")
         assert request(place, "/link", ["mars"], X_Console_Token=token) == (409, "there is no such region")
         assert ask(us, "SET", "k", "v") == b"OK"
-        expect(page.locator("#notes")).to_contain_text("recover --without us")
+        expect(page.locator("#notes")).to_contain_text(re.compile(r"recover -p \d+ --without us"))
         expect(page.locator("#summary")).to_contain_text("eu and us do not hear each other")
         expect(page.locator("#regions tr.down")).to_contain_text(re.compile(r"cut off.*\d s"))
         expect(page.locator("#nodes tr.up")).to_have_count(2)

@@ -33,7 +33,7 @@ from respkv.cli.console.exposition import exposition
 from respkv.cli.console.history import separated
 from respkv.cli.console.sampler import FAILURES, Sampler
 from respkv.cli.local_cluster import is_taken
-from respkv.cli.output import EXIT_OK, RefusedError
+from respkv.cli.output import EXIT_OK, RefusedError, addressed
 from respkv.cli.status import release_notes, warnings
 from respkv.commands.cluster.reports import Node, Status
 
@@ -101,12 +101,11 @@ class Console:
         sampler, traffic = self._sampler, self._sampler.traffic
         latest = sampler.history.latest
         self._controls.learn(latest)
+        notes = warnings(sampler.seen) + release_notes(sampler.seen) if sampler.seen and not sampler.problem else []
         return {
             "problem": sampler.problem,
             "status": sampler.status,
-            "notes": []
-            if sampler.problem or not sampler.seen
-            else [note.partition("] ")[2] for note in map(str, warnings(sampler.seen) + release_notes(sampler.seen))],
+            "notes": [addressed(note.plain.partition("] ")[2], sampler.address) for note in notes],
             "memory": {node: reading.total(["used_memory"]) for node, reading in latest.items()},
             "controllable": [node.id for node in sampler.nodes if self._controls.find(node)],
             "separated": separated(latest),
