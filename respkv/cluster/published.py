@@ -68,6 +68,8 @@ LAGS = "lags"
 """REGION:MILLISECONDS,...: the age of its oldest write that each other region has not acknowledged."""
 UNHINTED = "unhinted"
 """REGION:COUNT,...: how many writes it could neither deliver to each other region nor keep a hint for."""
+GAVE_WAY = "gave_way"
+"""How often one of its expired copies has given way to the later writes of another region."""
 ID_DIGITS = 8
 
 

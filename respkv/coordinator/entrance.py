@@ -88,7 +88,10 @@ class Entrance:
         if reason := self._refusal(peer, pairs, partitions, is_hinted=is_hinted):
             replica.refuse(peer, sequence, reason)
             return
-        if not is_hinted and (outliving := self._outliving(pairs, partitions)):
+        outliving = self._outliving(pairs, partitions)
+        if is_hinted:
+            replica.gave_way_count += len(outliving)
+        elif outliving:
             replica.refuse(peer, sequence, NEEDS_WHOLE)
             self.spread(
                 [word for pair in zip(keys, pairs[1::2], strict=True) if pair[0] not in outliving for word in pair]

@@ -93,6 +93,8 @@ class Replica:
         """Nodes that were away for too long. Their copies must not be merged. They may not know it yet."""
         self.rebuilding = False
         """Whether this node may lack data that it has acknowledged. Other nodes may not know it yet."""
+        self.gave_way_count = 0
+        """How often an expired copy has given way to a far one. It then forgets writes that others may still have."""
         self.records_refused_total = 0
         self.writes_disabled = ""
         """Why writes are refused at present (no disk space), or empty."""

@@ -253,6 +253,7 @@ def _raise_floor(local: LocalNode, key: bytes, other: Collection, *, compared: C
         return True
     collection = store.open(partition, key)
     if collection.has_forgotten(compared):
+        local.replica.gave_way_count += 1
         return False
     if other.had_expired_before(collection):
         # Its deltas were ignored.

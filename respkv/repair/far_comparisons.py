@@ -7,6 +7,7 @@ Relayed writes and their hints keep regions equal. A comparison brings what they
     a node of this region had to drop hints for a region     all replicas            that region
     a far node has gone. It may have reached only this one   all replicas            the third regions
     a far node has returned                                  all replicas            its region
+    an expired copy of a far node has given way              all replicas            its region
     this node has become a replica                           this node               all regions
     only some regions have reaped or shortened a collection  the nodes that noticed  all regions, in its partition
     every `anti-entropy-interval`                            the first replica       all regions
@@ -90,6 +91,8 @@ class FarComparisons:
         """Whether each member was up with all its data, and how many times it had returned."""
         self._unhinted: set[tuple[NodeId, str, int]] = set()
         """Nodes of this region, each with another region and the number of hints that it has dropped for that."""
+        self._gave_way: set[tuple[NodeId, object]] = set()
+        """Far nodes, each with the number of its copies that have given way."""
         self._running: set[NodeId] = set()
         self._backoffs: dict[NodeId, PeerBackoffs] = {}
         self.completed_counts: Counter[str] = Counter()
@@ -206,6 +209,16 @@ class FarComparisons:
             for name, count in published.decode_hints(value_of(node, published.UNHINTED)).items()
         }
         self._want(self._regions.keys() & {name for _, name, _ in self._unhinted - former}, owed_since=local.turn.now)
+        self._watch_expired_copies()
+
+    def _watch_expired_copies(self) -> None:
+        """A copy that has given way has forgotten writes, even its own. Other regions may have kept them."""
+        local, far_members = self._local, self._local.table.far_members
+        if local.replica.gave_way_count:
+            local.membership.publish(published.GAVE_WAY, local.replica.gave_way_count)
+        counts = {(node, local.membership.application_value(node, published.GAVE_WAY)) for node in far_members}
+        former, self._gave_way = self._gave_way, counts
+        self._want({far_members[node] for node, count in counts - former if count})
 
     def _want(self, names: Collection[str], *, owed_since: float = math.inf) -> None:
         """Compare all partitions with some regions. Exchanges that have begun already do not count."""

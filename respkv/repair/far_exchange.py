@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from respkv.coordinator.comparisons import travels_in_pieces
 from respkv.coordinator.replica import check_pairs
+from respkv.datatypes.packed import outlives
 from respkv.ids import NodeId
 from respkv.repair.background import FAR_FACTOR, PIECE_BYTES, PeerBackoffs
 from respkv.repair.collection_sync import let_take
@@ -211,6 +212,7 @@ class FarExchangeServer:
         new: list[bytes] = []
         for key, record in zip(pairs[::2], pairs[1::2], strict=True):
             before = record_hash(key, store.get(key))
+            local.replica.gave_way_count += outlives(record, store.held(store.partition(key), key))
             store.merge(store.partition(key), key, record)
             if record_hash(key, store.get(key)) != before:
                 new += (key, record)

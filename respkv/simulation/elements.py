@@ -201,7 +201,11 @@ def _check_order(key: bytes, reads: list[tuple[Request, list[bytes]]]) -> Iterat
 def _check_pops(world: World, key: bytes, story: Story) -> Iterator[str]:
     """Check that each element is removed once in a region. The two sides of a cut may pop the same one."""
     counts = Counter(
-        (each.request.region, each.name) for each in story.removals if each.is_certain and is_exact(world, each.request)
+        (each.request.region, each.name)
+        for each in story.removals
+        if each.is_certain and is_exact(world, each.request)
+        # Another region may have written the key after its expiry, without knowing of that or of the removal.
+        if not world.scenario.regions or world.scenario.is_healthy or not story.may_be_undone(each)
     )
     if twice := [name for (_, name), count in counts.items() if count > 1]:
         yield f"{key!r}: elements were removed twice: {twice}"

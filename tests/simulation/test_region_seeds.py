@@ -38,3 +38,7 @@ def test_a_seed_plays_the_same_events_each_time():
 @pytest.mark.parametrize("seed", [511298, 511586, 511794, 512017, 512026, 512065])
 def test_an_expired_copy_gives_way_while_it_is_compared_in_pieces(seed):
     played(seed)
+
+
+def test_a_region_gets_back_its_own_fields_that_it_forgot_when_its_expired_copy_gave_way():
+    played(512884)
