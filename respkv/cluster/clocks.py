@@ -12,12 +12,14 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 
 from respkv.ids import NodeId
 
 SAMPLES_MAX = 16
 SAMPLE_AGE_MAX_S = 15.0
+FAR_SPAN_S = 0.5
+"""A peer in another region counts once it was heard for so long. After a cut, its old messages arrive at once."""
 PEERS_MIN = 2
 """With one peer, nobody can say whose clock is wrong."""
 
@@ -58,6 +60,7 @@ class PeerClocks:
         now: float,
         peers_min: int = PEERS_MIN,
         round_trips_s: Mapping[NodeId, float] | None = None,
+        far: Container[NodeId] = (),
     ) -> int | None:
         """Return this node's clock minus the median of these peers, or None if too few of them were heard recently."""
         offsets: list[float] = []
@@ -65,7 +68,7 @@ class PeerClocks:
             samples = self._samples.get(node)
             while samples and now - samples[0][1] > SAMPLE_AGE_MAX_S:
                 samples.popleft()
-            if samples:
+            if samples and (node not in far or samples[-1][1] - samples[0][1] >= FAR_SPAN_S):
                 offsets.append(max(samples)[0] + (500 * round_trips_s.get(node, 0.0) if round_trips_s else 0.0))
         if len(offsets) < peers_min:
             return None

@@ -12,7 +12,7 @@ speaks to all peers. Every exchange updates both sides (push-pull).
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 
 from respkv.cluster.clocks import PEERS_MIN, PeerClocks
 from respkv.cluster.detector import FANOUT_COUNT, NEVER, Detector
@@ -313,8 +313,10 @@ class Membership:
             if node not in up and member.address.place in present
         }
 
-    def clock_skew_ms(self, wall_ms: int, now: float, *, peers_min: int = PEERS_MIN) -> int | None:
+    def clock_skew_ms(
+        self, wall_ms: int, now: float, *, peers_min: int = PEERS_MIN, far: Container[NodeId] = ()
+    ) -> int | None:
         """Return this node's clock minus the median of its peers, or None if too few of them were heard recently."""
         return self._clocks.skew_ms(
-            self._peers, wall_ms=wall_ms, now=now, peers_min=peers_min, round_trips_s=self.far_peers
+            self._peers, wall_ms=wall_ms, now=now, peers_min=peers_min, round_trips_s=self.far_peers, far=far
         )

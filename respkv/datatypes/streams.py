@@ -6,7 +6,7 @@ import struct
 from typing import Final, NamedTuple
 
 from respkv.datatypes.cells import Cell, value_of
-from respkv.datatypes.entry_ids import FIRST_ID, NO_ID
+from respkv.datatypes.entry_ids import FIRST_ID, ID_BYTES, NO_ID
 from respkv.datatypes.parts import Part
 from respkv.datatypes.sections import Cells
 from respkv.versions.records import VERSION_BYTES
@@ -17,6 +17,8 @@ GROUP: Final = STATE + b"g"
 """The first bytes in the names of groups. Their values have a position and, from `SEEN_AT` on, which writes the leader
 had seen then."""
 SEEN_AT: Final = 24
+LATE_MARK: Final = STATE + b"l"
+"""How the names of the cells begin that mark late entries (see `consumer_groups`)."""
 SEARCHES_PRUNED_EVERY: Final = 256
 """After so many new groups, a stream forgets its searches for those that were destroyed."""
 _STATE: Final = struct.Struct(">16s16sQ")
@@ -49,10 +51,18 @@ class Stream(Part):
         """None of these IDs is greater."""
 
     def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
-        if name < self._searched_below and cell is not None and name >= FIRST_ID:
-            self._unsearched = {group: min(first, name) for group, first in self._unsearched.items()}
-            self._searched_below = name
+        if name < self._searched_below:
+            if cell is not None and name >= FIRST_ID:
+                self._search_from(name)
+            elif cell is None and name.startswith(LATE_MARK):
+                # Another leader may have got the mark before the entry, and removed it without a delivery.
+                self._search_from(name[-ID_BYTES:])
         return self.cells.remove(name) if cell is None else self.cells.put(name, cell)
+
+    def _search_from(self, entry_id: bytes) -> None:
+        if entry_id < self._searched_below:
+            self._unsearched = {group: min(first, entry_id) for group, first in self._unsearched.items()}
+            self._searched_below = entry_id
 
     def first_unsearched(self, group: bytes) -> bytes:
         """Return the lowest ID that may be late for a group."""

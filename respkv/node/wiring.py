@@ -654,6 +654,7 @@ class Wiring:
 
     def _follow_routes(self) -> None:
         self.master_switches.follow_routes()
+        self.clock_watch.far_members = self.coordinator.table.far_members
         self.notifications.use_routes(self.coordinator.table)
         self.far_writes.follow_routes()
         self.renewals.follow_routes()

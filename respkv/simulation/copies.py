@@ -181,6 +181,13 @@ def _check_survey(world: World, database: int) -> Iterator[str]:
     surely = {key for key, record in records.items() if is_visible(record, world.furthest_wall_ms())}
     # An expired value that only the tables hold counts until somebody reads it, as in Redis.
     stored = sum(holds_value(record) for record in records.values())
+    # The deletion of an expired one may still be on its way from the first region.
+    stored += sum(
+        not holds_value(records[shown(key)])
+        and any(holds_value(held_record(each, key)) for each in world.primaries(key))
+        for key in all_keys(world)
+        if world.scenario.regions and database_of(key) == database
+    )
     asked = world.gateways() if world.scenario.regions else world.processes[: len(SCAN_COUNTS)]
     for process, count in zip(asked, itertools.cycle(SCAN_COUNTS)):
         reader = Reader(world, process)

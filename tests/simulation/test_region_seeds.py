@@ -42,3 +42,12 @@ def test_an_expired_copy_gives_way_while_it_is_compared_in_pieces(seed):
 
 def test_a_region_gets_back_its_own_fields_that_it_forgot_when_its_expired_copy_gave_way():
     played(512884)
+
+
+@pytest.mark.parametrize("seed", [802334, 804693])
+def test_a_group_gets_a_late_entry_whose_mark_reached_another_region_before_it(seed):
+    played(seed)
+
+
+def test_gossip_that_a_cut_has_held_back_makes_no_clock_look_wrong():
+    played(804974)

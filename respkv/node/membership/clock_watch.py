@@ -5,9 +5,12 @@ A node whose clock is wrong must not stamp writes: they would win over later one
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 from respkv.cluster.gossip import Membership
 from respkv.config.settings import Settings
 from respkv.coordinator.coordinator import Coordinator
+from respkv.ids import NodeId
 from respkv.versions.clock import ACCEPTED_AFTER_S, CLOCK_AHEAD_MAX_MS, STEP_MS_MAX_MIN, WallClock, milliseconds
 
 
@@ -22,6 +25,7 @@ class ClockWatch:
         self.wall = WallClock(turn.now, turn.wall_ms)
         """Filters the readings of the machine's clock."""
         self._is_jump_reported = self._is_far_ahead = False
+        self.far_members: Container[NodeId] = ()
         self.is_off = False
         """Whether this node refuses writes because of its clock."""
 
@@ -29,7 +33,7 @@ class ClockWatch:
         """Compare the clocks. Call it whenever gossip was sent."""
         self._check_jump()
         turn, limit = self._turn, self._settings.max_clock_skew
-        skew = self._membership.clock_skew_ms(turn.wall_ms, turn.now)
+        skew = self._membership.clock_skew_ms(turn.wall_ms, turn.now, far=self.far_members)
         was_off, self.is_off = self.is_off, bool(limit) and skew is not None and abs(skew) > limit
         self._coordinator.writes.refuse_for_clock(skew if self.is_off else None)
         if was_off != self.is_off:
