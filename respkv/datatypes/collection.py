@@ -337,10 +337,10 @@ class Collection:
         """Take in what another copy, or a delta, knows. Changes nothing in `other`."""
         self._end_change()
         if not other.parts and other._has_dropped_value_before(self):
-            expiry, other = other.expiry, Collection(CausalContext(_version_before(other.context.floor)))
+            expiry, other = other.expiry, Collection(CausalContext(version_before(other.context.floor)))
             other.expiry = expiry
         elif not self.parts and self._has_dropped_value_before(other):
-            self.context = CausalContext(_version_before(self.context.floor))
+            self.context = CausalContext(version_before(self.context.floor))
         if self.expiry != other.expiry:
             if other.had_expired_before(self):
                 return
@@ -426,7 +426,7 @@ class Collection:
 
     def has_forgotten(self, seen: CausalContext) -> bool:
         """Return whether it has given way since it had seen this. The dropped value of a string (rule 5) is exempt."""
-        return not (seen if seen.intervals else CausalContext(_version_before(seen.floor))).is_within(self.context)
+        return not (seen if seen.intervals else CausalContext(version_before(seen.floor))).is_within(self.context)
 
     def _has_dropped_value_before(self, other: Collection) -> bool:
         """Return whether this copy, which has no elements, is an expired string, and the other one has later writes."""
@@ -606,7 +606,7 @@ class Collection:
         return self.parts[STRING].cells.get(BASE) if list(self.parts) == [STRING] and self.count() == 1 else None
 
 
-def _version_before(version: bytes) -> bytes:
+def version_before(version: bytes) -> bytes:
     return max(int.from_bytes(version, "big") - 1, 0).to_bytes(VERSION_BYTES, "big")
 
 

@@ -20,10 +20,19 @@ from xxhash import xxh64_digest
 
 from respkv.datatypes.causal_context import STAMP_MAX, CausalContext
 from respkv.datatypes.cells import Cell, entries_of, is_sum, joined, replaced_by
-from respkv.datatypes.collection import Collection, identity_of
+from respkv.datatypes.collection import Collection, identity_of, version_before
 from respkv.datatypes.kinds import first_kind
 from respkv.datatypes.sections import Section, bytes_in, hash_of
-from respkv.versions.records import ACTOR_AT, NO_EXPIRY, ORDERED, STAMP_BYTES, STRING, VERSION_BYTES
+from respkv.versions.records import (
+    ACTOR_AT,
+    NEVER,
+    NO_EXPIRY,
+    ORDERED,
+    STAMP_BYTES,
+    STRING,
+    TIME_IN_EXPIRY_AT,
+    VERSION_BYTES,
+)
 
 RANGES_MAX: Final = 32
 """A range of several sections is divided into so many."""
@@ -132,7 +141,9 @@ class Comparison:
     """What this node and another one lack of each other's copies."""
 
     def __init__(self, mine: Snapshot, theirs: Collection, their_kinds: list[int]) -> None:
-        """`theirs` needs no elements."""
+        """`theirs` needs no elements. If one of the two has dropped a value that the other has, it is changed."""
+        _forget_dropped(mine, mine.kinds(), theirs, their_kinds)
+        _forget_dropped(theirs, their_kinds, mine, mine.kinds())
         self._mine = mine
         self._theirs = theirs
         self._incoming = [_removals(theirs.removed_early(), mine, mine.kinds(), expiry=theirs.expiry)]
@@ -190,6 +201,16 @@ class Comparison:
 def _placed(kind: int, cells: dict[bytes, Cell]) -> Iterator[tuple[bytes, bytes, Cell]]:
     """Return (place, name, cell) for each cell. `sections` explains places."""
     return zip(cells if kind in ORDERED else map(xxh64_digest, cells), cells, cells.values(), strict=True)
+
+
+def _forget_dropped(
+    reader: Snapshot | Collection, kinds: list[int], other: Snapshot | Collection, other_kinds: list[int]
+) -> None:
+    """Let a string whose value was dropped at its expiry get that value back, as in a merge (see `collection`)."""
+    is_dropped = not kinds and not reader.context.intervals and reader.expiry[TIME_IN_EXPIRY_AT:] not in NEVER
+    lives_longer = other.context.floor == reader.context.floor and other.expiry > reader.expiry
+    if is_dropped and lives_longer and STRING in other_kinds:
+        reader.context, reader.expiry = CausalContext(version_before(reader.context.floor)), NO_EXPIRY
 
 
 def _removals(

@@ -51,3 +51,7 @@ def test_a_group_gets_a_late_entry_whose_mark_reached_another_region_before_it(s
 
 def test_gossip_that_a_cut_has_held_back_makes_no_clock_look_wrong():
     played(804974)
+
+
+def test_a_comparison_in_pieces_brings_back_a_dropped_string_that_lives_longer():
+    played(805568)
