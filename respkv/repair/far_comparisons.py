@@ -30,6 +30,7 @@ from functools import partial
 from typing import Final
 
 from respkv.cluster import published
+from respkv.cluster.members import ApplicationValue
 from respkv.coordinator.route_table import RouteTable
 from respkv.ids import NodeId
 from respkv.repair.background import PeerBackoffs
@@ -91,7 +92,7 @@ class FarComparisons:
         """Whether each member was up with all its data, and how many times it had returned."""
         self._unhinted: set[tuple[NodeId, str, int]] = set()
         """Nodes of this region, each with another region and the number of hints that it has dropped for that."""
-        self._gave_way: set[tuple[NodeId, object]] = set()
+        self._gave_way: set[tuple[NodeId, ApplicationValue | None]] = set()
         """Far nodes, each with the number of its copies that have given way."""
         self._running: set[NodeId] = set()
         self._backoffs: dict[NodeId, PeerBackoffs] = {}
