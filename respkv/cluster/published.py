@@ -69,7 +69,7 @@ LAGS = "lags"
 UNHINTED = "unhinted"
 """REGION:COUNT,...: how many writes it could neither deliver to each other region nor keep a hint for."""
 GAVE_WAY = "gave_way"
-"""How often one of its expired copies has given way to the later writes of another region."""
+"""How often an expired copy or delta has given way there to the later writes of another region."""
 ID_DIGITS = 8
 
 

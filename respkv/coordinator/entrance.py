@@ -132,7 +132,7 @@ class Entrance:
         return replica.refusal_to_store(pairs) if replica.writes_disabled else ""
 
     def _outliving(self, pairs: list[bytes], partitions: list[int]) -> set[bytes]:
-        """Return the keys to which rule 3 applies."""
+        """Return the keys to which rule 3 applies, and count the records that give way to the copies here."""
         store = self._store
         found: set[bytes] = set()
         for index, partition in enumerate(partitions):
@@ -141,6 +141,9 @@ class Entrance:
                 held = store.held(partition, key)
                 if outlives(record, held) or (has_dropped_value(held) and floor_of(record) < held[:VERSION_BYTES]):
                     found.add(key)
+                elif outlives(held, record):
+                    # The merge ignores it, but the other region may yet take its expiry back.
+                    self._replica.gave_way_count += 1
         return found
 
     def spread(self, pairs: list[bytes]) -> None:

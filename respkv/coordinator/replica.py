@@ -94,7 +94,7 @@ class Replica:
         self.rebuilding = False
         """Whether this node may lack data that it has acknowledged. Other nodes may not know it yet."""
         self.gave_way_count = 0
-        """How often an expired copy has given way to a far one. It then forgets writes that others may still have."""
+        """How often an expired copy or delta has given way here. This node then lacks writes that others may have."""
         self.records_refused_total = 0
         self.writes_disabled = ""
         """Why writes are refused at present (no disk space), or empty."""
