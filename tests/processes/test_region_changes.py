@@ -53,7 +53,8 @@ def test_a_running_cluster_gets_a_second_region_loses_it_and_gets_it_again(tmp_p
                 node.kill()
             wait_until("it is down", lambda: first.info("respkv")["respkv_nodes_down"] == "2")
             recovered = respkv(first, "recover", "--without", "us")
-            assert (recovered.returncode, "forget us" in recovered.stdout) == (0, True), recovered.stderr
+            assert recovered.returncode == 0, recovered.stderr
+            assert f"forget -p {first.port} us" in recovered.stdout
             wait_until("it is forgotten", lambda: respkv(first, "forget", "us").returncode == 0)
             assert first.ring().regions == ("default",)
             load.wait_more(20)
