@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from tests.processes.mixed_load import PATIENT, MixedLoad
-from tests.upgrades.releases import FORMAT_2, FORMAT_3
+from tests.upgrades.releases import FORMAT_2, FORMAT_3, FORMAT_4
 from tools.cluster.harness import running_cluster, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.slow]
@@ -44,6 +44,28 @@ def test_only_commands_in_flight_at_a_node_of_the_earlier_release_fail_and_no_wr
         assert [entry for entry in failed if not any(restart.has_closed(entry) for restart in abrupt + orderly)] == []
         load.check_ledger(may_be_done=was_in_flight)
         assert "handed over its partitions" in first.log()
+
+
+def test_a_cluster_without_regions_is_upgraded_under_load_and_its_leaders_take_the_quorums_of_a_client(
+    tmp_path, release
+):
+    with running_cluster(tmp_path, count=3, directives=PATIENT, start=False) as cluster:
+        present = cluster[0].entry
+        for node in cluster.nodes:
+            node.entry = [*release(FORMAT_4), "server"]
+        cluster.start()
+        restarts = []
+        with MixedLoad(cluster, pause_s=0.01) as load:
+            load.wait_more(50)
+            for count, node in enumerate(cluster.nodes, start=1):
+                restarts.append(load.restart(node, lambda node=node: node.signal(signal.SIGTERM), entry=present))
+                # Each node leads some of these keys.
+                increments = [("INCR", f"counted{number}") for number in range(30)]
+                with node.connect() as wire:
+                    assert wire.ask_all([("RESPKV", "QUORUM", "PR", 1), *increments]) == [b"OK", *[count] * 30]
+        failed = [entry for entry in load.entries if not entry.is_acknowledged]
+        assert [entry for entry in failed if not any(restart.has_closed(entry) for restart in restarts)] == []
+        load.check_ledger(may_be_done=lambda _: False)
 
 
 @pytest.mark.parametrize(("commit", "number"), [(FORMAT_2, 2), (FORMAT_3, 3)])
