@@ -39,8 +39,8 @@ with the ring."""
 
 _STAMP_MAX = 2**64 - 1
 _DEFAULTS = {directive.name: Settings().show(directive.name) for directive in SHARED}
-_LATER = {**dict.fromkeys(OF_DATABASES, (formats.DATABASES, "")), "write-regions": (formats.REGIONS, "1")}
-"""The directives of rule 4, each with its format and with the text for which it is left out."""
+_LATER = {**dict.fromkeys(OF_DATABASES, (formats.DATABASES, ("",))), "write-regions": (formats.REGIONS, ("1", "one"))}
+"""The directives of rule 4, each with its format and with the texts for which it is left out."""
 
 
 class SharedConfig(msgspec.Struct, frozen=True, array_like=True):
@@ -89,7 +89,7 @@ def founding_config(settings: Settings, users: Mapping[str, bytes]) -> SharedCon
 
 
 def _without_unset(settings: Mapping[str, str]) -> dict[str, str]:
-    return {name: text for name, text in settings.items() if name not in _LATER or text != _LATER[name][1]}
+    return {name: text for name, text in settings.items() if name not in _LATER or text not in _LATER[name][1]}
 
 
 def formats_needed(settings: Mapping[str, str]) -> dict[str, int]:

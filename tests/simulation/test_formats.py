@@ -216,7 +216,7 @@ def test_write_regions_stays_out_of_the_shared_config_of_earlier_formats():
     scene = Scene(first_format=4, directives={"write-regions": "all"})
     restart(scene, 1, newest_format=4)
     scene.wait_for_rest()
-    assert scene.ask(0, "CONFIG SET write-regions 1") == [b"OK"]
+    assert scene.ask(0, "CONFIG SET write-regions 1", "CONFIG SET write-regions one") == [b"OK"] * 2
     assert "write-regions needs format 5" in str(scene.ask(0, "CONFIG SET write-regions 2"))
     assert not any("write-regions" in node.cluster.config.settings for _, node in scene.world.nodes())
     restart(scene, 1, newest_format=formats.REGIONS)
