@@ -157,7 +157,12 @@ def remedy(status: Status, region: Region) -> str:
     """Say how to remove a region that is away. Only `leave` keeps the promise of linearizable databases."""
     holding = [node for node in status.nodes if not node.has_left and node.standing != "joining"]
     if 2 * sum(node.state != "down" for node in holding) <= len(holding):
-        return f"If it is lost for ever: respkv recover --without {region.name}"
+        # A recovery is refused while a node is down that it does not name.
+        away = [each.name for each in status.regions if each.is_away]
+        has_others = any(node.state == "down" and node.region not in away for node in holding)
+        who = "it is" if len(away) == 1 else "these regions are"
+        first = ", start the other nodes that are down, and then run" if has_others else ""
+        return f"If {who} lost for ever{first}: respkv recover --without {' '.join(away)}"
     if all(node.standing == "leaving" for node in holding if node.region == region.name):
         return "It was told to leave, which goes on without it once it has been away for a minute"
     return f"If it is lost for ever: respkv leave {region.name}"

@@ -120,3 +120,14 @@ def test_a_region_whose_loss_leaves_a_majority_is_told_to_leave():
     assert scene.ask(0, "RESPKV LEAVE us") == [b"OK"]
     scene.run(5)
     assert "It was told to leave" in shown.warnings(status_of(scene, 0))[0].plain
+
+
+def test_the_suggested_recovery_names_all_regions_that_are_away():
+    scene = Scene(regions="eu us asia")
+    scene.kill_region("us")
+    scene.kill_region("asia")
+    scene.run(10)
+    status = status_of(scene, 0)
+    (remedy,) = {shown.remedy(status, region) for region in status.regions if region.is_away}
+    names = remedy.partition("--without ")[2]
+    assert scene.ask(0, f"RESPKV RECOVER WITHOUT {names}") == [b"OK"]
