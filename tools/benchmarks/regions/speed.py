@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import statistics
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
@@ -195,10 +194,12 @@ def rates(bench: Bench) -> Figures:
         if bench.baseline is None:
             yield Figure("one region, beside the baseline", "not measured without --baseline")
         else:
-            entry = ["env", "-C", str(bench.baseline), sys.executable, "-m", "respkv", "server"]
+            # Compiled code belongs to an environment, so the baseline runs in its own.
+            entry = ["env", "-C", str(bench.baseline), ".venv/bin/python", "-m", "respkv", "server"]
             with bench.cluster((), entry=entry) as earlier:
-                codes = " and ".join(each[0].info("respkv")["respkv_code"] for each in (single, earlier))
-                yield Figure("this release and the baseline run", f"{codes} code")
+                own, other = (each[0].info("respkv")["respkv_code"] for each in (single, earlier))
+                if own != other:
+                    raise RuntimeError(f"this release runs {own} code, and the baseline {other} code")
                 for name, load_of in (("SET", sets), ("hot INCR", lambda each: increments("hot", each.nodes))):
                     title, loads = f"{name} in one region, beside the baseline", (load_of(single), load_of(earlier))
                     yield _compared(bench, title, loads[0], beside=loads[1], ratio_min=UNCHANGED_RATIO_MIN)
