@@ -86,8 +86,9 @@ def is_confirmed(question: str) -> bool:
 
 
 def leave(client: Any, nodes: Annotated[list[str], typer.Argument(metavar="NODE...", help=NODES_HELP)]) -> Proposal:
-    """Move all data of some nodes, or of a region, to the others, so that they can be stopped. Clients notice nothing.
+    """Move all data of some nodes to the others, so that they can be stopped. Clients notice nothing.
 
+    A whole region can leave, too. Move its clients to another region first.
     Nodes that are down can leave, too: the other replicas have their data.
     """
     members = status_of(client).nodes

@@ -356,7 +356,7 @@ class QuorumRules:
     write_regions = Quorum("1", unit="regions", is_shared=True)
     """How many regions must have W copies of a write before it is acknowledged: a number, `quorum` or `all`, and at
     most as many as have the data. Raise it to 2 so that no acknowledged write is lost with a region. Each write then
-    takes a round trip."""
+    takes a round trip to another region."""
     sloppy_quorum = YesNo("yes", is_shared=True)
     """Whether other nodes are fallbacks for replicas that are down. `yes`: the next node of the preference list takes
     the write and counts for the quorum, so writes go on while any write-quorum nodes are up. `no`: only the key's own

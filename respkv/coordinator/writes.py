@@ -547,7 +547,8 @@ class Writes:
     def _fail(self, batch: WriteBatch) -> None:
         batch.open = False
         self._request_stats.end(batch.count)
-        self._request_stats.statistics.write_timeouts_total += not batch.is_entering
+        if not batch.is_entering:
+            self._request_stats.statistics.write_timeouts_total += 1
         error = batch.tally.timeout(hinted=batch.hinted)
         if batch.original is None and not batch.is_entering:
             self._request_stats.report_writes(batch, error.reply())

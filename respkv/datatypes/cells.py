@@ -19,6 +19,7 @@ Rule 3: A sum belongs to its anchor, a total that stays in the cell. Whatever re
 
 from __future__ import annotations
 
+import struct
 from decimal import Context, Decimal
 from typing import Any, Final
 
@@ -56,6 +57,8 @@ TOTAL_BASE_AT: Final = 24
 TOTAL_HEADER_BYTES: Final = 40
 SCORE_TOTAL_BYTES: Final = TOTAL_HEADER_BYTES + 16
 """The numbers in a total of a sorted set are two doubles."""
+SCORE_TOTAL: Final = struct.Struct(">dd")
+"""These are the sum of the increments, and the score after the last one."""
 NO_VERSION: Final = bytes(VERSION_BYTES)
 NO_RESULT: Final = b"\xff" * VERSION_BYTES
 _EXACT: Final = Context(prec=10_000)

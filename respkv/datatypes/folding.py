@@ -22,7 +22,6 @@ all replicas have the reset that wrote them, and all that came before it.
 
 from __future__ import annotations
 
-import struct
 from collections.abc import Iterator
 from math import isnan
 from typing import Final, NamedTuple
@@ -30,6 +29,7 @@ from typing import Final, NamedTuple
 from respkv.datatypes import sections
 from respkv.datatypes.causal_context import FOLDER, CausalContext
 from respkv.datatypes.cells import (
+    SCORE_TOTAL,
     TOTAL_BASE_AT,
     TOTAL_BEGAN_AT,
     TOTAL_HEADER_BYTES,
@@ -63,7 +63,6 @@ TOTALS_MAX: Final = 3
 INTERVALS_MAX: Final = 4
 NOTED_MAX: Final = 100_000
 _ROUNDINGS_MAX: Final = 3
-_SCORE_TOTAL: Final = struct.Struct(">dd")
 
 Place = tuple[int, bytes]
 """The type and the name of a cell."""
@@ -280,12 +279,12 @@ def _sum(kind: int, cell: Cell, dead: list[bytes], *, version: bytes) -> bytes:
         return made if value_of(joined(cell[0], [*kept, made])) == value_of(cell) else b""
     amount = 0.0
     for total in replaced:
-        amount += _SCORE_TOTAL.unpack_from(total, TOTAL_HEADER_BYTES)[0]
+        amount += SCORE_TOTAL.unpack_from(total, TOTAL_HEADER_BYTES)[0]
     # Doubles that are added in another order may be rounded differently. The sum makes up for that.
     for _ in range(_ROUNDINGS_MAX):
         if isnan(amount):
             break
-        made = header + _SCORE_TOTAL.pack(amount, 0.0) + names
+        made = header + SCORE_TOTAL.pack(amount, 0.0) + names
         score = score_of(joined(cell[0], [*kept, made]))
         if score == score_of(cell):
             return made

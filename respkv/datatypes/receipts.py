@@ -25,6 +25,7 @@ from typing import Final
 
 from respkv.datatypes.cells import (
     NO_RESULT,
+    SCORE_TOTAL,
     TOTAL_BASE_AT,
     TOTAL_BEGAN_AT,
     TOTAL_HEADER_BYTES,
@@ -47,7 +48,6 @@ NAME_AT: Final = 9
 AMOUNT_AT: Final = 16
 """In the value of a receipt."""
 _DOUBLE: Final = struct.Struct(">d")
-_SCORE_TOTAL: Final = struct.Struct(">dd")
 
 
 def name_of(kind: int, name: bytes, total: bytes) -> bytes:
@@ -101,7 +101,7 @@ def _numbers_beyond(kind: int, total: bytes, receipt: bytes) -> bytes:
     if kind == SORTED_SET:
         amount: float = _DOUBLE.unpack_from(total, TOTAL_HEADER_BYTES)[0] - _DOUBLE.unpack_from(receipt, AMOUNT_AT)[0]
         # Nothing is known of what was added to an infinite total.
-        return _SCORE_TOTAL.pack(amount if is_later and amount == amount else 0.0, 0.0)  # noqa: PLR0124
+        return SCORE_TOTAL.pack(amount if is_later and amount == amount else 0.0, 0.0)  # noqa: PLR0124
     if not is_later:
         return b"0 "
     removed = receipt[AMOUNT_AT:]

@@ -6,7 +6,16 @@ import struct
 from math import isinf
 from typing import Final
 
-from respkv.datatypes.cells import NO_RESULT, TOTAL_HEADER_BYTES, Cell, counting, is_result_current, joined, next_total
+from respkv.datatypes.cells import (
+    NO_RESULT,
+    SCORE_TOTAL,
+    TOTAL_HEADER_BYTES,
+    Cell,
+    counting,
+    is_result_current,
+    joined,
+    next_total,
+)
 from respkv.datatypes.parts import Part
 from respkv.datatypes.ranking import Ranking, ranked_as
 from respkv.datatypes.receipts import NAME_AT
@@ -14,8 +23,6 @@ from respkv.datatypes.sections import Cells
 from respkv.versions.records import STAMP_BYTES, VERSION_BYTES
 
 _SCORE: Final = struct.Struct(">d")
-_SCORE_TOTAL: Final = struct.Struct(">dd")
-"""The sum of the increments, and the score after the last one."""
 RANKED_BYTES: Final = 75
 """The memory that the order of a sorted set takes for each member."""
 
@@ -104,13 +111,13 @@ class SortedSet(Part):
             self._note_overridden(name, old[0], old[1])
         values, others, header, before = next_total(old, self.version)
         if before:
-            total: float = _SCORE_TOTAL.unpack(before)[0]
+            total: float = SCORE_TOTAL.unpack(before)[0]
             if counted is not old and amount and (isinf(total) or total + amount == total):
                 # What was removed is so large that it would swallow this increment. So a new total takes the rest.
-                total = _SCORE_TOTAL.unpack(next_total(counted, self.version)[3])[0]
+                total = SCORE_TOTAL.unpack(next_total(counted, self.version)[3])[0]
                 header = self.version + self.version[:STAMP_BYTES] + NO_RESULT
             amount += total
-        self.change(name, joined(values, [*others, header + _SCORE_TOTAL.pack(amount, score)]))
+        self.change(name, joined(values, [*others, header + SCORE_TOTAL.pack(amount, score)]))
         return score
 
     def pop(self, count: int, *, is_last: bool) -> list[tuple[float, bytes]]:
@@ -149,7 +156,7 @@ def score_of(cell: Cell) -> float:
     if isinstance(cell, bytes):
         return float(_SCORE.unpack_from(cell, VERSION_BYTES)[0])
     latest, totals = counting(cell)
-    sums = [_SCORE_TOTAL.unpack_from(total, TOTAL_HEADER_BYTES) for total in totals]
+    sums = [SCORE_TOTAL.unpack_from(total, TOTAL_HEADER_BYTES) for total in totals]
     if is_result_current(latest, totals):
         return float(sums[0][1])
     score = _SCORE.unpack_from(latest, VERSION_BYTES)[0] if latest is not None else 0.0

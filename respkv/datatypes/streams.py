@@ -48,7 +48,7 @@ class Stream(Part):
         self._unsearched: dict[bytes, bytes] = {}
         """By the name of a group's cell: no entry below this ID is late for it (see `consumer_groups`)."""
         self._searched_below = NO_ID
-        """None of these IDs is greater."""
+        """An upper bound of the IDs in `_unsearched`."""
 
     def replace(self, name: bytes, cell: Cell | None) -> Cell | None:
         if name < self._searched_below:

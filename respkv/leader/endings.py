@@ -21,7 +21,7 @@ from respkv.versions.records import ACTOR_AT, NEVER, STAMP_IN_EXPIRY_AT, TIME_IN
 def end_of(expiry: bytes) -> int:
     """Return the last stamp of a key's life, given a finite expiry as `Collection.expiry` has it.
 
-    One that was set after its time, as by an eviction, ends nothing but what is older than itself.
+    If the expiry was already past when it was set, as in an eviction, the life ends at the stamp of that change.
     """
     end = stamp_at(expiry, TIME_IN_EXPIRY_AT) << LOGIC_BITS
     return end if stamp_at(expiry, STAMP_IN_EXPIRY_AT) < end else stamp_at(expiry, 0)

@@ -7,7 +7,7 @@ in one write.
 Rule 1: A command waits for the next version check, never for one that was sent before it arrived. In between, another
 node may have led the key and changed it.
 Rule 2: A reply leaves when every change that the command has made or seen has its quorum. So a write waits for the one
-before it. Only writes that ask for other regions wait for these.
+before it. A write waits for other regions only if its own quorum asks for them.
 Rule 3: The next batch does not wait for the acknowledgements of this one.
 Rule 4: Only a replica leads a collection. A fallback may lack elements.
 Rule 5: While a script runs, it may turn out that its text or further keys are needed. Then it and the commands behind

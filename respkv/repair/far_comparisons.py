@@ -134,7 +134,7 @@ class FarComparisons:
     def has_compared(self, names: Collection[str], epoch: int) -> bool:
         """Return whether all partitions were compared with some regions since the ring of this epoch is in force.
 
-        If not, see to it.
+        If not, schedule the comparison.
         """
         if not names or self._local.table.ring.epoch != epoch:
             return not names
@@ -246,7 +246,7 @@ class FarComparisons:
     # --- exchanges
 
     def _by_leader(self, name: str, partitions: Iterable[int]) -> dict[NodeId, list[int]]:
-        """Return with which node of a region to compare each partition. It may be unable to, if all of them are.
+        """Group partitions by the node of a region to compare them with: the first able replica, or else the first.
 
         Partitions are left out that this node does not hold, or that have no replica there.
         """

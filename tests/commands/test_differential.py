@@ -95,6 +95,7 @@ floats = (
 values = st.sampled_from(VALUES + NUMBERS + ODD_NUMBERS + FLOATS) | st.binary(max_size=12) | integers
 delays = st.sampled_from(DELAYS + ODD_NUMBERS)
 # In milliseconds the longest delay is valid, and the replies would depend on the clock of each server.
+# The shortest ones are made longer, because they could expire between the replies of the two servers.
 short_delays = delays.filter(lambda text: text != b"9223372036854775").map(
     lambda text: text + b"000" if text in {b"100", b"3000"} else text
 )

@@ -123,7 +123,7 @@ def test_a_write_can_wait_for_another_region(asks):
 
 
 def test_a_connection_cannot_ask_for_more_regions_than_there_are():
-    assert "more than the 2" in str(Scene(regions="eu us").ask(0, "RESPKV QUORUM REGIONS 3"))
+    assert "must be at most 2" in str(Scene(regions="eu us").ask(0, "RESPKV QUORUM REGIONS 3"))
 
 
 def test_wait_counts_a_far_region_once_it_has_the_write():

@@ -243,7 +243,7 @@ def _parse_quorums(quorum: Quorums, earlier: dict[str, int], words: list[bytes],
         if changed[name] < lowest:
             raise ClientError(f"{name.upper()} must be at least {lowest}")
     if changed.get("regions", 1) > regions:
-        raise ClientError(f"REGIONS {changed['regions']} is more than the {regions} that have the data")
+        raise ClientError(f"REGIONS must be at most {regions}, the number of regions that have the data")
     chosen = earlier | changed
     if problems := quorum_problems(quorum._replace(**chosen)):
         raise ClientError(problems[0])

@@ -91,6 +91,7 @@ def _wait_for_copies(request: Request, wanted: int, timeout_s: float) -> Generat
 
     Replicas that have not acknowledged a write within request-timeout get a hint, so there is nothing to wait for after
     that. If the own region has too few, each other region that has all earlier writes counts as W copies.
+    That wait ends after `FAR_WAIT_MAX_S` at the latest.
     """
     coordinator, last, now = request.context.coordinator, request.connection.last, request.context.turn.now
     table, quorums = coordinator.table, _quorums_of_last(request)

@@ -279,7 +279,7 @@ def xclaim(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _forget_deleted(db: Keyspace, group: Group, entry_id: bytes) -> bool:
-    """Remove a pending entry that the stream lacks, unless it is on its way from another region."""
+    """Remove a pending entry that the stream lacks, unless it is on its way from another region. Says if it did."""
     return not (db.endings.has_regions and group.may_arrive(entry_id)) and group.acknowledge(entry_id)
 
 
@@ -316,7 +316,8 @@ def xautoclaim(db: Keyspace, words: list[bytes]) -> bytes:
             break
         entries = group.stream.entries(pending.entry_id, pending.entry_id)
         if not entries:
-            deleted += [bulk(format_id(pending.entry_id))] * _forget_deleted(db, group, pending.entry_id)
+            if _forget_deleted(db, group, pending.entry_id):
+                deleted.append(bulk(format_id(pending.entry_id)))
         elif not idle_ms or db.now_ms - pending.delivered_ms >= idle_ms:
             group.put_pending(
                 Pending(pending.entry_id, words[3], db.now_ms, pending.deliveries_count + (not wants_ids))

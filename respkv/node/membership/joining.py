@@ -126,7 +126,8 @@ class Joining:
         refusals = sorted(answer for answer in answers.values() if is_error(answer) and answer.startswith(_REFUSED))
         if refusals and not cluster.is_founded:
             self._founding.hear_of_cluster()
-            self._complain(f"this node belongs to no cluster: {refusals[0][5:].decode(errors='replace').strip()}")
+            reason = refusals[0].removeprefix(b"-ERR ").decode(errors="replace").strip()
+            self._complain(f"this node belongs to no cluster: {reason}")
         else:
             self._try_to_found({node: answer for node, answer in answers.items() if isinstance(answer, Application)})
         return b""
