@@ -197,9 +197,9 @@ def rates(bench: Bench) -> Figures:
             # Compiled code belongs to an environment, so the baseline runs in its own.
             entry = ["env", "-C", str(bench.baseline), ".venv/bin/python", "-m", "respkv", "server"]
             with bench.cluster((), entry=entry) as earlier:
-                own, other = (each[0].info("respkv")["respkv_code"] for each in (single, earlier))
-                if own != other:
-                    raise RuntimeError(f"this release runs {own} code, and the baseline {other} code")
+                own_code, baseline_code = (each[0].info("respkv")["respkv_code"] for each in (single, earlier))
+                if own_code != baseline_code:
+                    raise RuntimeError(f"this release runs {own_code} code, and the baseline {baseline_code} code")
                 for name, load_of in (("SET", sets), ("hot INCR", lambda each: increments("hot", each.nodes))):
                     title, loads = f"{name} in one region, beside the baseline", (load_of(single), load_of(earlier))
                     yield _compared(bench, title, loads[0], beside=loads[1], ratio_min=UNCHANGED_RATIO_MIN)
