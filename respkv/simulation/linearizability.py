@@ -28,6 +28,8 @@ NOTHING_DONE: Final = frozenset(
 STEPS_PER_OPERATION: Final = 10
 UNKNOWN_COST: Final = 4
 """The search goes back by so many operations before it assumes that one more of unknown fate has taken effect."""
+TRACED_COST: Final = 1
+"""The same for one that has left a trace: some reply has a word that it was the first to send."""
 SHOWN_MAX: Final = 12
 
 
@@ -135,6 +137,20 @@ def _groups(calls: list[_Call]) -> list[list[_Call]]:
     return list(groups.values())
 
 
+def _traced(calls: list[_Call]) -> set[_Call]:
+    """Return the calls that were the first to send some word of a reply."""
+    senders = {word: call for call in reversed(calls) for command in call.commands for word in command}
+    return {senders[word] for call in calls for word in _words_in(call.operation.reply) if word in senders}
+
+
+def _words_in(reply: object) -> Iterator[bytes]:
+    if isinstance(reply, bytes):
+        yield reply
+    elif isinstance(reply, list):
+        for each in reply:
+            yield from _words_in(each)
+
+
 class _State(NamedTuple):
     """What the first operations of an order have led to."""
 
@@ -166,6 +182,8 @@ class _Search:
         calls = sorted(calls, key=lambda call: call.operation.invoked_s)
         self._answered = [call for call in calls if not call.operation.is_unknown]
         self._unknown = [call for call in calls if call.operation.is_unknown]
+        traced = _traced(calls)
+        self._costs = [TRACED_COST if call in traced else UNKNOWN_COST for call in self._unknown]
         self._previous: list[int] = []
         """For each answered call, the one before it from the same client, or -1."""
         last: dict[Hashable, int] = {}
@@ -179,18 +197,18 @@ class _Search:
         steps_max += STEPS_PER_OPERATION * len(self._answered)
         longest = _State(0, 0, 0, {}, frozenset())
         ties = itertools.count(0, -1)
-        queue = [(0, next(ties), False, longest)]
+        queue = [(0, next(ties), 0, longest)]
         while queue and self._steps <= steps_max:
-            cost, _, assumes, state = heapq.heappop(queue)
+            cost, _, assumed_cost, state = heapq.heappop(queue)
             if state.first == len(self._answered):
                 return None
             if state.length > longest.length:
                 longest = state
-            if self._unknown and not assumes:
-                heapq.heappush(queue, (cost + UNKNOWN_COST, next(ties), True, state))
-            for following in self._after_unknown(state) if assumes else self._after_answered(state):
+            for further in () if assumed_cost else sorted(set(self._costs)):
+                heapq.heappush(queue, (cost + further, next(ties), further, state))
+            for following in self._after_unknown(state, assumed_cost) if assumed_cost else self._after_answered(state):
                 if self._is_new(following):
-                    heapq.heappush(queue, (cost if assumes else cost - 1, next(ties), False, following))
+                    heapq.heappush(queue, (cost if assumed_cost else cost - 1, next(ties), 0, following))
         return self._finding(longest, is_violation=not queue)
 
     def _is_new(self, state: _State) -> bool:
@@ -232,7 +250,8 @@ class _Search:
                 found.append(following)
         return found[::-1]
 
-    def _after_unknown(self, state: _State) -> Iterator[_State]:
+    def _after_unknown(self, state: _State, cost: int) -> Iterator[_State]:
+        """Yield the states after one more call of unknown fate that has this cost."""
         _, latest_s = self._candidates(state)
         tried = set()
         for index, call in enumerate(self._unknown):
@@ -240,7 +259,7 @@ class _Search:
                 break
             # Of equal calls, the first one can do all that the others can.
             identity = (*map(tuple, call.commands), *call.watches)
-            if not state.assumed >> index & 1 and identity not in tried:
+            if self._costs[index] == cost and not state.assumed >> index & 1 and identity not in tried:
                 tried.add(identity)
                 for run in self._runs(state, call, latest_s):
                     watching = _watching_after(state, call, run)

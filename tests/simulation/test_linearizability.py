@@ -127,3 +127,10 @@ def test_long_histories_with_many_timeouts_take_few_steps():
         count += number % 100 != 0
         history.append(op(number, number + 8, "INCR a", TIMEOUT if number % 50 == 0 else count))
     assert check(history, steps_max=10_000) == []
+
+
+def test_unanswered_writes_whose_values_were_read_are_tried_first():
+    seen, unseen = ([f"{name}{number}" for number in range(count)] for name, count in (("seen", 3), ("unseen", 14)))
+    history = [op(0, math.inf, f"RPUSH a {value}") for value in (*unseen, *seen)]
+    history.append(op(2, 3, "LRANGE a 0 -1", [value.encode() for value in seen]))
+    assert check(history, steps_max=500) == []
