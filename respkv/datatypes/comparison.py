@@ -146,8 +146,8 @@ class Comparison:
         _forget_dropped(theirs, their_kinds, mine, mine.kinds())
         self._mine = mine
         self._theirs = theirs
-        self._incoming = [_removals(theirs.removed_early(), mine, mine.kinds(), expiry=theirs.expiry)]
-        self._outgoing = [_removals(mine.gone, theirs, their_kinds, expiry=mine.expiry)]
+        self._incoming = [_removals(theirs.removed_early(), mine, mine.kinds(), writer=theirs)]
+        self._outgoing = [_removals(mine.gone, theirs, their_kinds, writer=mine)]
         self._writers: set[bytes] = set()
         """The actors of all entries that either side lacks."""
 
@@ -214,13 +214,18 @@ def _forget_dropped(
 
 
 def _removals(
-    gone: list[tuple[int, bytes, bytes]], reader: Snapshot | Collection, kinds: list[int], *, expiry: bytes
+    gone: list[tuple[int, bytes, bytes]],
+    reader: Snapshot | Collection,
+    kinds: list[int],
+    *,
+    writer: Snapshot | Collection,
 ) -> list[Entry]:
     """Return what the first delta for `reader` removes.
 
-    `gone` are the removals that the other copy remembers, and `expiry` is its own. `reader` holds the types `kinds`.
+    `gone` are the removals that the other copy, `writer`, remembers. `reader` holds the types `kinds`.
     """
-    if not kinds and not reader.context.intervals and NO_EXPIRY != reader.expiry <= expiry:
+    is_dropped = not kinds and not reader.context.intervals
+    if is_dropped and NO_EXPIRY != reader.expiry <= writer.expiry and writer.context.has_seen(reader.context.floor):
         # This was a string, whose value was dropped when it expired. The log still has it, and would bring it back with
         # a later expiry. Without one, the string gives way as a whole, and its removal would be remembered for ever.
         gone = [*gone, (STRING, b"", reader.context.floor)]

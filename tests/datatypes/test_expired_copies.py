@@ -30,6 +30,7 @@ from respkv.versions.records import (
     tombstone,
     without_expired_value,
 )
+from tests.datatypes.twins import repairs
 
 ACTORS = [b"actor--1", b"actor--2", b"actor--3"]
 
@@ -115,6 +116,21 @@ def test_a_copy_that_has_dropped_an_expired_number_gets_it_back_with_a_later_exp
     partial = reduce(merge, deltas, dropped)
     assert identity(partial) != identity(whole)
     assert merge(partial, string(b"7", stamp=1000 << 16, actor=ACTORS[0])) == partial
+
+
+@pytest.mark.parametrize("has_seen_string", [False, True])
+def test_a_comparison_removes_a_dropped_string_only_if_the_other_copy_has(*, has_seen_string: bool) -> None:
+    """A replica merges the deltas into the dropped string, but into the whole one when it reads its log again."""
+    written = string(b"s", stamp=1000 << 16, actor=ACTORS[1], expire_at_ms=2000)
+    dropped = without_expired_value(written, 2000)
+    other = open_record(written if has_seen_string else b"")
+    other.clear(version(1400))
+    other.part(SET, version(1500)).put(b"e", b"")
+    other.set_expiry(version(1600), FOREVER)
+    deltas = repairs(dropped, source=other.pack())
+    assert (STRING in open_record(reduce(merge, deltas, written)).parts) != has_seen_string
+    if not has_seen_string:
+        assert open_record(reduce(merge, deltas, dropped)).removed_early() == []
 
 
 class Cut:
