@@ -11,6 +11,7 @@ Rule 4: a node that cannot reach the leader sends to the next replica. That one 
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -26,29 +27,30 @@ from respkv.versions.records import VERSION_BYTES, floor_of, has_dropped_value, 
 TOO_OLD: Final = "a record may be older than a forgotten tombstone"
 NEEDS_WHOLE: Final = "a key has expired here, so all of it is needed"
 
+OnEnd = Callable[[str], None]
+"""Gets an empty string once W replicas have some records, or else the reason why they have not."""
+
 
 class _Entering:
-    """A message of a far node, until the replicas have it."""
+    """Records of a far node, until the replicas have them."""
 
-    def __init__(self, replica: Replica, peer: NodeId, sequence: int) -> None:
-        self._replica = replica
-        self._peer = peer
-        self._sequence = sequence
-        self.batches_left = 0
+    def __init__(self, batches_count: int, on_end: OnEnd) -> None:
+        self._batches_left = batches_count
+        self._on_end = on_end
 
     def written(self) -> None:
-        self.batches_left -= 1
-        if not self.batches_left:
-            self._replica.acknowledge(self._peer, self._sequence)
+        self._batches_left -= 1
+        if not self._batches_left:
+            self._on_end("")
 
     def failed(self, error: ClientError) -> None:
-        if self.batches_left > 0:
-            self.batches_left = 0
-            self._replica.refuse(self._peer, self._sequence, str(error))
+        if self._batches_left > 0:
+            self._batches_left = 0
+            self._on_end(str(error))
 
 
-def _ignore(_keys: list[bytes]) -> None:
-    """Nobody follows the keys that enter."""
+def _ignore(_: object) -> None:
+    """Stands for a callback that nobody has asked for."""
 
 
 class Entrance:
@@ -99,14 +101,23 @@ class Entrance:
             return
         if peer not in self._coordinator.table.near:
             self._tell_leaders(partitions, pairs)
+        self._write(partitions, pairs, partial(self._answer, peer, sequence))
+
+    def _answer(self, peer: NodeId, sequence: int, failure: str) -> None:
+        if failure:
+            self._replica.refuse(peer, sequence, failure)
+        else:
+            self._replica.acknowledge(peer, sequence)
+
+    def _write(self, partitions: list[int], pairs: list[bytes], on_end: OnEnd) -> None:
         self.on_entering(pairs)
-        entering = _Entering(replica, peer, sequence)
-        for batch in self._coordinator.writes.enter(partitions, pairs):
+        batches = self._coordinator.writes.enter(partitions, pairs)
+        entering = _Entering(len(batches), on_end)
+        for batch in batches:
             batch.operations.append(entering)
-            entering.batches_left += 1
-        if not entering.batches_left:
-            self._turn.when_logged(lambda: replica.acknowledge(peer, sequence))
-        self.on_entered(keys)
+        if not batches:
+            self._turn.when_logged(partial(on_end, ""))
+        self.on_entered(pairs[::2])
 
     def _tell_leaders(self, partitions: list[int], pairs: list[bytes]) -> None:
         """Let records enter at their leaders, too, if the sender has taken this node for the leader."""
@@ -146,11 +157,8 @@ class Entrance:
                     self._replica.gave_way_count += 1
         return found
 
-    def spread(self, pairs: list[bytes]) -> None:
+    def spread(self, pairs: list[bytes], on_end: OnEnd = _ignore) -> None:
         """Take in [key, record, ...] that a far node has sent in another way. This node holds the keys, in memory."""
-        layout, keys = self._store.layout, pairs[::2]
-        partitions = [layout.partition(key) for key in keys]
+        partitions = [self._store.layout.partition(key) for key in pairs[::2]]
         self._tell_leaders(partitions, pairs)
-        self.on_entering(pairs)
-        self._coordinator.writes.enter(partitions, pairs)
-        self.on_entered(keys)
+        self._write(partitions, pairs, on_end)

@@ -2,7 +2,7 @@
 
     far-leaves   partitions with their roots  ->  the leaves of those whose roots differ
     tree-keys    as in `differences`
-    far-give     records that differ          ->  how many were new, once the leader has spread them in its region
+    far-give     records that differ          ->  how many were new, once W replicas in the leader's region have them
     large-take   as in `collection_sync`
 
 Rule 1: records go one way only, because the leader of a key is the only entrance for writes of other regions. The other
@@ -19,6 +19,7 @@ from functools import partial
 from typing import Any, Final
 
 from respkv.coordinator.comparisons import travels_in_pieces
+from respkv.coordinator.entrance import OnEnd
 from respkv.coordinator.replica import check_pairs
 from respkv.datatypes.packed import outlives
 from respkv.ids import NodeId
@@ -36,7 +37,7 @@ from respkv.repair.exchange import (
 from respkv.repair.local_node import CHANGES_PER_STEP, Leaf, LocalNode, is_sendable
 from respkv.resp.writer import OK
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
-from respkv.transport.steps import Rest, RpcRequest, Steps
+from respkv.transport.steps import Rest, Result, RpcRequest, Steps
 from respkv.versions.records import is_plain
 
 ROOTS_PER_RPC: Final = 1024
@@ -151,7 +152,9 @@ class FarExchange(Exchange):
 class FarExchangeServer:
     """Answers the nodes of other regions."""
 
-    def __init__(self, local: LocalNode, *, spread: Callable[[list[bytes]], None], figures: ExchangeStats) -> None:
+    def __init__(
+        self, local: LocalNode, *, spread: Callable[[list[bytes], OnEnd], None], figures: ExchangeStats
+    ) -> None:
         """`spread` writes [key, record, ...] to the replicas of this region. `figures` counts what was repaired."""
         self._local = local
         self._spread = spread
@@ -193,18 +196,27 @@ class FarExchangeServer:
     def _take(self, request: RpcRequest, pairs: list[bytes]) -> Steps:
         local = self._local
         taken = 0
+        failures: list[Result[str]] = []
         for start in range(0, len(pairs), 2 * OFFERS_PER_RPC):
             yield from local.background.step()
             some = pairs[start : start + 2 * OFFERS_PER_RPC]
-            count = yield from local.when_loaded(some[::2], partial(self._merge, request.source, some))
+            failures.append(Result())
+            count = yield from local.when_loaded(
+                some[::2], partial(self._merge, request.source, some, failures[-1].set)
+            )
             if count is None:
                 request.answer(b"-ERR it cannot keep these records\r\n")
                 return b""
             taken += count
+        for failure in failures:
+            yield failure
+            if failure.value:
+                request.answer(b"-ERR too few of its replicas have stored these records\r\n")
+                return b""
         local.turn.when_logged(lambda: request.answer(GIVE.encode_answer(taken)))
         return OK
 
-    def _merge(self, source: NodeId, pairs: list[bytes]) -> int | None:
+    def _merge(self, source: NodeId, pairs: list[bytes], on_end: OnEnd) -> int | None:
         """Spread the records that are new here, and return their number. None if they are refused."""
         local, store = self._local, self._local.store
         if not local.may_merge_from(source) or local.replica.refusal(source, pairs[::2]):
@@ -216,7 +228,6 @@ class FarExchangeServer:
             store.merge(store.partition(key), key, record)
             if record_hash(key, store.get(key)) != before:
                 new += (key, record)
-        if new:
-            self._spread(new)
+        self._spread(new, on_end)
         self._figures.keys_repaired += len(new) >> 1
         return len(new) >> 1

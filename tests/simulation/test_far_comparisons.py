@@ -87,6 +87,21 @@ def test_a_dead_region_that_has_reached_only_one_other_leaves_them_equal() -> No
     assert held_in(scene, "us") == len(KEYS)
 
 
+def test_wait_counts_a_region_only_when_w_of_its_replicas_have_the_writes_of_a_dead_node() -> None:
+    scene = Scene(regions=TWO, directives=ONLY_OWED)
+    scene.run(3.0)
+    isolate_from_us(scene, 0)
+    write(scene, 0)
+    scene.process(0).lose()
+    scene.wait_until(lambda: lag_s(scene, 1, "us") and lag_s(scene, 2, "us"), step_s=0.01)
+    inside_us = [*both_ways(3, 4, 5), *both_ways(4, 5)]
+    scene.cut(*inside_us)
+    (copies,) = scene.ask(1, "WAIT 4 1800")
+    assert (copies, held_in(scene, "us")) == (1, 0)
+    scene.mend(*inside_us)
+    assert scene.ask(1, "WAIT 3 5000") == [3]
+
+
 def test_the_lag_of_a_dead_node_counts_until_the_others_have_compared() -> None:
     scene = Scene(regions=TWO)
     scene.cut(*scene.around("us"), breaks=True)
