@@ -4,6 +4,8 @@ Every element is added at most once, so what was told about it can be compared.
 
 Rule 1: an element that was added and acknowledged is there at the end, unless a request may have removed it.
 Rule 2: an element that a request has certainly removed never comes back: removing it proves that its write was seen.
+The table of network cuts has one exception: a key that is written after an expiry which its writer did not know stays
+as that writer has it.
 Rule 3: two elements of a list or a stream have the same order for everybody, always.
 """
 
@@ -22,7 +24,7 @@ from respkv.datatypes.streams import Stream
 from respkv.resp.replies import blobs_in
 from respkv.simulation.copies import newest_record, value_seen
 from respkv.simulation.history import END, EXPIRING, NEVER, History, Outcome, Request, family_of
-from respkv.simulation.promises import is_done_before, is_exact, is_excused, is_fresh, may_be_lost
+from respkv.simulation.promises import SAME_MOMENT_S, is_done_before, is_exact, is_excused, is_fresh, may_be_lost
 from respkv.simulation.world import World
 from respkv.versions.records import HASH, LIST, SET, SORTED_SET, STREAM, is_visible
 
@@ -132,6 +134,24 @@ class Story:
             each.request.words[0] in EXPIRING and removal.request.invoked <= each.until for each in self.removals
         )
 
+    def is_outlived(self, removal: Removal, *, by: float, skew_s: float) -> bool:
+        """Return whether the copy with a removal may have expired before another region wrote the key.
+
+        Only writes count that were sent before the time `by`.
+        """
+        ends = [
+            each.request.invoked + int(each.request.words[2]) * EXPIRING[each.request.words[0]]
+            for each in self.removals
+            if each.request.words[0] in EXPIRING and removal.request.invoked <= each.until
+        ]
+        return any(
+            write.region != removal.request.region
+            and write.outcome is not Outcome.REFUSED
+            and write.invoked < by
+            and (write.replied if write.outcome is Outcome.DONE else NEVER) + skew_s + SAME_MOMENT_S >= min(ends)
+            for write in ([*self.added.values(), *(each.request for each in self.removals)] if ends else ())
+        )
+
 
 def stories(history: History, *, slack_s: float) -> dict[bytes, Story]:
     found: defaultdict[bytes, Story] = defaultdict(Story)
@@ -183,6 +203,8 @@ def _check_end(world: World, key: bytes, story: Story, held: set[bytes]) -> Iter
     for removal in story.removals:
         if not removal.is_certain or removal.name not in held or may_be_lost(world, removal.request):
             continue
+        if story.is_outlived(removal, by=NEVER, skew_s=world.skew_s()):
+            continue
         if world.scenario.is_healthy or not story.may_be_undone(removal):
             yield f"{key!r}: a removed element is back: {removal.name!r} after {removal.request}"
 
@@ -204,8 +226,7 @@ def _check_pops(world: World, key: bytes, story: Story) -> Iterator[str]:
         (each.request.region, each.name)
         for each in story.removals
         if each.is_certain and is_exact(world, each.request)
-        # Another region may have written the key after its expiry, without knowing of that or of the removal.
-        if not world.scenario.regions or world.scenario.is_healthy or not story.may_be_undone(each)
+        if not story.is_outlived(each, by=NEVER, skew_s=world.skew_s())
     )
     if twice := [name for (_, name), count in counts.items() if count > 1]:
         yield f"{key!r}: elements were removed twice: {twice}"
@@ -213,14 +234,19 @@ def _check_pops(world: World, key: bytes, story: Story) -> Iterator[str]:
 
 def _check_reads(world: World, key: bytes, story: Story) -> Iterator[str]:
     """Check that reads see what was acknowledged before they began."""
-    removed = {removal.name: removal.request for removal in story.removals if removal.is_certain}
+    removed = {removal.name: removal for removal in story.removals if removal.is_certain}
     for request, names in story.reads:
         if not is_fresh(world, request):
             continue
         for name, added in story.added.items():
             if name in names:
-                if name in removed and is_done_before(removed[name], request) and not may_be_lost(world, removed[name]):
-                    yield f"{key!r}: a removed element was read: {name!r} by {request} after {removed[name]}"
+                if (
+                    (removal := removed.get(name))
+                    and is_done_before(removal.request, request)
+                    and not may_be_lost(world, removal.request)
+                    and not story.is_outlived(removal, by=request.replied, skew_s=world.skew_s())
+                ):
+                    yield f"{key!r}: a removed element was read: {name!r} by {request} after {removal.request}"
             elif (
                 is_done_before(added, request)
                 and not story.may_be_removed(name, by=request.replied)

@@ -57,6 +57,19 @@ def test_a_comparison_in_pieces_brings_back_a_dropped_string_that_lives_longer()
     played(805568)
 
 
-@pytest.mark.parametrize("seed", [903367, 903882])
+@pytest.mark.parametrize("seed", [903367, 903880, 903882])
 def test_a_region_gets_the_deltas_that_it_ignored_for_an_expiry_which_was_taken_back(seed):
     played(seed)
+
+
+def test_a_region_remembers_no_removal_of_a_string_that_the_other_never_had():
+    played(902631)
+
+
+@pytest.mark.parametrize("seed", [900360, 907167, 907873, 909876])
+def test_a_key_lives_on_as_the_region_has_it_that_wrote_it_after_its_expiry(seed):
+    played(seed)
+
+
+def test_a_history_with_many_unanswered_writes_is_decided():
+    played(804334)
