@@ -29,10 +29,10 @@ from respkv.datatypes.causal_context import CausalContext, unpack_context
 from respkv.datatypes.cells import entries_of, versions_in
 from respkv.datatypes.entry_ids import FIRST_ID, ID_BYTES, LAST_ID, NO_ID
 from respkv.datatypes.parts import Part
-from respkv.datatypes.streams import GROUP, SEEN_AT, STATE, Stream
+from respkv.datatypes.streams import GROUP, LATE, SEEN_AT, STATE, Stream
 from respkv.versions.records import ACTOR_AT, INTERVAL_BYTES, VERSION_BYTES
 
-CONSUMER, PENDING, LATE = b"c", b"p", b"l"
+CONSUMER, PENDING = b"c", b"p"
 UNKNOWN: Final = -1
 """Stands for an unknown number of delivered entries, as after XGROUP SETID, and for the time of a consumer that has
 never got an entry."""

@@ -17,7 +17,8 @@ GROUP: Final = STATE + b"g"
 """The first bytes in the names of groups. Their values have a position and, from `SEEN_AT` on, which writes the leader
 had seen then."""
 SEEN_AT: Final = 24
-LATE_MARK: Final = STATE + b"l"
+LATE: Final = b"l"
+LATE_MARK: Final = STATE + LATE
 """How the names of the cells begin that mark late entries (see `consumer_groups`)."""
 SEARCHES_PRUNED_EVERY: Final = 256
 """After so many new groups, a stream forgets its searches for those that were destroyed."""

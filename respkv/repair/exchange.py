@@ -384,8 +384,9 @@ class ExchangeServer:
 
     def _keys(self, request: RpcRequest, leaves: list[Leaf]) -> None:
         store = self._local.store
-        factor = FAR_FACTOR if self._local.is_far(request.source) else 1
-        if factor == 1 or request.source == self._peer:
+        is_far = self._local.is_far(request.source)
+        factor = FAR_FACTOR if is_far else 1
+        if not is_far or request.source == self._peer:
             self._asked_at = self._local.turn.now
         partitions, count = store.layout.count, 1 << store.trees.leaf_bits
         if not leaves or not all(0 <= partition < partitions and 0 <= leaf < count for partition, leaf in leaves):
