@@ -99,14 +99,21 @@ def _wait_for_copies(request: Request, wanted: int, timeout_s: float) -> Generat
         deadline = now + min(timeout_s or math.inf, coordinator.request_timeout_s)
         yield Until(lambda: _count_copies(request, last) >= wanted, deadline)
         return _count_copies(request, last)
-    partition = table.ring.layout.partitions_behind(request.prefix).start
-    counts = [table.whole.regional(region).replica_count for region in table.far_regions]
-    each = table.quorums(partition, replicas=min(counts)).w
+    each = _copies_in_far_region(request)
     regions = math.ceil((wanted - _count_copies(request, last)) / each)
     confirmed = yield from wait_for_regions(
         coordinator, regions, deadline=now + min(timeout_s or math.inf, FAR_WAIT_MAX_S)
     )
-    return _count_copies(request, last) + confirmed * each
+    # N may have been lowered meanwhile.
+    return _count_copies(request, last) + confirmed * min(each, _copies_in_far_region(request))
+
+
+def _copies_in_far_region(request: Request) -> int:
+    """Return W of the other region with the fewest replicas."""
+    table = request.context.coordinator.table
+    partition = table.ring.layout.partitions_behind(request.prefix).start
+    counts = [table.whole.regional(region).replica_count for region in table.far_regions]
+    return table.quorums(partition, replicas=min(counts)).w if counts else 0
 
 
 def _quorums_of_last(request: Request) -> Quorums:
