@@ -19,8 +19,10 @@ has written is one delta, which may be too long for a frame, while a node that t
 
 A leader in another region always takes, because it has to pass the collection on to the replicas there.
 
-Rule: The deltas leave out what their reader had seen. But a merge can make it forget that, because an expired copy
+Rule 1: The deltas leave out what their reader had seen. But a merge can make it forget that, because an expired copy
 gives way to later writes. Then it does not adopt the floor, and the copies are compared again.
+Rule 2: A node runs one sync of a key with a peer at a time. B keeps one copy for each node and key, so a second sync
+would replace it. The first one would then take newer elements for old ones, and its deltas would remove them.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ from respkv.resp.writer import OK
 from respkv.storage.log_format import LOG_HINTS
 from respkv.transport.bounds import transfer_s
 from respkv.transport.rpc_methods import RAW, Answer, Argument, RpcHandler, RpcMethod, packed
-from respkv.transport.steps import Pause, Rest, Rpc, RpcRequest, Steps
+from respkv.transport.steps import Pause, Rest, Rpc, RpcRequest, Steps, Until
 from respkv.versions.records import VERSION_BYTES, is_identity
 
 ANSWER_S: Final = 5.0
@@ -67,6 +69,7 @@ TAKE_S: Final = 600.0
 TAKING: Final = b"-BUSY this node takes this collection from another one\r\n"
 TAKING_PAUSE_S: Final = 0.5
 ATTEMPTS: Final = 3
+TOO_LONG: Final = "it takes too long"
 REPLACED: Final = "the copy was replaced while it was compared"
 _encode: Final = msgspec.msgpack.Encoder().encode
 _NOTHING: Final = _encode(({}, []))
@@ -124,7 +127,18 @@ def sync_collection(
     unless it `may_lack_data`. Raises RpcFailedError if this node could not even take everything by the time
     `until`. It takes nothing before it has compared all.
     """
-    source = _Peer(local, peer, until)
+    while (peer, key) in local.syncing:
+        if not (yield Until(lambda: (peer, key) not in local.syncing, until)):
+            raise RpcFailedError(TOO_LONG)
+    local.syncing.add((peer, key))
+    try:
+        return (yield from _sync(_Peer(local, peer, until), key, gives=gives, may_lack_data=may_lack_data))
+    finally:
+        local.syncing.discard((peer, key))
+
+
+def _sync(source: _Peer, key: bytes, *, gives: bool, may_lack_data: bool) -> Generator[Any, Any, bool]:
+    local = source.local
     for _ in range(ATTEMPTS):
         mine, other, comparison = yield from _take_deltas(source, key, may_lack_data=may_lack_data)
         if (yield from local.when_loaded([key], partial(_raise_floor, local, key, other, compared=mine.context))):
@@ -209,7 +223,7 @@ class _Peer:
         # A single element may be as long as a record.
         timeout_s = min(ANSWER_S + transfer_s(turn.record_bytes_max), self.until - turn.now)
         if timeout_s <= 0:
-            raise RpcFailedError("it takes too long")
+            raise RpcFailedError(TOO_LONG)
         return ask_one(method.to([self.node], argument, timeout_s=timeout_s))
 
 
@@ -387,8 +401,8 @@ class CollectionSyncServer:
         self._snapshots: dict[tuple[NodeId, bytes], tuple[Snapshot, float]] = {}
         """(node, key) -> the copy as that node has found it, and when it asked last."""
         self._shared: set[tuple[NodeId, bytes]] = set()
-        """The copies that a node may use for several comparisons at once. The first one that ends must not release
-        them."""
+        """The copies that a node of an earlier release may use for several comparisons at once. The first one that
+        ends must not release them."""
         self._look_at = 0.0
 
     def rpc_handlers(self) -> list[RpcHandler]:

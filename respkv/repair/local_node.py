@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import chain
 from typing import Any, TypeVar
 
@@ -98,6 +98,8 @@ class LocalNode:
     rows: RowReader
     background: Background
     upgrades: Upgrades
+    syncing: set[tuple[NodeId, bytes]] = field(default_factory=set)
+    """(peer, key) of the syncs that this node runs. Only `collection_sync` changes it."""
 
     @property
     def table(self) -> RouteTable:

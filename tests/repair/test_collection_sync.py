@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -22,7 +22,7 @@ from respkv.repair.collection_sync import BEGIN, KEPT_S, CollectionSyncServer, s
 from respkv.repair.local_node import LocalNode
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
-from respkv.transport.steps import Rpc, RpcRequest
+from respkv.transport.steps import Rpc, RpcRequest, Until
 from respkv.transport.turn import Turn
 from respkv.versions import records
 from respkv.versions.records import HASH, LIST, pack_stamp
@@ -67,6 +67,7 @@ class Replica:
             replica=copies,
             operations=SimpleNamespace(start=_run_to_end),
             is_far=lambda _: False,
+            syncing=set(),
             when_loaded=lambda keys, action: LocalNode.when_loaded(self.local, keys, action),
         )
         self.answers = CollectionSyncServer(cast("Any", self.local), may_set_aside=lambda: False)
@@ -86,15 +87,24 @@ class Replica:
 
     def sync_with(self, other: Replica) -> bool:
         """Run a sync. The other node answers at once."""
+        *_, result = self.syncing(other)
+        return bool(result)
+
+    def syncing(self, other: Replica) -> Iterator[bool | None]:
+        """Yield None after each RPC and while the sync waits, and then its result."""
         steps: Generator[Any, Any, bool] = sync_collection(self.local, "b", KEY)
         found: Any = None
         while True:
             try:
                 step = steps.send(found)
             except StopIteration as end:
-                return bool(end.value)
+                yield bool(end.value)
+                return
             found = None
-            if isinstance(step, Rpc):
+            if isinstance(step, Until):
+                while not (found := step.condition()):
+                    yield None
+            elif isinstance(step, Rpc):
                 answers: list[bytes] = []
                 assert isinstance(step.argument, bytes)
                 other.serve(RpcRequest("a", step.name, step.argument, answers.append, came_at=0.0))
@@ -102,6 +112,7 @@ class Replica:
                 other.bytes_answered += len(answer) + len(step.argument)
                 other.longest_answer_bytes = max(other.longest_answer_bytes, len(answer))
                 found = {"b": answer if answer.startswith(b"-") else step.decode(answer)}
+                yield None
 
 
 @pytest.mark.slow
@@ -143,6 +154,23 @@ def test_one_element_of_a_large_collection_costs_a_few_kilobytes() -> None:
     assert first.sync_with(second)
     assert first.contents() == second.contents()
     assert second.bytes_answered < 10_000
+
+
+def test_a_second_sync_does_not_change_the_copy_that_the_first_one_compares() -> None:
+    """The peer gets an element between the two. The first sync must not take it for one that the peer had then."""
+    collection = large(count=600)
+    older = collection.pack()
+    collection.take_deltas()
+    collection.part(HASH, pack_stamp(1 << 51) + b"an actor").put(b"on its way", b"value")
+    (delta,) = collection.take_deltas()
+    collection.part(HASH, pack_stamp(1 << 51) + b"an other").put(b"missed", b"value")
+    first, second = Replica(collection.pack()), Replica(older)
+    one, other = first.syncing(second), first.syncing(second)
+    next(one)
+    second.store.merge_pairs([KEY, delta])
+    next(other)
+    assert [list(one)[-1], list(other)[-1]] == [True, True]
+    assert first.contents() == second.contents() == contents(collection.pack())
 
 
 def test_a_replica_without_the_collection_gets_it_in_pieces() -> None:

@@ -341,4 +341,5 @@ def test_a_repair_that_ends_does_not_fail_the_commands_that_wait_for_the_same_co
     for number in range(20):
         node.operations.start(take(number / 1000))
         scene.run(0.2)
+    scene.wait_until(lambda: len(results) == 20, within_s=2.0)
     assert results == [True] * 20

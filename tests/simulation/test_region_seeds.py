@@ -73,3 +73,11 @@ def test_a_key_lives_on_as_the_region_has_it_that_wrote_it_after_its_expiry(seed
 
 def test_a_history_with_many_unanswered_writes_is_decided():
     played(804334)
+
+
+def test_two_repairs_of_one_collection_at_once_lose_no_entry():
+    played(1004045)
+
+
+def test_wait_counts_the_copies_that_are_left_after_n_was_lowered():
+    played(1001511)
