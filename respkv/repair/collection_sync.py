@@ -10,17 +10,19 @@ Pure. Replica A has found that its copy is not the same as that of replica B:
 `datatypes.comparison` finds the differences. B keeps its copy as it was at the first RPC until nobody has asked for a
 while.
 
-Usually the node that has more gives it to the other one. In two cases it lets the other one take instead:
+Usually the node that has more gives it to the other one. In three cases it lets the other one take instead:
 
     large-take   a key   ->  +OK, once the other node has taken and logged all that it lacked
 
 A fallback would have to read the owner's whole collection only to compare it with its fragment. And what one command
 has written is one delta, which may be too long for a frame, while a node that takes reads it range by range.
+Rule 1 has the third case.
 
 A leader in another region always takes, because it has to pass the collection on to the replicas there.
 
-Rule 1: The deltas leave out what their reader had seen. But a merge can make it forget that, because an expired copy
-gives way to later writes. Then it does not adopt the floor, and the copies are compared again.
+Rule 1: The deltas leave out what their reader has seen, so they are wrong for one that has forgotten it. An expired
+copy forgets when it gives way to later writes. So its node takes the other copy as a whole, and deletes its own first.
+A copy that gives way during a sync takes no further delta and no floor, and is compared again.
 Rule 2: A node runs one sync of a key with a peer at a time. B keeps one copy for each node and key, so a second sync
 would replace it. The first one would then take newer elements for old ones, and its deltas would remove them.
 """
@@ -45,13 +47,13 @@ from respkv.datatypes.sections import bytes_in
 from respkv.errors import PeerProtocolError, RpcFailedError
 from respkv.ids import NodeId
 from respkv.repair.background import FAR_FACTOR
-from respkv.repair.local_node import LocalNode
+from respkv.repair.local_node import LocalNode, delete_copies
 from respkv.resp.writer import OK
 from respkv.storage.log_format import LOG_HINTS
 from respkv.transport.bounds import transfer_s
 from respkv.transport.rpc_methods import RAW, Answer, Argument, RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Pause, Rest, Rpc, RpcRequest, Steps, Until
-from respkv.versions.records import VERSION_BYTES, is_identity
+from respkv.versions.records import ABSENT, VERSION_BYTES, is_identity
 
 ANSWER_S: Final = 5.0
 KEPT_S: Final = 30.0
@@ -140,8 +142,20 @@ def sync_collection(
 def _sync(source: _Peer, key: bytes, *, gives: bool, may_lack_data: bool) -> Generator[Any, Any, bool]:
     local = source.local
     for _ in range(ATTEMPTS):
-        mine, other, comparison = yield from _take_deltas(source, key, may_lack_data=may_lack_data)
-        if (yield from local.when_loaded([key], partial(_raise_floor, local, key, other, compared=mine.context))):
+        theirs = yield from source.ask(BEGIN, (key, may_lack_data))
+        _check_identity(theirs.identity, wall_ms=local.turn.wall_ms)
+        other = open_record(theirs.identity + _encode(({}, theirs.gone)))
+        mine = yield from local.when_loaded([key], partial(_snapshot, local, key))
+        seen = open_record(mine.identity + _NOTHING)
+        if other.had_expired_before(seen):
+            return gives and (yield from source.let_take(key))
+        gives_way = seen.had_expired_before(other)
+        if gives_way:
+            mine = Snapshot(open_record(ABSENT))
+        comparison = yield from _compare(source, key, mine, other, kinds=theirs.kinds)
+        if gives_way:
+            yield from local.when_loaded([key], partial(_give_way, local, key, other))
+        if (yield from _take_deltas(local, key, comparison, other=other, compared=mine.context)):
             break
     else:
         raise RpcFailedError(REPLACED)
@@ -158,20 +172,15 @@ def _sync(source: _Peer, key: bytes, *, gives: bool, may_lack_data: bool) -> Gen
     return gives
 
 
-def _take_deltas(
-    source: _Peer, key: bytes, *, may_lack_data: bool
-) -> Generator[Any, Any, tuple[Snapshot, Collection, Comparison]]:
-    """Compare the copies, and merge what this node lacks. Returns both as they were, the peer's without elements."""
+def _compare(
+    source: _Peer, key: bytes, mine: Snapshot, other: Collection, *, kinds: list[int]
+) -> Generator[Any, Any, Comparison]:
+    """Find what the copies lack of each other. `other` is the peer's without elements, and `kinds` are its types."""
     local, peer, ask = source.local, source.node, source.ask
-    theirs = yield from ask(BEGIN, (key, may_lack_data))
-    _check_identity(theirs.identity, wall_ms=local.turn.wall_ms)
-    other = open_record(theirs.identity + _encode(({}, theirs.gone)))
-    mine = yield from local.when_loaded([key], partial(_snapshot, local, key))
     for _ in mine.prepare():
         yield Rest(local.turn.now)
-    comparison = Comparison(mine, other, theirs.kinds)
-    kinds = [kind for kind in KINDS if kind in theirs.kinds or kind in mine.kinds()]
-    ranges = [_range(mine, kind, b"", b"") for kind in kinds]
+    comparison = Comparison(mine, other, kinds)
+    ranges = [_range(mine, kind, b"", b"") for kind in KINDS if kind in kinds or kind in mine.kinds()]
     while ranges:
         asked = ranges[: RANGES_PER_RPC * (FAR_FACTOR if local.is_far(peer) else 1)]
         divisions = yield from ask(DIVIDE, (key, asked))
@@ -187,13 +196,38 @@ def _take_deltas(
                 raise PeerProtocolError("a malformed cell")
             for _ in comparison.add(each.kind, each.start, each.end, division.cells):
                 yield Rest(local.turn.now)
+    return comparison
+
+
+def _give_way(local: LocalNode, key: bytes, other: Collection) -> None:
+    """Delete this node's copy, unless it has changed so that it is to be merged with the other one."""
+    partition = local.store.partition(key)
+    if local.replica.holds[partition] and local.store.open(partition, key).had_expired_before(other):
+        local.replica.gave_way_count += 1
+        delete_copies([key], store=local.store, turn=local.turn)
+
+
+def _take_deltas(
+    local: LocalNode, key: bytes, comparison: Comparison, *, other: Collection, compared: CausalContext
+) -> Generator[Any, Any, bool]:
+    """Merge what this node lacks. Returns False if its copy has changed so that the comparison does not apply."""
+
+    def take(delta: bytes) -> bool:
+        partition = local.store.partition(key)
+        if local.replica.holds[partition]:
+            held = local.store.open(partition, key)
+            if held.has_forgotten(compared) or held.had_expired_before(other) or other.had_expired_before(held):
+                return False
+            local.replica.take([key, delta])
+        return True
+
     for delta in comparison.incoming():
         check_pairs([key, delta], wall_ms=local.turn.wall_ms)
         # A copy that is still small may leave memory meanwhile.
-        if not (yield from local.when_loaded([key], partial(local.replica.take_held, [key, delta]))):
-            break
+        if not (yield from local.when_loaded([key], partial(take, delta))):
+            return False
         yield Rest(local.turn.now)
-    return mine, other, comparison
+    return (yield from local.when_loaded([key], partial(_raise_floor, local, key, other, compared=compared)))
 
 
 def let_take(local: LocalNode, peer: NodeId, key: bytes) -> Steps:
@@ -217,6 +251,11 @@ class _Peer:
     local: LocalNode
     node: NodeId
     until: float
+
+    def let_take(self, key: bytes) -> Generator[Rpc, Any, bool]:
+        """Return whether the peer has taken what it lacks."""
+        timeout_s = min(TAKE_S, self.until - self.local.turn.now)
+        return bool((yield TAKE.to([self.node], key, timeout_s=timeout_s))[self.node] == OK)
 
     def ask(self, method: RpcMethod[Argument, Answer], argument: Argument) -> Generator[Rpc, Any, Answer]:
         turn = self.local.turn

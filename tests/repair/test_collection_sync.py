@@ -18,8 +18,9 @@ from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.lists import List
 from respkv.errors import PeerProtocolError, RpcFailedError
-from respkv.repair.collection_sync import BEGIN, KEPT_S, CollectionSyncServer, sync_collection
+from respkv.repair.collection_sync import BEGIN, KEPT_S, TAKE, CollectionSyncServer, sync_collection
 from respkv.repair.local_node import LocalNode
+from respkv.resp.writer import OK
 from respkv.storage.load_queue import LoadQueue
 from respkv.storage.store import Store
 from respkv.transport.steps import Rpc, RpcRequest, Until
@@ -90,9 +91,9 @@ class Replica:
         *_, result = self.syncing(other)
         return bool(result)
 
-    def syncing(self, other: Replica) -> Iterator[bool | None]:
+    def syncing(self, other: Replica, *, gives: bool = True) -> Iterator[bool | None]:
         """Yield None after each RPC and while the sync waits, and then its result."""
-        steps: Generator[Any, Any, bool] = sync_collection(self.local, "b", KEY)
+        steps: Generator[Any, Any, bool] = sync_collection(self.local, "b", KEY, gives=gives)
         found: Any = None
         while True:
             try:
@@ -104,6 +105,9 @@ class Replica:
             if isinstance(step, Until):
                 while not (found := step.condition()):
                     yield None
+            elif isinstance(step, Rpc) and step.name == TAKE.name:
+                yield from other.syncing(self, gives=False)
+                found = {"b": OK}
             elif isinstance(step, Rpc):
                 answers: list[bytes] = []
                 assert isinstance(step.argument, bytes)
@@ -171,6 +175,22 @@ def test_a_second_sync_does_not_change_the_copy_that_the_first_one_compares() ->
     next(other)
     assert [list(one)[-1], list(other)[-1]] == [True, True]
     assert first.contents() == second.contents() == contents(collection.pack())
+
+
+@pytest.mark.parametrize("takes", [True, False])
+def test_a_copy_that_gives_way_in_a_sync_misleads_no_third_one(*, takes: bool) -> None:
+    """Two copies have removed an element. One of them expires, and must not take the other's removal without it."""
+    name, later = b"element:%012d" % 7, 1 << 51
+    expired, written, third = (large(count=600) for _ in range(3))
+    expired.part(HASH, pack_stamp(later) + b"expiring").remove(name)
+    expired.set_expiry(pack_stamp(later + 1) + b"expiring", (later >> 16) + 1)
+    written.part(HASH, pack_stamp(later + (1 << 20)) + b"an other").remove(name)
+    first, second = Replica(expired.pack()), Replica(written.pack())
+    for _ in first.syncing(second) if takes else second.syncing(first):
+        seen_by_third = merge(merge(third.pack(), first.store.get_whole(KEY)), written.pack())
+        assert name not in open_record(seen_by_third).parts[HASH].cells
+    assert first.contents() == second.contents()
+    assert open_record(first.store.get_whole(KEY)).count() == 599
 
 
 def test_a_replica_without_the_collection_gets_it_in_pieces() -> None:

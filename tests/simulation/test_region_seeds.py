@@ -81,3 +81,7 @@ def test_two_repairs_of_one_collection_at_once_lose_no_entry():
 
 def test_wait_counts_the_copies_that_are_left_after_n_was_lowered():
     played(1001511)
+
+
+def test_a_third_region_gets_the_removals_that_a_copy_forgot_when_it_gave_way():
+    played(1008460)
