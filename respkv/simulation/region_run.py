@@ -162,11 +162,14 @@ class RegionRun:
         if unrest := world.wait(self._unrest, REST_S):
             return f"not at rest {REST_S} s after everything was healed: {unrest}"
         world.schedule.run_until(world.schedule.now + copies.last_expiry_s(world))
-        if left := world.wait(
-            lambda: self._unrest() or next(copies.check_replicas(world), ""), EQUAL_S, step_s=EQUAL_STEP_S
-        ):
-            return f"{EQUAL_S} s after the cluster came to rest, {left}"
-        return ""
+        left = world.wait(self._why_not_equal, EQUAL_S, step_s=EQUAL_STEP_S)
+        if left and not any(copies.check_replicas(world)):
+            # With many far nodes, one of them nearly always compares its trees. Coarse steps miss the moments between.
+            left = world.wait(self._why_not_equal, EQUAL_S)
+        return f"{EQUAL_S} s after the cluster came to rest, {left}" if left else ""
+
+    def _why_not_equal(self) -> str:
+        return self._unrest() or next(copies.check_replicas(self._world), "")
 
     def _remove_keys(self) -> None:
         world, rng = self._world, self._rng
