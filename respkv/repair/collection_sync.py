@@ -297,7 +297,7 @@ def _snapshot(local: LocalNode, key: bytes) -> Snapshot:
 
 
 def _raise_floor(local: LocalNode, key: bytes, other: Collection, *, compared: CausalContext) -> bool:
-    """Adopt the floor of a copy whose elements this node has. Returns False if it has forgotten some of `compared`.
+    """Adopt the floor of a copy whose elements this node has. Returns False if it has to be compared again.
 
     It need not be logged: without it, the copies are compared again.
     """
@@ -311,11 +311,14 @@ def _raise_floor(local: LocalNode, key: bytes, other: Collection, *, compared: C
     if other.had_expired_before(collection):
         # Its deltas were ignored.
         return True
-    floor = other.context.floor
+    floor, context = other.context.floor, collection.context
+    if context.floor < floor and (context.floor > compared.floor or context.has_gap_below(other.context)):
+        # The deltas leave no gap. So this is a late write that was not compared, and the floor may have removed it.
+        return False
     # Settling gives the expiry the version of the floor. No delta can tell that version, and a lower one would be
     # dropped.
     lacks_expiry = other.expiry[:VERSION_BYTES] == floor and other.expiry > collection.expiry
-    if lacks_expiry or collection.context.floor < floor:
+    if lacks_expiry or context.floor < floor:
         if lacks_expiry:
             collection.expiry = other.expiry
         collection.raise_floor(floor)

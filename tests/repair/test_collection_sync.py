@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import random
 from collections.abc import Callable, Generator, Iterator
+from itertools import islice
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -191,6 +192,30 @@ def test_a_copy_that_gives_way_in_a_sync_misleads_no_third_one(*, takes: bool) -
         assert name not in open_record(seen_by_third).parts[HASH].cells
     assert first.contents() == second.contents()
     assert open_record(first.store.get_whole(KEY)).count() == 599
+
+
+@pytest.mark.parametrize("takes", [True, False])
+@pytest.mark.parametrize("late", ["the string", "an older string", "an older element"])
+def test_what_the_floor_has_removed_stays_removed_if_it_arrives_during_a_sync(late: str, *, takes: bool) -> None:
+    written = records.string(b"s", stamp=1 << 49, actor=b"a setter")
+    older = Collection(CausalContext())
+    older.part(HASH, pack_stamp(1 << 48) + b"an older").put(b"old", b"value")
+    arriving = {
+        "the string": written,
+        "an older string": records.string(b"s", stamp=1 << 48, actor=b"an older"),
+        "an older element": older.pack(),
+    }
+    cleared = open_record(written)
+    cleared.clear(pack_stamp((1 << 49) + 1) + b"an actor")
+    whole = merge(cleared.pack(), large(count=600).pack())
+    for moment in range(1, 9):
+        behind, ahead = Replica(b""), Replica(whole)
+        sync = behind.syncing(ahead) if takes else ahead.syncing(behind)
+        list(islice(sync, moment))
+        behind.store.merge_pairs([KEY, arriving[late]])
+        list(sync)
+        assert behind.sync_with(ahead)
+        assert behind.contents() == ahead.contents() == contents(whole), f"after {moment} steps"
 
 
 def test_a_replica_without_the_collection_gets_it_in_pieces() -> None:

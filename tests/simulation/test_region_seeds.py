@@ -85,3 +85,7 @@ def test_wait_counts_the_copies_that_are_left_after_n_was_lowered():
 
 def test_a_third_region_gets_the_removals_that_a_copy_forgot_when_it_gave_way():
     played(1008460)
+
+
+def test_a_removed_string_that_arrives_during_a_comparison_stays_removed():
+    played(1105459)
