@@ -27,7 +27,6 @@ from respkv.versions.records import (
     ACTOR_AT,
     NEVER,
     NO_EXPIRY,
-    NO_FLOOR,
     ORDERED,
     STAMP_BYTES,
     STRING,
@@ -273,10 +272,14 @@ def _deltas(  # noqa: PLR0917
     news = context.beyond(seen, writers)
     last_found = max([entries[-1][0] for entries in found if entries], default=b"")
     if context.floor > seen.floor and (news.intervals or last_found > news.newest()):
-        # A plain tombstone leaves nothing but its floor. What it has removed needs a delta that is as late. And the
-        # floor may be the version of a string that was removed since, and is still on its way to the reader.
-        floors = {floor[ACTOR_AT:] for floor in (context.floor, seen.floor) if floor != NO_FLOOR}
-        news = context.beyond(seen, writers | floors)
+        # The floor may be the version of a string that was removed since, and is still on its way to the reader.
+        news = context.beyond(seen, writers | {context.floor[ACTOR_AT:]})
+        if last_found > news.newest():
+            # What the floor has removed needs a delta that is as late. The floor also covers actors that never wrote.
+            unused = context.floor
+            while unused[ACTOR_AT:] in seen.intervals:
+                unused = version_before(unused)
+            news = context.beyond(seen, writers | {context.floor[ACTOR_AT:], unused[ACTOR_AT:]})
     if not news.intervals:
         return
     newest = news.newest()

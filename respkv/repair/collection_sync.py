@@ -10,13 +10,13 @@ Pure. Replica A has found that its copy is not the same as that of replica B:
 `datatypes.comparison` finds the differences. B keeps its copy as it was at the first RPC until nobody has asked for a
 while.
 
-Usually the node that has more gives it to the other one. In three cases it lets the other one take instead:
+Usually the node that has more gives it to the other one. In some cases it lets the other one take instead:
 
     large-take   a key   ->  +OK, once the other node has taken and logged all that it lacked
 
 A fallback would have to read the owner's whole collection only to compare it with its fragment. And what one command
 has written is one delta, which may be too long for a frame, while a node that takes reads it range by range.
-Rule 1 has the third case.
+And only a node that takes can follow rules 1, 3 and 4.
 
 A leader in another region always takes, because it has to pass the collection on to the replicas there.
 
@@ -25,21 +25,26 @@ copy forgets when it gives way to later writes. So its node takes the other copy
 A copy that gives way during a sync takes no further delta and no floor, and is compared again.
 Rule 2: A node runs one sync of a key with a peer at a time. B keeps one copy for each node and key, so a second sync
 would replace it. The first one would then take newer elements for old ones, and its deltas would remove them.
+Rule 3: A delta leaves out what later ones have removed, and a merge ignores it if its writes have come another way
+meanwhile. So no delta may be merged after an ignored one: the copies are compared again.
+Rule 4: Adopting a floor removes nothing. So it must not cover a write that has arrived since the comparison, unless the
+deltas cover it, too.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Container, Generator
 from dataclasses import dataclass
 from functools import partial
+from itertools import chain, islice
 from typing import Annotated, Any, Final
 
 import msgspec
 
 from respkv.coordinator.replica import KEEP_RECORDS, check_pairs, check_records
 from respkv.coordinator.rpc import ask_one
-from respkv.datatypes.causal_context import CausalContext
+from respkv.datatypes.causal_context import CausalContext, context_of
 from respkv.datatypes.collection import Collection, open_record
 from respkv.datatypes.comparison import Comparison, Snapshot
 from respkv.datatypes.kinds import KINDS
@@ -129,17 +134,35 @@ def sync_collection(
     unless it `may_lack_data`. Raises RpcFailedError if this node could not even take everything by the time
     `until`. It takes nothing before it has compared all.
     """
-    while (peer, key) in local.syncing:
-        if not (yield Until(lambda: (peer, key) not in local.syncing, until)):
+    source = _Peer(local, peer, until)
+    alone = partial(_sync_alone, source, key, gives=gives, may_lack_data=may_lack_data)
+    is_equal = yield from alone(lets_take=True)
+    if is_equal is not None:
+        return is_equal
+    # The sync has ended by now. Otherwise two nodes that let each other take would wait for each other.
+    answer = (yield TAKE.to([peer], key, timeout_s=min(TAKE_S, until - local.turn.now)))[peer]
+    if answer in {OK, TAKING, None}:
+        return bool(answer == OK)
+    # It takes nothing from a node that lacks data or is no member.
+    return bool((yield from alone(lets_take=False)))
+
+
+def _sync_alone(source: _Peer, key: bytes, **options: bool) -> Generator[Any, Any, bool | None]:
+    syncing, place = source.local.syncing, (source.node, key)
+    while place in syncing:
+        if not (yield Until(lambda: place not in syncing, source.until)):
             raise RpcFailedError(TOO_LONG)
-    local.syncing.add((peer, key))
+    syncing.add(place)
     try:
-        return (yield from _sync(_Peer(local, peer, until), key, gives=gives, may_lack_data=may_lack_data))
+        return (yield from _sync(source, key, **options))
     finally:
-        local.syncing.discard((peer, key))
+        syncing.discard(place)
 
 
-def _sync(source: _Peer, key: bytes, *, gives: bool, may_lack_data: bool) -> Generator[Any, Any, bool]:
+def _sync(
+    source: _Peer, key: bytes, *, gives: bool, may_lack_data: bool, lets_take: bool
+) -> Generator[Any, Any, bool | None]:
+    """Return whether both have the same. With `lets_take`, None means that the peer is to take what it lacks."""
     local = source.local
     for _ in range(ATTEMPTS):
         theirs = yield from source.ask(BEGIN, (key, may_lack_data))
@@ -148,7 +171,7 @@ def _sync(source: _Peer, key: bytes, *, gives: bool, may_lack_data: bool) -> Gen
         mine = yield from local.when_loaded([key], partial(_snapshot, local, key))
         seen = open_record(mine.identity + _NOTHING)
         if other.had_expired_before(seen):
-            return gives and (yield from source.let_take(key))
+            return None if gives and lets_take else False
         gives_way = seen.had_expired_before(other)
         if gives_way:
             mine = Snapshot(open_record(ABSENT))
@@ -160,8 +183,12 @@ def _sync(source: _Peer, key: bytes, *, gives: bool, may_lack_data: bool) -> Gen
     else:
         raise RpcFailedError(REPLACED)
     if gives:
+        deltas = comparison.outgoing()
+        first = list(islice(deltas, 2))
+        if lets_take and (len(first) > 1 or mine.context.floor > other.context.floor):
+            return None
         try:
-            for delta in comparison.outgoing():
+            for delta in chain(first, deltas):
                 yield from source.ask(KEEP_RECORDS, [key, delta])
             # The peer may drop some deltas of a node that does not count (`coordinator.old_copies`). Then it must not
             # adopt this floor.
@@ -211,14 +238,24 @@ def _take_deltas(
     local: LocalNode, key: bytes, comparison: Comparison, *, other: Collection, compared: CausalContext
 ) -> Generator[Any, Any, bool]:
     """Merge what this node lacks. Returns False if its copy has changed so that the comparison does not apply."""
+    has_ignored = False
+    told: set[bytes] = set()
 
     def take(delta: bytes) -> bool:
+        nonlocal has_ignored
         partition = local.store.partition(key)
-        if local.replica.holds[partition]:
-            held = local.store.open(partition, key)
-            if held.has_forgotten(compared) or held.had_expired_before(other) or other.had_expired_before(held):
-                return False
-            local.replica.take([key, delta])
+        if not local.replica.holds[partition]:
+            return True
+        held = local.store.open(partition, key)
+        if held.has_forgotten(compared) or held.had_expired_before(other) or other.had_expired_before(held):
+            return False
+        context = context_of(delta)
+        told.update(context.intervals)
+        is_known = context.is_within(held.context)
+        if has_ignored and not is_known:
+            return False
+        has_ignored = is_known
+        local.replica.take([key, delta])
         return True
 
     for delta in comparison.incoming():
@@ -227,7 +264,9 @@ def _take_deltas(
         if not (yield from local.when_loaded([key], partial(take, delta))):
             return False
         yield Rest(local.turn.now)
-    return (yield from local.when_loaded([key], partial(_raise_floor, local, key, other, compared=compared)))
+    if has_ignored and other.context.floor > compared.floor:
+        return False
+    return (yield from local.when_loaded([key], partial(_raise_floor, local, key, other, compared=compared, told=told)))
 
 
 def let_take(local: LocalNode, peer: NodeId, key: bytes) -> Steps:
@@ -251,11 +290,6 @@ class _Peer:
     local: LocalNode
     node: NodeId
     until: float
-
-    def let_take(self, key: bytes) -> Generator[Rpc, Any, bool]:
-        """Return whether the peer has taken what it lacks."""
-        timeout_s = min(TAKE_S, self.until - self.local.turn.now)
-        return bool((yield TAKE.to([self.node], key, timeout_s=timeout_s))[self.node] == OK)
 
     def ask(self, method: RpcMethod[Argument, Answer], argument: Argument) -> Generator[Rpc, Any, Answer]:
         turn = self.local.turn
@@ -296,10 +330,13 @@ def _snapshot(local: LocalNode, key: bytes) -> Snapshot:
     return Snapshot(local.store.open(local.store.partition(key), key))
 
 
-def _raise_floor(local: LocalNode, key: bytes, other: Collection, *, compared: CausalContext) -> bool:
+def _raise_floor(
+    local: LocalNode, key: bytes, other: Collection, *, compared: CausalContext, told: Container[bytes] = ()
+) -> bool:
     """Adopt the floor of a copy whose elements this node has. Returns False if it has to be compared again.
 
-    It need not be logged: without it, the copies are compared again.
+    `told` are the actors that the deltas have covered. It need not be logged: without it, the copies are
+    compared again.
     """
     store, partition = local.store, local.store.partition(key)
     if not local.replica.holds[partition]:
@@ -312,8 +349,11 @@ def _raise_floor(local: LocalNode, key: bytes, other: Collection, *, compared: C
         # Its deltas were ignored.
         return True
     floor, context = other.context.floor, collection.context
-    if context.floor < floor and (context.floor > compared.floor or context.has_gap_below(other.context)):
-        # The deltas leave no gap. So this is a late write that was not compared, and the floor may have removed it.
+    new = context.intervals.keys() - compared.intervals.keys() - other.context.intervals.keys()
+    is_late = any(
+        context.intervals[actor][0] < other.context.covered_stamp(actor) for actor in new if actor not in told
+    )
+    if context.floor < floor and (is_late or context.floor > compared.floor):
         return False
     # Settling gives the expiry the version of the floor. No delta can tell that version, and a lower one would be
     # dropped.

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Callable, Generator, Iterator
-from itertools import islice
+from collections.abc import Callable, Generator
+from contextlib import suppress
+from functools import reduce
+from itertools import islice, permutations
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -14,7 +16,7 @@ import pytest
 
 from respkv.coordinator import replica
 from respkv.coordinator.request_stats import CoordinatorStatistics
-from respkv.datatypes import sections
+from respkv.datatypes import comparison, sections
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection, merge, open_record
 from respkv.datatypes.lists import List
@@ -45,7 +47,8 @@ def _run_to_end(steps: Generator[Any, Any, bytes], on_done: Callable[[bytes], No
 class Replica:
     """A node with one key, and the parts that a sync uses."""
 
-    def __init__(self, record: bytes) -> None:
+    def __init__(self, record: bytes, name: str = "a") -> None:
+        self.name = name
         store = Store(ring_size=16)
         if record:
             store.merge_pairs([KEY, record])
@@ -92,9 +95,9 @@ class Replica:
         *_, result = self.syncing(other)
         return bool(result)
 
-    def syncing(self, other: Replica, *, gives: bool = True) -> Iterator[bool | None]:
+    def syncing(self, other: Replica, *, gives: bool = True) -> Generator[bool | None, None, None]:
         """Yield None after each RPC and while the sync waits, and then its result."""
-        steps: Generator[Any, Any, bool] = sync_collection(self.local, "b", KEY, gives=gives)
+        steps: Generator[Any, Any, bool] = sync_collection(self.local, other.name, KEY, gives=gives)
         found: Any = None
         while True:
             try:
@@ -108,15 +111,15 @@ class Replica:
                     yield None
             elif isinstance(step, Rpc) and step.name == TAKE.name:
                 yield from other.syncing(self, gives=False)
-                found = {"b": OK}
+                found = {other.name: OK}
             elif isinstance(step, Rpc):
                 answers: list[bytes] = []
                 assert isinstance(step.argument, bytes)
-                other.serve(RpcRequest("a", step.name, step.argument, answers.append, came_at=0.0))
+                other.serve(RpcRequest(self.name, step.name, step.argument, answers.append, came_at=0.0))
                 (answer,) = answers
                 other.bytes_answered += len(answer) + len(step.argument)
                 other.longest_answer_bytes = max(other.longest_answer_bytes, len(answer))
-                found = {"b": answer if answer.startswith(b"-") else step.decode(answer)}
+                found = {other.name: answer if answer.startswith(b"-") else step.decode(answer)}
                 yield None
 
 
@@ -136,6 +139,42 @@ def test_both_have_what_either_had(start: int, monkeypatch: pytest.MonkeyPatch) 
             first, second = Replica(left), Replica(right)
             assert first.sync_with(second)
             assert first.contents() == second.contents() == contents(merge(left, right)), f"seed {seed}"
+
+
+def sync_in_disorder(history: History) -> list[Replica]:
+    """Return replicas after syncs that overlap, end early and meet late writes, and then orderly ones."""
+    rng = history.rng
+    replicas = [Replica(copy, f"n{number}") for number, copy in enumerate([*history.copies, b""])]
+    running: list[Generator[bool | None, None, None]] = []
+    for _ in range(40):
+        one, other = rng.sample(replicas, k=2)
+        if rng.random() < 0.2 or not running:
+            running.append(one.syncing(other, gives=rng.random() < 0.5))
+        elif rng.random() < 0.3 and history.messages:
+            one.store.merge_pairs([KEY, rng.choice(history.messages)])
+        elif rng.random() < 0.1:
+            running.pop(rng.randrange(len(running))).close()
+        else:
+            with suppress(RpcFailedError):
+                next(rng.choice(running), None)
+    for sync in running:
+        sync.close()
+    for one, other in 2 * list(permutations(replicas, 2)):
+        # Hash trees find only copies whose identities differ.
+        if records.identity(one.store.get(KEY)) != records.identity(other.store.get(KEY)):
+            one.sync_with(other)
+    return replicas
+
+
+@pytest.mark.parametrize("seeds", [(83, 112, 125, 397, 806, 841, 1533), range(200)])
+def test_disorderly_syncs_lose_nothing_and_bring_nothing_back(seeds, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sections, "CELLS_MAX", 4)
+    monkeypatch.setattr(comparison, "ENTRIES_PER_DELTA", 3)
+    for seed in seeds:
+        history = History(random.Random(seed))
+        history.play()
+        whole = contents(reduce(merge, history.copies))
+        assert all(each.contents() == whole for each in sync_in_disorder(history)), f"seed {seed}"
 
 
 def large(*, kind: int = HASH, count: int = 20_000) -> Collection:
