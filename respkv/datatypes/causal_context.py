@@ -170,14 +170,6 @@ class CausalContext:
                 found.intervals[actor] = _joined(left)
         return found
 
-    def has_gap_below(self, other: CausalContext) -> bool:
-        """Return whether it has seen some writes of an actor below the floor of another copy, but not all of them."""
-        for actor, mine in self.intervals.items():
-            covered = other.covered_stamp(actor)
-            if mine[0] < covered and (mine[0] > self.covered_stamp(actor) or mine[1] < covered):
-                return True
-        return False
-
     def between(self, after: int, last: int) -> CausalContext:
         """Return the part of the intervals above one stamp, up to and including another one."""
         found = CausalContext()
