@@ -67,7 +67,6 @@ node."""
 WRITTEN_RATIO: Final = 32
 """This many bytes of written values count as one byte of replies: what a batch writes has to fit into the queues to the
 replicas."""
-WRITTEN_BYTES_MAX: Final = RUN_BYTES_MAX * WRITTEN_RATIO
 FORWARDED_VERSION_S: Final = 0.02
 """The maximum age of a forwarded version (rule 6). A command may miss what other nodes wrote in this time."""
 FURTHER_RESTARTS: Final = 100
@@ -244,9 +243,9 @@ class Executor:
             ):
                 return None
             pairs = keyspace.pairs
-            if pairs and len(pairs[-1]) > LONG_VALUE_BYTES and bytes_in(pairs) > WRITTEN_BYTES_MAX:
+            if pairs and len(pairs[-1]) > LONG_VALUE_BYTES and bytes_in(pairs) > RUN_BYTES_MAX * WRITTEN_RATIO:
                 return None  # Commands like SETRANGE have written enough for one turn.
-            if keyspace.unions.unsent_bytes > WRITTEN_BYTES_MAX:
+            if keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
                 return None
             if route is not self._route:
                 self._route, self._routes_count = route, self._routes_count + 1
@@ -474,7 +473,7 @@ class Executor:
         place = 0
         while place < len(batch.jobs):
             job = batch.jobs[place]
-            if keyspace.unions.unsent_bytes > WRITTEN_BYTES_MAX:
+            if keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
                 left_bytes = 0
             if job.is_write and write_error is not None and (deletion_error is not None or not self._is_exempt(job)):
                 job.refuse(write_error)
@@ -535,7 +534,7 @@ class Executor:
                 self.execute(job)
                 replies.append(job.reply)
                 bytes_max -= len(job.reply) + bytes_in(call) // WRITTEN_RATIO
-                if bytes_max <= 0 or keyspace.unions.unsent_bytes > WRITTEN_BYTES_MAX:
+                if bytes_max <= 0 or keyspace.unions.unsent_bytes > RUN_BYTES_MAX * WRITTEN_RATIO:
                     break
             job.words = words
         if len(replies) < len(job.joined):
