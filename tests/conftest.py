@@ -111,3 +111,29 @@ def stock_7_2(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     """The socket of redis-server 7.2, for replies that have changed since Debian's 7.0."""
     with stock_server(tmp_path_factory.mktemp("redis"), *STOCK_DIRECTIVES, program="redis-7.2") as path:
         yield path
+
+
+@pytest.fixture(scope="module")
+def stock_8(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """The socket of redis-server 8. Its tests need the marker `stock("redis-8")`."""
+    with stock_server(tmp_path_factory.mktemp("redis"), *STOCK_DIRECTIVES, program="redis-8") as path:
+        yield path
+
+
+@pytest.fixture(scope="module")
+def stock_valkey_9(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """The socket of valkey-server 9. Its tests need the marker `stock("valkey-9")`."""
+    with stock_server(tmp_path_factory.mktemp("valkey"), *STOCK_DIRECTIVES, program="valkey-9") as path:
+        yield path
+
+
+@pytest.fixture(
+    scope="module",
+    params=[
+        pytest.param("stock_8", id="redis-8", marks=pytest.mark.stock("redis-8")),
+        pytest.param("stock_valkey_9", id="valkey-9", marks=pytest.mark.stock("valkey-9")),
+    ],
+)
+def stock_newer(request: pytest.FixtureRequest) -> Path:
+    """Runs a test with Redis 8, and again with Valkey 9."""
+    return request.getfixturevalue(request.param)

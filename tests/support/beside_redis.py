@@ -51,8 +51,8 @@ def sequences(*commands: st.SearchStrategy[Command]) -> st.SearchStrategy[list[C
 
 
 def ask(leader: Leader, words: Command, *, resp: int) -> bytes:
-    """Run a command on the keyspace. SET and DEL do not need the rest of a node."""
-    if words[0] == b"SET":
+    """Run a command on the keyspace. A plain SET and DEL do not need the rest of a node."""
+    if words[0] == b"SET" and len(words) == 3:
         leader.db.set_string(words[1], words[2])
         leader.db.end()
         return b"+OK\r\n"
