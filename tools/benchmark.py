@@ -1,7 +1,8 @@
-"""Compare respkv with redis-server on this machine, with redis-benchmark.
+"""Compare respkv with Valkey, Redis and etcd on this machine.
 
     python tools/benchmark.py                 one node (N=1) and three (N=3, R=W=2): SET and GET, -P 1 and -P 16
     python tools/benchmark.py --types         INCR, MSET, commands on lists, sets, hashes and sorted sets, and a script
+    python tools/benchmark.py --idle          the processor time of a node without clients
     python tools/benchmark.py --large         a million elements in one key: cost of one more, memory, stalls, a restart
     python tools/benchmark.py --bitmaps       one SETBIT on 1 KB and on 4 MB, and one PFADD
     python tools/benchmark.py --memory        resident memory of a node with a million keys, and with maxmemory 100mb
@@ -17,8 +18,9 @@
     python tools/benchmark.py --linearizable  a linearizable database beside etcd: writes, reads, a killed leader
     python tools/benchmark.py --regions       two regions behind a slow link: latency, cuts, losses, merging, changes
 
-Both servers use `appendfsync everysec`. A round measures redis-server and then respkv. The ratio is computed for each
-round, because the speed of a machine changes with time. Nothing else should run meanwhile.
+The peer of one node is Valkey 9, and that of three nodes is Valkey 9 with two replicas. All use `appendfsync everysec`.
+A round measures the peer and then respkv. The ratio is computed for each round, because the speed of a machine changes
+with time. Nothing else should run meanwhile.
 """
 
 from __future__ import annotations
@@ -37,11 +39,13 @@ from pathlib import Path
 TOP = Path(__file__).resolve().parent.parent
 sys.path.insert(0, str(TOP))
 
+from tools import programs  # noqa: E402
 from tools.benchmarks import (  # noqa: E402
     bitmaps,
     cache,
     changes,
     databases,
+    idle,
     large,
     linearizable,
     operations,
@@ -50,10 +54,11 @@ from tools.benchmarks import (  # noqa: E402
     returns,
 )
 from tools.benchmarks.regions import table as regions  # noqa: E402
-from tools.benchmarks.servers import redis_server  # noqa: E402
+from tools.benchmarks.servers import VALKEY, valkey_servers  # noqa: E402
 from tools.cluster.harness import running_cluster  # noqa: E402
 
 REQUESTS = {1: 100_000, 16: 600_000}
+COPIES = 3
 PLAIN = ("set", "get")
 TYPES = (
     "incr",
@@ -73,6 +78,7 @@ TYPES = (
 )
 SCRIPT = "redis.call('INCR', KEYS[1]) redis.call('EXPIRE', KEYS[1], 100) return redis.call('GET', KEYS[1])"
 MEASUREMENTS = {
+    "idle": idle.run,
     "large": large.run,
     "bitmaps": bitmaps.run,
     "memory": operations.measure_memory,
@@ -106,10 +112,10 @@ def measure(port: int, test: str, pipeline: int) -> float:
 
 
 def compare(title: str, ports: tuple[int, int], tests: Sequence[str], rounds: int) -> list[dict[str, object]]:
-    """Measure redis-server and respkv at these ports alternately. Print and return the medians."""
+    """Measure Valkey and respkv at these ports alternately. Print and return the medians."""
     peer, ours = ports
     rows: list[dict[str, object]] = []
-    print(f"\n{title}\n{'':14} {'redis-server':>14} {'respkv':>14} {'ratio':>7}  spread")
+    print(f"\n{title}\n{'':14} {'Valkey':>14} {'respkv':>14} {'ratio':>7}  spread")
     for pipeline in (1, 16):
         figures: dict[str, list[tuple[float, float]]] = {test: [] for test in tests}
         for _ in range(rounds):
@@ -146,19 +152,24 @@ def code() -> str:
     ).stdout.strip()
 
 
+def _version(program: str) -> str:
+    name, _, version, *_ = subprocess.run(
+        [program, "--version"], capture_output=True, text=True, check=True
+    ).stdout.split()
+    return f"{name} {version.removeprefix('v=')}"
+
+
 def machine() -> str:
-    """Describe the machine and both servers in one line."""
+    """Describe the machine and the servers in one line."""
     commit = subprocess.run(
         ["git", "rev-parse", "--short", "HEAD"], capture_output=True, text=True, cwd=TOP, check=False
     ).stdout.strip()
-    version = subprocess.run(["redis-server", "--version"], capture_output=True, text=True, check=False).stdout.split()[
-        2
-    ]
+    peers = [_version(path) for name in ("redis-server", VALKEY) if (path := programs.find(name))]
     load = os.getloadavg()[0]
     python = platform.python_version()
     return (
         f"{os.cpu_count()} cores, {platform.machine()}, Python {python}, respkv {commit} ({code()} code), "
-        f"redis-server {version}, load {load:.2f} at start"
+        f"{', '.join(peers)}, load {load:.2f} at start"
     )
 
 
@@ -170,12 +181,13 @@ def throughput(rounds: int, setups: list[int], tests: Sequence[str]) -> list[dic
         with tempfile.TemporaryDirectory() as name:
             directory = Path(name)
             with (
-                redis_server(directory / "redis") as peer,
+                valkey_servers(directory, count=min(count, COPIES)) as (peer, *_),
                 running_cluster(directory / "respkv", count=count) as cluster,
             ):
-                for port in (peer, cluster[0].port):
+                ports = peer.port, cluster[0].port
+                for port in ports:
                     measure(port, "set", 16)
-                rows += compare(title, (peer, cluster[0].port), tests, rounds)
+                rows += compare(title, ports, tests, rounds)
     return rows
 
 

@@ -1,4 +1,4 @@
-"""The servers that tools/benchmark.py compares with: redis-server and etcd."""
+"""The servers that tools/benchmark.py compares with: Valkey, redis-server and etcd."""
 
 from __future__ import annotations
 
@@ -10,8 +10,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from tools import programs
 from tools.cluster.harness import HOST, NodeProcess, free_ports, wait_until
 from tools.faults import systems
+
+VALKEY = "valkey-9"
 
 
 @contextlib.contextmanager
@@ -24,6 +27,33 @@ def redis_server(directory: Path, *options: str) -> Iterator[int]:
         yield node.port
     finally:
         node.kill()
+
+
+def find_valkey() -> str:
+    program = programs.find(VALKEY)
+    if program is None:
+        raise SystemExit(programs.advice([VALKEY]))
+    return program
+
+
+@contextlib.contextmanager
+def valkey_servers(directory: Path, *, count: int) -> Iterator[list[NodeProcess]]:
+    """Run a primary of Valkey, which is the first of the list, and its replicas. All have respkv's `appendfsync`."""
+    nodes: list[NodeProcess] = []
+    with contextlib.ExitStack() as stack:
+        for number in range(count):
+            options = ["--replicaof", f"{HOST} {nodes[0].port}"] if nodes else ["--repl-diskless-sync-delay", "0"]
+            node = systems.redis_server(directory, f"valkey{number}", HOST, *options)
+            node.entry = [find_valkey()]
+            node.start()
+            stack.callback(node.kill)
+            wait_until(f"{node.name} serves", partial(_is_in_sync, node))
+            nodes.append(node)
+        yield nodes
+
+
+def _is_in_sync(node: NodeProcess) -> bool:
+    return node.info("replication").get("master_link_status", "up") == "up"
 
 
 class Etcd:
