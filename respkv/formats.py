@@ -28,6 +28,7 @@ FORMATS: Final = {
     3: Format(release="0.2.0", handshake=9),
     4: Format(release="0.3.0", handshake=10),
     5: Format(release="0.4.0", handshake=11),
+    6: Format(release="0.5.0", handshake=12),
 }
 NEWEST: Final = max(FORMATS)
 BASE: Final = 2
@@ -36,6 +37,8 @@ DATABASES: Final = 4
 """The first format in which the ring places databases."""
 REGIONS: Final = 5
 """The first format in which the ring names regions."""
+FIELD_EXPIRY: Final = 6
+"""The first format in which the fields of a hash can expire."""
 
 
 def check_readable(number: int, *, where: str, newest: int = NEWEST) -> None:

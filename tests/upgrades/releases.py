@@ -12,6 +12,7 @@ FORMAT_1 = "5b04e9c0"
 FORMAT_2 = "0f2420d2"
 FORMAT_3 = "e233f3e8"
 FORMAT_4 = "63374665"
+FORMAT_5 = "57dd2b3f"
 
 
 def has_commit(commit: str) -> bool:
