@@ -65,7 +65,7 @@ POINTER_LINES_MAX = 10
 """For a README in a folder, which only points to the manual."""
 
 FOLDERS = (".ci", "conf", "docs", "respkv", "tests", "tools")
-PATH_FROM_THE_TOP = re.compile(rf"(?:(?<![\w./-])|(?<=\./))((?:{'|'.join(map(re.escape, FOLDERS))})/[\w./*-]*[\w*])")
+PATH_FROM_THE_TOP = re.compile(rf"(?:(?<![\w./-])|(?<=\./))((?:{'|'.join(map(re.escape, FOLDERS))})/[\w./*@-]*[\w*])")
 FILE_NAME = re.compile(r"`([\w/]+\.(?:py|lua|md|toml))`")
 """Pages name files of the code without the first folders."""
 WRITTEN_BY_THE_READER = {"conf/secret.conf"}

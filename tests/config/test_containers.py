@@ -1,4 +1,4 @@
-"""The configurations inside conf/compose.yaml, conf/kubernetes.yaml and conf/respkv.service."""
+"""The configurations inside conf/compose.yaml, conf/kubernetes.yaml and the units for systemd."""
 
 from __future__ import annotations
 
@@ -27,8 +27,18 @@ def test_three_nodes_found_the_cluster_and_others_join(name: str, node: str) -> 
     assert len(founders) == 3
 
 
+def unit_of(name: str) -> dict[str, str]:
+    return dict(re.findall(r"^(\w+)=(.*)", (CONF / name).read_text(), re.MULTILINE))
+
+
 def test_systemd_does_not_restart_a_node_that_needs_an_operator() -> None:
-    unit = dict(
-        line.split("=", 1) for line in (CONF / "respkv.service").read_text().splitlines() if re.match(r"\w+=", line)
-    )
-    assert set(map(int, unit["RestartPreventExitStatus"].split())) == {EXIT_REFUSED, EXIT_DISK, EXIT_DAMAGE}
+    codes = unit_of("respkv.service")["RestartPreventExitStatus"]
+    assert set(map(int, codes.split())) == {EXIT_REFUSED, EXIT_DISK, EXIT_DAMAGE}
+
+
+def test_the_template_differs_from_the_unit_only_in_what_each_instance_needs_for_itself() -> None:
+    unit, template = unit_of("respkv.service"), unit_of("respkv@.service")
+    differing = {name for name in unit | template if unit.get(name) != template.get(name)}
+    assert differing == {"Description", "ExecStart", "StateDirectory", "RuntimeDirectory"}
+    assert all("%i" in template[name] for name in differing)
+    assert f"--dir /var/lib/{template['StateDirectory']} " in template["ExecStart"]
