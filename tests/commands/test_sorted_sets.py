@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from pathlib import Path
 
 import pytest
@@ -139,6 +140,28 @@ def test_all_ranges_are_those_of_redis(stock: Path, resp: int) -> None:
 @settings(max_examples=30)
 def test_members_with_equal_scores_are_found_by_name(stock: Path, commands: list[Command], resp: int) -> None:
     compare(stock, [*START[:2], *commands], resp=resp)
+
+
+def test_members_of_a_small_set_with_unequal_scores_are_found_by_name_as_in_redis(stock_newer: Path) -> None:
+    rng = random.Random(0)
+    bounds, limits = RANGES[b"ZRANGEBYLEX", b"ZREVRANGEBYLEX"]
+    lines = [
+        "ZLEXCOUNT k {} {}",
+        "ZRANGEBYLEX k {} {} {}",
+        "ZREVRANGEBYLEX k {} {} {}",
+        "ZRANGE k {} {} BYLEX REV {}",
+        "ZRANGESTORE other k {} {} BYLEX {}",
+    ]
+    commands: list[Command] = []
+    for size in [*range(2, 8)] * 8 + [128]:
+        names = rng.sample([b"", b"a", b"b", b"bb", b"c", b"d", b"e"], min(size, 7))
+        names += [b"c%d" % number for number in range(size - len(names))]
+        pairs = [word for name in names for word in (b"%d" % rng.randrange(5), name)]
+        commands += [[b"DEL", b"k"], [b"ZADD", b"k", *pairs]]
+        for line in [*lines * 6, "ZREMRANGEBYLEX k {} {}", "ZRANGE k 0 -1"]:
+            low, high = (bound.decode() for bound in rng.choices(bounds, k=2))
+            commands.append(line.format(low, high, rng.choice(limits)).encode().split())
+    compare(stock_newer, commands, resp=2)
 
 
 @pytest.mark.parametrize("name", ["ZRANK", "ZREVRANK"])

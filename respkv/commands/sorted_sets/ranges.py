@@ -1,4 +1,4 @@
-"""Ranges of sorted sets: by rank, by score, or by name among members with equal scores."""
+"""Ranges of sorted sets: by rank, by score, or by name."""
 
 from __future__ import annotations
 
@@ -39,6 +39,9 @@ _FORMS: Final = {
 }
 """What kind of range a command has, and whether it begins at the end. For ZRANGE and ZRANGESTORE, options decide."""
 _OPTIONS: Final = {b"LIMIT": 2, b"WITHSCORES": 0, b"REV": 0, _SCORE: 0, _NAME: 0}
+WALKED_MAX: Final = 128
+"""Ranges by name are unspecified if scores differ. Up to this number of members, Redis walks along them, and programs
+rely on what it finds. In larger sets its answer is random."""
 
 
 class Range:
@@ -80,25 +83,45 @@ class Range:
         self._start, self._end = bound(low, is_end=False), bound(high, is_end=True)
 
     def span(self, members: SortedSet) -> tuple[int, int]:
-        """Return the ranks where the range begins and ends, without LIMIT. The end may lie before the beginning."""
-        if self._by != _RANK:
-            return _rank_of(members, self._start), _rank_of(members, self._end)
+        """Return the ranks where the range begins and ends, after the offset of LIMIT.
+
+        The end may lie before the beginning.
+        """
         size = len(members.cells)
-        start, end = index_range(self._first, self._last, size)
+        if self._by == _RANK:
+            start, end = index_range(self._first, self._last, size)
+        elif self._by == _NAME and size <= WALKED_MAX and _has_unequal_scores(members):
+            start, end = self._walk([name for _, name in members.ranking().slice(0, size)])
+        else:
+            start, end = _rank_of(members, self._start), _rank_of(members, self._end)
+            return (start, end - self._offset) if self._is_reversed else (start + self._offset, end)
         return (size - end, size - start) if self._is_reversed else (start, end)
+
+    def _walk(self, names: list[bytes]) -> tuple[int, int]:
+        """Return after how many steps in its direction a range by name begins and ends, if the names are unsorted."""
+        low, high = self._start, self._end
+        entered = [isinstance(low, bytes) and name >= low for name in names]
+        inside = [not isinstance(high, bytes) or name < high for name in names]
+        if not (entered[-1] and inside[0]):
+            return 0, 0
+        if self._is_reversed:
+            entered, inside = inside[::-1], entered[::-1]
+        first = entered.index(True)
+        if not inside[first]:
+            return 0, 0
+        start = end = first + self._offset
+        while end < len(names) and inside[end]:
+            end += 1
+        return start, end
 
     def of(self, members: SortedSet) -> list[Scored]:
         if self._offset < 0:
             return []
         start, end = self.span(members)
-        if self._is_reversed:
-            end -= self._offset
-            if self._limit >= 0:
-                start = max(start, end - self._limit)
-        else:
-            start += self._offset
-            if self._limit >= 0:
-                end = min(end, start + self._limit)
+        if self._limit >= 0 and self._is_reversed:
+            start = max(start, end - self._limit)
+        elif self._limit >= 0:
+            end = min(end, start + self._limit)
         if start >= end:
             return []
         found: list[Scored] = members.ranking().slice(start, end)
@@ -127,6 +150,11 @@ def _name_bound(word: bytes, *, is_end: bool) -> Bound:
     if word[:1] not in {b"[", b"("}:
         raise ClientError("min or max not valid string range item")
     return word[1:] if (word[:1] == b"(") == is_end else word[1:] + b"\0"
+
+
+def _has_unequal_scores(members: SortedSet) -> bool:
+    size = len(members.cells)
+    return size > 1 and members.ranking().slice(0, 1)[0][0] != members.ranking().slice(size - 1, size)[0][0]
 
 
 def _rank_of(members: SortedSet, bound: Bound) -> int:
