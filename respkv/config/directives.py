@@ -553,8 +553,8 @@ class Reports:
     notify_keyspace_events = EventClasses("", is_shared=True)
     """The events of keys that are published to subscribers: K (as __keyspace@0__:KEY) or E (as __keyevent@0__:EVENT) or
     both, and the classes of events: g (del, expire, rename and the like), $ (strings), l (lists), s (sets), h (hashes),
-    z (sorted sets), t (streams), x (expired) and n (new keys). A stands for all classes but n. The classes d, e and m
-    are accepted, and have no events. Empty: none. While it is set, writes are slower."""
+    z (sorted sets), t (streams), x (expired), e (evicted) and n (new keys). A stands for all classes but n. The classes
+    d and m are accepted, and have no events. Empty: none. While it is set, writes are slower."""
     shutdown_timeout = Integer("10", unit="seconds")
     """How long SHUTDOWN, SIGTERM and SIGINT may take to hand over partitions, answer clients and deliver hints.
 
