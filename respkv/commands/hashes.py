@@ -174,8 +174,10 @@ def hrandfield(db: Keyspace, words: list[bytes]) -> bytes:
     return array([array(pair) for pair in pairs]) if db.resp == 3 else mapping(pairs, 2)
 
 
-@key_command(f"HSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="hash", since="2.8.0")
+@key_command(f"HSCAN key cursor:integer {SCAN_OPTIONS} [NOVALUES]", flags="readonly", group="hash", since="2.8.0")
 def hscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over fields and values of a hash."""
-    fields, cursor, names = scan_names(db, words, HASH)
+    fields, cursor, names, wants_names = scan_names(db, words, HASH)
+    if wants_names:
+        return scan_reply(cursor, names)
     return scan_reply(cursor, [word for name in names for word in (name, fields.get(name) or b"")])

@@ -144,7 +144,7 @@ def smove(db: Keyspace, words: list[bytes]) -> bytes:
 @key_command(f"SSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="set", since="2.8.0")
 def sscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members of a set."""
-    _, cursor, names = scan_names(db, words, SET)
+    _, cursor, names, _ = scan_names(db, words, SET)
     return scan_reply(cursor, in_order_of_redis(names))
 
 

@@ -15,6 +15,12 @@ SAT: Final = b"SAT"
 FAIL: Final = b"FAIL"
 
 COMBINE: Final[dict[bytes, Callable[[int, int], int]]] = {b"AND": and_, b"OR": or_, b"XOR": xor}
+WITH_OTHERS: Final[dict[bytes, Callable[[int, int], int]]] = {
+    b"DIFF": lambda first, others: first & ~others,
+    b"DIFF1": lambda first, others: ~first & others,
+    b"ANDOR": and_,
+}
+"""The operations that combine the first string with the OR of all others."""
 _INVERTED: Final = bytes(range(255, -1, -1))
 
 
@@ -58,6 +64,22 @@ def combined(operation: bytes, values: Iterator[bytes]) -> bytes:
     for value in values:
         total, size = combine(total, int.from_bytes(value, "little")), max(size, len(value))
     return total.to_bytes(size, "little")
+
+
+def combined_with_others(operation: bytes, first: bytes, others: Iterator[bytes]) -> bytes:
+    """Return DIFF, DIFF1 or ANDOR of strings."""
+    union = combined(b"OR", others)
+    total = WITH_OTHERS[operation](int.from_bytes(first, "little"), int.from_bytes(union, "little"))
+    return total.to_bytes(max(len(first), len(union)), "little")
+
+
+def set_in_one(values: Iterator[bytes]) -> bytes:
+    """Return the bits that are set in exactly one of the strings."""
+    once = twice = size = 0
+    for value in values:
+        number = int.from_bytes(value, "little")
+        once, twice, size = once | number, twice | (once & number), max(size, len(value))
+    return (once ^ twice).to_bytes(size, "little")
 
 
 class IntegerType:

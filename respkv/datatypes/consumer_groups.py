@@ -40,6 +40,7 @@ SEARCHED_MAX: Final = 50_000
 """How many entries before the last delivered one may be late. Looking at them takes about 20 milliseconds."""
 SHORT_SEARCH_MAX: Final = 256
 """Up to so many entries, it is cheap to search again."""
+DELIVERIES_MAX: Final = 2**63 - 1
 _LENGTH: Final = struct.Struct(">I")
 _POSITION: Final = struct.Struct(">16sq")
 _TIMES: Final = struct.Struct(">qq")
@@ -276,8 +277,12 @@ class Group:
         value = self.stream.get(self._name(PENDING, entry_id))
         return None if value is None else _unpack_pending(entry_id, value)
 
+    def is_outstanding(self, entry_id: bytes) -> bool:
+        """Return whether an entry is pending, or is known to be late."""
+        return any(self._name(letter, entry_id) in self.stream.cells for letter in (PENDING, LATE))
+
     def put_pending(self, pending: Pending) -> None:
-        value = _TIMES.pack(pending.delivered_ms, pending.deliveries_count) + pending.consumer
+        value = _TIMES.pack(pending.delivered_ms, min(pending.deliveries_count, DELIVERIES_MAX)) + pending.consumer
         self.stream.put(self._name(PENDING, pending.entry_id), value)
 
     def may_arrive(self, entry_id: bytes) -> bool:

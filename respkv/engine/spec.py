@@ -53,6 +53,8 @@ class KeyPositions:
     step: int = 0
     count_at: int = 0
     """The position of an argument that says how many more keys follow it, or 0."""
+    count_step: int = 1
+    """How many words each of those keys takes, with what belongs to it."""
     find: Callable[[list[bytes]], list[bytes]] | None = None
     """Finds the keys of an internal command that has another one inside."""
     find_places: Callable[[list[bytes]], Sequence[int]] | None = None
@@ -76,10 +78,10 @@ class KeyPositions:
             found.extend(range(self.first, last + 1, self.step))
         if self.count_at:
             start, word = self.count_at + 1, words[self.count_at]
-            count = int(word) if word.isdigit() and len(word) < 10 else 0
+            count = int(word) * self.count_step if word.isdigit() and len(word) < 10 else 0
             if not 0 < count <= len(words) - start:
                 return []
-            found.extend(range(start, start + count))
+            found.extend(range(start, start + count, self.count_step))
         if self.find_places is not None:
             found.extend(self.find_places(words))
         return found

@@ -61,7 +61,8 @@ def key_positions(arguments: list[Argument], start: int) -> KeyPositions:
     first = last = step = 0
     for position, argument in enumerate(arguments, start):
         if argument["name"] == "numkeys":
-            return KeyPositions(first, last, step, position)
+            counted = arguments[position - start + 1]
+            return KeyPositions(first, last, step, position, len(counted.get("arguments", [counted])))
         inner = argument.get("arguments", [argument])
         if inner[0]["type"] == "key" and "token" not in argument:
             is_last = "multiple" in argument.get("flags", ())

@@ -26,7 +26,7 @@ _TOO_LONG: Final = ClientError(
     "the command was carried out, but the replies of its pipeline are longer than client-output-buffer-limit allows; "
     "read less at a time"
 ).reply()
-_DELETIONS: Final = frozenset((b"DEL", b"UNLINK", b"@EXPIRED", b"@EVICT"))
+_DELETIONS: Final = frozenset((b"DEL", b"UNLINK", b"DELEX", b"DELIFEQ", b"@EXPIRED", b"@EVICT"))
 
 
 def is_deletion(words: list[bytes]) -> bool:

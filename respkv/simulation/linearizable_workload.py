@@ -1,7 +1,7 @@
 """The commands that clients send to a linearizable database, and models of their scripts.
 
-A run uses only a few families of keys, so that clients collide. In a pattern, %v is a new value, %o a recent one, and
-`a|b` one of the two words. The names of scripts stand for their texts.
+A run uses only a few families of keys, so that clients collide. In a pattern, %v is a new value, %o a recent one, %d
+the digest of a recent one, and `a|b` one of the two words. The names of scripts stand for their texts.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ import random
 from collections import deque
 from collections.abc import Callable
 from typing import Any
+
+from xxhash import xxh3_64_hexdigest
 
 from respkv.simulation.one_redis import Script, Words
 
@@ -53,9 +55,11 @@ SCRIPTS = dict(_SCRIPTS.values())
 FAMILIES = {
     "strings": "MGET a b, GET a|b, SET a|b %v, SET a|b %v NX|XX|GET, MSET a %v b %v, DEL a|b, GETDEL a|b, APPEND a %o, "
     "RENAME a b",
+    "comparisons": "MGET a b, DIGEST a|b, SET a %v IFEQ|IFEQ|IFNE %o, SET a %v IFEQ %o GET, SET a|b %v IFDEQ|IFDNE %d, "
+    "SET a %v, DELEX a IFEQ|IFNE %o, DELEX a|b IFDEQ|IFDNE %d, DELIFEQ a %o, MSETEX 2 b %v a %v NX|XX|KEEPTTL",
     "counters": "MGET c d, GET c|d, INCR c|d, INCR c, INCRBY c|d 10|100, DEL d",
     "locks": "MGET owner fence, SET owner %v NX PX 100|400, EVAL lock 2 owner fence %v 100|400|5000, "
-    "EVAL unlock 1 owner %o, EVAL unlock 1 owner %o, GET owner",
+    "EVAL unlock 1 owner %o, EVAL unlock 1 owner %o, GET owner, SET owner %o IFEQ %o PX 400, DELEX owner IFEQ %o",
     "expiry": "GET e, GET e, SET e %v PX 20|100|400, SET e %v NX, PEXPIRE e 50|300, PERSIST e, PTTL e, EXISTS e, "
     "SET e %v KEEPTTL, EVAL peek 1 a",
     "money": "MGET m1 m2 p, EVAL transfer 0 1|10|100, EVAL transfer 1 m1 1000, EVAL follow 1 p, SET p m1|m2",
@@ -120,4 +124,6 @@ class LinearizableWorkload:
             return self._recent[-1]
         if word == b"%o":
             return self._rng.choice(self._recent)
+        if word == b"%d":
+            return xxh3_64_hexdigest(self._rng.choice(self._recent)).encode()
         return _SCRIPTS[word][0] if word in _SCRIPTS else self._rng.choice(word.split(b"|"))

@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from xxhash import xxh3_64_hexdigest
+
 Words = Sequence[bytes]
 OK: Final = b"OK"
 
@@ -168,6 +170,8 @@ def keys_of(words: Words, scripts: Mapping[bytes, Script]) -> Words:
     name = words[0].upper()
     if name in (b"EVAL", b"EVALSHA"):
         return [*words[3 : 3 + int(words[2])], *scripts[words[1]].undeclared]
+    if name == b"MSETEX":
+        return words[2 : 2 + 2 * int(words[1]) : 2]
     return words[_COMMANDS[name].keys]
 
 
@@ -184,8 +188,29 @@ def _get(run: Run, key: bytes) -> Any:
     return run.read(key, "string", None)
 
 
+def _digest(run: Run, key: bytes) -> Any:
+    value = _get(run, key)
+    return None if value is None else xxh3_64_hexdigest(value).encode()
+
+
+def _compares(run: Run, key: bytes, comparison: bytes, operand: bytes) -> bool:
+    read, wants_equal = _COMPARISONS[comparison]
+    return bool(read(run, key) == operand) == wants_equal
+
+
+_COMPARISONS: Final = {
+    b"IFEQ": (_get, True),
+    b"IFNE": (_get, False),
+    b"IFDEQ": (_digest, True),
+    b"IFDNE": (_digest, False),
+}
+
+
 def _set(run: Run, key: bytes, value: bytes, *words: bytes) -> object:
     options = [word.upper() for word in words]
+    for option, operand in zip(options, words[1:], strict=False):
+        if option in _COMPARISONS and not _compares(run, key, option, operand):
+            return _get(run, key) if b"GET" in options else None
     old = run.find(key) if {b"NX", b"XX", b"GET", b"KEEPTTL"}.intersection(options) else None
     previous = _get(run, key) if b"GET" in options else None
     if (b"NX" in options and old) or (b"XX" in options and not old):
@@ -202,6 +227,22 @@ def _getdel(run: Run, key: bytes) -> object:
     value = _get(run, key)
     _delete(run, key)
     return value
+
+
+def _delex(run: Run, key: bytes, comparison: bytes, operand: bytes) -> object:
+    entry = run.find(key)
+    if entry is not None and entry.kind != "string":
+        raise CommandError("ERR")
+    return _delete(run, key) if _compares(run, key, comparison.upper(), operand) else 0
+
+
+def _msetex(run: Run, count: bytes, *words: bytes) -> object:
+    pairs, options = words[: 2 * int(count)], [word.upper() for word in words[2 * int(count) :]]
+    if {b"NX", b"XX"}.intersection(options) and _exists(run, *pairs[::2]) != (int(count) if b"XX" in options else 0):
+        return 0
+    for key, value in zip(pairs[::2], pairs[1::2], strict=True):
+        _set(run, key, value, *(option for option in options if option not in {b"NX", b"XX"}))
+    return 1
 
 
 def _mget(run: Run, *keys: bytes) -> object:
@@ -452,6 +493,10 @@ _COMMANDS: Final = {
     b"SET": _Command(_set),
     b"SETNX": _Command(lambda run, key, value: int(_set(run, key, value, b"NX") == OK)),
     b"GETDEL": _Command(_getdel),
+    b"DIGEST": _Command(_digest),
+    b"DELEX": _Command(_delex),
+    b"DELIFEQ": _Command(lambda run, key, value: _delete(run, key) if _get(run, key) == value else 0),
+    b"MSETEX": _Command(_msetex),
     b"MGET": _Command(_mget, _ALL),
     b"MSET": _Command(_mset, slice(1, None, 2)),
     b"APPEND": _Command(_append),

@@ -171,6 +171,17 @@ def test_kill_closes_other_clients_at_once(world: World, client: Connection, lin
     assert client.ask("PING", "CLIENT LIST").count(b"id=") == 1
 
 
+def test_kill_with_an_age_spares_younger_clients(world: World) -> None:
+    old = world.connect()
+    world.run(5)
+    young, caller = world.connect(), world.connect()
+    world.run(1)
+    assert str(caller("CLIENT", "KILL", "MAXAGE", 0)) == "ERR maxage should be greater than 0"
+    assert [caller("CLIENT", "KILL", "MAXAGE", age_s, "ID", old.client_id) for age_s in (9, 4)] == [0, 1]
+    caller("CLIENT", "KILL", "MAXAGE", 4)
+    assert (old.is_closed, young.is_closed) == (True, False)
+
+
 @pytest.mark.parametrize("line", ["CLIENT KILL 127.0.0.1:50001", "CLIENT KILL ID {id} SKIPME no"])
 def test_a_client_that_kills_itself_gets_the_reply_first(client: Connection, line: str) -> None:
     assert client.ask(line.format(id=client.client_id), "PING") in {b"+OK\r\n", b":1\r\n"}

@@ -7,7 +7,6 @@ import json
 import msgspec
 
 from respkv.commands.legacy import fields
-from respkv.placement.slots import key_slot
 from tests.support.harness import World
 from tests.support.replies import pairs, whereabouts
 
@@ -78,20 +77,6 @@ def test_last_has_the_stamp_of_the_record():
     assert whereabouts(client, "a").replicas[0].version.startswith(f"{stamp >> 16}.{stamp & 0xFFFF}@")
     client("GET", "a")
     assert pairs(client("RESPKV", "LAST"))["stamp"] == stamp
-
-
-def test_keys_in_a_slot():
-    client = World(5).connect()
-    slot = key_slot(b"a")
-    neighbour = next(key for number in range(100_000) if key_slot(key := b"%d" % number) == slot ^ 1)
-    keys = [b"{a}%d" % number for number in range(700)]
-    client("MSET", *(word for key in (*keys, neighbour) for word in (key, "1")))
-    client("DEL", keys.pop())
-    assert [client("CLUSTER", "COUNTKEYSINSLOT", each) for each in (slot, slot ^ 1, slot ^ 2)] == [699, 1, 0]
-    assert sorted(client("CLUSTER", "GETKEYSINSLOT", slot, 1000)) == sorted(keys)
-    assert [len(client("CLUSTER", "GETKEYSINSLOT", slot, count)) for count in (0, 600)] == [0, 600]
-    assert str(client("CLUSTER", "COUNTKEYSINSLOT", 16384)) == "ERR Invalid slot"
-    assert str(client("CLUSTER", "GETKEYSINSLOT", 0, -1)) == "ERR Invalid slot or number of keys"
 
 
 def test_latency_doctor_and_graph():

@@ -47,6 +47,11 @@ EXCEPTIONS = {
         *(b"function|load", b"function|restore", b"function|stats", b"acl|deluser", b"acl|save", b"acl|setuser"),
     },
 }
+# Later releases have added options to these.
+EXTENDED = {"arguments": {b"set", b"bitop", b"hscan", b"zscan", b"xadd", b"xtrim", b"xreadgroup"}}
+NEWEST = b"8.4.0"
+# Only the nodes of Redis Cluster send these to each other.
+LEFT_OUT = {b"cluster|syncslots", b"trimslots"}
 # What 7.2 has changed since 7.0.
 CHANGED = {
     "arity": {b"command|getkeys", b"command|getkeysandflags", b"zrank", b"zrevrank"},
@@ -107,7 +112,7 @@ def descriptions(client: Connection | StockConnection) -> dict[bytes, dict[str, 
         told = pairs(flat)
         docs += told.get("subcommands", [])
         arguments = [essence(each) for each in told.get("arguments", [])]
-        found[name] |= {"since": told["since"], "group": told["group"], "arguments": arguments}
+        found[name] |= {"since": told.get("since", b""), "group": told["group"], "arguments": arguments}
     return found
 
 
@@ -117,11 +122,31 @@ def test_commands_are_described_as_by_redis(tmp_path: Path) -> None:
     with stock_server(tmp_path) as path, StockConnection(path) as client:
         theirs = descriptions(client)
     assert len(ours.keys() & theirs.keys()) > 80
-    exceptions = [EXCEPTIONS] if redis_version() >= "7.2" else [EXCEPTIONS, CHANGED]
+    exceptions = [EXCEPTIONS, EXTENDED] if redis_version() >= "7.2" else [EXCEPTIONS, EXTENDED, CHANGED]
     for name in ours.keys() & theirs.keys():
         if not name.endswith(b"|help"):
             kept = [fact for fact in ours[name] if not any(name in each.get(fact, ()) for each in exceptions)]
             assert {fact: ours[name][fact] for fact in kept} == {fact: theirs[name][fact] for fact in kept}, name
+
+
+def tokens(arguments: list[dict[str, Any]]) -> set[bytes]:
+    return {token for each in arguments for token in {each["token"], *tokens(each.get("arguments", []))} if token}
+
+
+@pytest.mark.stock("redis-8")
+def test_the_commands_and_options_of_the_reported_version_are_there(stock_8: Path) -> None:
+    ours = descriptions(World(scan_scope="primary").connect())
+    with StockConnection(stock_8) as client:
+        theirs = descriptions(client)
+    newer = {name for name, facts in theirs.items() if b"7.2.0" < facts["since"] <= NEWEST and name.islower()}
+    assert {name for name in newer - ours.keys() if theirs[name]["group"] != b"hash"} == LEFT_OUT
+    for name in newer & ours.keys():
+        facts = ["arity", "flags", "keys", "categories", "key places", "since", "group", "policies"]
+        assert [ours[name][fact] for fact in facts] == [theirs[name][fact] for fact in facts], name
+    missing = {
+        name: tokens(theirs[name]["arguments"]) - tokens(ours[name]["arguments"]) for name in EXTENDED["arguments"]
+    }
+    assert {name: options for name, options in missing.items() if options} == {b"xadd": {b"IDMP", b"IDMPAUTO"}}
 
 
 def test_compiled_commands_are_described(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -17,10 +17,10 @@ from respkv.config import shared_config
 from respkv.datatypes.causal_context import CausalContext
 from respkv.datatypes.collection import Collection
 from respkv.engine.forwarding import NOT_KNOWN
+from respkv.engine.plans.cross_partition import joined
 from respkv.leader.internal_names import WAIT
 from respkv.leader.wait_list import Wait
 from respkv.node import turns
-from respkv.node.clients.dispatch import joined
 from respkv.transport import frames
 from respkv.versions.records import SET, identity, string
 from tests.support.harness import World

@@ -1,6 +1,7 @@
 """Commands on the cluster.
 
-`redis_cluster` has CLUSTER. `admin` has RESPKV, `status` its STATUS, and `ring` its subcommands that change the ring.
+`redis_cluster` has CLUSTER, and `slot_keys` its subcommands about the keys in slots.
+`admin` has RESPKV, `status` its STATUS, and `ring` its subcommands that change the ring.
 `sentinel` has SENTINEL, and `masters` decides which nodes it names.
 `members` and `databases` summarize the state of the members and of the databases.
 `reports` has the replies of RESPKV that are JSON.

@@ -150,12 +150,15 @@ def client_kill(request: Request) -> bytes:
     """Terminates open connections."""
     caller, words = request.connection, request.words[2:]
     is_old_form = len(words) == 1
-    wanted = {b"ADDR": words[0], b"SKIPME": b"NO"} if is_old_form else _parse_filters(words, request.context.users)
+    wanted: Options = (
+        {b"ADDR": words[0], b"SKIPME": b"NO"} if is_old_form else _parse_filters(words, request.context.users)
+    )
     spared = caller if wanted.pop(b"SKIPME", b"YES") == b"YES" else None
+    born_by = request.context.turn.now - wanted.pop(b"MAXAGE", 0)
     victims = [
         client
         for client in request.context.clients.values()
-        if client is not spared and wanted.items() <= _traits(client).items()
+        if client is not spared and client.created <= born_by and wanted.items() <= _traits(client).items()
     ]
     for victim in victims:
         if victim is caller:
@@ -183,8 +186,16 @@ def _parse_filters(words: list[bytes], users: Users) -> Options:
         b"TYPE": _parse_type,
         b"USER": parse_user,
         b"SKIPME": partial(parse_choice, choices=(b"YES", b"NO")),
+        b"MAXAGE": _parse_age,
     }
     return parse_options(words, parsers)
+
+
+def _parse_age(word: bytes) -> int:
+    age_s = parse_integer(word, "maxage is not an integer or out of range")
+    if age_s < 1:
+        raise ClientError("maxage should be greater than 0")
+    return age_s
 
 
 def _traits(client: Client) -> Options:

@@ -44,7 +44,7 @@ def keys(db: Keyspace, words: list[bytes]) -> bytes:
 def scan(db: Keyspace, words: list[bytes]) -> bytes:
     """Return the rest of the cursor's partition, and further whole ones. The cursors are those of `scan.scan`."""
     cursor = parse_cursor(words[1])
-    pattern, count, kind = parse_scan(words[2:], of_keys=True)
+    pattern, count, kind = parse_scan(words[2:])
     names, partitions = _open(db)
     hash_bits = CURSOR_BITS - (names.layout.ring_size.bit_length() - 1)
     place, first_hash = cursor >> hash_bits, (cursor & (1 << hash_bits) - 1) << 64 - hash_bits

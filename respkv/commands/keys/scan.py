@@ -45,7 +45,7 @@ FLUSHED_PER_WRITE = 500
 def keys(request: Request) -> Steps:
     """Returns all key names that match a pattern."""
     context = request.context
-    yield from _settle(request.prefix)
+    yield from settle(request.prefix)
     walk = Walk(request, pattern=parse_pattern(request.words[1]))
     pending = dict.fromkeys(partitions_in_scope(request), 0)
     size_max = context.settings.client_output_buffer_limit.normal.hard_bytes
@@ -77,8 +77,8 @@ def scan(request: Request) -> Steps:
     """
     context = request.context
     cursor = parse_cursor(request.words[1])
-    pattern, wanted_count, kind = parse_scan(request.words[2:], of_keys=True)
-    yield from _settle(request.prefix)
+    pattern, wanted_count, kind = parse_scan(request.words[2:])
+    yield from settle(request.prefix)
     hash_bits = CURSOR_BITS - (context.cluster.ring.size.bit_length() - 1)
     base = context.store.layout.partitions_behind(request.prefix).start
     first, prefix = base + (cursor >> hash_bits), cursor & (1 << hash_bits) - 1
@@ -128,7 +128,7 @@ def scan(request: Request) -> Steps:
 )
 def dbsize(request: Request) -> Steps:
     """Returns the number of keys in the database."""
-    yield from _settle(request.prefix)
+    yield from settle(request.prefix)
     return integer((yield from count_keys(Walk(request), partitions_in_scope(request))))
 
 
@@ -143,7 +143,7 @@ def dbsize(request: Request) -> Steps:
 def randomkey(request: Request) -> Steps:
     """Returns a random key name from the database."""
     walk, rng = Walk(request), request.context.rng
-    yield from _settle(request.prefix)
+    yield from settle(request.prefix)
     counts = yield from ask_counts(walk, partitions_in_scope(request))
     weights = {
         number: max(counted.counts) / len(group)
@@ -223,16 +223,16 @@ def _empty_linearizable(request: Request, databases: Sequence[int]) -> Generator
 
 def _delete_all(request: Request, prefix: bytes) -> Generator[Step, Any, None]:
     """Delete the keys of a linearizable database through its leader. A floor would not be one of its decided writes."""
-    yield from _settle(prefix)
+    yield from settle(prefix)
     walk, pending = Walk(request), dict.fromkeys(request.context.store.layout.partitions_behind(prefix), 0)
     while pending:
         pieces = yield from walk.next_pieces(pending, limit=FLUSHED_PER_WRITE)
         if found := [key for piece in pieces for key in piece.keys if key.startswith(prefix)]:
             yield from lead_or_raise([[b"DEL", *found]])
-    yield from _settle(prefix)
+    yield from settle(prefix)
 
 
-def _settle(prefix: bytes) -> Generator[Step, Any, None]:
+def settle(prefix: bytes) -> Generator[Step, Any, None]:
     """Bring the last write of a linearizable database into the stores of the replicas, which list its keys."""
     if is_linearizable(prefix):
         yield from lead_or_raise([[SETTLE, prefix]])

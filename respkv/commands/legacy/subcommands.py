@@ -2,24 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
 from itertools import zip_longest
-from typing import Any
 
 from respkv.cluster.members import MemberState, MemberView
 from respkv.commands.cluster.admin import describe_seen
 from respkv.commands.cluster.members import members_by_id, ports_for, state_name, yes_or_no
-from respkv.commands.keys.partition_walk import Walk
 from respkv.commands.legacy.fields import ring_hash
 from respkv.datatypes.causal_context import context_of
 from respkv.engine.context import Request
 from respkv.engine.declare import command
-from respkv.errors import ClientError, OverloadedError, as_text
+from respkv.errors import ClientError, as_text
 from respkv.ids import NodeId
-from respkv.placement.slots import SLOT_COUNT, key_slot
-from respkv.resp.numbers import parse_integer
-from respkv.resp.writer import EMPTY_ARRAY, OK, bulks, encode, integer, simple, verbatim
-from respkv.transport.steps import Read, Step, Steps
+from respkv.resp.writer import EMPTY_ARRAY, OK, encode, integer, simple, verbatim
+from respkv.transport.steps import Read, Steps
 from respkv.versions import records
 from respkv.versions.vectors import describe_vector
 
@@ -100,42 +95,6 @@ def respkv_version(request: Request) -> Steps:
 # --- CLUSTER
 
 
-@command("CLUSTER|COUNTKEYSINSLOT slot:integer", flags="stale", since="3.0.0")
-def cluster_countkeysinslot(request: Request) -> Steps:
-    """Returns the number of keys in a hash slot, whichever nodes hold it."""
-    slot = parse_integer(request.words[2])
-    if not 0 <= slot < SLOT_COUNT:
-        raise ClientError("Invalid slot")
-    walk, pending, count = Walk(request), {slot * request.context.store.layout.ring_size // SLOT_COUNT: 0}, 0
-    while pending:
-        count += len((yield from _next_keys(walk, pending, slot)))
-    return integer(count)
-
-
-@command(
-    "CLUSTER|GETKEYSINSLOT slot:integer count:integer", flags="stale", since="3.0.0", tips="nondeterministic_output"
-)
-def cluster_getkeysinslot(request: Request) -> Steps:
-    """Returns the key names in a hash slot, whichever nodes hold it."""
-    slot, count = map(parse_integer, request.words[2:])
-    if not 0 <= slot < SLOT_COUNT or count < 0:
-        raise ClientError("Invalid slot or number of keys")
-    walk, pending, size = Walk(request), {slot * request.context.store.layout.ring_size // SLOT_COUNT: 0}, 0
-    found: list[bytes] = []
-    while pending and len(found) < count:
-        keys = (yield from _next_keys(walk, pending, slot))[: count - len(found)]
-        found += keys
-        size += len(bulks(keys))
-        if 0 < request.context.settings.client_output_buffer_limit.normal.hard_bytes < size:
-            raise OverloadedError("the reply would be longer than client-output-buffer-limit allows; use SCAN")
-    return bulks(found)
-
-
-def _next_keys(walk: Walk, pending: dict[int, int], slot: int) -> Generator[Step, Any, list[bytes]]:
-    pieces = yield from walk.next_pieces(pending)
-    return [key for piece in pieces for key in piece.keys if key_slot(key) == slot]
-
-
 def _member(request: Request) -> MemberView:
     name = as_text(request.words[2])
     member = members_by_id(request.context).get(name)
@@ -174,6 +133,7 @@ def cluster_bumpepoch(request: Request) -> bytes:
 @command("CLUSTER|DELSLOTS slot:integer ...", flags=_CHANGE, since="3.0.0")
 @command("CLUSTER|ADDSLOTSRANGE (start-slot:integer end-slot:integer) ...", flags=_CHANGE, since="7.0.0")
 @command("CLUSTER|DELSLOTSRANGE (start-slot:integer end-slot:integer) ...", flags=_CHANGE, since="7.0.0")
+@command("CLUSTER|MIGRATION action [argument ...]", arity=-4, flags=_CHANGE, since="8.4.0")
 @command("CLUSTER|FLUSHSLOTS", flags=_CHANGE, since="3.0.0")
 @command("CLUSTER|FAILOVER [FORCE | TAKEOVER]", flags=_CHANGE, since="3.0.0")
 @command("CLUSTER|REPLICATE node-id", flags=_CHANGE, since="3.0.0")

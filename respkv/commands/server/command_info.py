@@ -177,7 +177,7 @@ def _key_specifications(entry: Command, resp: int) -> list[dict[str, object]]:
             )
         )
     if keys.count_at:
-        places.append((keys.count_at, "keynum", {"keynumidx": 0, "firstkey": 1, "keystep": 1}))
+        places.append((keys.count_at, "keynum", {"keynumidx": 0, "firstkey": 1, "keystep": keys.count_step}))
     if keys.find_places:
         places.append((0, "unknown", {}))
     return [

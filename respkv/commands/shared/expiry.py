@@ -32,7 +32,16 @@ UNITS: Final[Mapping[bytes, Unit]] = {
     b"PXAT": UNIX_MILLISECONDS,
 }
 """The options of SET and GETEX that take a time."""
-SET_OPTIONS: Final[Parsers] = {**dict.fromkeys(UNITS, bytes), b"KEEPTTL": None, b"NX": None, b"XX": None, b"GET": None}
+EXPIRY_SYNTAX: Final = (
+    "EX seconds:integer | PX milliseconds:integer | EXAT unix-time-seconds:unix-time "
+    "| PXAT unix-time-milliseconds:unix-time"
+)
+COMPARISONS: Final[tuple[bytes, ...]] = (b"IFEQ", b"IFNE", b"IFDEQ", b"IFDNE")
+SET_CONDITIONS: Final = frozenset((b"NX", b"XX", *COMPARISONS))
+SET_OPTIONS: Final[Parsers] = {
+    **dict.fromkeys((*UNITS, *COMPARISONS), bytes),
+    **dict.fromkeys((b"KEEPTTL", b"NX", b"XX", b"GET")),
+}
 GETEX_OPTIONS: Final[Parsers] = {**dict.fromkeys(UNITS, bytes), b"PERSIST": None}
 _EXCLUSIVE: Final = frozenset((*UNITS, b"KEEPTTL", b"PERSIST"))
 _CONDITIONS: Final[Parsers] = dict.fromkeys((b"NX", b"XX", b"GT", b"LT"))
@@ -76,12 +85,14 @@ def are_met(conditions: Options, *, when: int, current: int | None) -> bool:
 
 
 def parse_expiring(words: list[bytes], parsers: Parsers) -> Options:
-    """Parse the options of SET or GETEX.
+    """Parse the options of SET, MSETEX or GETEX.
 
-    Only one of them may concern expiry. Its time is checked later, by `moment_in`.
+    Only one of them may be a condition, and one may concern expiry. Its time is checked later, by `moment_in`.
     """
     options = parse_options(words, parsers)
-    if len(options) > 1 and (len(_EXCLUSIVE.intersection(options)) > 1 or (b"NX" in options and b"XX" in options)):
+    if len(options) > 1 and (
+        len(_EXCLUSIVE.intersection(options)) > 1 or len(SET_CONDITIONS.intersection(options)) > 1
+    ):
         raise SyntaxProblemError
     return options
 

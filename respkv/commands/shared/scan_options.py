@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from respkv.commands.shared.elements import elements_of
-from respkv.commands.shared.options import Parsers, parse_options
+from respkv.commands.shared.options import Options, Parsers, parse_options
 from respkv.datatypes.names import scan
 from respkv.datatypes.parts import Part
 from respkv.errors import SyntaxProblemError
@@ -13,7 +13,7 @@ from respkv.leader.keyspace import Keyspace
 from respkv.resp.glob import matches
 from respkv.resp.numbers import parse_cursor, parse_integer
 from respkv.resp.writer import array, bulk, bulks
-from respkv.versions.records import TYPE_NAMES
+from respkv.versions.records import HASH, SORTED_SET, TYPE_NAMES
 
 SCAN_OPTIONS: Final = "[MATCH pattern:pattern] [COUNT count:integer]"
 COUNT_DEFAULT: Final = 10
@@ -22,18 +22,23 @@ WHOLE_MAX: Final = 128
 NO_KIND: Final = -1
 """A type that no key has."""
 _KINDS: Final = {name.encode(): kind for kind, name in TYPE_NAMES.items()}
+_NAMES_ONLY: Final[dict[int, Parsers]] = {HASH: {b"NOVALUES": None}, SORTED_SET: {b"NOSCORES": None}}
+_SCANS: Final = {b"NOVALUES": "HSCAN", b"NOSCORES": "ZSCAN"}
 
 
-def parse_scan(words: list[bytes], *, of_keys: bool = False) -> tuple[bytes | None, int, int]:
-    """Return the pattern, the count and the type after the cursor.
-
-    Only SCAN (`of_keys`) takes a type, and 0 stands for all of them.
-    """
-    parsers: Parsers = {b"MATCH": parse_pattern, b"COUNT": _parse_count}
-    if of_keys:
-        parsers[b"TYPE"] = lambda word: _KINDS.get(word.lower(), NO_KIND)
-    options = parse_options(words, parsers)
+def parse_scan(words: list[bytes]) -> tuple[bytes | None, int, int]:
+    """Return the pattern, the count and the type after the cursor of SCAN. The type 0 stands for all of them."""
+    options = _parse_options(words, {b"TYPE": lambda word: _KINDS.get(word.lower(), NO_KIND)})
     return options.get(b"MATCH"), options.get(b"COUNT", COUNT_DEFAULT), options.get(b"TYPE", 0)
+
+
+def _parse_options(words: list[bytes], further: Parsers) -> Options:
+    return parse_options(words, {b"MATCH": parse_pattern, b"COUNT": _parse_count, **further}, error=_wrong_option)
+
+
+def _wrong_option(word: bytes) -> SyntaxProblemError:
+    name = word.upper()
+    return SyntaxProblemError(f"{name.decode()} option can only be used in {_SCANS[name]}" if name in _SCANS else "")
 
 
 def _parse_count(word: bytes) -> int:
@@ -49,14 +54,19 @@ def parse_pattern(word: bytes) -> bytes | None:
     return None if word == b"*" else word
 
 
-def scan_names(db: Keyspace, words: list[bytes], kind: int) -> tuple[Part, int, list[bytes]]:
-    """Return the collection of HSCAN, SSCAN or ZSCAN, the next cursor, and the names that were found."""
+def scan_names(db: Keyspace, words: list[bytes], kind: int) -> tuple[Part, int, list[bytes], bool]:
+    """Return the collection of HSCAN, SSCAN or ZSCAN, the next cursor, and the names that were found.
+
+    The last result says whether the client wants only the names.
+    """
     cursor = parse_cursor(words[2])
     part = elements_of(db, words[1], kind)
     # Like Redis, do not check the options if the key does not exist.
-    pattern, count, _ = parse_scan(words[3:] if part else [])
+    options = _parse_options(words[3:] if part else [], _NAMES_ONLY.get(kind, {}))
+    pattern, count = options.get(b"MATCH"), options.get(b"COUNT", COUNT_DEFAULT)
     cursor, names = (0, list(part.cells)) if len(part) <= WHOLE_MAX else scan(part.cells, cursor, count)
-    return part, cursor, names if pattern is None else [name for name in names if matches(pattern, name)]
+    found = names if pattern is None else [name for name in names if matches(pattern, name)]
+    return part, cursor, found, not _SCANS.keys().isdisjoint(options)
 
 
 def scan_reply(cursor: int, words: list[bytes]) -> bytes:

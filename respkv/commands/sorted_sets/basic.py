@@ -292,10 +292,12 @@ def zrandmember(db: Keyspace, words: list[bytes]) -> bytes:
     return bulks(names) if len(words) == 3 else scored(_with_scores(members, names), db.resp)
 
 
-@key_command(f"ZSCAN key cursor:integer {SCAN_OPTIONS}", flags="readonly", group="sorted-set", since="2.8.0")
+@key_command(f"ZSCAN key cursor:integer {SCAN_OPTIONS} [NOSCORES]", flags="readonly", group="sorted-set", since="2.8.0")
 def zscan(db: Keyspace, words: list[bytes]) -> bytes:
     """Iterates over members and scores of a sorted set."""
-    members, cursor, names = scan_names(db, words, SORTED_SET)
+    members, cursor, names, wants_names = scan_names(db, words, SORTED_SET)
+    if wants_names:
+        return scan_reply(cursor, names)
     return scan_reply(
         cursor, [word for score, name in _with_scores(members, names) for word in (name, format_double(score))]
     )

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final, cast
 
 from respkv.commands.shared.options import options_in, parse_options
+from respkv.commands.streams.references import KEEPREF, MODE_SYNTAX, MODES, References
 from respkv.datatypes.entry_ids import (
     FIRST_ID,
     LAST_ID,
@@ -24,6 +26,7 @@ from respkv.engine.declare import key_command, write_command
 from respkv.engine.spec import EITHER, WRITE
 from respkv.errors import ArgumentCountError, ClientError, SyntaxProblemError
 from respkv.leader.keyspace import Keyspace
+from respkv.leader.notifications import KeyEvents
 from respkv.resp.numbers import parse_integer
 from respkv.resp.writer import EMPTY_ARRAY, OK, ZERO, array, bulk, bulks, integer, null_array
 from respkv.versions.records import STREAM
@@ -102,6 +105,8 @@ class Trim:
     limit: int | None = None
     creates: bool = True
     """Whether XADD creates the key."""
+    mode: bytes = b""
+    """One of `references.MODES`, if the client has named one."""
 
     @property
     def has_threshold(self) -> bool:
@@ -115,6 +120,7 @@ class Trim:
             raise ClientError("syntax error, LIMIT cannot be used without the special ~ option")
 
     def count(self, entries: Stream) -> int:
+        """Return how many entries are too many. ACKED may remove fewer."""
         if not self.has_threshold:
             return 0
         length = entries.length()
@@ -153,6 +159,8 @@ def _parse_trim(words: list[bytes], *, is_add: bool) -> tuple[Trim, int]:
             trim.limit = _parse_positive(words[place], "LIMIT")
         elif name == b"NOMKSTREAM" and is_add:
             trim.creates = False
+        elif name in MODES and not trim.mode:
+            trim.mode = name
         else:
             break
         place += 1
@@ -166,13 +174,19 @@ def _parse_positive(word: bytes, name: str) -> int:
     return number
 
 
-def _trim(entries: Stream, count: int) -> None:
-    if count:
-        entries.remove_entries([entry_id for entry_id, _ in entries.entries(FIRST_ID, LAST_ID, count=count)])
+def _trim(entries: Stream, trim: Trim, count: int) -> int:
+    """Remove up to `count` entries from the beginning, and return how many were removed."""
+    references = References(entries, trim.mode or KEEPREF)
+    below = LAST_ID + b"\0" if trim.first_id is None else trim.first_id
+    ids = list(islice(references.removable(below=below), count))
+    if ids:
+        references.forget(ids)
+        entries.remove_entries(ids)
+    return len(ids)
 
 
 @write_command(
-    f"XADD key [NOMKSTREAM] [{_TRIM}] <* | id> (field value) ...",
+    f"XADD key [NOMKSTREAM] {MODE_SYNTAX} [{_TRIM}] <* | id> (field value) ...",
     flags="write denyoom fast",
     group="stream",
     since="5.0.0",
@@ -206,9 +220,8 @@ def xadd(db: Keyspace, words: list[bytes]) -> bytes:
         raise ClientError("The ID specified in XADD is equal or smaller than the target stream top item")
     entries = write_stream(db, words[1])
     entries.put(entry_id, bulks(fields))
-    removed_count = trim.count(entries)
-    _trim(entries, removed_count)
-    if removed_count and db.observer is not None:
+    count = trim.count(entries)
+    if count and _trim(entries, trim, count) and db.observer is not None:
         db.events.append(("xtrim", words[1]))
     return bulk(format_id(entry_id))
 
@@ -226,7 +239,14 @@ def _next_id(db: Keyspace, key: bytes, last_id: bytes, milliseconds: int | None)
     return entry_id or new_id(last_id, last_milliseconds + 1, replica=replica)
 
 
-@write_command(f"XTRIM key ({_TRIM})", flags="write", group="stream", since="5.0.0", access=WRITE, event="xtrim")
+@write_command(
+    f"XTRIM key ({_TRIM} {MODE_SYNTAX})",
+    flags="write",
+    group="stream",
+    since="5.0.0",
+    access=WRITE,
+    event=KeyEvents("xtrim", unless_reply=ZERO),
+)
 def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     """Deletes messages from the beginning of a stream."""
     trim, place = _parse_trim(words, is_add=False)
@@ -237,9 +257,7 @@ def xtrim(db: Keyspace, words: list[bytes]) -> bytes:
     trim.check()
     entries = read_stream(db, words[1])
     count = 0 if entries is None else trim.count(entries)
-    if count:
-        _trim(write_stream(db, words[1]), count)
-    return integer(count)
+    return integer(_trim(write_stream(db, words[1]), trim, count)) if count else ZERO
 
 
 @write_command("XDEL key id ...", flags="write fast", group="stream", since="5.0.0", access=WRITE, event="xdel")

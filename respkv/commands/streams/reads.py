@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
-from dataclasses import dataclass, field
+import heapq
+import math
+from collections.abc import Generator, Iterator
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
 from typing import Any, Final
@@ -11,10 +13,10 @@ from typing import Any, Final
 from respkv.commands.shared.options import options_in
 from respkv.commands.streams.basic import encode_entries, parse_id, read_stream, write_stream
 from respkv.databases import shown
-from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group
-from respkv.datatypes.entry_ids import LAST_ID, NO_ID, format_id
+from respkv.datatypes.consumer_groups import UNKNOWN, Consumer, Group, Pending
+from respkv.datatypes.entry_ids import FIRST_ID, LAST_ID, NO_ID, format_id
 from respkv.engine.context import Request
-from respkv.engine.declare import key_command
+from respkv.engine.declare import internal, key_command
 from respkv.engine.plans.blocking import Blocked, shared_out, take_first
 from respkv.engine.plans.cross_partition import lead_or_raise, new_token, raise_error
 from respkv.engine.spec import READ, Command, KeyPositions
@@ -24,14 +26,18 @@ from respkv.leader.keyspace import Keyspace
 from respkv.leader.limits import TOO_MUCH
 from respkv.leader.notifications import NO_EVENT
 from respkv.resp.budget import PART_BYTES, Budget
-from respkv.resp.numbers import parse_integer, parse_milliseconds
+from respkv.resp.numbers import INTEGER_MAX, parse_integer, parse_milliseconds
 from respkv.resp.replies import blobs_in
-from respkv.resp.writer import array, bulk, mapping, null_array
+from respkv.resp.writer import array, bulk, integer, mapping, null_array
 from respkv.transport.steps import Lead, Step, Steps
 from respkv.versions.records import STREAM
 
 _COUNT_AND_BLOCK = "[COUNT count:integer] [BLOCK milliseconds:integer]"
-_OPTIONS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0}
+_OPTIONS: Final = {b"COUNT": 1, b"BLOCK": 1, b"GROUP": 2, b"NOACK": 0, b"CLAIM": 1}
+OLDEST: Final = b"@oldest"
+"""An internal command. Only leaders that know CLAIM get it."""
+CLAIM_PAUSE_S: Final = 0.05
+"""A client that waits with CLAIM looks at the pending entries at most this often."""
 _DELIVERED_TOO_MUCH: Final = (
     "entries were delivered, but the reply is longer than client-output-buffer-limit allows; use COUNT"
 )
@@ -54,6 +60,8 @@ class Reading:
     consumer: bytes = b""
     is_pending: bool = True
     """Whether the entries have to be acknowledged."""
+    claim_ms: int | None = None
+    """Pending entries that have been idle for so long are delivered before new ones."""
 
     def has_repeats(self) -> bool:
         """Return whether a stream is named several times."""
@@ -91,6 +99,10 @@ def parse_reading(words: list[bytes]) -> Reading:
             raise ClientError(f"The {name.decode()} option is only supported by XREADGROUP. You called XREAD instead.")
         elif name == b"GROUP":
             reading.group, reading.consumer = arguments
+        elif name == b"CLAIM":
+            reading.claim_ms = parse_integer(arguments[0], "min-idle-time is not an integer or out of range")
+            if reading.claim_ms < 0:
+                raise ClientError("min-idle-time must be a positive integer")
         else:
             reading.is_pending = False
     if not keys_and_ids:
@@ -120,32 +132,58 @@ def read_streams(request: Request, _: Command) -> Steps:
         replies = yield from lead_or_raise([[LAST, key] for key in new])
         last_ids = dict(zip(new, [blobs_in(reply)[0] for reply in replies], strict=True))
         streams = [(key, last_ids[key] if start == b"$" else start) for key, start in streams]
-    commands = {key: reading.words([(key, start)]) for key, start in streams}
-    shares = shared_out(request, commands)
-    if reading.group is not None and len(shares) > 1:
+    is_apart = len({request.context.store.layout.home_of(key) for key, _ in streams}) > 1
+    if reading.group is not None and is_apart:
         # If one of the streams cannot be read, the others may not deliver anything.
         checks = yield Lead([[UNREAD, key, reading.group] for key, _ in streams])
         for check, stream in zip(checks, streams, strict=True):
             raise_error(check)
             check_start_in_group(stream[1])
-    parts = [[stream] for stream in streams] if len(shares) > 1 else [streams]
+    parts = [[stream] for stream in streams] if is_apart else [streams]
     reply = _joined((yield from _read_parts(request, reading, parts)))
     if reply not in NOTHING or not may_wait:
         return reply
     assert reading.block_s is not None
-    blocked, is_group = Blocked(request, reading.block_s), reading.group is not None
+    blocked = Blocked(request, reading.block_s)
+    if reading.claim_ms is not None:
+        return (yield from _wait_or_claim(request, blocked, reading, parts))
+    reply = yield from _wait_for_new(request, blocked, reading, streams)
+    # The invalidation for the new entry may have arrived before the entry.
+    tracking.remember(client, tracked)
+    return reply
+
+
+def _wait_or_claim(request: Request, blocked: Blocked, reading: Reading, parts: list[Streams]) -> Steps:
+    """Wait for new entries, but read again whenever a pending one may have become idle for long enough."""
+    assert reading.group is not None
+    assert reading.claim_ms is not None
+    # Each XADD runs the waiting command, which must not look through the pending entries every time.
+    only_new = replace(reading, options=[*reading.options, b"CLAIM", b"%d" % INTEGER_MAX])
+    while True:
+        replies = yield from lead_or_raise([[OLDEST, key, reading.group] for key in dict(reading.streams)])
+        left_ms = reading.claim_ms - max(parse_integer(blobs_in(reply)[0]) for reply in replies)
+        until = request.context.turn.now + max(left_ms / 1000, CLAIM_PAUSE_S)
+        reply = yield from _wait_for_new(request, blocked, only_new, reading.streams, until=until)
+        if reply in NOTHING and not blocked.is_over:
+            reply = _joined((yield from _read_parts(request, reading, parts)))
+        if reply not in NOTHING or blocked.is_over:
+            return reply
+
+
+def _wait_for_new(
+    request: Request, blocked: Blocked, reading: Reading, streams: Streams, *, until: float = math.inf
+) -> Steps:
+    shares = shared_out(request, {key: reading.words([(key, start)]) for key, start in streams})
+    is_group = reading.group is not None
     if reading.group is not None and len(shares) > 1:
-        looking = {key: [UNREAD, key, reading.group] for key in commands}
-        return (yield from take_first(request, blocked, shares, kind=STREAM, looking=looking))
+        looking = {key: [UNREAD, key, reading.group] for key, _ in streams}
+        return (yield from take_first(request, blocked, shares, kind=STREAM, looking=looking, until=until))
     waits = []
     for share in shares:
         part = [stream for stream in streams if stream[0] in share]
         whole: dict[bytes, list[bytes]] = {key: [] for key in share} | {part[0][0]: reading.words(part)}
         waits.append(blocked.new_wait(whole, STREAM, new_token(request), needs_keys=is_group))
-    reply = (yield from blocked.find(waits))[1]
-    # The invalidation for the new entry may have arrived before the entry.
-    tracking.remember(client, tracked)
-    return reply
+    return (yield from blocked.find(waits, until=until))[1]
 
 
 def _read_parts(request: Request, reading: Reading, parts: list[Streams]) -> Generator[Step, Any, list[bytes]]:
@@ -202,9 +240,14 @@ def xread(db: Keyspace, words: list[bytes]) -> bytes:
     starts = [_start(db, key, word) for key, word in reading.streams]
     found: list[tuple[bytes, bytes]] = []
     budget = db.limits.budget() if reading.has_repeats() else None
-    for (key, _), start in zip(reading.streams, starts, strict=True):
+    for (key, word), start in zip(reading.streams, starts, strict=True):
         entries = read_stream(db, key)
-        new = [] if entries is None else entries.entries(start + b"\0", LAST_ID, count=reading.count)
+        if entries is None:
+            continue
+        if word == b"+":
+            new = entries.entries(FIRST_ID, LAST_ID, count=1, left=False)
+        else:
+            new = entries.entries(start + b"\0", LAST_ID, count=reading.count)
         if new:
             found.append((bulk(shown(key)), array(_encoded(new, budget))))
     return encode_streams(found, db.resp)
@@ -218,7 +261,7 @@ def _encoded(entries: list[tuple[bytes, bytes]], budget: Budget | None) -> list[
 
 def _start(db: Keyspace, key: bytes, word: bytes) -> bytes:
     entries = read_stream(db, key)
-    if word == b"$":
+    if word in {b"$", b"+"}:
         return NO_ID if entries is None else entries.last_id()
     if word == b">":
         raise ClientError(
@@ -237,7 +280,8 @@ def encode_streams(found: list[tuple[bytes, bytes]], resp: int) -> bytes:
 
 
 @_reading(
-    f"XREADGROUP GROUP (group consumer) {_COUNT_AND_BLOCK} [NOACK] STREAMS (key ... id ...)",
+    f"XREADGROUP GROUP (group consumer) {_COUNT_AND_BLOCK} [CLAIM min-idle-time:integer] [NOACK] "
+    "STREAMS (key ... id ...)",
     flags="write blocking",
     access=READ,
     event=NO_EVENT,
@@ -266,35 +310,77 @@ def xreadgroup(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 def _read_as_group(db: Keyspace, reading: Reading, budget: Budget | None) -> bytes:
-    """Deliver entries. Each pending one keeps a copy of the consumer's name."""
     found: list[tuple[bytes, bytes]] = []
-    copied_bytes = len(reading.consumer) * reading.is_pending
     for key, word in reading.streams:
         group = Group(write_stream(db, key), reading.group or b"")
         if word == b">":
-            count = reading.count
-            if budget is not None and copied_bytes:
-                too_many = budget.left_bytes // copied_bytes + 1
-                count = min(count or too_many, too_many)
-            new = group.deliver(reading.consumer, count=count, now_ms=db.now_ms, is_pending=reading.is_pending)
-            if budget is not None:
-                budget.spend(len(new) * copied_bytes)
-            note_consumer(db, key, group, reading.consumer, is_active=bool(new) and reading.is_pending)
-            if new:
-                found.append((bulk(shown(key)), array(_encoded(new, budget))))
+            claimed = [] if reading.claim_ms is None else _claim(db, group, reading, reading.claim_ms, budget=budget)
+            new = _deliver(db, group, reading, claimed_count=len(claimed), budget=budget)
+            note_consumer(db, key, group, reading.consumer, is_active=bool(claimed or (new and reading.is_pending)))
+            if claimed or new:
+                found.append((bulk(shown(key)), array(claimed + new)))
         else:
             note_consumer(db, key, group, reading.consumer, is_active=False)
             found.append((bulk(shown(key)), _history(db, group, reading, parse_id(word), budget=budget)))
     return encode_streams(found, db.resp)
 
 
+def _deliver(db: Keyspace, group: Group, reading: Reading, *, claimed_count: int, budget: Budget | None) -> list[bytes]:
+    """Deliver new entries. Each pending one keeps a copy of the consumer's name."""
+    if 0 < reading.count <= claimed_count:
+        return []
+    count, copied_bytes = reading.count and reading.count - claimed_count, len(reading.consumer) * reading.is_pending
+    if budget is not None and copied_bytes:
+        too_many = budget.left_bytes // copied_bytes + 1
+        count = min(count or too_many, too_many)
+    new = group.deliver(reading.consumer, count=count, now_ms=db.now_ms, is_pending=reading.is_pending)
+    if budget is not None:
+        budget.spend(len(new) * copied_bytes)
+    parts = _encoded(new, budget)
+    return parts if reading.claim_ms is None else [_with_past(part, idle_ms=0, deliveries_count=0) for part in parts]
+
+
+def _claimable(group: Group, delivered_by_ms: int) -> Iterator[Pending]:
+    """Yield the pending entries that were last delivered by this time, and that the stream still has."""
+    for pending in group.pending() if delivered_by_ms >= 0 else ():
+        if pending.delivered_ms <= delivered_by_ms and pending.entry_id in group.stream.cells:
+            yield pending
+
+
+@internal(OLDEST, flags="readonly")
+def oldest(db: Keyspace, words: list[bytes]) -> bytes:
+    """Return the longest idle time among the pending entries of a group that can still be claimed."""
+    times = [pending.delivered_ms for pending in _claimable(find_group_to_read(db, words[1], words[2]), db.now_ms)]
+    return bulk(b"%d" % (db.now_ms - min(times, default=db.now_ms)))
+
+
+def _claim(db: Keyspace, group: Group, reading: Reading, idle_ms: int, *, budget: Budget | None) -> list[bytes]:
+    """Deliver pending entries again, first the one that has been idle longest."""
+    idle = list(_claimable(group, db.now_ms - idle_ms))
+    parts: list[bytes] = []
+    for pending in heapq.nsmallest(reading.count or len(idle), idle, key=lambda each: each.delivered_ms):
+        if budget is not None:
+            budget.spend(len(reading.consumer))
+        (part,) = _encoded(group.stream.entries(pending.entry_id, pending.entry_id), budget)
+        count = pending.deliveries_count
+        parts.append(_with_past(part, idle_ms=db.now_ms - pending.delivered_ms, deliveries_count=count))
+        group.put_pending(Pending(pending.entry_id, reading.consumer, db.now_ms, count + 1))
+    return parts
+
+
+def _with_past(entry: bytes, *, idle_ms: int, deliveries_count: int) -> bytes:
+    """Add the two numbers that CLAIM shows to an encoded entry."""
+    return b"*4%b%b%b" % (entry.removeprefix(b"*2"), integer(idle_ms), integer(deliveries_count))
+
+
 def check_start_in_group(word: bytes) -> None:
     """Raise an error if XREADGROUP cannot read a stream after this ID."""
-    if word == b"$":
+    if word in {b"$", b"+"}:
+        sign = word.decode()
         raise ClientError(
-            "The $ ID is meaningless in the context of XREADGROUP: you want to read the "
+            f"The {sign} ID is meaningless in the context of XREADGROUP: you want to read the "
             "history of this consumer by specifying a "
-            "proper ID, or use the > ID to get new messages. The $ ID would just return an empty result set."
+            f"proper ID, or use the > ID to get new messages. The {sign} ID would just return an empty result set."
         )
     if word != b">":
         parse_id(word)

@@ -1,5 +1,6 @@
 """Commands on strings.
 
 `basic` has GET, SET and their variants, and `counters` has INCR and its variants.
+`compare_and_set` has the conditions on values, DELEX and DIGEST. `msetex` has MSETEX.
 `bitmaps` and `hyperloglogs` give strings a special meaning. `lcs` has LCS.
 """

@@ -1,12 +1,22 @@
 """Commands on strings.
 
-Commands that read a key before they write it run on the key's leader. A SET without NX, XX, GET and KEEPTTL writes
-without reading, so it runs on the node that received it.
+Commands that read a key before they write it run on the key's leader. A SET without a condition, GET and KEEPTTL
+writes without reading, so it runs on the node that received it.
 """
 
 from __future__ import annotations
 
-from respkv.commands.shared.expiry import GETEX_OPTIONS, SET_OPTIONS, UNITS, moment_in, parse_expiring
+from respkv.commands.shared.expiry import (
+    COMPARISONS,
+    EXPIRY_SYNTAX,
+    GETEX_OPTIONS,
+    SET_CONDITIONS,
+    SET_OPTIONS,
+    UNITS,
+    moment_in,
+    parse_expiring,
+)
+from respkv.commands.strings.compare_and_set import COMPARISON_SYNTAX, holds
 from respkv.engine.context import Request
 from respkv.engine.declare import at_leader, command, read_command, write_command
 from respkv.engine.plans.cross_partition import exclusively
@@ -20,11 +30,7 @@ from respkv.resp.writer import EMPTY_BULK, OK, ONE, ZERO, bulk, bulks, integer
 from respkv.transport.steps import Read, Steps, Write
 from respkv.versions.records import FOREVER, STRING, is_visible
 
-_EXPIRY = (
-    "EX seconds:integer | PX milliseconds:integer | EXAT unix-time-seconds:unix-time "
-    "| PXAT unix-time-milliseconds:unix-time"
-)
-_READING_OPTIONS = frozenset((b"NX", b"XX", b"GET", b"KEEPTTL"))
+_READING_OPTIONS = frozenset((*SET_CONDITIONS, b"GET", b"KEEPTTL"))
 
 
 @read_command("GET key", flags="readonly fast", group="string", shows_values=True)
@@ -37,16 +43,27 @@ def _where_set(words: list[bytes]) -> Where:
     return Where.HERE if _READING_OPTIONS.isdisjoint(word.upper() for word in words[3:]) else Where.LEADER
 
 
+def _option_names(words: list[bytes]) -> list[bytes]:
+    """Return the options of SET in capitals. A value to compare with may look like one, and is left out."""
+    names: list[bytes] = []
+    is_operand = False
+    for word in words[3:]:
+        if not is_operand:
+            names.append(word.upper())
+        is_operand = not is_operand and names[-1] in COMPARISONS
+    return names
+
+
 def _access_of_set(words: list[bytes]) -> str:
-    return BOTH if b"GET" in [word.upper() for word in words[3:]] else WRITE
+    return BOTH if b"GET" in _option_names(words) else WRITE
 
 
 def _has_expiry(words: list[bytes]) -> bool:
-    return any(word.upper() in UNITS for word in words[3:])
+    return any(name in UNITS for name in _option_names(words))
 
 
 @command(
-    f"SET key value [NX | XX] [GET] [{_EXPIRY} | KEEPTTL]",
+    f"SET key value [NX | XX | {COMPARISON_SYNTAX}] [GET] [{EXPIRY_SYNTAX} | KEEPTTL]",
     flags="write denyoom",
     group="string",
     where=_where_set,
@@ -79,16 +96,22 @@ def set_led(db: Keyspace, words: list[bytes]) -> bytes:
     is_allowed = True
     if b"NX" in options or b"XX" in options:
         is_allowed = db.exists(key) == (b"XX" in options)
+    for option, operand in options.items():
+        if option in COMPARISONS:
+            is_allowed = holds(option, operand, value=db.string(key))
     if is_allowed:
-        if b"KEEPTTL" in options:
-            expire_at_ms = db.expire_at_ms(key)
-        if expire_at_ms is not None and expire_at_ms <= db.now_ms:
-            db.delete(key)
-        else:
-            db.set_string(key, value, expire_at_ms)
+        store_string(db, key, value, db.expire_at_ms(key) if b"KEEPTTL" in options else expire_at_ms)
     if b"GET" in options:
         return bulk(old, db.resp)
     return OK if is_allowed else db.nil
+
+
+def store_string(db: Keyspace, key: bytes, value: bytes, expire_at_ms: int | None) -> None:
+    """Write a string, or delete the key if the time has passed."""
+    if expire_at_ms is not None and expire_at_ms <= db.now_ms:
+        db.delete(key)
+    else:
+        db.set_string(key, value, expire_at_ms)
 
 
 def _always(_: list[bytes]) -> bool:
@@ -171,7 +194,7 @@ def _getex_event(words: list[bytes]) -> str:
 
 
 @write_command(
-    f"GETEX key [{_EXPIRY} | PERSIST]",
+    f"GETEX key [{EXPIRY_SYNTAX} | PERSIST]",
     flags="write fast",
     group="string",
     since="6.2.0",

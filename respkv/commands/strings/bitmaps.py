@@ -11,13 +11,16 @@ from respkv.datatypes.bitmaps import (
     COMBINE,
     FAIL,
     SAT,
+    WITH_OTHERS,
     WRAP,
     IntegerType,
     bits_between,
     combined,
+    combined_with_others,
     find_bit,
     inverted,
     set_bits,
+    set_in_one,
 )
 from respkv.datatypes.unions import StringView
 from respkv.engine.declare import key_command, write_command
@@ -149,7 +152,7 @@ def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
 
 
 @write_command(
-    "BITOP <AND | OR | XOR | NOT> destkey:key key ...",
+    "BITOP <AND | OR | XOR | NOT | DIFF | DIFF1 | ANDOR | ONE> destkey:key key ...",
     flags="write denyoom",
     group="bitmap",
     since="2.6.0",
@@ -158,19 +161,36 @@ def bitpos(db: Keyspace, words: list[bytes]) -> bytes:
 )
 def bitop(db: Keyspace, words: list[bytes]) -> bytes:
     """Performs bitwise operations on multiple strings, and stores the result."""
-    operation, key = parse_choice(words[1], (*COMBINE, b"NOT")), words[2]
+    operation, key = parse_choice(words[1], (*COMBINE, *WITH_OTHERS, b"NOT", b"ONE")), words[2]
     if operation == b"NOT" and len(words) != 4:
         raise ClientError("BITOP NOT must be called with a single source key.")
-    # A repeated key changes nothing, except that XOR takes it back. Only one value at a time is in memory.
-    sources = Counter(words[3:])
-    again = [source for source, count in sources.items() if operation == b"XOR" and not count % 2]
-    values = (db.string_read(source) or b"" for source in (*sources, *again))
-    result = inverted(next(values)) if operation == b"NOT" else combined(operation, values)
+    if operation in WITH_OTHERS and len(words) < 5:
+        raise ClientError(f"BITOP {operation.decode()} must be called with at least two source keys.")
+    # Only one value at a time is in memory.
+    values = (db.string_read(source) or b"" for source in _without_repeats(operation, words[3:]))
+    if operation == b"NOT":
+        result = inverted(next(values))
+    elif operation == b"ONE":
+        result = set_in_one(values)
+    elif operation in WITH_OTHERS:
+        result = combined_with_others(operation, next(values), values)
+    else:
+        result = combined(operation, values)
     if result:
         db.set_string(key, result)
     else:
         db.delete(key)
     return integer(len(result))
+
+
+def _without_repeats(operation: bytes, sources: list[bytes]) -> list[bytes]:
+    """Return sources that give the same result, and name no key more than twice."""
+    if operation in WITH_OTHERS:
+        return [sources[0], *dict.fromkeys(sources[1:])]
+    counts = Counter(sources)
+    if operation == b"ONE":
+        return [*counts, *(source for source, count in counts.items() if count > 1)]
+    return [*counts, *(source for source, count in counts.items() if operation == b"XOR" and not count % 2)]
 
 
 # --- numbers of any size

@@ -98,6 +98,11 @@ class Blocked:
     def is_gone(self) -> bool:
         return self._request.connection.has_left
 
+    @property
+    def is_over(self) -> bool:
+        """Whether the client waits no longer."""
+        return self._reply is not None or self.is_gone or self._request.context.turn.now >= self._deadline
+
     def new_wait(self, commands: Commands, kind: int, token: bytes, *, needs_keys: bool = False) -> Wait:
         return Wait(commands, kind, token, self._since, 0, needs_keys)
 
@@ -231,7 +236,13 @@ def shared_out(request: Request, commands: Commands) -> list[Commands]:
 
 
 def take_first(
-    request: Request, blocked: Blocked, shares: list[Commands], *, kind: int, looking: Commands | None = None
+    request: Request,
+    blocked: Blocked,
+    shares: list[Commands],
+    *,
+    kind: int,
+    looking: Commands | None = None,
+    until: float = math.inf,
 ) -> Steps:
     """Wait until one of several leaders has something, and run the command for this key.
 
@@ -243,7 +254,7 @@ def take_first(
         reserve = {key: [*reserving(request, key, token), *(looking[key] if looking else [])] for key in share}
         waits.append(blocked.new_wait(reserve, kind, token, needs_keys=looking is not None))
     while True:
-        wait, reply = yield from blocked.find(waits)
+        wait, reply = yield from blocked.find(waits, until=until)
         if reply in NOTHING or reply.startswith(b"-"):
             return reply
         if blocked.is_gone:

@@ -23,7 +23,7 @@ from respkv.errors import ClientError, QuorumTimeoutError, error_from
 from respkv.leader.internal_names import FETCH, INSIDE, MOVE, NOTHING, PUT, RELEASE, REMOVE, RESERVE, TAKE
 from respkv.resp.budget import Budget
 from respkv.resp.replies import blobs_in
-from respkv.resp.writer import ZERO, bulk
+from respkv.resp.writer import OK, ZERO, bulk
 from respkv.transport.steps import Lead, Pause, Step, Steps
 from respkv.versions.records import is_visible
 
@@ -214,3 +214,23 @@ def lead_or_raise(
 def raise_error(reply: bytes) -> None:
     if reply.startswith(b"-"):
         raise error_from(reply)
+
+
+def joined(replies: list[bytes]) -> bytes:
+    """Join the replies to the parts of a command to +OK, a sum or an error.
+
+    Errors other than TIMEOUT say that nothing was done. So the reply is such an error only if all parts were refused.
+    """
+    failures = [reply for reply in replies if reply.startswith(b"-")]
+    if not failures:
+        if replies[0] == OK:
+            return OK
+        if not all(reply[1:-2].isdigit() and len(reply) < 24 for reply in replies):
+            return b"-TIMEOUT a leader gave an unknown answer; the command may have taken effect\r\n"
+        return b":%d\r\n" % sum(int(reply[1:-2]) for reply in replies)
+    refusals = [reply for reply in failures if not reply.startswith(b"-TIMEOUT")]
+    if len(refusals) == len(replies):
+        return refusals[0]
+    if refusals:
+        return b"-TIMEOUT done for some of the keys and refused for others: %b" % refusals[0][1:]
+    return failures[0]

@@ -11,6 +11,7 @@ from respkv.databases import is_linearizable, prefix_of
 from respkv.engine.context import Context, Request
 from respkv.engine.forwarding import CommandJob, Forwarding
 from respkv.engine.monitor import show
+from respkv.engine.plans.cross_partition import joined
 from respkv.engine.plans.script import TAKES_LONG, with_rights
 from respkv.engine.plans.script_thread import run_in_thread
 from respkv.engine.plans.transaction import with_stored_names
@@ -374,23 +375,3 @@ class ClientJob(CommandJob):
             self.waiting.end_calls(self.joined, self.reply)
         else:
             self.waiting.end(self.reply)
-
-
-def joined(replies: list[bytes]) -> bytes:
-    """Join the replies to the parts of a command to +OK, a sum or an error.
-
-    Errors other than TIMEOUT say that nothing was done. So the reply is such an error only if all parts were refused.
-    """
-    failures = [reply for reply in replies if reply.startswith(b"-")]
-    if not failures:
-        if replies[0] == OK:
-            return OK
-        if not all(reply[1:-2].isdigit() and len(reply) < 24 for reply in replies):
-            return b"-TIMEOUT a leader gave an unknown answer; the command may have taken effect\r\n"
-        return b":%d\r\n" % sum(int(reply[1:-2]) for reply in replies)
-    refusals = [reply for reply in failures if not reply.startswith(b"-TIMEOUT")]
-    if len(refusals) == len(replies):
-        return refusals[0]
-    if refusals:
-        return b"-TIMEOUT done for some of the keys and refused for others: %b" % refusals[0][1:]
-    return failures[0]
