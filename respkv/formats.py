@@ -39,6 +39,8 @@ REGIONS: Final = 5
 """The first format in which the ring names regions."""
 FIELD_EXPIRY: Final = 6
 """The first format in which the fields of a hash can expire."""
+PATCHES: Final = 6
+"""The first format in which long scripts copy large collections, and write back single elements."""
 
 
 def check_readable(number: int, *, where: str, newest: int = NEWEST) -> None:

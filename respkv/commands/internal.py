@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from xxhash import xxh64_digest
+
 from respkv.commands.shared.elements import elements_of, list_of
 from respkv.commands.streams.basic import read_stream, write_stream
 from respkv.commands.streams.reads import find_group_to_read
@@ -21,7 +23,7 @@ from respkv.engine.declare import internal
 from respkv.engine.plans.transaction import TOO_LONG, has_changed
 from respkv.engine.spec import KeyPositions, Where
 from respkv.engine.table import find, find_forwarded, find_with_subcommand
-from respkv.errors import ClientError, NotReadyError, WrongTypeError
+from respkv.errors import ClientError, NotReadyError, OutOfMemoryError, WrongTypeError
 from respkv.leader.internal_names import (
     APART,
     AS_READER,
@@ -41,10 +43,12 @@ from respkv.leader.internal_names import (
     MEMBER,
     MOVE,
     NOTHING,
+    PATCH,
     PUT,
     RELEASE,
     REMOVE,
     RESERVE,
+    SECTIONS,
     SETTLE,
     TAKE,
     UNREAD,
@@ -55,14 +59,23 @@ from respkv.leader.key_names import NotListedError
 from respkv.leader.keyspace import Keyspace
 from respkv.leader.limits import WRITTEN_BYTES_MAX
 from respkv.leader.notifications import NO_EVENT, KeyEvents
+from respkv.leader.patches import Patch, apply
 from respkv.leader.script_cache import ABANDONED_S
 from respkv.leader.wait_list import decode_wait
+from respkv.resp.numbers import parse_integer
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2, OK, ONE, ZERO, bulk, bulks
+from respkv.storage.section_rows import outline_of
 from respkv.transport import codec
 from respkv.versions.records import LIST, SET, STREAM, is_well_formed
 
-_decode_transaction: Final = codec.decoder(tuple[list[tuple[bytes, bytes, bool]], list[list[bytes]]])
+SECTIONS_BYTES_MAX: Final = 1 << 20
+"""A reply to SECTIONS ends after this length."""
+Watched = list[tuple[bytes, bytes, bool]]
+"""For each key: its name, its version, and whether it existed."""
+_decode_transaction: Final = codec.decoder(tuple[Watched, list[list[bytes]]])
+_decode_watched: Final = codec.decoder(Watched)
+_decode_patches: Final = codec.decoder(list[Patch])
 
 
 def _run(db: Keyspace, words: list[bytes]) -> bytes:
@@ -203,7 +216,7 @@ _COUNTED: Final = KeyPositions(count_at=1)
 def execute(db: Keyspace, words: list[bytes]) -> bytes:
     """Run the commands of a transaction, unless a watched key has changed. Return each reply as a string."""
     watched, lines = _decode_transaction(words[-1])
-    if any(has_changed((version, existed), (db.version(key), db.exists(key))) for key, version, existed in watched):
+    if _has_any_changed(db, watched):
         return NULL_2
     scripts, db.prefix = db.scripts, prefix_of(words[2])
     for line in lines:
@@ -233,6 +246,10 @@ def execute(db: Keyspace, words: list[bytes]) -> bytes:
         undo.run()
         raise NotReadyError(keys=asked[asked_count:])
     return reply
+
+
+def _has_any_changed(db: Keyspace, watched: Watched) -> bool:
+    return any(has_changed((version, existed), (db.version(key), db.exists(key))) for key, version, existed in watched)
 
 
 @internal(VERSIONS, keys=_COUNTED, flags="readonly")
@@ -318,7 +335,53 @@ def isolate(db: Keyspace, words: list[bytes]) -> bytes:
         db.reserve(key, token, seconds=int(milliseconds) / 1000)
     if step in {BUSY, BUSY_FUNCTION}:
         db.busy |= dict.fromkeys(words[2:end], step == BUSY_FUNCTION)
-    return bulks([db.whole(key) for key in words[2:end]]) if step == COPY else OK
+    return bulks([_copy_of(db, key) for key in words[2:end]]) if step == COPY else OK
+
+
+def _copy_of(db: Keyspace, key: bytes) -> bytes:
+    """Return the record of a key. That of a large collection only refers to its sections."""
+    host = db.scripts.host
+    if host.elements.is_divided(key) and host.want_patches() and db.collection(key).is_divided():
+        return outline_of(db.collection(key))[0]
+    return db.whole(key)
+
+
+@internal(SECTIONS)
+def copy_sections(db: Keyspace, words: list[bytes]) -> bytes:
+    """Return some sections of a large collection, after so many that the other node has.
+
+    Return nil unless the record that refers to them still has this digest.
+    """
+    _, key, digest, count = words
+    record, sections = outline_of(db.collection(key))
+    if xxh64_digest(record) != digest:
+        return NULL_2
+    packed, size = [], 0
+    for section in sections[parse_integer(count) :]:
+        packed.append(section.pack())
+        size += len(packed[-1])
+        if size > SECTIONS_BYTES_MAX:
+            break
+    return bulks(packed)
+
+
+@internal(PATCH, keys=_COUNTED)
+def patch_keys(db: Keyspace, words: list[bytes]) -> bytes:
+    """Write what a script has changed in copies of keys. Do nothing and return nil if one of them has changed."""
+    watched, patches = _decode_watched(words[-2]), _decode_patches(words[-1])
+    keys, elements = set(words[2:-2]), db.scripts.host.elements
+    if not all(patch.key in keys and patch.is_well_formed() for patch in patches):
+        raise ClientError("malformed patch")
+    if _has_any_changed(db, watched):
+        return NULL_2
+    if elements.is_full and any(
+        (patch.written or patch.increments) and not patch.deletes and elements.is_divided(patch.key)
+        for patch in patches
+    ):
+        raise OutOfMemoryError
+    for patch in patches:
+        apply(db, patch)
+    return OK
 
 
 @internal(INSIDE, keys=KeyPositions(find=_keys_behind_caller))

@@ -67,11 +67,13 @@ class Rounds:
         self._home = operations.coordinator.store.layout.first(database)
         self.highest_refusal = b""
         """The highest promise that any replica has named in a refusal, even after its round had ended."""
+        self.not_late_before = 0.0
+        """No round times out before this. Replicas merge a very long write in the round after its own."""
 
     def run(self, request: Request) -> Generator[Step, Any, list[bytes]]:
         """Return the proposals in the answers of a majority. Raises NoMajorityError."""
         coordinator, turn = self._coordinator, self._coordinator.turn
-        deadline, was_stored = turn.now + coordinator.request_timeout_s, False
+        deadline, was_stored = turn.now + self._timeout_s(), False
         while True:
             begun: Result[_Tally | Verdict] = Result()
             keys = self._acceptor.hidden_keys(self._database)
@@ -107,8 +109,12 @@ class Rounds:
         # New replicas that do not count yet get proposals too, so that they have less to catch up.
         asked = [node for node in route.write_peers if request.kind == Kind.PROPOSE or node in route.counting]
         if asked:
-            self._operations.rpc.make(BALLOT.to(asked, question, check=self._check), partial(self._answered, tally))
+            step = BALLOT.to(asked, question, timeout_s=self._timeout_s(), check=self._check)
+            self._operations.rpc.make(step, partial(self._answered, tally))
         begun.set(tally)
+
+    def _timeout_s(self) -> float:
+        return max(self._coordinator.request_timeout_s, self.not_late_before - self._coordinator.turn.now)
 
     def _check(self, answer: Answer) -> None:
         if answer.promise or answer.proposal:

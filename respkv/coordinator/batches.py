@@ -131,6 +131,7 @@ class WriteBatch(Parcel):
         "instant",
         "is_entering",
         "near",
+        "not_late_before",
         "operation_places",
         "operations",
         "original",
@@ -164,6 +165,8 @@ class WriteBatch(Parcel):
         """Whether another region has written the records. They keep their versions, and stay in this region."""
         self.size = 0
         """Bytes of the records of operations, and of long values."""
+        self.not_late_before = 0.0
+        """Until this time its timeout begins again whenever it ends."""
         self.original: WriteBatch | None = None
         """The batch whose records this one sends again with new stamps."""
         self.turn = 0

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping
 from heapq import heappop, heappush
 from typing import Final
 
-from respkv.coordinator.batches import Batch, ReadBatch
+from respkv.coordinator.batches import Batch, ReadBatch, WriteBatch
 from respkv.coordinator.request_stats import CoordinatorStatistics
 from respkv.ids import NodeId
 from respkv.transport.bounds import transfer_s
@@ -108,7 +108,11 @@ class Deadlines:
         now, late = self._turn.now, self._late
         found: list[Batch] = []
         while late and late[0][0] <= now:
-            found.append(late.popleft()[1])
+            batch = late.popleft()[1]
+            if isinstance(batch, WriteBatch) and now < batch.not_late_before:
+                late.append((now + self.request_timeout_s, batch))
+            else:
+                found.append(batch)
         return found
 
     def may_speculate(self) -> bool:

@@ -149,10 +149,15 @@ class RouteTable:
         self.first_live: list[NodeId] = ring.by_partition([each.leader for each in found], missing=nowhere.leader)
         """The first live primary of each partition. It leads commands that read before they write, and clients see it
         as the master."""
-        self.places = _places(ring, view.me, first=first_range(self.region, whole.regions) if whole.has_regions else 0)
+        self.places = self.places_of(view.me)
         """For each partition the range of the stream IDs that this node makes (see `datatypes.entry_ids`)."""
         self.holds: list[bool] = ring.by_partition([each.holds for each in found], missing=False)
         """For each partition whether this node is one of its primaries."""
+
+    def places_of(self, node: NodeId) -> list[int]:
+        """Return `places` for any node of this region."""
+        first = first_range(self.region, self.whole.regions) if self.whole.has_regions else 0
+        return _places(self.ring, node, first=first)
 
     def _see_regions(self, write_regions: str) -> None:
         whole, view = self.whole, self._view

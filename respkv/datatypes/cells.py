@@ -206,6 +206,11 @@ def sum_of(numbers: list[bytes]) -> bytes:
     return (text.rstrip("0").rstrip(".") if "." in text else text).encode()
 
 
+def difference(number: bytes, other: bytes) -> bytes:
+    """Subtract the second number from the first, as exactly as `sum_of` adds."""
+    return sum_of([number, other[1:] if other.startswith(b"-") else b"-" + other.lstrip(b"+")])
+
+
 def with_increment(cell: Cell, version: bytes, amount: bytes, result: bytes) -> Cell:
     """Return the cell after one more increment by the actor of `version`."""
     if isinstance(cell, list) and len(cell[0]) <= 1 and len(cell[1]) == 1:

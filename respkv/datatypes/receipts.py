@@ -30,9 +30,9 @@ from respkv.datatypes.cells import (
     TOTAL_BEGAN_AT,
     TOTAL_HEADER_BYTES,
     Cell,
+    difference,
     entries_of,
     is_sum,
-    sum_of,
 )
 from respkv.datatypes.sections import Cells
 from respkv.versions.records import ACTOR_AT, HASH, SORTED_SET, STAMP_BYTES, STRING, VERSION_BYTES, have_same, stamp_at
@@ -104,9 +104,7 @@ def _numbers_beyond(kind: int, total: bytes, receipt: bytes) -> bytes:
         return SCORE_TOTAL.pack(amount if is_later and amount == amount else 0.0, 0.0)  # noqa: PLR0124
     if not is_later:
         return b"0 "
-    removed = receipt[AMOUNT_AT:]
-    negated = removed[1:] if removed.startswith(b"-") else b"-" + removed.lstrip(b"+")
-    return sum_of([_amount_in(kind, total), negated]) + b" "
+    return difference(_amount_in(kind, total), receipt[AMOUNT_AT:]) + b" "
 
 
 def has_other_totals(cells: Cells, actor: bytes) -> bool:

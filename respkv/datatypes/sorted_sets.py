@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterator
 from math import isinf
 from typing import Final
 
@@ -102,11 +103,14 @@ class SortedSet(Part):
         """Write a member. Returns whether it is new."""
         return self.put(name, pack_score(score))
 
-    def increase(self, name: bytes, amount: float) -> float:
-        """Add to a score, and return the new one. The caller has checked that it is a number."""
+    def increase(self, name: bytes, amount: float, result: float | None = None) -> float:
+        """Add to a score, and return the new one. The caller has checked that it is a number.
+
+        An amount that stands for several increments comes with their `result`, which may be rounded differently.
+        """
         old = self.cells.get(name)
         counted = old if old is None or self.receipts is None else self.counted(name, old)
-        score = amount + (0.0 if counted is None else score_of(counted))
+        score = amount + (0.0 if counted is None else score_of(counted)) if result is None else result
         if isinstance(old, list) and old[0]:
             self._note_overridden(name, old[0], old[1])
         values, others, header, before = next_total(old, self.version)
@@ -134,6 +138,14 @@ class SortedSet(Part):
 
     def scores(self) -> dict[bytes, float]:
         return {name: score_of(self.counted(name, cell)) for name, cell in self.cells.items()}
+
+    def rank_gradually(self) -> Iterator[None]:
+        """Build the order section by section. A single sort would keep other threads from running until its end."""
+        ranking = self._ranking = Ranking([])
+        for _, section in self.cells.sections():
+            for name, cell in section.view().items():
+                ranking.add(ranked_as(self._score_to_rank(name, cell), name))
+            yield None
 
     def ranking(self) -> Ranking:
         if self._ranking is None:

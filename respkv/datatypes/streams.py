@@ -134,10 +134,12 @@ class Stream(Part):
         return self.context.floor + self.context.pack()
 
     def copy_from(self, other: Part) -> None:
-        """The entries get new versions here, and the groups must not take them for new entries."""
         for name in other.cells:
-            value = other.get(name) or b""
-            self.put(name, value[:SEEN_AT] + self.seen() if name.startswith(GROUP) else value)
+            self.put_copied(name, other.get(name) or b"")
+
+    def put_copied(self, name: bytes, value: bytes) -> bool:
+        """Write a cell of another copy. Its entries get new versions here, which groups must not take for late ones."""
+        return self.put(name, value[:SEEN_AT] + self.seen() if name.startswith(GROUP) else value)
 
     def remove_entries(self, ids: list[bytes], *, deleted_id: bytes = NO_ID) -> None:
         """Remove entries that exist. `deleted_id` is the greatest of them, if XDEL removes them."""

@@ -11,6 +11,7 @@ import msgspec
 
 from respkv.datatypes.causal_context import ONE_INTERVAL, CausalContext, unpack_context
 from respkv.datatypes.cells import (
+    NO_VERSION,
     SCORE_TOTAL_BYTES,
     TOTAL_HEADER_BYTES,
     Cell,
@@ -81,6 +82,23 @@ def is_answer(record: bytes) -> bool:
     if is_identity(record):
         return _context_of(record) is not None
     return is_well_formed(record)
+
+
+def are_values(kind: int, values: dict[bytes, bytes]) -> bool:
+    """Return whether the cells of a type can hold these values, which have no versions."""
+    if kind == STRING:
+        return are_of_string({name: NO_VERSION + value for name, value in values.items()})
+    if kind == STREAM:
+        return all(_is_of_stream(name, value) for name, value in values.items())
+    if kind == SORTED_SET:
+        return all(_are_scores(value, count=1) for value in values.values())
+    return kind != SET or not any(values.values())
+
+
+def are_increments(kind: int, numbers: dict[bytes, bytes]) -> bool:
+    """Return whether the cells of a type can have totals with these numbers."""
+    header = bytes(TOTAL_HEADER_BYTES)
+    return all(_are_numbers(kind, header + each) and not (kind == STRING and name) for name, each in numbers.items())
 
 
 def _context_of(record: bytes) -> CausalContext | None:

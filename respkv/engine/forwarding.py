@@ -31,8 +31,10 @@ from respkv.leader.blocked import WAIT_MAX_S
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import RELEASE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, Sender
+from respkv.leader.patches import extra_time_s
 from respkv.leader.wait_list import decode_wait
 from respkv.resp.replies import are_replies
+from respkv.transport.bounds import LONG_BYTES
 from respkv.transport.rpc_methods import RpcHandler, RpcMethod, packed
 from respkv.transport.steps import Result, Rpc, RpcRequest
 from respkv.versions.records import is_well_formed
@@ -220,6 +222,8 @@ class Forwarding:
             for job in jobs
         ]
         body = COMMANDS.encode_argument((table.ring.epoch, passed))
+        if len(body) > LONG_BYTES:
+            wait_s += extra_time_s(jobs)
         # Commands that have waited for a leader do not get their whole time once more.
         now, unit_s = self._turn.now, self._coordinator.request_timeout_s
         held_since = min([job.held_since for job in jobs if job.held_since], default=now)

@@ -16,6 +16,7 @@
 `entered`         serves them when another region has written their key.
 `takeovers`       keeps blocked clients in order while the leader of their keys changes.
 `script_cache`    has the texts of Lua scripts and libraries, and gets those of other nodes.
+`patches`         are the changes that a long script has made in copies of keys.
 `key_names`       lists the keys of a database for scripts and transactions.
 `events`          defines what commands publish; `notifications` finds and publishes keyspace events.
 `internal_names`  names the commands that only nodes send.

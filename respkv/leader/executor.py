@@ -54,9 +54,10 @@ from respkv.leader.internal_names import ELSEWHERE, WAIT
 from respkv.leader.jobs import HOPS_MAX, Job, is_deletion
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.leader.notifications import EXPIRED
+from respkv.leader.patches import extra_time_s
 from respkv.pubsub.messages import Message
 from respkv.resp.writer import INTERNAL_ERROR
-from respkv.transport.bounds import bytes_in
+from respkv.transport.bounds import LONG_BYTES, bytes_in
 from respkv.versions.records import identity, is_collection
 
 WAITING_MAX: Final = 100_000
@@ -440,7 +441,10 @@ class Executor:
         if before and self._coordinator.table.has_regions and not batch.waits_for_regions(route.quorum):
             before = [write for write in dict.fromkeys([each.near or each for each in before]) if write.open]
         if pairs:
-            batch.follow(self._writes.lead(batch, pairs, batch.quorum, after=before))
+            sent = self._writes.lead(batch, pairs, batch.quorum, after=before)
+            if sent.size > LONG_BYTES:
+                sent.not_late_before = max(sent.not_late_before, self._turn.now + extra_time_s(batch.jobs))
+            batch.follow(sent)
         elif before:
             batch.wait_for(before)
         else:

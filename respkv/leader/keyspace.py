@@ -376,14 +376,14 @@ class Keyspace(KeyChanges):
         if self.keeps_siblings(key) or self.has_one_order:
             self.set_string(key, total, self.expire_at_ms(key))
             return
-        part = self._write_string(key)
+        part = self.write_string(key)
         if is_union(part.cells):
             # SETBIT has made this number, so there is no single value to which a total could add.
             self.set_string(key, total, self.expire_at_ms(key))
         else:
             part.add(b"", amount, total)
 
-    def _write_string(self, key: bytes) -> Part:
+    def write_string(self, key: bytes) -> Part:
         """Return the cells of a string to change them. The caller has checked the type."""
         part = self._write_again(key, STRING)
         if part is not None:
@@ -462,7 +462,7 @@ class Keyspace(KeyChanges):
         record = self._locate(key)[1]
         # A replica that misses a later PERSIST drops a plain value when it expires, and no merge brings that back.
         may_be_dropped = len(record) > 0 and record[FORM_AT] == VALUE_EXPIRING
-        part = self._write_string(key)
+        part = self.write_string(key)
         count = len(part.touched.before)
         set_bit(part, offset, bit, keeps_base=not may_be_dropped)
         self.unions.unsent_bytes += (len(part.touched.before) - count) * PIECE_BYTES
@@ -470,7 +470,7 @@ class Keyspace(KeyChanges):
     def set_registers(self, key: bytes, value: bytes) -> None:
         """Write a packed HyperLogLog that includes the present one. The expiry stays."""
         if self.unites(key):
-            set_registers(self._write_string(key), value)
+            set_registers(self.write_string(key), value)
             self.unions.unsent_bytes += len(value)
         else:
             self.set_string(key, value, self.expire_at_ms(key))

@@ -36,6 +36,7 @@ from respkv.leader.batching import CommandBatch
 from respkv.leader.executor import Executor
 from respkv.leader.internal_names import ELSEWHERE, SETTLE, WAIT
 from respkv.leader.jobs import HOPS_MAX, NO_ITEMS, Job
+from respkv.leader.patches import extra_time_s
 from respkv.repair.collection_sync import CollectionSyncs
 from respkv.repair.local_node import LocalNode
 from respkv.resp.writer import INTERNAL_ERROR, OK
@@ -245,6 +246,8 @@ class _Leadership:
         if write is None:
             raise NoMajorityError(was_stored=False)
         self._check_length(batch, write)
+        if extra_s := extra_time_s(batch.jobs):
+            self._rounds.not_late_before = self._turn.now + extra_s
         if write or (not proposer.is_at_rest and any(job.words[0] == SETTLE for job in batch.jobs)):
             try:
                 yield from self._learn(proposer.propose(write))

@@ -58,7 +58,7 @@ TURN_S: Final = 0.05
 SCRIPT_S_MAX: Final = 0.1
 """After this time a script is undone, and runs again in a thread (see `engine.plans.script_thread`)."""
 FIXED_S_MAX: Final = 0.5
-"""How long a script may run that cannot run again, and how long the text of a library."""
+"""How long a script may run that cannot run again or has large collections, and how long the text of a library."""
 SHOWN_MAX: Final = 128
 """FUNCTION STATS shows so many words of a running command, and so many bytes of each."""
 ABANDONED_S: Final = 60.0
@@ -134,6 +134,8 @@ class Host:
     """See `Renames.true_words`. None if no command is renamed."""
     ask_node: Callable[[list[bytes], int], bytes]
     """Runs a command about the node, such as INFO, with this version of the protocol."""
+    want_patches: Callable[[], bool]
+    """Returns whether all nodes know `patches`, and can copy large collections in sections."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -366,14 +368,12 @@ class Scripts:
         if len(self._turn.events) < LOG_LINES_MAX:
             self._turn.events.append((LEVELS[level], as_text(text[:LOG_LINE_BYTES_MAX])))
 
-    def may_move(self, keys: list[bytes]) -> bool:
-        """Return whether a script can run in a thread.
-
-        Copying a large collection would stop the node for longer than the script.
-        """
-        return self.may_restart and not any(self.host.elements.is_divided(key) for key in keys)
-
     # --- time
+
+    def seconds_for(self, keys: list[bytes]) -> float:
+        """Return how long a script may run here. Copying a large collection for a thread takes long, too."""
+        is_cheap_to_move = self.may_restart and not any(self.host.elements.is_divided(key) for key in keys)
+        return SCRIPT_S_MAX if is_cheap_to_move else FIXED_S_MAX
 
     def note_time(self, script: Script, seconds: float) -> None:
         """Note how long a script has run, and log it if the node has served nobody else for long."""

@@ -320,7 +320,7 @@ class Process(Machine):
             self._request_turn(self._next_look(wake_at) if wake_at > now + SOON_S else wake_at)
 
     def _obey(self, departures: turns.Departures) -> None:
-        assert not departures.threads, "scripts take no time here"
+        self._run_threads(departures)
         self.disk.obey(departures)
         for peer, frame in departures.frames:
             self._send(peer, frame)
@@ -352,6 +352,12 @@ class Process(Machine):
         if departures.stop is not None:
             self.kill()
             self._schedule.after(self._restart_after_s, self._restart, self.incarnation)
+
+    def _run_threads(self, departures: turns.Departures) -> None:
+        """Do their work at once. Scripts take long only in scenes that give them a clock."""
+        for work, done in departures.threads:
+            work()
+            self.deliver((turns.THREAD_ENDED, done))
 
     def _send(self, peer: str, frame: bytes, *, control: bool = False) -> None:
         self._trace.add(frame)

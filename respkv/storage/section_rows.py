@@ -79,8 +79,28 @@ def delete_sections(partition: int, key: bytes, numbers: set[int]) -> Iterator[R
         yield partition + SECTIONS_PARTITION, _NUMBER.pack(number) + key, None
 
 
-def read_sections(record: bytes, rows: Mapping[int, bytes]) -> Collection | None:
-    """Return the collection that a record from the tables refers to, or None if rows of it were damaged."""
+def outline_of(collection: Collection) -> tuple[bytes, list[Section]]:
+    """Return a record that refers to the sections of a collection, and these sections. Their numbers begin with 1."""
+    found: list[Section] = []
+    listed: dict[int, list[tuple[bytes, int, bytes]]] = {}
+    for kind, part in collection.parts.items():
+        listed[kind] = []
+        for start, section in part.cells.sections():
+            found.append(section)
+            listed[kind].append((start, section.count, _NUMBER.pack(len(found))))
+    return collection.identity() + _encode((listed, collection.removed_early())), found
+
+
+def sections_count(record: bytes) -> int:
+    """Return to how many rows a record refers."""
+    return sum([len(listed) for listed in _decode(record[context_end(record) :])[0].values()])
+
+
+def read_sections(record: bytes, rows: Mapping[int, bytes], *, ranks: bool = True) -> Collection | None:
+    """Return the collection that a record refers to, or None if rows of it are missing.
+
+    Without `ranks`, the caller has to build the order of a sorted set before it is changed.
+    """
     end = context_end(record)
     parts, gone = _decode(record[end:])
     collection = open_record(record[:end] + _encode(({}, gone)))
@@ -95,6 +115,6 @@ def read_sections(record: bytes, rows: Mapping[int, bytes]) -> Collection | None
         part.cells.fill(sections)
     collection.link_receipts()
     members = collection.parts.get(SORTED_SET)
-    if isinstance(members, SortedSet):
+    if ranks and isinstance(members, SortedSet):
         members.ranking()
     return collection

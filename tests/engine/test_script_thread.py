@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from respkv.leader.script_cache import ABANDONED_S, LOG_LINE_BYTES_MAX, LOG_LINES_MAX
 from respkv.node import turns
 from respkv.scripting.machine import sha1_of
-from tests.support.harness import World
+from tests.support.harness import Connection, World
 from tests.support.replies import decoded
 from tests.support.slow_scripts import ENDLESS, with_slow_scripts
 
@@ -101,6 +103,108 @@ def test_a_flush_makes_no_difference_to_other_commands_on_copies() -> None:
     before = client.ask(*lines)
     assert b"\r\n-" not in before
     assert client.ask("FLUSHDB", *lines) == b"+OK\r\n" + before
+
+
+MOVE_DUE = b"""
+    local jobs = redis.call('ZRANGEBYSCORE', KEYS[1], '-inf', 1e9)
+    for _, job in ipairs(jobs) do
+        redis.call('RPUSH', KEYS[1] .. 'ready', job)
+        redis.call('ZREM', KEYS[1], job)
+    end
+    return #jobs
+"""
+JOBS = [b"%0200d" % number for number in range(1000)]
+
+
+def with_backlog(world: World, *, database: int = 0) -> Connection:
+    """Return a client whose node does not lead the jobs, if there is one."""
+    client = world.connect((world.leader_of(b"{q}") + 1) % len(world.nodes))
+    client("SELECT", database)
+    client("ZADD", "{q}", 1e12, "later", *[word for job in JOBS for word in (int(job), job)])
+    client("RPUSH", "{q}ready", *range(300))
+    return client
+
+
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_long_script_moves_a_backlog_between_large_collections(nodes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It was ended after half a second at each try."""
+    monkeypatch.setattr("respkv.commands.internal.SECTIONS_BYTES_MAX", 50_000)
+    world = with_slow_scripts(nodes)
+    client, other = with_backlog(world), world.connect()
+    client.begin("EVAL", MOVE_DUE, 1, "{q}")
+    seen = set()
+    while not client.output:
+        seen.add(tuple(decoded(other.ask("MULTI", "ZCARD {q}", "LLEN {q}ready", "EXEC"))[-1]))
+    assert client.receive() == 1000
+    assert seen <= {(1001, 300), (1, 1300)}
+    assert other("LRANGE", "{q}ready", 299, -1) == [b"299", *JOBS]
+    world.run(1.0)
+    held = {node.store.get(b"{q}ready") for node in world.nodes}
+    assert len(held) == 1
+
+
+@pytest.mark.parametrize("database", [0, 1])
+def test_replicas_get_more_time_for_what_a_script_has_changed_in_many_elements(database: int) -> None:
+    world = with_slow_scripts(3, db1_consistency="linearizable")
+    world.thread_s = 0.5
+    client = with_backlog(world, database=database)
+    client.begin("EVAL", MOVE_DUE, 2, "{q}", "{q}ready")
+    assert world.run_until(lambda: any(node.scripts.running for node in world.nodes))
+    world.run(0.4)
+    # Long frames take longer than `request-timeout` from now on, as if each replica were busy with them.
+    deliver = world.deliver
+
+    def deliver_slowly(source: str, target: str, frame: bytes) -> None:
+        world.delay_s = (1.2, 1.2) if len(frame) > 100_000 else (0.001, 0.001)
+        deliver(source, target, frame)
+
+    world.deliver = deliver_slowly
+    assert client.receive() == 1000
+    world.run(5.0)
+    assert client("ZCARD", "{q}") == 1
+
+
+@pytest.mark.parametrize("meanwhile", ["SET {q}ready x", "FLUSHALL"])
+def test_a_long_script_starts_again_if_a_large_collection_is_replaced(meanwhile: str) -> None:
+    world = with_slow_scripts(3)
+    world.thread_s = 1.0
+    client = with_backlog(world)
+    client.begin("EVAL", MOVE_DUE, 2, "{q}", "{q}ready")
+    world.run(0.5)
+    assert world.connect().ask(meanwhile) == b"+OK\r\n"
+    assert str(client.receive()).startswith("WRONGTYPE" if "SET" in meanwhile else "0")
+    assert client("ZCARD", "{q}") == (1001 if "SET" in meanwhile else 0)
+
+
+def test_a_long_script_is_ended_if_its_collections_cannot_be_copied(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("respkv.engine.plans.script.COPIED_BYTES_MAX", 100_000)
+    client = with_backlog(with_slow_scripts(1))
+    error = str(client("EVAL", MOVE_DUE, 1, "{q}"))
+    assert "longer than 500 ms, and its collections have more than" in error
+    assert (client("ZCARD", "{q}"), client("LLEN", "{q}ready")) == (1001, 300)
+
+
+def test_before_format_6_a_long_script_writes_whole_keys_and_has_no_large_ones() -> None:
+    world = with_slow_scripts(3)
+    for node in world.nodes:
+        node.scripts.host = replace(node.scripts.host, want_patches=lambda: False)
+    client = with_backlog(world)
+    assert "on a large collection more time needs format 6" in str(client("EVAL", MOVE_DUE, 1, "{q}"))
+    client.ask("SET {k}old 1", "HSET {k}h a 1")
+    source = SLOW + b"redis.call('DEL', KEYS[1]) return redis.call('HINCRBY', KEYS[2], 'b', 2)"
+    assert client("EVAL", source, 2, "{k}old", "{k}h") == 2
+    assert decoded(client.ask("EXISTS {k}old", "HMGET {k}h a b")) == [0, [b"1", b"2"]]
+
+
+def test_a_long_script_adds_nothing_to_large_collections_that_fill_the_memory() -> None:
+    world = with_slow_scripts(1)
+    client = with_backlog(world)
+    client.begin("EVAL", MOVE_DUE, 2, "{q}", "{q}ready")
+    assert world.run_until(lambda: bool(world.nodes[0].scripts.running))
+    world.nodes[0].store.elements.limit_large = lambda _: None
+    world.nodes[0].store.elements.is_full = True
+    assert str(client.receive()).startswith("OOM")
+    assert (client("ZCARD", "{q}"), client("LLEN", "{q}ready")) == (1001, 300)
 
 
 SOURCE = b"(%b)(KEYS)" % ENDLESS

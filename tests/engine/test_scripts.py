@@ -225,14 +225,14 @@ def test_a_long_script_runs_in_a_thread(nodes: int) -> None:
     listener.ask("SUBSCRIBE news")
     client.ask("SET a 5", "SET {a}old 1", "RPUSH {a}list 0")
     world.thread_s = 0.3
-    client.post([b"EVAL", LONG, b"3", b"a", b"{a}old", b"{a}list", b"x"], "GET a")
+    client.post([b"EVAL", LONG, b"3", b"a", b"{a}old", b"{a}list", b"x"], "GET {a}old")
     world.run(0.05)
     # Others see nothing of it until it has ended. What would change its keys waits.
     assert decoded(other.ask("GET a", "LRANGE b 0 -1")) == [b"5", []]
     other.post("INCR a")
     world.run(2.0)
     sum_ = sum(range(6, 206))
-    assert decoded(client.take()) == [sum_, b"205"]
+    assert decoded(client.take()) == [sum_, None]
     assert decoded(other.take()) == [206]
     assert decoded(other.ask("LRANGE {a}list 0 -1", "EXISTS {a}old")) == [[b"0", b"%d" % sum_, b"x"], 0]
     assert listener.take().count(b"%d" % sum_) == 1
@@ -365,20 +365,14 @@ def test_no_command_overtakes_a_long_script() -> None:
     assert decoded(client.replies(2)) == [None, 101]
 
 
-def test_a_long_script_on_a_large_collection_stays_at_its_leader() -> None:
-    """Copying the collection stopped the node for seconds."""
+def test_a_script_on_a_large_collection_has_more_time_at_its_leader() -> None:
+    """Copying the collection may take longer than the script."""
     world = with_slow_scripts(3)
     world.thread_s = 100.0
     client = world.connect()
     client.ask([b"RPUSH", b"l", *[b"x"] * 3000])
-    client.post(
-        [
-            b"EVAL",
-            b"for _ = 1, 200 do redis.call('RPUSH', KEYS[1], 'y') end return redis.call('LLEN', KEYS[1])",
-            b"1",
-            b"l",
-        ]
-    )
+    source = b"for _ = 1, 200 do redis.call('RPUSH', KEYS[1], 'y') end return redis.call('LLEN', KEYS[1])"
+    client.post([b"EVAL", source, b"1", b"l"])
     world.run(1.0)
     assert client.take() == b":3200\r\n"
 

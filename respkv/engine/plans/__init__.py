@@ -4,6 +4,7 @@
 `cross_partition`  runs it on copies of keys of several partitions, and writes back what it has changed.
 `blocking`         repeats it until a key holds something.
 `script`           runs the commands of a Lua script; `script_thread` runs a long script in a thread.
+`script_copies`    has the keys of such a script, and finds what it has changed.
 `transaction`      runs the commands of an EXEC.
 `scratch`          is the keyspace for copies.
 """

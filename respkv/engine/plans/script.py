@@ -17,6 +17,7 @@ import sys
 from functools import partial
 from typing import Final
 
+from respkv import formats
 from respkv.databases import SPREAD, database_of, prefix_of, shown, stored
 from respkv.engine.acl import check_in_script
 from respkv.engine.client import Client
@@ -38,7 +39,7 @@ from respkv.leader.internal_names import AS_READER, AS_WRITER, AT_KEY
 from respkv.leader.key_names import HeldNames, NotListedError
 from respkv.leader.keyspace import Keyspace, Run
 from respkv.leader.limits import WRITTEN_BYTES_MAX
-from respkv.leader.script_cache import FIXED_S_MAX, SCRIPT_S_MAX, Host, Scripts
+from respkv.leader.script_cache import FIXED_S_MAX, Host, Scripts
 from respkv.leader.undo import Undo
 from respkv.resp.budget import PART_BYTES
 from respkv.resp.replies import blobs_in
@@ -52,6 +53,8 @@ TAKES_LONG: Final = b"*2\r\n" + NULL_ARRAY_2
 follows."""
 RESERVED_S: Final = 5.0
 """How long the keys of a script that takes long stay reserved if the node of its client is silent."""
+COPIED_BYTES_MAX: Final = 256 << 20
+"""The large collections of a script that takes long may have this length when they are packed."""
 _TOO_LONG: Final = f"it took longer than {FIXED_S_MAX * 1000:.0f} ms"
 _UNKNOWN: Final = "Unknown Redis command called from script"
 SHOWN_BYTES_MAX: Final = 1 << 20
@@ -92,6 +95,7 @@ def host_of(context: Context) -> Host:
         check_caller=partial(check_in_script, context),
         true_words=context.renames.true_words if context.renames.is_used else None,
         ask_node=partial(_answer, context),
+        want_patches=partial(context.upgrades.want, formats.PATCHES),
     )
 
 
@@ -154,7 +158,7 @@ class ScriptRun(Caller):
     def __init__(self, db: Keyspace, declared: list[bytes], *, is_read_only: bool) -> None:
         """Raises CrossSlotError if the declared keys are in several partitions."""
         scripts, asked = db.scripts, db.asked
-        super().__init__(scripts.clock, SCRIPT_S_MAX if scripts.may_move(declared) else FIXED_S_MAX)
+        super().__init__(scripts.clock, scripts.seconds_for(declared))
         self._db = db
         self._scripts = scripts
         self._is_read_only = is_read_only
@@ -212,9 +216,20 @@ class ScriptRun(Caller):
         self._take_back()
         if isinstance(ended, ScriptNoRoomError):
             raise OutOfMemoryError
-        if self._scripts.may_move(self._ready):
+        obstacle = self._obstacle_to_copies() if self._scripts.may_restart else ""
+        if self._scripts.may_restart and not obstacle:
             return self._take_long()
-        raise ClientError(f"the script was ended because {ended}; nothing was done")
+        raise ClientError(f"the script was ended because {ended}{obstacle}; nothing was done")
+
+    def _obstacle_to_copies(self) -> str:
+        """Return why the keys cannot be copied for a thread, as the end of a sentence, or nothing."""
+        host = self._scripts.host
+        large = [self._db.collection(key) for key in set(self._ready) if host.elements.is_divided(key)]
+        if sum([part.cells.packed_bytes() for each in large for part in each.parts.values()]) > COPIED_BYTES_MAX:
+            return f", and its collections have more than {COPIED_BYTES_MAX >> 20} MiB"
+        if large and not host.want_patches():
+            return f", and on a large collection more time needs format {formats.PATCHES} (see respkv status)"
+        return ""
 
     def _take_long(self) -> bytes:
         """Keep others from the keys of the script until the node of its client runs it.

@@ -1,8 +1,8 @@
 """Runs scripts that take long in a thread, with an interpreter of their own, on copies of their keys.
 
 The leader of the keys has undone such a script after a moment, and keeps the keys reserved (see `script`). The node of
-the client then copies the keys and runs the script on the copies. At the end the leader writes what has changed, in one
-step.
+the client then copies the keys, large collections in several steps, and runs the script on the copies. At the end the
+leader writes what has changed, in one step: single elements (see `leader.patches`), or before format 6 whole keys.
 
 Rule 1: Nobody sees what the script has written before it has ended. So it can be killed at any time.
 Rule 2: Other commands that the leader of its keys runs have to wait. Once the script is older than `lua-time-limit`,
@@ -22,22 +22,36 @@ from functools import partial
 from typing import Any, Final
 
 import msgspec
+from xxhash import xxh64_digest
 
 from respkv.databases import is_linearizable
 from respkv.engine.context import Request
 from respkv.engine.plans.cross_partition import lead_or_raise, raise_error, release
-from respkv.engine.plans.scratch import Scratch
 from respkv.engine.plans.script import RESERVED_S, scripts_of, with_rights
+from respkv.engine.plans.script_copies import ScriptCopies
 from respkv.engine.spec import Command
 from respkv.engine.table import COMMANDS
 from respkv.errors import BusyScriptError, ClientError, NotReadyError, as_text
-from respkv.leader.internal_names import BUSY, BUSY_FUNCTION, COPY, EXECUTE, HOLD, INSIDE, ISOLATE, PUT, REMOVE
+from respkv.leader.internal_names import (
+    BUSY,
+    BUSY_FUNCTION,
+    COPY,
+    EXECUTE,
+    HOLD,
+    INSIDE,
+    ISOLATE,
+    PATCH,
+    PUT,
+    REMOVE,
+    SECTIONS,
+)
 from respkv.leader.jobs import RESTARTS_MAX
 from respkv.leader.key_names import ListedNames
 from respkv.leader.script_cache import ABANDONED_S, ScriptThread, shown_name
 from respkv.resp.replies import blobs_in
 from respkv.resp.writer import NULL_2
 from respkv.scripting.machine import sha1_of
+from respkv.storage.section_rows import refers_to_rows, sections_count
 from respkv.transport.steps import Lead, Step, Steps
 from respkv.transport.turn import Turn
 from respkv.versions.records import ABSENT, identity, is_visible
@@ -50,6 +64,7 @@ KILLED: Final = "Script killed by user with SCRIPT KILL..."
 ABANDONED: Final = (
     f"the script was ended because its client has left, and it has run for {ABANDONED_S:.0f} s; nothing was done"
 )
+UNSETTLED: Final = "each time the script ran, it used further keys, or others had changed its keys; nothing was done"
 LOG_INTERVAL_S: Final = 60.0
 _ANY_VERSION: Final = b"\xff" * 16
 """Later than all versions. A key that is watched with it has changed only if it exists (see
@@ -98,9 +113,7 @@ def _run_until_done(request: Request, script: _LongScript) -> Steps:
         else:
             restarts_count += 1
         script.watch(run)
-    raise ClientError(
-        "each time the script ran, it used further keys, or others had changed its keys; nothing was done"
-    )
+    raise ClientError(UNSETTLED)
 
 
 def _list_keys(request: Request) -> Steps:
@@ -127,6 +140,8 @@ class _LongScript:
         self.listing: bytes | None = None
         """The names of all keys of the database, once the script has asked for them."""
         self._last: _Run | None = None
+        self._sections: dict[bytes, tuple[bytes, list[bytes]]] = {}
+        """The outline and the packed sections of each large collection. A further run may need the same ones."""
         self._log_at = self._started + min(request.context.settings.lua_time_limit / 1000, LOG_INTERVAL_S)
         self._name = ""
         """How the log calls it. Empty until it is logged."""
@@ -134,14 +149,16 @@ class _LongScript:
     def run(self) -> Generator[Step, Any, _Run]:
         """Run the script on copies of its keys, unless the last run was right. Raises ClientError if it was killed."""
         context, running = self._request.context, scripts_of(self._request).running
-        if len(running) >= THREADS_MAX:
-            raise BusyScriptError(is_function=running[0].is_function)
-        copies = yield from self._isolate(COPY)
-        records = dict(zip(self.keys, copies, strict=True))
+        _check_threads(running)
+        records = yield from self._copy()
         if self._last is not None and self._last.has_seen(records, context.turn.wall_ms):
             self._last.records = records
             return self._last
-        run = self._last = _Run(self._request, self._command, records, listing=self.listing, started=self._started)
+        _check_threads(running)
+        sections = {key: packed for key, (_, packed) in self._sections.items()}
+        run = self._last = _Run(
+            self._request, self._command, records, sections=sections, listing=self.listing, started=self._started
+        )
         running.append(run)
         context.run_in_thread(run.work, partial(_end, running, run))
         busy = BUSY_FUNCTION if run.is_function else BUSY
@@ -158,6 +175,34 @@ class _LongScript:
         if run.is_killed:
             raise ClientError(KILLED)
         return run
+
+    def _copy(self) -> Generator[Step, Any, dict[bytes, bytes]]:
+        """Return the records of the keys, and fetch the sections of large collections."""
+        for _ in range(RESTARTS_MAX):
+            copies = yield from self._isolate(COPY)
+            records = dict(zip(self.keys, copies, strict=True))
+            self._sections = {key: each for key, each in self._sections.items() if records.get(key) == each[0]}
+            for key, record in records.items():
+                if refers_to_rows(record) and key not in self._sections:
+                    packed = yield from self._fetch_sections(key, record)
+                    if not packed:
+                        break
+                    self._sections[key] = record, packed
+            else:
+                return records
+        raise ClientError(UNSETTLED)
+
+    def _fetch_sections(self, key: bytes, outline: bytes) -> Generator[Step, Any, list[bytes]]:
+        """Return the sections of a large collection, or nothing if it has changed meanwhile."""
+        count, digest = sections_count(outline), xxh64_digest(outline)
+        packed: list[bytes] = []
+        while len(packed) < count:
+            asking = [INSIDE, key, SECTIONS, key, digest, b"%d" % len(packed)]
+            _, reply = yield from lead_or_raise([self._isolating(HOLD), asking])
+            if reply == NULL_2:
+                return []
+            packed += blobs_in(reply)
+        return packed
 
     def watch(self, run: _Run) -> None:
         """Log a script that is still running, and what it has logged.
@@ -189,11 +234,13 @@ class _LongScript:
         """Reserve the keys for a while. Returns their records if the step is COPY."""
         if not self.keys:
             return []
-        milliseconds = b"%d" % (RESERVED_S * 1000)
-        (reply,) = yield Lead([[ISOLATE, b"%d" % len(self.keys), *self.keys, self._token, milliseconds, step]])
+        (reply,) = yield Lead([self._isolating(step)])
         if step == COPY:
             raise_error(reply)
         return blobs_in(reply)
+
+    def _isolating(self, step: bytes) -> list[bytes]:
+        return [ISOLATE, b"%d" % len(self.keys), *self.keys, self._token, b"%d" % (RESERVED_S * 1000), step]
 
     def release(self) -> None:
         if self.keys:
@@ -202,23 +249,31 @@ class _LongScript:
     def write_back(self, run: _Run) -> Generator[Step, Any, bool]:
         """Write what the script has changed, unless others have changed its keys. Returns whether that is done."""
         self._last = None  # Its changes can be taken once only.
-        changes, keys = run.scratch.take_changes(), self.keys
-        if not changes and not (keys and is_linearizable(keys[0])):
+        keys, db = self.keys, run.keyspace
+        if not (db.pairs or db.collections) and not (keys and is_linearizable(keys[0])):
             return True
         # The script cannot tell why a key is missing. So FLUSHALL or a new tombstone does not make it start again.
         watched = [
             (key, identity(record), True) if is_visible(record, run.turn.wall_ms) else (key, _ANY_VERSION, False)
             for key, record in run.records.items()
         ]
-        lines = [
-            [REMOVE, key, run.records[key]] if record is None else [PUT, key, record, b"1"]
-            for key, record in changes.items()
-        ]
-        payload = msgspec.msgpack.encode((watched, lines))
-        (reply,) = yield from lead_or_raise([[INSIDE, keys[0], EXECUTE, b"%d" % len(keys), *keys, payload]])
+        if run.makes_patches:
+            name, payload = PATCH, [msgspec.msgpack.encode(watched), run.patches]
+        else:
+            lines = [
+                [REMOVE, key, run.records[key]] if record is None else [PUT, key, record, b"1"]
+                for key, record in run.copies.take_changes().items()
+            ]
+            name, payload = EXECUTE, [msgspec.msgpack.encode((watched, lines))]
+        (reply,) = yield from lead_or_raise([[INSIDE, keys[0], name, b"%d" % len(keys), *keys, *payload]])
         for each in blobs_in(reply):
             raise_error(each)
         return reply != NULL_2
+
+
+def _check_threads(running: list[ScriptThread]) -> None:
+    if len(running) >= THREADS_MAX:
+        raise BusyScriptError(is_function=running[0].is_function)
 
 
 def _end(running: list[ScriptThread], run: _Run) -> None:
@@ -233,14 +288,24 @@ class _Run(ScriptThread):
     """One run on copies of the keys. Its thread uses nothing that the node changes."""
 
     def __init__(
-        self, request: Request, command: Command, records: dict[bytes, bytes], *, listing: bytes | None, started: float
+        self,
+        request: Request,
+        command: Command,
+        records: dict[bytes, bytes],
+        *,
+        sections: dict[bytes, list[bytes]],
+        listing: bytes | None,
+        started: float,
     ) -> None:
         super().__init__(command.with_shown_names(request.words), started=started)
         self.records = records
         self.turn = Turn()
         self.turn.now, self.turn.wall_ms = request.context.turn.now, request.context.turn.wall_ms
-        self.scratch = Scratch(request, records, thread_turn=self.turn)
-        self.keyspace = self.scratch.db
+        self.copies = ScriptCopies(request, records, sections, turn=self.turn)
+        self.keyspace = self.copies.db
+        # A leader that sends sections may have heard of the format before this node.
+        self.makes_patches = bool(sections) or scripts_of(request).host.want_patches()
+        self.patches = b""
         self.keyspace.scripts = scripts_of(request).in_thread(self.turn, self.clock)
         self.names = self.keyspace.scripts.names = ListedNames(request.context.store.layout, listing)
         self.used = list(records)
@@ -278,13 +343,22 @@ class _Run(ScriptThread):
 
     def work(self) -> None:
         """Run the script. This is called in a thread."""
-        assert self._command.run is not None
         try:
-            self.reply = self.keyspace.call(self._command.run, self._words, [])
-            self.keyspace.end()
-        except ClientError as error:
-            self.reply = error.reply()
+            self.copies.open_large(lambda: self.is_killed)
+            if not self.is_killed:
+                self.reply = self._call()
+            if self.makes_patches and not self.is_killed:
+                self.patches = msgspec.msgpack.encode(self.copies.patches())
         except NotReadyError as needed:
             self.needed = needed.with_traceback(None)
         except Exception as error:
             self.failure = error
+
+    def _call(self) -> bytes:
+        assert self._command.run is not None
+        try:
+            return self.keyspace.call(self._command.run, self._words, [])
+        except ClientError as error:
+            return error.reply()
+        finally:
+            self.keyspace.end()

@@ -1,0 +1,71 @@
+"""The copies on which a long script runs, and the patches for what it has changed in them.
+
+A large collection arrives as an outline, a record that refers to its sections (see `storage.section_rows`).
+
+Rule: Whatever takes time for each element is done in the thread of the script, and in short calls. Compiled code and a
+single sort would keep the node from running until they return. So this file is not compiled.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from respkv.databases import is_linearizable
+from respkv.datatypes.collection import Collection, open_record
+from respkv.datatypes.parts import Part
+from respkv.datatypes.sorted_sets import SortedSet
+from respkv.engine.context import Request
+from respkv.engine.plans.scratch import Scratch
+from respkv.leader.patches import Patch, as_plain_string, patch_between
+from respkv.storage.section_rows import read_sections
+from respkv.transport.turn import Turn
+from respkv.versions.records import ABSENT, SORTED_SET
+
+
+class ScriptCopies(Scratch):
+    """The keys of one run of a script."""
+
+    def __init__(
+        self, request: Request, records: dict[bytes, bytes], sections: dict[bytes, list[bytes]], *, turn: Turn
+    ) -> None:
+        """`sections` has the packed sections of each key whose record is an outline."""
+        super().__init__(request, {key: each for key, each in records.items() if key not in sections}, thread_turn=turn)
+        self._records, self._sections = records, sections
+        coordinator = request.context.coordinator
+        self._policy = coordinator.local_actor.policy
+        if records:
+            # New entries of a stream get the IDs that its leader would give them. Other regions have other ones.
+            partition, table = coordinator.store.partition(next(iter(records))), coordinator.table
+            self.db.places = [table.places_of(table.first_live[partition])[partition]] * self._store.layout.count
+        self._large_parts: dict[bytes, Part | None] = {}
+        """The elements with which each large collection began. Deleting the key replaces this object."""
+
+    def open_large(self, is_killed: Callable[[], bool]) -> None:
+        """Add the large collections."""
+        for key in self._sections:
+            collection = self._original(key)
+            members = collection.parts.get(SORTED_SET)
+            for _ in members.rank_gradually() if isinstance(members, SortedSet) else ():
+                if is_killed():
+                    return
+            self._large_parts[key] = collection.parts.get(collection.kind())
+            self._store.update(self._store.partition(key), key, collection)
+
+    def _original(self, key: bytes) -> Collection:
+        """Return a new object with what a key held before the script."""
+        if key not in self._sections:
+            return open_record(self._records.get(key, ABSENT))
+        collection = read_sections(self._records[key], dict(enumerate(self._sections[key], 1)), ranks=False)
+        assert collection is not None
+        return collection
+
+    def patches(self) -> list[Patch]:
+        """Return what the script has changed."""
+        db, found = self.db, []
+        for key in dict.fromkeys([*db.pairs[::2], *db.collections]):
+            old, new = self._original(key), db.collection(key)
+            was_cleared = key in self._large_parts and self._large_parts[key] is not new.parts.get(new.kind())
+            patch = patch_between(key, old, new, was_cleared=was_cleared, now_ms=db.now_ms)
+            is_plain = is_linearizable(key) or (self._policy.is_used and self._policy.keeps_siblings(key))
+            found.append(as_plain_string(patch, new) if is_plain else patch)
+        return found

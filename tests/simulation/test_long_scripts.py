@@ -1,0 +1,125 @@
+"""A script that runs in a thread has the same effect as a short one, also on what other regions write meanwhile."""
+
+from __future__ import annotations
+
+import itertools
+import random
+
+import pytest
+
+from respkv.datatypes import sections
+from respkv.simulation.clients import Reader
+from tests.simulation.scene import Scene
+from tests.support.equal_replicas import check_equal
+
+RUN_ALL = b"""
+    for _ = 1, ARGV[1] do redis.call('PING') end
+    local replies = {}
+    for index = 2, #ARGV do
+        local words = {}
+        for word in ARGV[index]:gsub('@', KEYS[1]):gmatch('%S+') do words[#words + 1] = word end
+        local reply = redis.pcall(unpack(words))
+        replies[index - 1] = type(reply) == 'table' and #reply or reply
+    end
+    return replies
+"""
+"""Wastes some time, and runs the commands in its arguments."""
+NAMES = ["n", "b", "p", "h", "s", "z", "l", "x"]
+ROUNDS = 30
+LATER_MS = 4_000_000_000_000
+CONCURRENT = [
+    *("INCRBY @n {n}", "SETBIT @b {n}000 1", "PFADD @p {m}", "HINCRBY @h {m} {n}", "HDEL @h {m}", "HSET @h new{m} 1"),
+    *("SADD @s {m}", "SREM @s {m}", "ZINCRBY @z {n} {m}", "ZREM @z {m}", "LPOP @l"),
+]
+"""The result of these does not depend on how their versions compare with those of a script."""
+WRITES = [
+    *CONCURRENT,
+    *("DEL @{key}", "GETDEL @n", f"PEXPIREAT @{{key}} {LATER_MS}", "PERSIST @{key}", "SET @n {n}", "SET @b x KEEPTTL"),
+    *("SETBIT @b {n} 0", "INCRBYFLOAT @n 0.5", "HSET @h {m} {n}", "HINCRBYFLOAT @h {m} 0.1", "ZADD @z {n} {m}"),
+    *("ZPOPMIN @z 3", "RPUSH @l {m} {n}", "LPUSH @l {m}", "LSET @l 0 {m}", "LINSERT @l AFTER {m} {n}", "LTRIM @l 1 -2"),
+    *("XADD @x 1-* f {m}", "XTRIM @x MAXLEN {n}", "XGROUP CREATE @x g 0", "XREADGROUP GROUP g c COUNT 2 STREAMS @x >"),
+    "XACK @x g 1-{n}",
+]
+RENAMES = ["RENAME @{key} @{other}", "COPY @{key} @{other} REPLACE", "PEXPIREAT @{key} 1", "ZINCRBY @z 0.1 {m}"]
+READS = [
+    *("GET @n", "GET @b", "PFCOUNT @p", "ZRANGE @z 0 -1 WITHSCORES", "LRANGE @l 0 -1", "XRANGE @x - +"),
+    *("HMGET @h a b c d e f g h", "HLEN @h", "SMISMEMBER @s a b c d e f g h", "XPENDING @x g"),
+    *(f"PEXPIRETIME @{name}" for name in NAMES),
+    *(f"TYPE @{name}" for name in NAMES),
+    "XREADGROUP GROUP g c STREAMS @x >",
+]
+
+
+def drawn(rng: random.Random, forms: list[str], count: int) -> list[str]:
+    return [
+        form.format(n=rng.randint(1, 9), m=rng.choice("abcdefgh"), key=rng.choice(NAMES), other=rng.choice(NAMES))
+        for form in rng.choices(forms, k=count)
+    ]
+
+
+def with_slow_scripts(**scenario: object) -> Scene:
+    scene, ticks = Scene(**scenario), itertools.count()
+    for _, node in scene.world.nodes():
+        node.scripts.clock = lambda: next(ticks) / 1000
+    return scene
+
+
+def without_tag(replies: list[object], tag: str) -> list[str]:
+    return [repr(reply).replace(tag, "@") for reply in replies]
+
+
+def ask(reader: Reader, tag: str, lines: list[str]) -> list[str]:
+    return without_tag(reader.ask(*[line.replace("@", tag).encode().split() for line in lines]), tag)
+
+
+def run_as_script(reader: Reader, tag: str, lines: list[str], *, is_long: bool) -> list[str]:
+    keys = [f"{tag}{name}".encode() for name in ["", *NAMES]]
+    pings = b"600" if is_long else b"0"
+    (reply,) = reader.ask([b"EVAL", RUN_ALL, b"%d" % len(keys), *keys, pings, *map(str.encode, lines)])
+    assert isinstance(reply, list)
+    return without_tag(reply, tag)
+
+
+@pytest.mark.parametrize("consistency", ["available", "linearizable"])
+def test_a_long_script_writes_what_a_short_one_does(consistency: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sections, "CELLS_MAX", 4)
+    monkeypatch.setattr("respkv.commands.internal.SECTIONS_BYTES_MAX", 200)
+    scene, rng = with_slow_scripts(nodes=3, directives={"db1-consistency": consistency}), random.Random(2)
+    reader = Reader(scene.world, scene.process(1))
+    reader.select(1)
+    for number in range(ROUNDS):
+        lines = drawn(rng, WRITES * 3 + RENAMES[: 3 if number % 2 else 0], 25)
+        found = [
+            (run_as_script(reader, tag, lines, is_long=tag == "{long}"), ask(reader, tag, READS))
+            for tag in ("{short}", "{long}")
+        ]
+        assert found[0] == found[1], lines
+    scene.wait_for_rest()
+    check_equal(scene)
+
+
+def test_a_long_script_undoes_nothing_that_another_region_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It wrote each key as a whole, which removed increments and brought back removed elements."""
+    monkeypatch.setattr(sections, "CELLS_MAX", 6)
+    scene, rng = with_slow_scripts(regions="eu us"), random.Random(2)
+    here, there = (Reader(scene.world, scene.process(index)) for index in range(2))
+    pairs = [(f"{{short{number}}}", f"{{long{number}}}") for number in range(ROUNDS)]
+    for pair in pairs:
+        lines = drawn(rng, WRITES, 40)
+        for tag in pair:
+            ask(here, tag, lines)
+    scene.wait_for_rest()
+    scene.cut(*scene.around("eu"))
+    played = {}
+    for pair in pairs:
+        far, near = played[pair] = drawn(rng, CONCURRENT, 15), drawn(rng, WRITES + CONCURRENT, 15)
+        for tag in pair:
+            ask(there, tag, far)
+            scene.run(0.1)
+            run_as_script(here, tag, near, is_long=tag == pair[1])
+    scene.mend(*scene.around("eu"))
+    scene.run(10.0)
+    scene.wait_for_rest()
+    check_equal(scene)
+    for short, long in pairs:
+        assert ask(there, short, READS) == ask(there, long, READS), played[short, long]
